@@ -1,4 +1,4 @@
-"""A candidate's proof is valid only on the connection that it was made for."""
+"""A joining node proves that it holds its private key. The proof is valid only on the connection it was made for."""
 
 from __future__ import annotations
 

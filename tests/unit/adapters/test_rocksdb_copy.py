@@ -96,7 +96,7 @@ def test_a_log_file_that_is_deleted_during_a_copy_is_still_copied(
 
 
 @pytest.mark.slow
-def test_a_database_copy_that_lacks_a_table_file_is_made_again(
+def test_a_database_copy_is_retried_if_it_lacks_a_table_file(
     engine: RocksDbEngine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     engine.write([(Space.DATA, bytes(8), b"v")])

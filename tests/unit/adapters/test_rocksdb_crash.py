@@ -75,7 +75,7 @@ def largest_log(path: Path) -> Path:
 
 
 def pretend_reboot(path: Path) -> None:
-    """Clear the machine's memory, as a reboot does."""
+    """Delete the store's high-water mark from shared memory, as a reboot does."""
     high_water_mark_file(path).unlink()
 
 
@@ -199,7 +199,7 @@ def test_recovery_from_a_torn_log_keeps_a_prefix_of_the_writes(
 def test_a_store_that_lost_its_last_writes_after_a_clean_stop_is_detected(
     tmp_path: Path, loop: asyncio.AbstractEventLoop
 ) -> None:
-    """An old directory with a current marker is detected by its sequence number."""
+    """The shutdown marker records a higher sequence number than the database has."""
     engine = open_engine(tmp_path / "n1", loop)
     engine.write([(Space.DATA, b"k", b"v")])
     engine.close()
@@ -323,7 +323,7 @@ def test_a_restored_store_copy_is_detected_even_if_another_store_started_in_betw
 
 
 @pytest.mark.sources
-def test_markers_of_deleted_stores_are_removed(
+def test_high_water_marks_of_deleted_stores_are_removed_except_for_the_most_recent(
     tmp_path: Path, loop: asyncio.AbstractEventLoop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "memory").mkdir()
@@ -339,7 +339,7 @@ def test_markers_of_deleted_stores_are_removed(
     assert [high_water_mark_file(store).exists() for store in stores] == [True, False, True]
 
 
-def test_a_marker_file_of_another_user_is_ignored(
+def test_a_high_water_mark_file_of_another_user_is_ignored(
     tmp_path: Path, loop: asyncio.AbstractEventLoop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     open_engine(tmp_path / "n1", loop).close()
@@ -350,7 +350,7 @@ def test_a_marker_file_of_another_user_is_ignored(
     assert read_high_water_mark(tmp_path / "n1") is None
 
 
-def test_a_store_declared_as_a_snapshot_opens_as_a_restored_disk(
+def test_a_store_that_was_marked_as_restored_is_reported_as_restored_when_it_opens(
     tmp_path: Path, loop: asyncio.AbstractEventLoop
 ) -> None:
     engine = open_engine(tmp_path / "n1", loop)

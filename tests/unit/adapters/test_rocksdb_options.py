@@ -39,7 +39,9 @@ def bytes_read() -> int:
 @pytest.mark.parametrize(
     "wanted", [numbered_key, lambda number: numbered_key(number) + b"absent"], ids=["present", "absent"]
 )
-def test_a_read_does_not_load_the_whole_filter_of_a_file(tmp_path: Path, wanted: Callable[[int], bytes]) -> None:
+def test_a_read_does_not_load_the_whole_bloom_filter_of_a_table_file(
+    tmp_path: Path, wanted: Callable[[int], bytes]
+) -> None:
     """One million small keys in one file have a filter of 1.25 MB, more than a cache shard holds. Reading that filter
     again for each get would make the nodes time out."""
     engine = open_engine(tmp_path)
@@ -68,19 +70,18 @@ def test_several_small_memtables_are_flushed_into_one_table_file(tmp_path: Path)
     engine.close()
     flushes = [event for event in events_of(tmp_path) if event["event"] == "flush_started"]
     assert flushes[0]["flush_reason"] == "Write Buffer Full"
-    # Later reads may find blocks that an earlier one has cached.
     assert flushes[0]["num_memtables"] >= 4
 
 
 def test_the_write_rate_of_flushes_is_limited(tmp_path: Path) -> None:
-    """A flush that may write as fast as it can takes a core for half a second, at all replicas at once."""
+    """An unlimited flush would occupy a core for half a second, on all replicas at the same time."""
     RocksDbEngine(tmp_path, lambda call: call()).close()
     (limiter,) = options_of(tmp_path, "rate_limiter")
     assert limiter != "(nil)"
     assert int(limiter, 16)
 
 
-def test_every_memtable_has_a_filter_of_whole_keys(tmp_path: Path) -> None:
+def test_every_memtable_has_a_whole_key_bloom_filter(tmp_path: Path) -> None:
     """Without a filter, a get searches each memtable before it reaches the table files."""
     RocksDbEngine(tmp_path, lambda call: call()).close()
     assert all(float(ratio) > 0 for ratio in options_of(tmp_path, "memtable_prefix_bloom_size_ratio"))

@@ -1,4 +1,4 @@
-"""RocksDB's cold rows are read in threads, but only while its disk is slow."""
+"""Rows that are not in RocksDB's cache are read in threads, but only while the disk is slow."""
 
 from __future__ import annotations
 

@@ -83,7 +83,9 @@ def read_salvaged_rows(store: Path) -> dict[bytes, bytes]:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("how", ["flip", "cut", "delete"])
 @pytest.mark.parametrize("layer", [0, 1])
-def test_a_damaged_table_file_loses_only_the_keys_that_it_may_have_held(store: Path, layer: int, how: str) -> None:
+def test_salvaging_a_damaged_table_file_loses_only_the_keys_that_it_may_have_held(
+    store: Path, layer: int, how: str
+) -> None:
     damage_file(table_file_of_layer(store, layer), how)
     _, gaps = salvage(store)
     found = read_salvaged_rows(store)
@@ -98,7 +100,7 @@ def test_a_damaged_table_file_loses_only_the_keys_that_it_may_have_held(store: P
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("how", ["flip", "cut", "delete"])
 @pytest.mark.parametrize("name", ["MANIFEST-*", "CURRENT"])
-def test_a_damaged_manifest_loses_no_data(store: Path, name: str, how: str) -> None:
+def test_salvaging_a_store_with_a_damaged_manifest_loses_no_data(store: Path, name: str, how: str) -> None:
     damage_file(next(store.glob(f"rocksdb/{name}")), how)
     with pytest.raises(DamagedStore), open_engine(store):
         pass
@@ -107,7 +109,7 @@ def test_a_damaged_manifest_loses_no_data(store: Path, name: str, how: str) -> N
 
 
 @pytest.mark.extended
-def test_writes_after_a_damaged_log_record_are_kept(store: Path) -> None:
+def test_salvage_keeps_the_writes_that_follow_a_damaged_log_record(store: Path) -> None:
     written = {b"\0\2logged %03d" % number: SEEDED_RANDOM.randbytes(1_000) for number in range(200)}
     with open_engine(store) as engine:
         for key, value in written.items():
@@ -122,7 +124,7 @@ def test_writes_after_a_damaged_log_record_are_kept(store: Path) -> None:
     assert written.keys() - found.keys() and (killed / LOST_WRITES_FILE_NAME).exists()
 
 
-def test_without_the_manifest_a_damaged_table_is_refused(store: Path) -> None:
+def test_salvage_refuses_a_store_with_both_a_missing_manifest_and_a_damaged_table_file(store: Path) -> None:
     damage_file(next(store.glob("rocksdb/MANIFEST-*")), "delete")
     damage_file(table_file_of_layer(store, 1), "flip")
     before = sorted(store.rglob("*"))

@@ -30,7 +30,7 @@ HERE, ELSEWHERE = "10.0.0.1:5000", "10.0.0.2:5000"
 
 
 class LoginsFixture:
-    """Logins whose password hashes are computed only when the test asks."""
+    """A `Logins` on a simulated clock. With `held`, it computes a password hash only when the test calls `release`."""
 
     def __init__(self, password: str | None = "sesame", held: bool = False) -> None:
         self.world = World()
@@ -61,7 +61,7 @@ class LoginsFixture:
 
 
 def admitted_user(outcomes: list[Outcome]) -> str:
-    """Return the user that the only answer has admitted."""
+    """Check that there is exactly one outcome, a successful login, and return its user's name."""
     [outcome] = outcomes
     assert isinstance(outcome, Login), outcome
     return outcome.account.name
@@ -101,7 +101,7 @@ def test_all_clients_of_a_host_can_log_in_at_once() -> None:
 
 
 def test_a_generated_password_needs_no_slow_hash() -> None:
-    """Applications can then log in while attackers keep the hashing thread busy, even hundreds after a restart."""
+    """So hundreds of applications can log in after a restart, even while attackers keep the hashing thread busy."""
     lock_table = LoginsFixture(held=True)
     lock_table.logins.renew(
         {"shop": User(passwords=[make_password_hash(), hash_generated_password(b"random", bytes(SALT_BYTES))])}
@@ -120,7 +120,7 @@ def test_a_client_that_guesses_passwords_cannot_lock_out_applications() -> None:
     )
 
 
-def test_a_login_of_an_unknown_user_takes_as_long_as_that_of_a_known_one() -> None:
+def test_a_login_of_an_unknown_user_computes_a_password_hash_like_that_of_a_known_one() -> None:
     lock_table = LoginsFixture()
     lock_table.check("nobody", PASSWORD)
     assert lock_table.hash_count == 1
@@ -176,7 +176,7 @@ def test_a_login_that_waits_too_long_for_hashing_is_refused() -> None:
 
 
 def count_guesses_in(lock_table: LoginsFixture, seconds: int, address: str = HERE) -> int:
-    """How many wrong passwords one connection can try in this time: it waits for each answer."""
+    """Return how many wrong passwords one connection can try in `seconds`, if it waits for each answer."""
     tries, end = 0, lock_table.world.now_ms + seconds * 1000
     while lock_table.world.now_ms < end:
         found = lock_table.check("default", f"guess {tries}", address)
@@ -256,7 +256,7 @@ def test_user_changes_apply_to_clients_that_are_already_logged_in() -> None:
     assert lock_table.logins.renewed(DEFAULT_LOGIN) == DEFAULT_LOGIN
 
 
-def test_a_user_can_be_changed_while_its_password_is_being_hashed() -> None:
+def test_a_login_fails_if_its_user_is_deleted_while_the_password_is_being_hashed() -> None:
     lock_table = LoginsFixture(held=True)
     found = lock_table.check("shop", PASSWORD)
     lock_table.logins.renew({})
@@ -282,7 +282,9 @@ def test_a_flood_of_wrong_passwords_logs_only_a_few_lines(caplog: pytest.LogCapt
 
 
 @pytest.mark.extended
-def test_the_log_of_a_flood_from_many_addresses_is_bounded_too(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_flood_of_wrong_passwords_from_many_addresses_logs_a_bounded_number_of_lines(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     lock_table = LoginsFixture()
     for number in range(3 * EVENT_KINDS_MAX):
         lock_table.check(f"user{number}\n", "guess", f"10.0.{number >> 8}.{number & 255}:1")

@@ -28,7 +28,7 @@ def test_hedged_requests_stay_below_their_budget_after_the_first_burst() -> None
     assert extra >= 50 + 499
 
 
-def test_a_retry_budget_accumulates_no_more_than_its_maximum() -> None:
+def test_a_token_budget_accumulates_no_more_than_its_maximum() -> None:
     budget = TokenBudget(0.5, 2.0)
     for _ in range(100):
         budget.earn()
@@ -76,7 +76,7 @@ def test_the_background_rate_halves_while_p99_is_high_and_then_recovers() -> Non
 
 
 @pytest.mark.parametrize(("slow", "halves"), [(1, False), (2, False), (3, True)])
-def test_the_background_rate_follows_the_99th_percentile(slow: int, halves: bool) -> None:
+def test_the_background_rate_halves_only_if_at_least_one_percent_of_requests_are_slow(slow: int, halves: bool) -> None:
     load = Load()
     for _ in range(50):
         load.window(2.0, requests=300)
@@ -87,7 +87,7 @@ def test_the_background_rate_follows_the_99th_percentile(slow: int, halves: bool
     assert (load.admission.rate_per_s < before) is halves
 
 
-def test_the_background_rate_stays_at_its_start_value_while_only_the_baseline_is_measured() -> None:
+def test_the_background_rate_stays_at_its_initial_value_until_there_is_background_work() -> None:
     load = Load()
     for _ in range(20):
         load.window(2.0, wanted=0)
@@ -100,7 +100,7 @@ def test_the_background_rate_stays_at_its_start_value_while_only_the_baseline_is
 
 
 def test_latency_noise_does_not_starve_background_work() -> None:
-    """Something else disturbs two windows in five. A cluster's 10,000 hints are still delivered in 10 s."""
+    """Two windows in five are slow for unrelated reasons. A cluster still delivers 10,000 hints in 10 s."""
     load = Load()
     for number in range(200):
         load.window(10.0 if number % 5 < 2 else 2.0)

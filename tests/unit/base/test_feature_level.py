@@ -29,7 +29,7 @@ def feature_levels(cluster):
 
 
 def run_the_previous_release(node):
-    """Have `node` report as Quorate 0.10 does."""
+    """Make `node` report only the lowest feature level as supported, as Quorate 0.10 does."""
     report = node.inspection.report
     node.inspection.report = lambda: {**report(), "feature_level_max": FEATURE_LEVEL_MIN}
 
@@ -38,7 +38,7 @@ def suggests_raising(cluster):
     return any("`quorate level raise`" in line for line in problems_of(cluster.call(cluster.nodes[1].status).document))
 
 
-def test_all_members_use_the_raised_level_and_keep_it():
+def test_a_raised_feature_level_reaches_all_members_and_survives_later_ring_changes():
     cluster = MembershipCluster(4, level=FEATURE_LEVEL_MIN)
     assert feature_levels(cluster) == {FEATURE_LEVEL_MIN} and suggests_raising(cluster)
     assert raise_level(cluster).document["feature_level"] == FEATURE_LEVEL_MAX
@@ -94,7 +94,7 @@ def test_a_ring_of_a_newer_version_is_refused():
         decode_ring_value(encode_metadata(newer, 0))
 
 
-def test_a_data_directory_keeps_its_highest_level_and_refuses_older_versions(tmp_path: Path):
+def test_a_data_directory_keeps_its_highest_feature_level_and_older_releases_refuse_it(tmp_path: Path):
     directory = DataDirectory.open(tmp_path / "n1")
     directory.claim(Identity("c" * 32, "a" * 32, "n1", 1, "rocksdb"))
     directory.require_level(FEATURE_LEVEL_MAX)

@@ -60,7 +60,7 @@ def test_slots_match_the_crc_definition(name: bytes) -> None:
         (b"c:\x00\xff", b"c", b"\x00\xff"),
         (b"{t}:k", b"{t}", b"k"),
         (b"b" * BUCKET_NAME_BYTES_MAX + b":k", b"b" * BUCKET_NAME_BYTES_MAX, b"k"),
-        # No valid bucket: keys of the default bucket, as they are.
+        # A name without a valid bucket prefix is, unchanged, a key of the default bucket.
         (b"alice", b"default", b"alice"),
         (b"", b"default", b""),
         (b":", b"default", b":"),
@@ -68,7 +68,7 @@ def test_slots_match_the_crc_definition(name: bytes) -> None:
         (b"a b\x00:c", b"default", b"a b\x00:c"),
         (b"a\x7f:c", b"default", b"a\x7f:c"),
         (b"b" * (BUCKET_NAME_BYTES_MAX + 1) + b":k", b"default", b"b" * (BUCKET_NAME_BYTES_MAX + 1) + b":k"),
-        # Keys of the default bucket that would otherwise be in another one.
+        # The prefix `default:` is needed for a key of the default bucket that looks like `bucket:key`.
         (b"default:carts:alice", b"default", b"carts:alice"),
         (b"default:default:carts:alice", b"default", b"default:carts:alice"),
         # In all other names, `default:` is part of the key, because the key `alice` is already named `alice`.
@@ -96,7 +96,7 @@ key_names = tricky_names | st.binary(max_size=KEY_BYTES_MAX)
 @examples(30)
 @given(key_names)
 def test_each_key_has_exactly_one_redis_name(name: bytes) -> None:
-    """The key's slot is then the one that cluster clients compute from the name that they send."""
+    """So a key's slot is always the one that cluster clients compute from the name that they send."""
     assert canonical_name(*split_name(name)) == name
 
 

@@ -38,5 +38,5 @@ def test_a_reply_code_can_be_read_from_the_clients_error_message(message, code):
         (("KV.SNAPSHOT", "b", "NOTHING"), ReplyCode.SNAPSHOT_USAGE),
     ],
 )
-def test_the_reply_to_an_unknown_command_has_an_error_code(command, code):
+def test_replies_to_unknown_or_malformed_commands_have_reply_codes(command, code):
     assert code_of(CallerError(Session().error(*command))) is code

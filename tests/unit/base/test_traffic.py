@@ -38,7 +38,7 @@ def test_a_hot_key_that_is_no_longer_used_is_forgotten() -> None:
     assert traffic.hottest(80_000.0) == []
 
 
-def test_small_changes_do_not_displace_large_puts_from_the_traffic_report() -> None:
+def test_many_small_collection_changes_do_not_displace_a_large_put_from_the_traffic_report() -> None:
     traffic = TrafficSampler(0.0)
     for number in range(5 * GROWN_KEYS_MAX):
         traffic.note_write(0, b"b", b"%d" % number, 1, True)

@@ -154,7 +154,9 @@ def test_the_commands_that_status_suggests_succeed_if_tombstones_wait_for_dead_n
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("size", "kind"), [(3, "force"), (5, "leave"), (5, "replace")])
-def test_the_commands_that_status_suggests_succeed_if_a_new_disk_waits_for_a_dead_node(size: int, kind: str) -> None:
+def test_the_commands_that_status_suggests_succeed_if_refilling_a_wiped_node_needs_a_dead_node(
+    size: int, kind: str
+) -> None:
     cluster = MembershipCluster(size, anti_entropy=True)
     cluster.stock()
     cluster.kill(3)
@@ -214,7 +216,9 @@ def test_advice_names_a_host_instead_of_each_of_its_workers() -> None:
     assert "leave" not in removal(members[:4], [3, 4], [3]), "two hosts would remain"
 
 
-def test_force_can_also_be_used_while_a_majority_is_up(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_help_of_force_and_leave_explains_when_to_force_although_a_majority_is_up(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     assert run(["force", "--help"]) == 0
     text = " ".join(capsys.readouterr().out.split())
     assert "Too few nodes would remain for a bucket's n" in text and "Several nodes are lost" in text

@@ -159,7 +159,7 @@ def test_the_keys_command_follows_the_cursor_up_to_the_limit(
     assert len(scripted.commands) == 3
 
 
-def test_the_keys_command_refuses_a_page_that_repeats_itself(node: Callable[..., ScriptedNode]) -> None:
+def test_the_keys_command_fails_if_the_node_returns_the_same_cursor_again(node: Callable[..., ScriptedNode]) -> None:
     assert run(["keys", "b", "--node", node(b"*2\r\n$1\r\nc\r\n*0\r\n").address]) == 1
 
 
@@ -169,7 +169,9 @@ def test_errors_are_printed_as_json_on_request(capfd: pytest.CaptureFixture[str]
 
 
 @pytest.mark.parametrize("address", ["nowhere", "127.0.0.1:0", "127.0.0.1:x"])
-def test_the_error_for_a_malformed_address_names_the_address(address: str, capfd: pytest.CaptureFixture[str]) -> None:
+def test_the_error_for_a_malformed_address_names_the_node_option(
+    address: str, capfd: pytest.CaptureFixture[str]
+) -> None:
     assert run(["get", "b", "k", "--node", address]) == 1
     assert "--node" in capfd.readouterr().err
 
@@ -240,7 +242,9 @@ def test_the_first_usable_node_of_several_is_used(
         assert words in told
 
 
-def test_a_command_honours_its_timeout_option(node: Callable[..., ScriptedNode]) -> None:
+def test_a_put_retries_refusals_only_with_a_timeout_option_and_never_retries_a_lost_reply(
+    node: Callable[..., ScriptedNode],
+) -> None:
     replies = [
         b"$2\r\nc1\r\n",
         b"",
@@ -276,7 +280,7 @@ def test_listed_keys_cannot_inject_terminal_control_codes(
 
 
 @pytest.mark.parametrize("words", ["get b k", "put b k v"])
-def test_the_http_port_is_named_as_the_wrong_port(node, capfd, words) -> None:
+def test_the_error_for_connecting_to_the_http_port_says_that_the_reply_is_http(node, capfd, words) -> None:
     address = node(b"HTTP/1.0 400 Bad Request\r\n\r\n").address
     assert run([*words.split(), "--timeout-ms", "50", "--node", address]) == 5
     assert "the reply is HTTP" in capfd.readouterr().err

@@ -1,4 +1,4 @@
-"""What a new user is likely to type works, or names the right command."""
+"""A command that a new user is likely to guess either works, or gives an error that names the right one."""
 
 from __future__ import annotations
 

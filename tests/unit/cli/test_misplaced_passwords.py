@@ -74,7 +74,7 @@ def test_a_password_given_as_an_option_of_hello_is_not_shown():
     assert SECRET not in Session().error("HELLO", 3, SECRET)
 
 
-def test_a_password_in_the_url_of_an_action_is_not_shown(caplog):
+def test_the_audit_log_shows_no_password_from_the_url_of_a_request(caplog):
     audit = Session().connection.server.logins.audit
     audit.action("ann", "127.0.0.1:1", f"PUT http://ann:{SECRET}@node/buckets/b?password={SECRET}&n=3", "ok")
     assert "node/buckets/b" in caplog.text and SECRET not in caplog.text

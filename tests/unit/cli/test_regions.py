@@ -34,7 +34,7 @@ def test_invalid_ways_to_name_nodes_and_regions_are_refused(
     assert not cluster.sent(b"KV.PLAN")
 
 
-def test_a_region_that_joins_is_named_with_its_nodes(
+def test_the_plan_for_a_joining_region_lists_its_nodes_and_consequences(
     cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
     cluster.consequences = ["us gets a copy of all data"]
@@ -63,7 +63,7 @@ def test_status_shows_how_far_each_region_is_behind_the_others(capfd: pytest.Cap
     assert regions_behind({"regions": REGION_REPORTS}) == ["us is 12.0 min behind eu: 3400 writes wait"]
 
 
-def test_tables_have_no_region_column_with_one_region(capfd: pytest.CaptureFixture[str]) -> None:
+def test_output_has_no_region_column_if_the_cluster_has_only_one_region(capfd: pytest.CaptureFixture[str]) -> None:
     print_regions({"members": []})
     assert capfd.readouterr().out == "" and regions_behind({}) == []
     assert column([{"name": "n1"}, {"name": "n2"}]) == ()

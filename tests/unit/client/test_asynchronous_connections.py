@@ -74,7 +74,7 @@ def test_a_cancelled_request_keeps_its_place_in_the_reply_order() -> None:
     asyncio.run(main())
 
 
-def test_time_limits_are_kept_and_a_late_reply_is_not_mistaken_for_the_next_one() -> None:
+def test_each_request_times_out_at_its_own_limit_and_a_late_reply_is_not_mistaken_for_the_next() -> None:
     async def main() -> None:
         connection, transport = make_fake_connection(Traffic())
         late = connection.send(b"x", 50.0, 1_000.0)
@@ -236,7 +236,7 @@ def test_an_endless_reply_is_cut_off_at_the_size_limit(monkeypatch: pytest.Monke
     asyncio.run(main())
 
 
-def test_a_blocked_connection_accepts_no_more_requests() -> None:
+def test_a_connection_with_a_full_write_buffer_is_not_chosen_for_new_requests() -> None:
     async def main() -> None:
         connection, _ = make_fake_connection(Traffic())
         connection.pause_writing()
@@ -269,7 +269,7 @@ def test_a_call_that_waits_for_an_in_flight_slot_gets_one_or_times_out() -> None
     asyncio.run(main())
 
 
-def test_more_calls_than_may_be_in_flight_are_all_served() -> None:
+def test_calls_beyond_the_in_flight_limit_wait_and_all_succeed() -> None:
     async def main(cluster: FakeCluster) -> None:
         async with quorate.aio.connect(cluster.seeds, timeout_ms=20_000) as db:
             bucket = db.bucket("b")

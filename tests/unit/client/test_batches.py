@@ -75,7 +75,7 @@ def test_an_unknown_outcome_is_reported_and_can_be_retried(play):
     play(scenario, 1)
 
 
-def test_an_outage_stops_a_large_delete_many_after_its_first_batch(play):
+def test_a_large_delete_many_sends_no_more_batches_after_its_first_batch_times_out(play):
     async def scenario(bucket, cluster, _):
         cluster.nodes[0].script = lambda arguments: NEVER_REPLY if arguments[0] == b"KV.DEL" else None
         outcomes = await bucket.delete_many(map(str, range(1000)), timeout_ms=100)

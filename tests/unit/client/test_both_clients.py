@@ -250,7 +250,7 @@ def test_a_client_call_waits_until_an_overloaded_node_recovers(play) -> None:
 
 
 def test_the_clock_offset_is_measured_again_after_clocks_drift_apart(play) -> None:
-    """After one of the machines was suspended, the node considers every write on the connection late."""
+    """If the client's or the node's machine was suspended, the node refuses every write on the connection as late."""
 
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         (node,) = cluster.nodes
@@ -494,7 +494,7 @@ def test_an_update_that_was_not_applied_is_restarted_if_attempts_remain(play) ->
     play(scenario, nodes=1)
 
 
-def test_the_client_reads_admin_documents(play) -> None:
+def test_the_clients_admin_calls_return_the_nodes_documents_and_reject_malformed_ones(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         assert await db.status() == {"nodes": 3}
         assert await db.ring() == cluster.ring

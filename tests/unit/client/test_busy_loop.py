@@ -14,7 +14,7 @@ from tests.unit.client.examples import finish_loop_turn, make_fake_connection
 from tests.unit.client_fakes import FakeCluster, parse_options
 
 TIMEOUT_MS = 4_000
-"""Time enough for thousands of calls on a machine that has other work."""
+"""Long enough for thousands of calls on a busy machine."""
 
 
 def keep_busy() -> None:

@@ -41,7 +41,7 @@ def test_the_client_sends_write_conditions_to_the_node(play) -> None:
     play(scenario)
 
 
-def test_a_retried_conditional_write_fails_if_another_client_was_faster(play) -> None:
+def test_a_retried_if_absent_put_fails_if_another_client_has_written_the_key_meanwhile(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         (node,) = cluster.nodes
         node.script = lambda arguments: CLOSE_CONNECTION if arguments[0] == b"KV.PUT" else None
@@ -76,7 +76,7 @@ def test_an_update_that_always_loses_the_race_gives_up(play) -> None:
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("timeout_ms", [None, 1_000])
-def test_a_contended_update_may_exceed_the_client_timeout_but_not_its_own(play, timeout_ms) -> None:
+def test_a_contended_update_may_outlast_the_default_timeout_but_not_an_explicit_one(play, timeout_ms) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         (node,) = cluster.nodes
         seen: list[int] = []

@@ -75,7 +75,7 @@ def test_a_client_far_from_all_nodes_works_with_default_settings(flavour: str) -
 def test_a_call_retries_at_another_node_in_time_although_its_first_request_is_unanswered(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The silent node's answer is outstanding for much longer than the call's timeout."""
+    """The unanswered request occupies the only in-flight slot for much longer than the call's timeout."""
 
     async def main(cluster: FakeCluster) -> None:
         async with connected_client("async", cluster.seeds, timeout_ms=1_500) as db:
@@ -91,7 +91,7 @@ def test_a_call_retries_at_another_node_in_time_although_its_first_request_is_un
 
 @both_clients
 def test_the_timeout_sent_to_a_distant_node_is_reduced_by_the_round_trip_time(flavour: str) -> None:
-    """Otherwise the node might begin a write that the client has given up, and whose retry another node has done."""
+    """Otherwise the node might start a write after the client has given up on it and retried it at another node."""
 
     async def main(cluster: FakeCluster, addresses: list[str]) -> None:
         async with connected_client(flavour, addresses[0]) as db:
@@ -119,7 +119,7 @@ def test_members_learned_from_a_distant_node_are_suspected_until_they_answer() -
     assert not any(node.suspected for node in router_with_distant_nodes(FAR_MS - 1).nodes.values())
 
 
-def test_a_call_still_has_time_for_a_third_node_after_two_silent_ones_at_any_distance() -> None:
+def test_a_call_has_time_for_a_third_node_after_two_silent_ones_unless_they_are_very_far_away() -> None:
     command = put_command(b"b", "k", b"", 10**18, None, None, None, None, None, False)
     for distance_ms in (0.0, 1.0, 50.0, 150.0, 300.0):
         router = router_with_distant_nodes(distance_ms)

@@ -102,10 +102,10 @@ def test_every_connection_starts_with_a_handshake(flavour: str) -> None:
 
 @both_clients
 @pytest.mark.sources
-def test_a_node_that_was_slow_to_answer_the_handshake_is_asked_once_more(
+def test_the_client_repeats_the_handshake_if_the_node_was_slow_to_answer_it(
     flavour: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The node may have been paused all that time, and would then consider the client's clock slow."""
+    """The handshake measures the clock offset. A node that was paused during it would think the client's clock slow."""
 
     async def main(cluster: FakeCluster) -> None:
         async with connected_client(flavour, cluster.seeds) as db:
@@ -119,7 +119,7 @@ def test_a_node_that_was_slow_to_answer_the_handshake_is_asked_once_more(
 
 
 def answer_after_both_commands(node: FakeNode) -> Callable[..., object]:
-    """A node that keeps its reply to AUTH back until it has been asked for its cluster."""
+    """Return an answer function that withholds the reply to AUTH until the next command, KV.CLUSTER, arrives."""
     usual = node.answer
     kept: dict[Any, object] = {}
 

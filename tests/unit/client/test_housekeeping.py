@@ -197,7 +197,9 @@ def test_an_invalid_ring_is_ignored(reply: object) -> None:
         ("ERR unknown command 'KV.RING'", "not the client port of a Quorate node"),
     ],
 )
-def test_a_refusing_seed_is_reported_and_does_not_prevent_using_a_good_one(error: str, words: str) -> None:
+def test_a_seed_that_refuses_the_client_is_reported_but_does_not_prevent_using_another_seed(
+    error: str, words: str
+) -> None:
     router: Router[Node] = Router(Node)
     refusal = hiredis.ReplyError(error)
     with pytest.raises(CallerError, match=words) as caught:

@@ -1,4 +1,4 @@
-"""The client's locks, on a bucket whose replies get lost."""
+"""The client's locks, against a fake bucket that loses replies."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def test_a_lock_recognises_its_own_write_when_it_retries_after_a_lost_reply() ->
         make_lock(bucket, timeout=0).acquire()
 
 
-def test_a_lock_that_cannot_be_released_expires() -> None:
+def test_leaving_a_with_block_gives_up_the_lock_without_an_error_if_its_release_fails() -> None:
     class Away(OneKeyBucket):
         async def delete(self, name: str, **condition: Any) -> str:
             raise Unavailable("no majority")

@@ -1,4 +1,4 @@
-"""Both clients in a cluster with several regions: they use the nearest, and another one only if it does not answer."""
+"""Both clients in a cluster with several regions: they use the nearest region, and another only if that one is down."""
 
 import asyncio
 from time import monotonic
@@ -26,7 +26,7 @@ both_clients = pytest.mark.parametrize("flavour", ["sync", "async"])
 
 
 def regional_ring(addresses: list[str], cluster_id: str = "c" * 32, per_region: int = 3) -> Ring:
-    """The first nodes are in eu, the next in us, the last in ap."""
+    """Return a ring whose first `per_region` nodes are in eu, the next in us, and the last in ap."""
     members = [
         Member(n, f"{n:032x}", f"n{n}", f"h{n}", "", 1, "", address, "", REGION_NAMES[(n - 1) // per_region])
         for n, address in enumerate(addresses, 1)
@@ -86,7 +86,7 @@ def test_other_regions_are_tried_nearest_first_when_the_clients_own_does_not_ans
     assert router.choose(b"b", sample_put()) is asked[1], "and back once the own region answers"
 
 
-def test_a_call_still_has_time_to_try_the_next_region_after_one_does_not_answer() -> None:
+def test_a_call_still_has_time_to_try_the_next_region_if_no_node_of_its_own_answers() -> None:
     for far_ms in (80.0, 300.0):
         router = measured_router(distances_ms={"eu": 1.0, "us": far_ms})
         remaining_ms, tried = 1_000.0, []

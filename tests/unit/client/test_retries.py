@@ -284,10 +284,10 @@ def test_a_retry_waits_for_a_budget_token_and_a_successful_call_returns_its_toke
     kind_of_call=st.sampled_from(["read", "put", "once"]),
     nodes=st.integers(1, 4),
 )
-def test_the_reported_outcome_matches_what_the_nodes_did(
+def test_a_call_reports_an_unknown_outcome_exactly_if_one_of_its_writes_may_have_been_applied(
     kinds: list[FailureKind], kind_of_call: str, nodes: int
 ) -> None:
-    """Tries all sequences of failures. The outcome is "not done" exactly if no attempt may have been done."""
+    """The attempts fail in a random sequence of ways."""
     command = {"read": sample_get(), "put": sample_put(), "once": bucket_command(b"carts", {"n": 1})}[kind_of_call]
     _, operation = start_operation(command, nodes=nodes)
     made: list[FailureKind] = []
@@ -308,7 +308,7 @@ def test_the_reported_outcome_matches_what_the_nodes_did(
         assert not any(kind in MAY_BE_DONE for kind in made[:-1])
 
 
-def test_a_call_that_times_out_reports_the_earlier_failure_instead_of_its_last_attempt() -> None:
+def test_a_call_that_times_out_reports_its_earlier_failure_instead_of_the_final_timeout() -> None:
     _, operation = start_operation(sample_put(), nodes=1)
     node, limit_ms = next_attempt(operation)
     operation.failed(node, AttemptFailure(FailureKind.NOT_SENT, "it belongs to another cluster"), limit_ms, 1.0)

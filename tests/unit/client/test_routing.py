@@ -139,7 +139,7 @@ def test_the_interval_between_probes_of_a_suspected_node_grows_up_to_a_limit() -
     assert delays[-1] == RECONNECT_DELAY_MAX_MS
 
 
-def test_an_error_reply_shows_that_the_node_is_alive() -> None:
+def test_an_error_reply_does_not_make_the_client_suspect_the_node() -> None:
     router = router_of(ring_of([1, 2, 3]))
     node = next(iter(router.nodes.values()))
     router.failed(node, AttemptFailure(FailureKind.UNAVAILABLE, ""), 125.0, 0.0)
@@ -189,7 +189,7 @@ def test_a_member_with_a_new_address_gets_a_new_connection_and_keeps_its_partiti
     assert all(there in router.replicas(b"b", slot) for slot in range(0, SLOTS, 512))
 
 
-def test_default_quorums_come_from_the_cluster_not_from_its_member_count() -> None:
+def test_the_client_takes_the_default_n_from_the_ring_instead_of_guessing_it_from_the_member_count() -> None:
     router: Router[Node] = Router(Node)
     router.install(ring_of([1]), default_n=1)
     assert len(router.replicas(b"b", 0)) == 1

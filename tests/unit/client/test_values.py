@@ -122,7 +122,7 @@ def test_a_get_result_can_hold_zero_one_or_several_values() -> None:
     assert one.siblings[0].data == b"0" and one.siblings[0].content_type == "application/json"
 
 
-def test_a_result_can_be_passed_to_another_process() -> None:
+def test_a_get_result_can_be_pickled() -> None:
     two = pickle.loads(pickle.dumps(got_of_reply([b"ctx", sibling_rows(b"[1]", b"[2]")], None)))
     assert (two.context, [sibling.value for sibling in two.siblings]) == ("ctx", [[1], [2]])
     assert pickle.loads(pickle.dumps(two.siblings[1])).value == [2]

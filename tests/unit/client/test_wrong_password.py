@@ -78,7 +78,7 @@ def test_a_node_that_lacks_the_new_password_does_not_stop_the_client(flavour: st
 
 
 @both_clients
-def test_a_dead_node_does_not_use_up_the_time_of_a_login(flavour: str) -> None:
+def test_a_silent_seed_does_not_make_connect_wait_for_the_whole_login_timeout(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
         cluster.nodes[0].answer = lambda *_: NEVER_REPLY  # type: ignore[method-assign]
         began = monotonic()
@@ -90,7 +90,7 @@ def test_a_dead_node_does_not_use_up_the_time_of_a_login(flavour: str) -> None:
 
 
 @both_clients
-def test_a_password_that_is_refused_later_is_reported_at_once(flavour: str) -> None:
+def test_calls_fail_immediately_once_all_nodes_refuse_a_password_that_they_accepted_before(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
         async with connected_client(flavour, cluster.seeds, password="secret", timeout_ms=10_000) as db:
             await db.bucket("b").put("k", b"")
@@ -131,7 +131,7 @@ def test_the_rate_limit_on_password_guesses_is_reported_to_the_caller(flavour: s
 def test_a_cli_command_tries_a_wrong_password_once_per_node(
     monkeypatch: pytest.MonkeyPatch, reply: bytes, error: type[Exception], words: str
 ) -> None:
-    # With TLS, session tickets come right after the handshake. They are no reason to connect again.
+    # Pretend that unread data is waiting, as TLS session tickets do after a handshake. The CLI must not reconnect.
     monkeypatch.setattr(Connection, "usable", lambda _: False)
     with FakeCluster(3, password="secret") as cluster:
         for node in cluster.nodes:

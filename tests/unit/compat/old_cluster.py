@@ -1,4 +1,4 @@
-"""Gives a small cluster the stores of a level below 10, at which Paxos ran for each key, and migrates them."""
+"""Rewrites a test cluster's stores to a feature level below 10, where each key had its own Paxos, and migrates them."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def stop_all(cluster):
 
 
 def stop_at(cluster, level):
-    """Stop all members, and leave their stores as that level would have."""
+    """Stop all members, and rewrite their stores to the format of feature level `level`."""
     cluster.apply_tails()
     stop_all(cluster)
     for number in cluster.nodes:

@@ -77,7 +77,7 @@ def test_replicas_converted_from_different_states_merge_as_they_would_have_befor
 
 
 @pytest.mark.parametrize(("seen", "left"), [(1, 3), (2, 2), (3, 1), (4, 0)])
-def test_an_old_context_replaces_only_what_it_covered(seen, left):
+def test_a_put_with_a_format_1_context_replaces_only_the_siblings_that_the_context_covered(seen, left):
     after = put_with_context(convert_and_decode(THREE_SIBLINGS), decode_context(context_token({A: seen})))
     assert sibling_values(decode_record(encode_record(after))) == sorted(
         [b"new", *[b"right", b"middle", b"left"][:left]]
@@ -110,7 +110,7 @@ def test_the_conversion_keeps_ttls_and_tombstones():
     assert [(member_of(one.actor), one.kind, one.expiry_ms) for one in found.siblings] == [(1, 0, 77), (2, 1, 0)]
 
 
-def test_a_member_that_loses_its_disk_starts_above_its_old_epochs():
+def test_a_member_that_loses_its_disk_gets_a_higher_epoch_than_those_in_its_converted_records():
     minted_ms = 1_577_836_800_000 + (format_1.EPOCH >> 17) * 1000
     assert max(map(epoch_of, [one.actor for one in convert_and_decode(THREE_SIBLINGS).siblings])) < first_epoch(
         minted_ms, 0

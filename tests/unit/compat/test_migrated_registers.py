@@ -44,13 +44,13 @@ def values_after_overwrites(cluster):
 
 
 @pytest.mark.parametrize(("level", "size"), [(1, 3), (2, 3), (9, 1), (9, 3), (9, 5)])
-def test_overwrites_survive_the_migration(level, size):
+def test_a_write_after_the_migration_replaces_the_value_from_before_it(level, size):
     cluster = stopped_old_cluster(level, size)
     migrate_members(cluster)
     assert values_after_overwrites(cluster) == {b"new"}
 
 
-def test_overwrites_are_lost_if_the_migration_does_not_raise_the_ring_version():
+def test_writes_after_the_migration_would_be_lost_if_it_did_not_raise_the_ring_version():
     cluster = stopped_old_cluster()
     for number in cluster.nodes:
         state = ledger_of(cluster, number)
@@ -59,7 +59,7 @@ def test_overwrites_are_lost_if_the_migration_does_not_raise_the_ring_version():
     assert values_after_overwrites(cluster) == {b"old"}
 
 
-def test_a_migrated_bucket_serves_nothing_until_a_majority_of_members_runs():
+def test_a_migrated_bucket_is_unavailable_until_a_majority_of_members_is_running():
     cluster = stopped_old_cluster(size=5)
     first, second, third = cluster.preference_list(KEYS[0])[0]
     boot_migrated(cluster, first, second)
@@ -102,7 +102,7 @@ def test_a_lock_has_one_holder_across_the_migration():
 
 
 @pytest.mark.parametrize("holder", [1, 2, 3])
-def test_an_undecided_proposal_does_not_replace_a_later_write(holder):
+def test_a_proposal_left_undecided_by_the_migration_does_not_replace_a_later_write(holder):
     cluster, others = TransactionCluster(), [number for number in (1, 2, 3) if number != holder]
     cluster.client(1).call("SET", "b:x", 1)
     with undecided_at(cluster, holder):

@@ -1,4 +1,4 @@
-"""Members that stopped below the lowest feature level migrate their rings alone, and continue as one cluster."""
+"""Members with an unsupported old feature level each migrate their own ring, and then continue as one cluster."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def test_the_migrated_ring_is_byte_for_byte_stable_across_releases(level, digest
 
 
 def test_a_ring_at_feature_level_1_is_encoded_without_a_level_field():
-    """The cluster file must give the bytes that the founders have stored."""
+    """The ring derived from the cluster file must have the same bytes as the one that the founders stored."""
     first = first_ring(decode_ring_value(MembershipCluster(1).founding), 1)
     assert list(msgspec.msgpack.decode(first.body)) == ["ring", "buckets", "former", "past", "secrets", "users"]
 
@@ -118,7 +118,7 @@ def test_a_ring_that_a_majority_had_accepted_before_the_migration_is_decided():
 @pytest.mark.parametrize("stage", [Stage.READ_OLD, Stage.READ_NEW])
 @pytest.mark.parametrize("regions", [("",), ("east", "west")], ids=["one region", "two regions"])
 @pytest.mark.parametrize("level", [1, 9])
-def test_a_plan_in_progress_finishes_and_keeps_every_write(regions, stage, level):
+def test_a_plan_interrupted_by_the_migration_finishes_and_keeps_every_write(regions, stage, level):
     cluster = MembershipCluster(4 * len(regions), regions=regions)
     configure_bucket(cluster, b"locks", conflicts="none")
     written = [(bucket, key) for bucket in (b"b", b"locks") for key in KEYS[:10]]
@@ -156,7 +156,8 @@ def test_a_level_1_member_of_a_multi_region_cluster_bootstraps_again_after_the_m
     [(1, b"locks", Traces()), (2, b"locks", Traces({b"locks": ANY})), (3, b"locks", Traces()), (2, DEFAULTS, None)],
 )
 def test_the_migration_records_buckets_that_may_hold_unmarked_transactions(level, bucket, traces):
-    """n3 has stopped before the bucket could have transactions, and gets its records later."""
+    """n3 stopped before the bucket could have transactions. It receives the bucket's records later, so it must
+    record the bucket too."""
     cluster = MembershipCluster()
     configure_bucket(cluster, bucket, conflicts="none")
     stop_at(cluster, level)

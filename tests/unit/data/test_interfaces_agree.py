@@ -211,7 +211,7 @@ def test_commands_give_the_same_result_over_the_redis_protocol_http_and_python(
 )
 @pytest.mark.parametrize("conflicts", ["none", "siblings"])
 @pytest.mark.parametrize(("lifetime", "ttl"), [("TTL b:k", 33), ("EXPIRE b:k 33", 23), ("PERSIST b:k", -1)])
-def test_a_write_restarts_the_buckets_ttl_and_keeps_the_keys_own_ttl(
+def test_a_write_restarts_a_ttl_that_comes_from_the_bucket_but_keeps_one_that_was_set_on_the_key(
     command: str, conflicts: str, lifetime: str, ttl: int
 ) -> None:
     node = Node(33, conflicts)
@@ -245,7 +245,7 @@ def test_a_garbage_collection_does_not_use_up_a_scripts_time() -> None:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("write", ["'HINCRBY', KEYS[1], 'n', 1", "'INCR', KEYS[1]", "'RPUSH', KEYS[1], 'e'"])
 @pytest.mark.parametrize("prolongs", [False, True])
-def test_a_script_is_atomic_against_the_expiry_of_its_key(write: str, prolongs: bool) -> None:
+def test_a_key_never_expires_in_the_middle_of_a_script(write: str, prolongs: bool) -> None:
     """Whenever the key expires, each count follows the previous one or starts again, and the key has a lifetime."""
     cluster = SmallCluster(3, defaults=BucketProperties(conflicts="none", strict=True))
     client = ClusterClient(cluster, server_of(cluster, 1))

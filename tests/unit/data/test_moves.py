@@ -32,7 +32,7 @@ def race_commands(cluster: RedisCluster, *lines: str, gap_ms: int = 0) -> list[A
 
 
 def reply_when_interrupted(cluster: RedisCluster, move: str, before: int, meanwhile: str) -> Any:
-    """The reply to `move`, whose requests with the action `before` wait until the commands `meanwhile` are done."""
+    """Run `move`, and return its reply. Before its write with the action `before`, run the commands `meanwhile`."""
     node, held = cluster.nodes[1], []
 
     def put(request: PutRequest, reply: Any) -> None:
@@ -90,7 +90,7 @@ def test_racing_renames_of_a_counter_move_each_increment_once(cluster: RedisClus
         ("SADD b:k m n", "SADD b:k m", "SMEMBERS b:k", [b"m"]),
     ],
 )
-def test_a_rename_removes_only_what_it_has_read(
+def test_a_rename_keeps_changes_to_its_source_key_that_were_made_after_its_read(
     cluster: RedisCluster, write: str, meanwhile: str, read: str, left: Any
 ) -> None:
     cluster.call(1, write)
@@ -125,7 +125,7 @@ def test_a_list_cannot_be_moved_into_an_always_writable_bucket(name: str) -> Non
     assert [cluster.call(1, "LLEN b:k"), cluster.call(1, "EXISTS other:k")] == [1, 0]
 
 
-def test_a_value_moves_between_kinds_of_buckets() -> None:
+def test_a_value_can_be_moved_between_a_conflicts_none_bucket_and_an_always_writable_one() -> None:
     cluster = RedisCluster("conflicts=none")
     assert cluster.call(1, "SADD b:k m; SMOVE b:k other:k m; RENAME other:k b:new") == b"OK"
     assert [cluster.call(1, "EXISTS b:k other:k"), cluster.call(1, "SMEMBERS b:new")] == [0, [b"m"]]
@@ -133,7 +133,9 @@ def test_a_value_moves_between_kinds_of_buckets() -> None:
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("store", ["SINTERSTORE b:k b:k b:other", "SDIFFSTORE b:k b:k b:other"])
-def test_a_store_command_interrupted_by_a_bucket_conversion_can_be_repeated(cluster: RedisCluster, store: str) -> None:
+def test_an_sinterstore_or_sdiffstore_interrupted_by_a_bucket_conversion_can_be_repeated(
+    cluster: RedisCluster, store: str
+) -> None:
     cluster.call(1, "SADD b:k a b; SADD b:other b")
     refusal = reply_when_interrupted(cluster, store, REMOVE, "KV.BUCKET b conflicts=none")
     assert str(refusal).startswith("UNAVAILABLE")

@@ -30,7 +30,7 @@ from tests.unit.table_cluster import TABLE, TableCluster, index, item, values
 SMALL, MEMBERS_PER_KEY = 10, 10
 """The small bucket has 10 keys of each kind, and collections of 100 members."""
 GROWTH_MAX, DEEPER_BYTES = 2.5, 4_000
-"""A tree with ten times as many members is up to two levels deeper."""
+"""How much a read's cost may grow: a factor, plus some bytes, because the larger tree is up to two levels deeper."""
 
 ANY_BUCKET = """
 KV.GET b:k00005; KV.WHERE b:k00005; KV.KEYS b LIMIT 3; KV.KEYS b PREFIX k00005; KV.RANGE b:{t} FROM 00005 LIMIT 3 VALUES

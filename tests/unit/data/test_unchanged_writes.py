@@ -1,4 +1,4 @@
-"""A write that leaves the value unchanged restarts the bucket's `ttl`. If the bucket has none, it aborts no WATCH."""
+"""A write that leaves the value unchanged restarts the bucket's `ttl`. Without a `ttl`, it does not fail a WATCH."""
 
 from __future__ import annotations
 

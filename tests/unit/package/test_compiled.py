@@ -38,7 +38,7 @@ def test_compiled_modules_define_no_msgspec_structs() -> None:
     assert [one.name for one in classes if one.keywords or "Struct" in ast.unparse(ast.List(one.bases))] == []
 
 
-def test_pip_builds_with_every_package_that_compiled_modules_import() -> None:
+def test_the_build_requirements_list_every_package_that_compiled_modules_import() -> None:
     imported = set()
     for node in (node for file in COMPILED_MODULES for node in classes_and_imports(file)):
         if isinstance(node, ast.Import):
@@ -51,12 +51,12 @@ def test_pip_builds_with_every_package_that_compiled_modules_import() -> None:
     assert packages == set(ast.literal_eval(listed)), "correct TYPED_IMPORTS in tools/build_backend.py"
 
 
-def test_modules_with_the_same_base_name_load_from_different_extensions() -> None:
+def test_compiled_modules_with_the_same_base_name_are_in_different_extensions() -> None:
     symbols = {(extension, name.rpartition(".")[2]) for name, extension in _compiled.ENTRY_POINTS.items()}
     assert len(symbols) == len(COMPILED_MODULES)
 
 
-def test_a_build_is_outdated_by_changes_to_any_constant_that_it_inlines() -> None:
+def test_the_build_tracks_every_module_whose_constants_it_inlines() -> None:
     """mypyc writes the value of an imported `Final` constant into the machine code. After a change of the constant
     alone, the old value would go on running."""
     copied = set()

@@ -71,7 +71,7 @@ def test_nodes_with_full_disks_put_back_an_element_whose_client_has_left(pop: tu
 
 
 @pytest.mark.parametrize("full", [1, 2, 3])
-def test_a_store_command_into_its_own_source_works_while_one_nodes_disk_is_full(full: int) -> None:
+def test_sunionstore_into_one_of_its_sources_works_while_the_disk_of_one_node_is_full(full: int) -> None:
     clients = Clients(3, BucketProperties())
     client = clients.client()
     assert client.together(("SADD", "all", "a"), ("SADD", "more", "b")) == [1, 1]

@@ -16,7 +16,7 @@ def node_with(keys):
 
 
 def consume_scan(cluster, scan, on_chunk=lambda chunk: None):
-    """The chunks of a scan, and whether it has ended."""
+    """Run a scan. Returns its chunks, and whether it has finished."""
     chunks, ended = [], []
 
     async def read():
@@ -48,7 +48,7 @@ def test_the_streamer_combines_small_key_ranges_into_one_chunk():
     assert ended and len(chunks) == 1 and keys_in(chunks) == wanted
 
 
-def test_a_damaged_record_is_reported_and_does_not_count_as_a_copy():
+def test_the_streamer_reports_a_damaged_record_instead_of_streaming_it():
     cluster, streamer, everything = node_with([b"good", b"bad"])
     damage_record(cluster, 1, b"bad")
     chunks, _ = consume_scan(cluster, streamer.records([everything]))

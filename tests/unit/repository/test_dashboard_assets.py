@@ -40,7 +40,7 @@ def test_dashboard_scripts_never_insert_text_as_markup_or_load_external_resource
 
 @pytest.mark.extended
 @pytest.mark.needs("biome")
-def test_the_scripts_pass_the_formatter_and_the_linter() -> None:
+def test_the_dashboard_scripts_pass_the_formatter_and_the_linter() -> None:
     command = ["biome", "ci", "--error-on-warnings", "--colors=off"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, f"{done.stdout}{done.stderr}Run `make format`."

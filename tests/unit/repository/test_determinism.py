@@ -155,7 +155,7 @@ def test_node_code_has_no_nondeterministic_iteration_order() -> None:
         ("data", "from random import random"),
     ],
 )
-def test_an_import_with_side_effects_is_detected(layer: str, text: str) -> None:
+def test_the_determinism_check_detects_an_import_with_side_effects(layer: str, text: str) -> None:
     assert len(impure_imports(SourceFile(f"src/quorate/{layer}/x.py", text))) == 1
 
 

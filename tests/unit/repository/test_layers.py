@@ -26,7 +26,7 @@ def test_modules_import_only_from_lower_layers() -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_no_module_or_folder_exceeds_the_size_limit() -> None:
+def test_no_module_has_too_many_imports_and_no_folder_has_too_many_files() -> None:
     files = source_files("src/quorate")
     for file in files:
         ours = {module_of(name) for _, name in imported_modules(file) if name.startswith(f"{PACKAGE}.")}
@@ -47,7 +47,7 @@ def test_protocol_front_ends_leave_all_writes_to_the_data_layer() -> None:
             assert not (isinstance(node, ast.keyword) and node.arg == "changes"), file.path
 
 
-def test_the_store_does_not_import_its_testing_package() -> None:
+def test_the_quorate_package_never_mentions_the_testing_package() -> None:
     """The store names the package neither in an import nor in a string. The command line finds it through entry
     points."""
     assert [file.path for file in source_files("src/quorate") if TESTING_PACKAGE in file.text] == []

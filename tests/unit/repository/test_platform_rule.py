@@ -73,10 +73,10 @@ def test_only_the_platform_module_depends_on_the_system() -> None:
         "host = '127.0.0.2'",
     ],
 )
-def test_a_call_that_is_not_portable_is_detected(text: str) -> None:
+def test_the_portability_check_detects_a_system_specific_call(text: str) -> None:
     assert len(find_violations(SourceFile("src/quorate/server/x.py", text))) == 1
 
 
-def test_portable_calls_are_allowed() -> None:
+def test_the_portability_check_allows_portable_calls() -> None:
     text = "os.open('/process', os.O_DIRECTORY)\nsocket.TCP_NODELAY\nfcntl.flock(3, fcntl.LOCK_EX)\n'127.0.0.1'"
     assert find_violations(SourceFile("src/quorate/server/x.py", text)) == []

@@ -1,7 +1,7 @@
 """Style rules that the linters do not check: small functions, a purpose for each module, no sleeps, no imports of test
 files.
 
-The exceptions are a ratchet: an entry that is no longer needed must go, and a new one needs a reason beside it.
+The lists of exceptions should only shrink: an unused entry must be removed, and a new one needs a reason beside it.
 """
 
 from __future__ import annotations
@@ -119,11 +119,11 @@ def test_the_list_of_style_exemptions_has_no_unused_entry() -> None:
         ("tests/unit/x.py", '"""P."""\nasync def f():\n    await asyncio.sleep(1)\n'),
     ],
 )
-def test_a_style_violation_is_detected(path: str, text: str) -> None:
+def test_the_style_check_detects_each_kind_of_violation(path: str, text: str) -> None:
     assert len(style_violations(SourceFile(path, text))) == 1
 
 
-def test_code_exactly_at_the_style_limits_is_allowed() -> None:
+def test_the_style_check_allows_code_exactly_at_its_limits() -> None:
     function = '"""P."""\ndef f():\n    """Some\n    words."""\n' + "    x = 1\n" * (FUNCTION_LINES_MAX - 1)
     turn = '"""P."""\nasync def f():\n    await asyncio.sleep(0)\n'
     for text in (function, turn, ""):

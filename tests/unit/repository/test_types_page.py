@@ -30,7 +30,7 @@ def text_of(reply: Any) -> str:
 
 
 class PartitionedCluster:
-    """Four nodes, of which three are replicas of `name`. The partition leaves one of them on one side."""
+    """Four nodes, of which three are replicas of `name`. The partition separates one replica from the other two."""
 
     def __init__(self, name: str) -> None:
         self.cluster = SmallCluster(size=4)
@@ -52,7 +52,7 @@ class PartitionedCluster:
         raise AssertionError(f"no reply to {line}")
 
     def example(self, cell: str, node: int) -> None:
-        """Execute a command as the page has it, and check the reply if it shows one."""
+        """Run the command in a cell of the table, and check its reply if the cell shows one."""
         if not cell.strip():
             return
         [(line, expected)] = re.findall(r"^ `([^`]+)`(?: → (.+?))? $", cell)

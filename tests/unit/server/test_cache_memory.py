@@ -62,7 +62,9 @@ def test_available_memory_is_the_cgroup_limit_capped_by_the_machines_memory(tmp_
         ("unreadable", "memory.max"),
     ],
 )
-def test_the_memory_limit_of_the_own_cgroup_or_of_a_parent_applies(tmp_path: Path, line: str, file: str) -> None:
+def test_the_memory_limit_comes_from_the_cgroup_of_the_process_or_from_a_parent_cgroup(
+    tmp_path: Path, line: str, file: str
+) -> None:
     (tmp_path / "own").write_text(f"7:pids:/other\n{line}\n")
     (tmp_path / file).parent.mkdir(parents=True, exist_ok=True)
     (tmp_path / file).write_text("1048576\n")

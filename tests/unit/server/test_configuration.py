@@ -134,7 +134,7 @@ def test_a_secret_can_be_hexadecimal_or_text() -> None:
 
 
 @pytest.mark.parametrize("command", [start_command, up_command])
-def test_an_applications_password_variable_does_not_set_the_clusters_password(
+def test_the_password_variable_of_an_application_user_is_not_used_as_the_cluster_password(
     command: click.Command, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("QUORATE_USER", "shop")

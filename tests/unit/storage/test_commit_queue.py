@@ -49,8 +49,8 @@ def test_writes_of_one_loop_turn_form_one_batch_and_are_readable_immediately() -
     assert bench.engine.get(Space.DATA, b"b") == b"vb"
 
 
-def test_a_sync_is_requested_from_the_engine_even_while_another_is_in_progress() -> None:
-    """The engine combines the syncs that are requested meanwhile, without waiting for the loop to ask again."""
+def test_the_commit_queue_requests_a_sync_even_while_another_is_in_progress() -> None:
+    """The engine merges the syncs requested during a sync, and can then start the next without waiting for the loop."""
     bench = QueueFixture()
     held: list[Callable[[StorageError | None], None]] = []
     bench.engine.held_syncs = held

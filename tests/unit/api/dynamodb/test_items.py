@@ -175,7 +175,7 @@ def test_an_item_and_its_entry_in_a_local_index_share_the_size_limit() -> None:
         cluster.ask("UpdateItem", Key=key, UpdateExpression="SET r = sk")
 
 
-def test_consumed_capacity_follows_the_larger_of_the_old_and_new_item(shared: TableCluster) -> None:
+def test_consumed_capacity_is_based_on_the_larger_of_the_old_and_the_new_item(shared: TableCluster) -> None:
     def units(operation: str, **request: Any) -> float:
         return shared.ask(operation, ReturnConsumedCapacity="TOTAL", **request)["ConsumedCapacity"]["CapacityUnits"]
 

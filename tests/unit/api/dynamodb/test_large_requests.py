@@ -1,4 +1,4 @@
-"""Requests and items with very many values take bounded time and memory, and mean the same as small ones."""
+"""Requests and items with very many values take bounded time and memory, and behave like small ones."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def test_incremental_validation_gives_the_same_result_as_validation_in_one_pass(
 
 
 @pytest.mark.parametrize("slice_bytes", [1, 2, 3, 7])
-def test_the_nesting_check_ignores_the_content_of_strings(monkeypatch, slice_bytes):
+def test_the_json_size_estimate_ignores_punctuation_inside_strings(monkeypatch, slice_bytes):
     monkeypatch.setattr(storage, "_SLICE_BYTES", slice_bytes)
     text = json.dumps(['\\",{[', "\\", '\\\\"', ",,", {"a": 1}]).encode()
     assert steps.finished(storage.estimate_json_size(text)).values == 5
@@ -94,7 +94,7 @@ def test_other_requests_run_while_large_items_are_processed(shared, monkeypatch,
     assert events[:-1] == ["item", "other", "item", "other", "item"]
 
 
-def test_a_page_ends_when_its_items_take_too_much_memory(monkeypatch):
+def test_a_scan_page_ends_when_its_decoded_items_take_too_much_memory(monkeypatch):
     monkeypatch.setattr(limits, "PAGE_DECODED_BYTES_MAX", MIB)
     cluster = TableCluster(1)
     cluster.create()
@@ -104,7 +104,7 @@ def test_a_page_ends_when_its_items_take_too_much_memory(monkeypatch):
     assert [page["Count"] for page in cluster.pages("Scan", **wanted)] == [1, 1, 1, 0]
 
 
-def test_a_batch_that_writes_a_read_only_table_writes_nothing():
+def test_a_batch_that_includes_a_read_only_table_writes_nothing():
     cluster = TableCluster(1)
     for name in (TABLE, "frozen"):
         cluster.create(TableName=name)

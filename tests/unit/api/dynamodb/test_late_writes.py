@@ -1,4 +1,4 @@
-"""Writes that stall: a new stream, feed or index gets them, and they do not fail their own condition."""
+"""A stalled or retried write reaches streams, feeds and indexes added meanwhile, and never fails its own condition."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ REQUEST_BUILDERS: dict[str, Callable[[str], tuple[str, Document]]] = {
 
 
 class StalledStore:
-    """A node whose puts wait until the test sends them."""
+    """Wraps a node, and holds back its first put until the test sends it."""
 
     def __init__(self, node: Any) -> None:
         self._node = node
@@ -119,7 +119,7 @@ def test_a_write_that_stalls_while_a_stream_is_enabled_appears_in_the_stream(fil
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("write", ["put", "delete", "batch"])
 @pytest.mark.parametrize("is_retried", [True, False])
-def test_a_write_that_commits_after_reporting_failure_appears_in_a_stream_enabled_meanwhile(
+def test_a_write_that_reports_failure_but_commits_after_a_stream_is_enabled_appears_in_the_stream(
     filled: TableCluster, write: str, is_retried: bool
 ) -> None:
     replies = interrupt_writes(filled, write)
@@ -250,7 +250,9 @@ def test_a_retry_is_refused_if_an_old_format_stream_record_may_be_its_first_atte
 
 
 @pytest.mark.parametrize("view", ["NEW_IMAGE", "KEYS_ONLY"])
-def test_an_earlier_stream_record_of_the_same_item_does_not_hide_a_late_write(filled: TableCluster, view: str) -> None:
+def test_a_stalled_write_gets_a_stream_record_even_if_the_stream_has_another_for_the_same_item(
+    filled: TableCluster, view: str
+) -> None:
     resume = stall_write(filled, "put")
     arn = filled.ask("UpdateTable", 2, **stream_options(view))["TableDescription"]["LatestStreamArn"]
     filled.ask("PutItem", 2, Item=item(pk="0", n=2))

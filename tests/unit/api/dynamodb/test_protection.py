@@ -1,4 +1,4 @@
-"""Commands on whole buckets respect tables."""
+"""Redis commands on a whole bucket cannot bypass the deletion protection or settings of the table in it."""
 
 from __future__ import annotations
 

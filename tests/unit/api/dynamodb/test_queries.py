@@ -111,8 +111,8 @@ def test_queries_use_an_index_once_background_maintenance_has_declared_it(cluste
 def test_an_item_whose_index_key_changes_appears_once_per_page(
     cluster: TableCluster, monkeypatch: pytest.MonkeyPatch, name: str, listed_max: int, limit: int | None
 ) -> None:
-    """Six items keep changing their positions in the index. With a small `listed_max`, a page can take several
-    listings."""
+    """Six items keep changing their positions in the index. With a small `listed_max`, the node must list the
+    index several times to fill one page."""
     monkeypatch.setattr(index_queries, "LIST_PAGE_KEYS_MAX", listed_max)
     chance = random.Random(name)
     cluster.create({"pk": "S", "sk": "N", "g": "S", "r": "N"}, **INDEXES)
@@ -239,7 +239,7 @@ def test_an_invalid_query_request_is_refused(large: TableCluster, condition: str
         large.ask("Query", KeyConditionExpression=condition, **values(p="p"), **more)
 
 
-def test_a_new_index_leaves_out_items_whose_values_are_too_long_for_keys() -> None:
+def test_a_new_index_leaves_out_items_whose_indexed_attribute_is_too_long_for_a_key() -> None:
     cluster = TableCluster(1)
     cluster.create()
     for size in (2_048, 2_049):

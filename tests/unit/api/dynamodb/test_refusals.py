@@ -139,14 +139,14 @@ NOT_A_NUMBER_MESSAGE = "The parameter cannot be converted to a numeric value"
         ),
     ],
 )
-def test_errors_have_the_messages_of_dynamodb_that_programs_match(
+def test_validation_errors_have_the_same_messages_as_in_dynamodb(
     indexed: TableCluster, operation: str, sent: Any, message: str
 ) -> None:
     with pytest.raises(Refused, match=f"^ValidationException: {message}$"):
         indexed.ask(operation, **sent)
 
 
-def test_subtracting_tiny_numbers_may_give_zero(indexed: TableCluster) -> None:
+def test_subtracting_a_tiny_number_from_itself_gives_zero_instead_of_an_underflow(indexed: TableCluster) -> None:
     tiny = {"ExpressionAttributeValues": {":v": {"N": "1.5e-130"}}}
     reply = indexed.ask("UpdateItem", **KEY, UpdateExpression="SET n = :v - :v", ReturnValues="UPDATED_NEW", **tiny)
     assert reply["Attributes"] == item(n=0)

@@ -57,7 +57,9 @@ class Client:
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("attempts", [(1, 2), (2, 1)])
-def test_a_retry_is_applied_once_both_during_and_after_the_first_attempt(attempts: tuple[int, int]) -> None:
+def test_an_update_is_applied_once_whether_its_retry_arrives_during_or_after_the_first_attempt(
+    attempts: tuple[int, int],
+) -> None:
     client = Client(TableCluster())
     replies = [client.send("x", attempt) for attempt in attempts]
     client.cluster.until(lambda: all(replies))
@@ -134,7 +136,7 @@ def test_a_retry_is_applied_if_the_same_node_refused_the_earlier_attempts(
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("outage_ms", "failures"), [(2_500, False), (12_000, True)])
-def test_an_update_counts_once_if_its_node_is_cut_off_during_the_commit(outage_ms: int, failures: bool) -> None:
+def test_an_update_is_applied_once_if_its_node_is_cut_off_during_the_commit(outage_ms: int, failures: bool) -> None:
     client, keys = Client(cluster := TableCluster()), [str(number) for number in range(12)]
     cluster.ask("DeleteTable")  # Recreate the table, so that its bucket is past its first epoch.
     cluster.create()
@@ -189,7 +191,7 @@ def test_a_retried_transaction_is_applied_once_although_a_clock_is_wrong(
     assert client.count() == 1
 
 
-def test_a_token_cannot_be_reused_for_another_request_for_ten_minutes() -> None:
+def test_a_transaction_token_cannot_be_reused_for_another_request_for_ten_minutes() -> None:
     client = Client(cluster := TableCluster(1))
     statuses = [
         send_transaction(cluster, 1, completions.Attempt(name, False), n) for name, n in [("x", 1), ("y", 1), ("z", 2)]
@@ -199,7 +201,7 @@ def test_a_token_cannot_be_reused_for_another_request_for_ten_minutes() -> None:
     assert (send_transaction(cluster, 1, completions.Attempt("later", is_retry=True)), client.count()) == (200, 2)
 
 
-def test_a_retried_transaction_without_a_token_counts_once() -> None:
+def test_a_retried_transaction_without_a_token_is_not_applied_again() -> None:
     client = Client(cluster := TableCluster())
     for node in (1, 2, 3):  # Nodes 1 and 2 get first attempts, which both apply. Node 3 gets a retry.
         attempt = completions.Attempt("x", is_retry=node == 3)

@@ -82,7 +82,7 @@ def test_a_select_finds_the_same_items_with_any_page_size(filled: TableCluster, 
         assert [one["pk"]["S"] + one["sk"]["N"] for one in found] == expected.split()
 
 
-def test_a_select_reads_only_the_keys_that_it_names(filled: TableCluster) -> None:
+def test_a_select_reads_only_the_key_ranges_in_its_where_clause(filled: TableCluster) -> None:
     statement = "SELECT * FROM things WHERE pk IN ['a', 'c'] AND sk >= 1 AND sk < 2 AND g = 'none'"
     assert "NextToken" in filled.ask("ExecuteStatement", **statement_entry(statement), Limit=2)
     assert "NextToken" not in filled.ask("ExecuteStatement", **statement_entry(statement), Limit=3)
@@ -392,7 +392,7 @@ def test_partiql_and_item_operations_produce_equal_tables_and_streams(seed: int,
         (""". "global" WHERE g = 'x' AND r IN [0, -4]""", "b1 a0"),
     ],
 )
-def test_a_select_reads_only_the_keys_that_it_lists(filled: TableCluster, rest: str, expected: str) -> None:
+def test_a_select_that_lists_exact_keys_reads_no_other_items(filled: TableCluster, rest: str, expected: str) -> None:
     statement, items = f"SELECT pk, sk FROM things {rest}", [item(pk=pk, sk=int(sk)) for pk, sk in expected.split()]
     assert filled.ask("ExecuteStatement", Statement=statement, Limit=len(items))["Items"] == items
     assert run_statement(filled, statement, Limit=1) == items

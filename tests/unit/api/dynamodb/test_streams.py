@@ -45,7 +45,7 @@ def test_a_stream_records_only_real_changes_in_the_chosen_view_type(view: str, i
     assert cluster.records(arn, kind="LATEST") == []
 
 
-def test_a_page_of_records_stays_below_a_megabyte() -> None:
+def test_a_page_of_stream_records_stays_below_a_megabyte() -> None:
     cluster = TableCluster(1)
     arn = cluster.create(**stream_options())["LatestStreamArn"]
     for number in range(3):

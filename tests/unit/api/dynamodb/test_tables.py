@@ -96,7 +96,7 @@ def test_a_node_that_is_cut_off_does_not_claim_that_a_table_is_absent(cluster: T
 
 
 @pytest.mark.extended
-def test_tables_are_created_at_the_same_time_and_each_only_once(cluster: TableCluster) -> None:
+def test_concurrent_create_table_requests_create_each_table_exactly_once(cluster: TableCluster) -> None:
     names = ["a" * 254 + "x", "a" * 254 + "y", "abc"]
     replies = [cluster.send("CreateTable", definition(TableName=name), node) for name in names for node in (1, 2, 3)]
     cluster.until(lambda: all(replies))
@@ -142,7 +142,7 @@ def test_an_added_index_is_active_once_every_node_uses_it(cluster: TableCluster)
     assert status() == "ACTIVE"
 
 
-def test_the_billing_mode_changes_together_with_the_throughput(cluster: TableCluster) -> None:
+def test_changing_the_billing_mode_also_sets_or_clears_the_provisioned_throughput(cluster: TableCluster) -> None:
     cluster.create()
     with pytest.raises(Refused, match="must be specified"):
         cluster.ask("UpdateTable", BillingMode="PROVISIONED")

@@ -72,7 +72,7 @@ def test_a_batch_is_validated_before_any_of_its_items_is_written(cluster: TableC
     assert cluster.items() == []
 
 
-def test_a_batch_returns_items_without_a_majority_as_unprocessed() -> None:
+def test_a_batch_returns_an_item_as_unprocessed_if_most_of_its_replicas_are_down() -> None:
     cluster = TableCluster(5)
     cluster.create()
     keys = [item(pk=str(number)) for number in range(25)]

@@ -128,7 +128,7 @@ def test_the_http_api_returns_the_state_of_the_cluster() -> None:
     run(story)
 
 
-def test_a_replica_that_does_not_answer_is_shown_as_null_not_as_empty() -> None:
+def test_the_hints_report_shows_an_unreachable_node_as_null_not_as_empty() -> None:
     kept = {"bytes": 7, "bytes_max": 99, "homes": {"n3": {"hints": 2, "bytes": 7}}}
     status = {
         "members": [
@@ -180,7 +180,7 @@ def test_one_membership_plan_covers_a_whole_region(kind: Any) -> None:
     run(story)
 
 
-def test_an_impossible_change_gets_409_and_a_malformed_one_400() -> None:
+def test_an_impossible_membership_change_gets_409_and_a_malformed_one_gets_400() -> None:
     async def story(http: Session) -> None:
         assert (await http.post("/v1/cluster/join", {"node": "nobody"})).status == 409
         both = {"node": "n4", "region": "us"}
@@ -233,7 +233,7 @@ def test_a_forced_ring_change_can_be_previewed_and_then_committed() -> None:
     run(story)
 
 
-def test_committing_a_forced_ring_requires_the_same_buckets_to_delete_as_its_preview() -> None:
+def test_committing_a_forced_ring_must_name_the_same_buckets_to_delete_as_its_preview() -> None:
     async def story(http: Session) -> None:
         request = {"lost": ["n2"], "delete_buckets": ["b"]}
         other = (await http.post("/v1/cluster/force", {"lost": ["n2"]})).json()
@@ -260,7 +260,7 @@ def test_a_repair_is_previewed_and_then_committed(fields: dict[str, str], bucket
     run(story)
 
 
-def test_get_requests_change_nothing() -> None:
+def test_a_get_request_cannot_start_an_operator_action() -> None:
     async def story(http: Session) -> None:
         for action in ("join", "leave", "replace", "weight", "relocate", "abort", "force"):
             reply = await http.get(f"/v1/cluster/{action}")
@@ -271,7 +271,7 @@ def test_get_requests_change_nothing() -> None:
     run(story)
 
 
-def test_a_node_that_is_fenced_or_stopping_is_alive_and_not_ready() -> None:
+def test_a_fenced_or_stopping_node_reports_that_it_is_alive_but_not_ready() -> None:
     async def story(http: Session) -> None:
         for path in ("/healthz", "/readyz"):
             assert (await http.get(path)).json() == {"status": "ok"}

@@ -9,7 +9,7 @@ import pytest
 from tests.unit.http_session import KEY, Session, run
 
 
-def test_conditions_need_a_bucket_without_conflicts() -> None:
+def test_a_conditional_write_needs_a_conflicts_none_bucket() -> None:
     async def story(http: Session) -> None:
         context = (await http.put()).headers["Quorate-Context"]
         writes = len(http.store.requests)

@@ -131,7 +131,9 @@ def test_a_save_never_replaces_a_newer_value(conflicts: str) -> None:
 
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
 @pytest.mark.parametrize("kind", ["hash", "sorted-set"])
-def test_a_member_is_changed_only_if_it_is_unchanged_since_it_was_read(conflicts: str, kind: str) -> None:
+def test_a_console_edit_of_a_member_fails_if_the_member_has_changed_since_it_was_read(
+    conflicts: str, kind: str
+) -> None:
     async def story(http: Session) -> None:
         http.store.set_bucket(b"carts", {"conflicts": conflicts}, lambda _: None)
         member = {"action": "set", "type": kind, "name": "milk"}

@@ -1,4 +1,4 @@
-"""Server-sent events outlast polls that fail."""
+"""A stream of server-sent events continues when a poll of the change feed fails."""
 
 from __future__ import annotations
 
@@ -43,7 +43,9 @@ def test_an_event_stream_retries_a_failed_poll_and_ends_only_if_polls_keep_faili
     run(story)
 
 
-def test_only_a_new_event_stream_gets_an_http_error_status(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_poll_gives_503_to_a_new_event_stream_but_200_to_a_resumed_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async def story(http: Session) -> None:
         cursors = fail_polls(monkeypatch, http)
         assert (await http.get(FEED_PATH, Accept="text/event-stream")).status == 503

@@ -53,7 +53,7 @@ def test_requests_for_unknown_host_names_are_refused(host: str | None, status: i
     assert [status_for_host(guard, host), status_for_host(guard, host)] == [status, status]
 
 
-def test_a_node_on_all_interfaces_answers_to_every_address_but_not_to_every_name() -> None:
+def test_a_node_on_all_interfaces_accepts_any_ip_address_as_host_but_not_any_name() -> None:
     guard = HostGuard(["0.0.0.0:7501"], [], protected=True)
     assert status_for_host(guard, "192.0.2.1:7501") == 200
     assert status_for_host(guard, "evil.example") == 421

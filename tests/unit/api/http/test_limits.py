@@ -162,7 +162,7 @@ def test_an_idle_connection_is_closed_and_a_busy_one_is_not() -> None:
     run(story)
 
 
-def test_an_unauthenticated_client_has_a_short_time_limit() -> None:
+def test_a_client_that_does_not_authenticate_soon_is_disconnected() -> None:
     async def story(http: Session) -> None:
         silent, _ = await http.raw(b"")
         known, _ = await http.raw(GET_REQUEST_HEAD + b"Authorization: Bearer sesame\r\n\r\n")

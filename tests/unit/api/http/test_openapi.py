@@ -63,8 +63,7 @@ def test_every_response_has_a_description() -> None:
                     assert list(answer["content"]) == ["application/problem+json"]
 
 
-def test_the_api_includes_every_specified_route() -> None:
-    """The specified routes are listed here by method and path."""
+def test_the_router_has_every_required_route_and_refuses_other_methods() -> None:
     router = Router(ROUTES)
     promised = {
         "/v1/buckets/b/keys/k": "GET HEAD PUT DELETE",
@@ -109,8 +108,7 @@ def test_every_error_that_the_code_raises_is_declared_by_some_route() -> None:
     assert {status for status, _ in PROBLEMS.values()} - declared == {405, 500}
 
 
-def test_response_schemas_have_no_duplicate_field() -> None:
-    """Each type of the OpenAPI document has a unique name, or one would overwrite the other."""
+def test_every_request_and_response_type_has_a_schema_in_the_openapi_document() -> None:
     modules = (documents, buckets, health, operator_actions, core_documents)
     defined = [name for one in modules for name, kind in vars(one).items() if inspect.getmodule(kind) is one]
     kinds = [name for name in defined if name.endswith(("Document", "Request"))]

@@ -25,7 +25,7 @@ FAST_PATH_REQUEST = (
         (f"http://localhost{KEY}?r=x", "localhost", b"400"),
     ],
 )
-def test_the_host_of_an_absolute_url_target_is_the_one_that_is_checked(target, host, status):
+def test_the_host_check_uses_the_host_in_an_absolute_url_instead_of_the_host_header(target, host, status):
     async def story(http):
         await http.put()
         reader, _ = await http.raw(f"GET {target} HTTP/1.1\r\nHost: {host}\r\n\r\n".encode())
@@ -34,7 +34,7 @@ def test_the_host_of_an_absolute_url_target_is_the_one_that_is_checked(target, h
     run(story)
 
 
-def test_oversized_headers_are_refused_before_the_http_library_has_started():
+def test_oversized_headers_are_refused_before_the_connection_is_handed_to_aiohttp():
     async def story(http):
         socket = Socket()
         socket.connect(http.server())
@@ -54,7 +54,7 @@ def test_oversized_headers_are_refused_in_a_pipeline():
     run(story)
 
 
-def test_the_http_librarys_idle_timer_does_not_apply_to_fast_path_requests():
+def test_the_idle_timer_of_aiohttp_does_not_apply_to_fast_path_requests():
     async def story(http):
         reader, writer = await http.raw(b"")
         for _ in range(50):

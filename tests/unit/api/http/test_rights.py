@@ -74,7 +74,7 @@ def test_a_user_can_access_only_permitted_buckets() -> None:
 
 @pytest.mark.parametrize("users", [{}, {"shop": user(read=("carts",)), "eve": user(read=("carts",))}])
 def test_rights_that_are_revoked_while_a_body_arrives_are_enforced(users: dict[str, User]) -> None:
-    """A slow body can take arbitrarily long to arrive."""
+    """A body can take arbitrarily long to arrive, so the rights must be checked again once it is complete."""
 
     async def story(http: Session) -> None:
         http.server.logins.renew({"shop": SHOP_USER, "eve": user(admin=True)})
@@ -120,7 +120,7 @@ def test_each_login_on_a_keep_alive_connection_is_logged(caplog: pytest.LogCaptu
     ]
 
 
-def test_password_guesses_are_answered_with_a_delay() -> None:
+def test_a_flood_of_password_guesses_gets_429_with_a_retry_after_header() -> None:
     async def story(http: Session) -> None:
         for number in range(FAILURES_WITHOUT_DELAY):
             assert (await http.get(Authorization=f"Bearer {number}")).status == 401

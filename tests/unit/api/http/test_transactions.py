@@ -20,7 +20,7 @@ def without_conflicts(http: Session) -> None:
     http.store.without_conflicts(b"carts", b"stock")
 
 
-def test_all_writes_are_done_only_if_all_conditions_hold() -> None:
+def test_a_transaction_applies_its_writes_only_if_all_its_conditions_hold() -> None:
     async def story(http: Session) -> None:
         without_conflicts(http)
         context = (await http.put()).headers["Quorate-Context"]
@@ -72,7 +72,7 @@ def test_an_invalid_transaction_request_writes_nothing(field: str, entry: dict[s
     run(story)
 
 
-def test_a_transaction_with_too_many_bytes_is_refused() -> None:
+def test_a_transaction_with_an_oversized_value_or_body_is_refused() -> None:
     async def story(http: Session) -> None:
         without_conflicts(http)
         for size, status in ((1_001, 400), (1_001 + HTTP_DOCUMENT_BYTES_MAX, 413)):

@@ -373,7 +373,7 @@ def test_large_values_are_streamed_in_both_directions() -> None:
     run(story)
 
 
-def test_too_large_values_are_refused_whether_announced_or_not() -> None:
+def test_an_oversized_value_is_refused_with_or_without_a_content_length() -> None:
     async def pieces() -> Any:
         yield b"x" * VALUE_BYTES_MAX
         yield b"x"
@@ -392,7 +392,7 @@ def test_too_large_values_are_refused_whether_announced_or_not() -> None:
     run(story)
 
 
-def test_a_client_that_expects_100_continue_is_refused_before_it_sends_the_body() -> None:
+def test_an_oversized_put_that_expects_100_continue_is_refused_before_its_body_is_sent() -> None:
     head = b"PUT %b HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\nContent-Length: %d\r\n\r\n"
 
     async def story(http: Session) -> None:

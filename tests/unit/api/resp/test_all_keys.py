@@ -100,7 +100,7 @@ def test_a_flush_stops_when_its_client_disconnects(caplog: pytest.LogCaptureFixt
     assert f"{LIST_PAGE_KEYS_MAX} keys deleted, then: the client closed the connection" in caplog.text
 
 
-def test_a_failed_flush_reports_how_much_was_done(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_failed_flush_reports_how_many_keys_it_deleted(caplog: pytest.LogCaptureFixture) -> None:
     session = session_with_names()
     session.store.mode = "held"
     session.transport.written.clear()

@@ -21,7 +21,7 @@ def cluster() -> RedisServers:
     return servers
 
 
-def test_a_new_cluster_stores_the_as_redis_flag_and_its_defaults(tmp_path: Path) -> None:
+def test_a_new_cluster_stores_the_as_redis_flag_and_the_bucket_defaults_that_it_implies(tmp_path: Path) -> None:
     metadata = decode_ring_value(
         found_cluster("c", [member(1)], NodeConfiguration(partitions=16, as_redis=True)).founding()
     )

@@ -43,7 +43,9 @@ def test_only_one_client_is_told_that_it_deleted_a_key(value: tuple[str, ...]) -
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("collect", [("GETSET", "b:k", "0"), ("GETDEL", "b:k"), ("SET", "b:k", "0", "GET")])
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-def test_repeated_getdels_of_a_counter_return_each_increment_once(collect: tuple[str, ...], conflicts: str) -> None:
+def test_repeatedly_reading_and_resetting_a_counter_returns_each_increment_once(
+    collect: tuple[str, ...], conflicts: str
+) -> None:
     cluster, [collector, *counters] = clients_of_one_node(4)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"conflicts": conflicts}, reply))
     collected = 0
@@ -96,7 +98,7 @@ def test_a_node_that_reaches_no_replica_accepts_additions_but_not_removals() -> 
         ("SADD b:k {}", "SCARD b:new"),
     ],
 )
-def test_a_rename_moves_a_set_and_leaves_members_that_were_added_meanwhile(
+def test_repeated_renames_of_a_key_neither_lose_nor_duplicate_concurrent_additions(
     addition: str, read: str, conflicts: str
 ) -> None:
     cluster, [collector, *adding] = clients_of_one_node(4)

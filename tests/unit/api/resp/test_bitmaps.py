@@ -6,7 +6,7 @@ from quorate.dynamo.ring.buckets import BucketProperties
 from tests.unit.isolated_sessions import Clients
 
 
-def test_concurrent_changes_keep_all_bits_and_the_lifetime() -> None:
+def test_concurrent_bitmap_writes_keep_all_bits_and_the_ttl() -> None:
     clients = Clients(3)
     everyone = [clients.client(node) for node in (1, 2, 3) for _ in range(2)]
     everyone[0].together(("SET", "bits", "", "EX", 1000), ("SET", "none", ""))

@@ -1,4 +1,4 @@
-"""A blocking pop takes nothing for a client that has left or lost its right, whenever that happens."""
+"""A blocking pop loses no element, whenever its client disconnects or loses the right to write the key."""
 
 from __future__ import annotations
 
@@ -132,10 +132,10 @@ def test_an_undelivered_element_is_put_back_despite_a_failed_write(
 @pytest.mark.parametrize("node", [1, 2, 3])
 @pytest.mark.parametrize("pop", ["blpop", "bzpopmin"])
 @pytest.mark.parametrize("lost", [1, 2], ids=["pop", "put back"])
-def test_an_element_is_delivered_once_if_another_client_takes_it_while_an_outcome_is_unknown(
+def test_an_element_is_delivered_once_if_another_client_pops_while_a_pop_or_put_back_is_in_doubt(
     node: int, pop: str, lost: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Two writes get an unknown outcome: a pop that was not applied, or a put-back that was applied."""
+    """One write gets an unknown outcome: either the pop, which was not applied, or the put-back, which was."""
     clients = Clients(3)
     worker, other = clients.client(node), clients.client(node % 3 + 1)
     other.call(*(("ZADD", KEY, 1, "job") if "z" in pop else ("RPUSH", KEY, "job")))
@@ -313,7 +313,7 @@ def test_a_half_close_drops_pipelined_commands_only_if_a_pop_is_blocked_before_t
     assert worker.transport.closed
 
 
-def test_a_client_that_sends_too_much_behind_a_waiting_pop_is_disconnected() -> None:
+def test_a_client_that_pipelines_too_much_after_a_blocked_pop_is_disconnected() -> None:
     """With its input buffer full, the node stops reading, and could no longer notice that the client has left."""
     clients = Clients()
     worker, producer = clients.client(), clients.client()

@@ -90,7 +90,7 @@ def test_replies_cannot_be_turned_off_inside_a_transaction():
     assert result.startswith("EXECABORT")
 
 
-def test_resetstat_restarts_the_counts_of_info():
+def test_config_resetstat_resets_the_counters_that_info_reports():
     client = Clients().client()
     client.together(("GET", "k"), ("GET", "k"), ("SET", "k", 1))
     assert client.call("CONFIG", "RESETSTAT") == b"OK"
@@ -118,6 +118,6 @@ def test_client_list_counts_watched_keys():
     assert [one["watch"] for one in list_clients(client)] == ["2"]
 
 
-def test_info_reports_the_maxmemory_field_that_dashboards_need():
+def test_info_reports_used_memory_and_total_system_memory():
     fields = dict(line.split(b":") for line in Clients().client().call("INFO", "memory").splitlines()[1:])
     assert int(fields[b"total_system_memory"]) > int(fields[b"used_memory"]) > 0

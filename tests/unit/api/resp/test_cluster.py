@@ -160,7 +160,7 @@ def test_the_command_table_reports_the_positions_of_keys() -> None:
     assert b"http" not in table
 
 
-def test_the_subcommands_of_the_redis_command_named_command_work() -> None:
+def test_command_count_list_info_getkeys_and_docs_agree_with_the_command_table() -> None:
     session = Session()
     table = fetch_command_table(session)
     assert session.call("COMMAND", "COUNT") == len(table)

@@ -51,7 +51,7 @@ def test_when_there_are_fewer_jobs_than_workers_the_others_get_none() -> None:
     assert queue.server.database.taken == {}
 
 
-def test_concurrent_set_pops_share_one_write_like_list_pops() -> None:
+def test_concurrent_spops_each_get_a_different_member() -> None:
     queue = JobQueue(WORKERS + 1, ("SADD", "jobs"))
     got = queue.take("SPOP", "jobs")
     assert len(set(got)) == WORKERS and set(got) < set(queue.job_names)

@@ -1,4 +1,4 @@
-"""Commands with a condition, and those that read and then write, in buckets without conflicts."""
+"""Commands with a condition, and those that read and then write, in `conflicts=none` buckets."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ CLIENTS_PER_NODE = 40
 
 
 def replies_of(cluster: SmallCluster, commands: Sequence[Sequence[bytes | str | int]]) -> list[Any]:
-    """Each command is sent by a client of its own, all at the same time, to all nodes in turn."""
+    """Send all commands at the same time, each from its own client, spread over the nodes. Returns the replies."""
     transports = []
     servers = [RespServer(node, cluster.ports[number], cluster.ports[number]) for number, node in cluster.nodes.items()]
     for number, arguments in enumerate(commands):
@@ -227,7 +227,7 @@ def test_conditional_commands_compare_by_value_or_by_digest() -> None:
         ["EXPIRE", "b:k", "1", "NX"],
     ],
 )
-def test_buckets_with_conflicts_refuse_conditions(arguments: list[str]) -> None:
+def test_an_always_writable_bucket_refuses_conditional_commands(arguments: list[str]) -> None:
     session = Session()
     assert "quorate bucket set b conflicts=none" in session.error(*arguments)
     assert session.store.requests == []

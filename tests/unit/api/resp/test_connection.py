@@ -207,7 +207,7 @@ def test_a_large_value_over_a_slow_link_does_not_time_out() -> None:
     assert not session.transport.closed
 
 
-def test_a_partial_command_after_complete_ones_gets_its_own_timeout() -> None:
+def test_the_command_timeout_restarts_with_each_command_of_a_pipeline() -> None:
     session = Session()
     session.receive(b"PING\r\nPI")
     for _ in range(6):

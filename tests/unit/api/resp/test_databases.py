@@ -95,7 +95,7 @@ def with_an_always_writable_bucket(bucket: bytes) -> Client:
     return cluster.client(1)
 
 
-def test_a_copy_to_another_database_runs_in_the_transaction_if_its_target_bucket_allows_it() -> None:
+def test_a_copy_to_a_conflicts_none_database_runs_inside_the_transaction() -> None:
     client = with_an_always_writable_bucket(b"loose")
     assert client.multi([("INCR", "b:x"), ("COPY", "b:x", "loose:y", "DB", 1), ("INCR", "b:x")]) == [1, 1, 2]
     assert client.call("EVAL", "return redis.call('COPY', KEYS[1], 'loose:z', 'DB', 1)", 1, "b:x") == 1

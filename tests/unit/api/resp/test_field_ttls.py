@@ -1,4 +1,4 @@
-"""Fields of hashes expire on their own, in small and large hashes, and take their TTLs along when they are copied."""
+"""Hash fields expire individually, in small and large hashes, and keep their TTLs when the hash is copied."""
 
 from __future__ import annotations
 

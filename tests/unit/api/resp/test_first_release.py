@@ -30,7 +30,7 @@ def sibling_row_after_commands(*lines: str, presumed: int = first_release.UNKNOW
     ],
     ids=" | ".join,
 )
-def test_kv_get_sends_three_fields_per_sibling_to_the_first_releases_client(lines: tuple[str, ...]) -> None:
+def test_kv_get_sends_three_fields_per_sibling_to_a_client_of_the_first_release(lines: tuple[str, ...]) -> None:
     assert len(sibling_row_after_commands(*lines)) == 3
 
 

@@ -14,7 +14,7 @@ from tests.unit.resp_session import Session
 
 
 def time_out(client: Session) -> None:
-    """Time out as Redis's libraries do. The node sees only the end of the input."""
+    """Close the connection, as a Redis client library does on a timeout. The node sees only the end of the input."""
     client.connection.eof_received()
 
 
@@ -28,7 +28,9 @@ def until_ended(cluster: RedisCluster, client: Session) -> None:
 @pytest.mark.sample(2)
 @pytest.mark.parametrize(("creation", "take", "wanted"), TAKES)
 @pytest.mark.parametrize("was_deleted", [False, True])
-def test_a_getdel_that_reaches_its_coordinator_late_removes_nothing(creation, take, wanted, was_deleted) -> None:
+def test_a_getdel_that_reaches_its_coordinator_after_its_client_has_left_removes_nothing(
+    creation, take, wanted, was_deleted
+) -> None:
     cluster = tagged_cluster()
     if was_deleted:
         cluster.call(cluster.first, on_key("SET @ old; FLUSHALL; wait 3000; PING"))
@@ -70,7 +72,7 @@ def test_a_getdel_with_an_unknown_outcome_is_not_completed_for_a_disconnected_cl
     assert cluster.call(cluster.second, on_key("wait 3000; GET @")) == b"5"
 
 
-def test_a_half_closed_client_gets_the_value_of_a_getdel_whose_outcome_was_unknown() -> None:
+def test_a_half_closed_client_gets_an_unknown_error_that_includes_the_value_taken_by_its_getdel() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
     client = start_pop_in_doubt(cluster, "GETDEL @")

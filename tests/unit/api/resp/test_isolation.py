@@ -1,4 +1,4 @@
-"""Transactions in buckets without conflicts: isolated and atomic on one key, with WATCH."""
+"""MULTI and WATCH in `conflicts=none` buckets: a transaction on one key is isolated and atomic."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from quorate.dynamo.ring.buckets import BucketProperties
 from tests.unit.isolated_sessions import Clients
 
 
-def test_a_transactions_commands_on_one_key_become_one_write() -> None:
+def test_other_clients_see_no_intermediate_value_of_a_key_during_a_transaction() -> None:
     clients = Clients(3)
     client, other = clients.client(1), clients.client(2)
     batch = (("MULTI",), ("SET", "k", 1), ("INCR", "k"), ("EXPIRE", "k", 100), ("GET", "k"), ("EXEC",))
@@ -170,7 +170,9 @@ def test_adding_and_then_removing_an_element_counts_as_a_write_for_watch(
         ("KV.PUT", "k", 1, "IF", "ABSENT"),
     ],
 )
-def test_a_node_that_is_not_ready_replies_unavailable_instead_of_a_bucket_kind_error(command: tuple[Any, ...]) -> None:
+def test_a_node_that_is_not_ready_replies_unavailable_instead_of_asking_for_conflicts_none(
+    command: tuple[Any, ...],
+) -> None:
     clients = Clients(defaults=BucketProperties())
     assert clients.client().call(*command).startswith("ERR")
     clients.cluster.nodes[1].view.serves = False

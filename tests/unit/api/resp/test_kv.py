@@ -52,7 +52,7 @@ def test_kv_command_options_are_passed_to_the_store() -> None:
     assert put == PutRequest(b"b", b"k:x", b"v", "", decode_context(context), 3, 60_000, put.operation, 99, strict=True)
 
 
-def test_a_write_whose_condition_is_not_met_is_answered_like_a_get() -> None:
+def test_a_write_whose_condition_is_not_met_returns_the_current_value_and_context() -> None:
     session = Session()
     first = session.call("KV.PUT", "b:k", "1", "IF", "absent")
     assert session.call("KV.PUT", "b:k", "2", "IF", "ABSENT") == session.call("KV.GET", "b:k")
@@ -84,7 +84,7 @@ def test_a_put_of_a_typed_value_can_have_a_condition() -> None:
     assert session.call("KV.PUT", "b:k", '["c"]', *kind, "IF", first)[1][0][0] == b'["b"]'
 
 
-def test_operation_ids_are_equal_exactly_if_their_text_is_equal() -> None:
+def test_two_puts_get_the_same_operation_id_only_if_their_op_options_are_equal() -> None:
     session = Session()
     for operation in ("a", "a", "b"):
         session.call("KV.PUT", "k", "v", "OP", operation)
@@ -195,7 +195,7 @@ def test_kv_cluster_returns_the_clusters_id() -> None:
     assert str(locked.call("KV.CLUSTER")).startswith("NOAUTH")
 
 
-def test_the_ring_is_sent_only_if_it_is_newer_than_the_clients() -> None:
+def test_kv_ring_returns_the_ring_only_if_it_is_newer_than_the_given_version() -> None:
     session = Session()
     assert session.call("KV.RING", 0) is not None
     assert session.raw("KV.RING", 1) == b"$-1\r\n"

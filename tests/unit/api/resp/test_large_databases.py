@@ -45,7 +45,7 @@ def call_and_wait(client: Client, *command: str) -> object:
 
 
 @pytest.mark.extended
-def test_a_flush_drops_only_large_always_writable_buckets_of_its_user_and_database() -> None:
+def test_flushdb_drops_only_the_large_buckets_of_its_database_that_its_user_may_write() -> None:
     clients = Clients(3, ALWAYS_WRITABLE)
     admin, store = client_with_large_buckets(clients), clients.servers[1].store
     clients.servers[2].logins.renew({"shop": user(write=("carts", "sm*"), read=("stock",))})
@@ -99,7 +99,7 @@ def test_dbsize_counts_conflicts_none_keys_that_a_replica_has_missed() -> None:
     assert call_and_wait(client, "DBSIZE") == 2 * LARGE_BUCKET_KEYS + 1
 
 
-def test_a_write_after_a_flush_survives_on_the_other_side_of_a_partition() -> None:
+def test_a_write_made_after_a_flush_on_the_other_side_of_a_partition_survives() -> None:
     clients = Clients(5, ALWAYS_WRITABLE)
     client, cluster = client_with_large_buckets(clients), clients.cluster
     for near in (1, 2, 3, 4):

@@ -34,7 +34,7 @@ def calls_between_pauses(monkeypatch: pytest.MonkeyPatch, owner: type, name: str
     counts, method, pause = [0], getattr(owner, name), Session.pause
 
     def counted(self: Any, *arguments: Any) -> Any:
-        counts[-1] += getattr(self, "workspace", True) is not None  # Other sessions wait for the node.
+        counts[-1] += getattr(self, "workspace", True) is not None  # Count only sessions inside a transaction.
         return method(self, *arguments)
 
     def paused(self: Session, delay_ms: float = 0) -> Any:
@@ -127,7 +127,7 @@ def test_a_pop_or_read_of_many_keys_yields_the_event_loop(name: str, monkeypatch
     ids=lambda words: words[0] if isinstance(words, tuple) else "",
 )
 @pytest.mark.sources
-def test_a_command_on_many_entries_yields_the_event_loop(
+def test_a_command_on_many_stream_entries_yields_the_event_loop(
     words: tuple[object, ...], found: Callable[[Any], int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for module in (stored, groups, group_commands):
@@ -188,7 +188,7 @@ def test_a_pattern_with_many_near_matches_does_not_stall_the_node() -> None:
     ("owner", "name"), [(WaitQueue, "add"), (WaitQueue, "remove"), (blocked.BlockedClient, "_attempt")]
 )
 @pytest.mark.sources
-def test_a_blocking_pop_on_many_keys_registers_them_in_steps(
+def test_a_blocking_pop_on_many_keys_yields_the_event_loop_while_it_starts_and_stops_waiting(
     owner: type, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clients, steps, method = Clients(), [0], getattr(owner, name)

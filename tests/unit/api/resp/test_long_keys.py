@@ -1,4 +1,4 @@
-"""A key that is too long, at each place where a command takes one: there is one reply, and the connection goes on."""
+"""A command with an oversized key, in any argument position, gets one reply, and the connection stays usable."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ COMMANDS_ON_KEYS = [found for found in ALL_COMMANDS.values() if found.first_key 
 
 @pytest.mark.sample(30)
 @pytest.mark.parametrize("found", COMMANDS_ON_KEYS, ids=lambda found: found.name)
-def test_a_long_key_gets_one_reply_and_the_connection_stays_usable(found: Command) -> None:
+def test_a_command_with_an_oversized_key_gets_one_reply_and_the_connection_stays_usable(found: Command) -> None:
     count = max(found.arguments_min, 4)
     for place in range(1, min(count, found.arguments_max)):
         session = Session()

@@ -1,5 +1,5 @@
-"""No script ends the process, or holds the node or its memory for long. Without the safeguards, most of these tests
-would crash the test run."""
+"""No script can crash the process, stall the node or keep its memory for long. Without the safeguards, most of these
+tests would crash the test run."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def test_a_lua_call_with_missing_arguments_does_not_overflow_the_stack():
     assert "named parameters" in client.call("EVAL", body + " " * 300 * KIB, 0)
 
 
-def test_compiling_and_loading_arguments_have_a_time_limit(monkeypatch):
+def test_compiling_a_script_and_loading_its_arguments_each_have_a_time_limit(monkeypatch):
     client, looks = Clients().client(), count()
     digest = client.call("SCRIPT", "LOAD", "return 1")
     monkeypatch.setattr(sandbox, "thread_time", lambda: next(looks) * 0.1)
@@ -182,7 +182,7 @@ def test_runaway_recursion_is_reported_at_the_line_of_the_script():
         "return cmsgpack.unpack('\\220\\255\\255' .. ('\\144'):rep(65535))",
     ],
 )
-def test_a_result_conversion_that_exceeds_memory_fails_only_the_script(small_state, body):
+def test_a_cjson_or_cmsgpack_call_that_exceeds_lua_memory_fails_only_the_script(small_state, body):
     assert small_state.run(small_state.compile(body.encode()), EMPTY_INVOCATION, large_reply)[:2] == (
         False,
         b"ERR not enough memory",
@@ -190,7 +190,7 @@ def test_a_result_conversion_that_exceeds_memory_fails_only_the_script(small_sta
 
 
 @pytest.mark.parametrize("convert", ["cjson.encode(t)", "cmsgpack.pack(t)", "cjson.decode(ARGV[1])"])
-def test_a_long_conversion_of_a_script_result_is_interrupted(convert, monkeypatch):
+def test_a_cjson_or_cmsgpack_call_that_exceeds_the_time_limit_is_interrupted(convert, monkeypatch):
     state, ticks = sandbox.LuaSandbox(), count()
     script = state.compile(
         b"local t = {} for _ = 1, 14 do t = {t, t, t, t} end pcall(function() %b end)" % convert.encode()
@@ -200,7 +200,7 @@ def test_a_long_conversion_of_a_script_result_is_interrupted(convert, monkeypatc
     assert state.run(script, given, large_reply)[:2] == (False, state.LATE)
 
 
-def test_a_table_that_contains_itself_ends_in_an_error_as_in_redis():
+def test_returning_a_lua_table_that_contains_itself_gives_an_error_as_in_redis():
     reply = Clients().client().call("EVAL", "local t = {} t[1] = t return t", 0)
     while isinstance(reply, list):
         (reply,) = reply

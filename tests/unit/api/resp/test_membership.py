@@ -145,7 +145,7 @@ def test_a_node_reports_its_own_id_while_joining_and_after_leaving(number: int) 
         assert session.call("CLUSTER", "MYID") == f"{number:032x}".encode().ljust(40, b"0")
 
 
-def test_the_ring_is_returned_with_the_plan_and_the_defaults() -> None:
+def test_kv_ring_includes_the_running_plan_and_the_default_n() -> None:
     session = Session()
     session.store.data.ring = ring_during_change(session)
     session.store.data.buckets = BucketTable(buckets={b"default": BucketSettings(n=1)})

@@ -11,7 +11,7 @@ from tests.unit.cluster_client import ClusterClient, server_of
 from tests.unit.small_cluster import SmallCluster
 
 LEFT, RIGHT = 1, 5
-"""A node on each side."""
+"""One node on each side of the partition."""
 HEALING_MS = 5_000
 
 
@@ -38,7 +38,7 @@ class Clients:
         self.cluster.world.run(HEALING_MS)
 
     def on_both(self, *arguments: bytes | str | float) -> Any:
-        """The reply that both nodes give."""
+        """Send a command to both nodes, check that their replies are equal, and return the reply."""
         left, right = self.call(LEFT, *arguments), self.call(RIGHT, *arguments)
         assert left == right
         return left
@@ -82,7 +82,7 @@ def test_a_score_increment_on_one_side_survives_a_removal_on_the_other(clients: 
     assert clients.on_both("ZSCORE", "board", "ada") == b"5"
 
 
-def test_the_later_of_two_scores_wins_and_keeps_the_increments_of_both_sides(clients: Clients) -> None:
+def test_the_later_of_two_concurrent_zadds_wins_and_keeps_the_other_sides_increment(clients: Clients) -> None:
     clients.start_partition()
     clients.call(RIGHT, "ZADD", "board", 900, "ada")
     clients.call(RIGHT, "ZINCRBY", "board", 1, "ada")
@@ -91,7 +91,7 @@ def test_the_later_of_two_scores_wins_and_keeps_the_increments_of_both_sides(cli
     assert clients.on_both("ZSCORE", "board", "ada") == b"11"
 
 
-def test_merging_opposite_infinities_gives_a_valid_score(clients: Clients) -> None:
+def test_opposite_infinite_increments_on_the_two_sides_merge_to_a_valid_score(clients: Clients) -> None:
     clients.call(LEFT, "ZADD", "board", 0, "ada", 1, "grace")
     clients.start_partition()
     clients.call(LEFT, "ZINCRBY", "board", inf, "ada")
@@ -109,7 +109,7 @@ def test_members_that_both_sides_remove_are_gone(clients: Clients) -> None:
     assert clients.on_both("ZRANGE", "jobs", 0, -1) == [b"third"]
 
 
-def test_elements_that_both_sides_add_are_counted_once(clients: Clients) -> None:
+def test_a_hyperloglog_counts_an_element_once_if_both_sides_of_a_partition_add_it(clients: Clients) -> None:
     clients.call(LEFT, "PFADD", "visitors", *range(10))
     clients.start_partition()
     assert clients.call(LEFT, "PFADD", "visitors", *range(100)) == 1

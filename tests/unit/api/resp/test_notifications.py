@@ -1,4 +1,4 @@
-"""Keyspace events reach the subscribers of all nodes once. The oracle compares their names with Redis's."""
+"""Keyspace events reach the subscribers of all nodes once. tests/oracle compares their names with Redis's."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def test_keyspace_events_of_writes_through_other_nodes_arrive_in_order(conflicts
         ("none", ["EVAL redis.call('set','k',1);redis.call('publish','c:done',1) 0"]),
     ],
 )
-def test_a_message_does_not_overtake_the_events_of_earlier_writes(conflicts, node, lines):
+def test_a_published_message_does_not_overtake_the_keyspace_events_of_earlier_writes(conflicts, node, lines):
     cluster = RedisServers(conflicts)
     cluster.client(1, "CONFIG SET as_redis yes")
     listener = cluster.client(2, "CONFIG SET notify-keyspace-events EA", "PSUBSCRIBE *")

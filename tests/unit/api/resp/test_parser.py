@@ -66,7 +66,7 @@ def test_malformed_requests_are_refused(data: bytes, message: str) -> None:
 
 
 def test_the_size_limit_applies_to_the_whole_command() -> None:
-    """Each argument is within the bound and all together are not; that is seen before the last one arrives."""
+    """Each argument fits the limit, but their sum does not. The parser notices before the last argument arrives."""
     fitting = command("a" * 30, "b" * 70)
     assert len(parse_commands(fitting, bytes_max=100)) == 1
     with pytest.raises(ProtocolError, match="at most 99 bytes"):
@@ -119,7 +119,7 @@ def test_a_large_argument_in_small_pieces_is_parsed_only_when_complete() -> None
     assert looks <= 3
 
 
-def test_the_parser_reports_when_a_command_has_begun() -> None:
+def test_the_parser_reports_whether_it_holds_an_incomplete_command() -> None:
     parser = RequestParser()
     for piece, begun in [(b"*", True), (b"1\r\n$4\r\nPI", True), (b"NG\r\n", False), (b"PI", True), (b"NG\n", False)]:
         parser.feed(piece)

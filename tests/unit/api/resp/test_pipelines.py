@@ -48,7 +48,7 @@ def test_each_request_of_a_multi_key_command_counts_towards_the_in_flight_limit(
 
 
 @pytest.mark.parametrize("step", range(4))
-def test_a_pipeline_waits_for_an_overloaded_node(step: int) -> None:
+def test_a_pipeline_waits_for_an_overloaded_node_to_recover_instead_of_failing(step: int) -> None:
     session = Session()
     session.call("SET", "c", 0)
     session.replies()
@@ -97,7 +97,7 @@ def test_waiting_for_an_overloaded_node_has_a_time_limit() -> None:
     assert all(isinstance(reply, hiredis.ReplyError) for reply in session.replies())
 
 
-def test_commands_that_are_not_pipelined_or_have_a_time_limit_are_refused_immediately_on_overload() -> None:
+def test_only_an_ordered_pipeline_without_a_timeout_waits_for_an_overloaded_node() -> None:
     session = Session()
     session.store.fail_next = [OVERLOADED_FAILURE]
     assert session.error("SET", "a", 1).startswith("OVERLOADED")

@@ -132,7 +132,7 @@ def test_a_pop_whose_client_has_stopped_waiting_leaves_the_key_unchanged(
     assert "'job'" in str(other.call(*pop.split())) and other.call("EXISTS", KEY) == 0
 
 
-def test_a_client_that_closes_its_side_after_a_pop_gets_the_element() -> None:
+def test_a_client_that_half_closes_its_connection_after_a_pop_still_gets_the_element() -> None:
     worker = TransactionCluster().client(1)
     worker.call("RPUSH", KEY, "job")
     worker.send(("LPOP", KEY))
@@ -209,7 +209,9 @@ def test_a_transaction_that_pops_waits_for_its_outcome_and_runs_once(name: str, 
 
 @pytest.mark.parametrize("done", [False, True])
 @pytest.mark.parametrize("outage_ms", [2_000, limits.ISOLATED_MS_MAX + 2_000])
-def test_transactions_without_pops_wait_only_for_their_time_limit(done: bool, outage_ms: int) -> None:
+def test_a_transaction_without_a_pop_waits_for_its_outcome_only_until_its_time_limit(
+    done: bool, outage_ms: int
+) -> None:
     cluster = TransactionCluster()
     worker, outage = cluster.client(1), Outage(cluster, done)
     worker.send(("EVAL", "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])", 2, "b:one", "b:two"))
@@ -257,7 +259,7 @@ def test_a_pop_waits_through_a_stall_of_the_other_replicas() -> None:
     assert worker.call("LRANGE", KEY, 0, -1) == [b"next"]
 
 
-def test_a_pop_does_not_wait_forever(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_pop_replies_unknown_if_the_outage_outlasts_its_time_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "REQUEUE_MS_MAX", 2_000)
     _, worker, _ = start_pop_in_outage(("LPOP", KEY), done=True)
     assert str(worker.reply()).startswith("UNKNOWN")

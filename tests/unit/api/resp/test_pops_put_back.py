@@ -55,7 +55,7 @@ def size_after_pop_ends(cluster: RedisCluster, client: Session, size: str) -> An
 @pytest.mark.parametrize(("add", "member", "take", "size"), POP_CASES)
 @pytest.mark.parametrize(("origin", "strict"), [("second", "false"), ("fallback", "false"), ("fallback", "true")])
 @pytest.mark.parametrize("count", [1, 2_000])
-def test_an_undelivered_element_is_put_back_regardless_of_when_the_fault_begins(
+def test_an_undelivered_element_is_put_back_whenever_a_node_or_link_fails_during_the_pop(
     add, member, take, size, origin, strict, count
 ) -> None:
     cluster = tagged_cluster(f"strict={strict}")
@@ -79,7 +79,7 @@ def test_an_undelivered_element_is_put_back_regardless_of_when_the_fault_begins(
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("delay_ms", range(6))
-def test_a_node_keeps_an_undelivered_element_through_a_long_partition(delay_ms: int) -> None:
+def test_an_undelivered_element_is_put_back_after_a_long_partition(delay_ms: int) -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
     client = disconnect_during_pop(cluster, cluster.second, "SPOP @")
@@ -153,7 +153,9 @@ def test_putting_back_an_undelivered_element_keeps_a_write_made_since_the_pop(
 @pytest.mark.parametrize("origin", ["second", "fallback"])
 @pytest.mark.parametrize("lifetime", ["PING", "EXPIRE @ 5000"])
 @pytest.mark.parametrize(("then", "wanted"), [("PING", [b"job"]), ("ZADD @ 3 new", [b"job", b"new"])])
-def test_members_that_have_expired_since_the_pop_stay_expired(origin, lifetime, then, wanted) -> None:
+def test_putting_an_element_back_does_not_revive_members_that_have_expired_since_the_pop(
+    origin, lifetime, then, wanted
+) -> None:
     cluster = tagged_cluster("strict=true")
     node = getattr(cluster, origin)
     cluster.call(node, on_key(f"ZADD @ 1 job 2 expired; {lifetime}; wait 10; PING"))

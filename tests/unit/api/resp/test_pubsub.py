@@ -1,4 +1,4 @@
-"""Channels and their subscribers on one node, as Redis serves them."""
+"""Pub/sub on one node behaves as in Redis."""
 
 from __future__ import annotations
 
@@ -213,7 +213,7 @@ def test_an_idle_subscriber_stays_connected() -> None:
     assert other.transport.aborted and not session.transport.closed
 
 
-def test_channels_need_the_rights_of_their_bucket_like_keys() -> None:
+def test_a_channel_needs_the_same_bucket_rights_as_a_key_of_that_name() -> None:
     session = Session(password="sesame")
     session.server.logins.renew({"shop": user(read=("catalog",), write=("carts*",)), "all": user(read=("*",))})
     session.call("AUTH", "shop", PASSWORD)
@@ -244,6 +244,6 @@ def test_a_client_that_loses_the_right_to_a_channel_is_disconnected() -> None:
     assert session.transport.closed
 
 
-def test_pubsub_errors_are_sent_as_separate_replies() -> None:
+def test_subscribe_without_a_channel_returns_an_error() -> None:
     reply = Session().call("SUBSCRIBE")
     assert isinstance(reply, hiredis.ReplyError) and "wrong number of arguments" in str(reply)

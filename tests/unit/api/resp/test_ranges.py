@@ -1,4 +1,4 @@
-"""KV.RANGE over a store in memory: its options, its two forms of reply, its rights and its order."""
+"""KV.RANGE over a store in memory: its options, its replies with and without values, its rights and its order."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ def test_a_range_includes_earlier_writes_of_the_same_connection() -> None:
     assert session.replies() == [b"OK", [b"", event_keys(1)]]
 
 
-def test_cluster_clients_send_a_range_to_the_replicas_of_its_keys() -> None:
+def test_command_info_lets_cluster_clients_route_a_range_by_its_prefix() -> None:
     session = Session()
     [[_, _, _, first, last, step, *_]] = session.call("COMMAND", "INFO", "KV.RANGE")
     assert (first, last, step) == (1, 1, 1)

@@ -39,8 +39,7 @@ def test_every_command_has_a_declared_right() -> None:
     assert [entry.name for entry in on_keys if ("readonly" in entry.flags) == ("write" in entry.flags)] == []
 
 
-def test_the_command_lists_in_this_test_file_cover_every_command() -> None:
-    """Each command that needs an admin, whatever its arguments, is tried below."""
+def test_the_example_operator_commands_include_every_command_that_needs_an_admin() -> None:
     for_admins = {name.upper() for name, need in NEEDS_BY_COMMAND.items() if need in (Need.ADMIN, Need.ACTION)}
     assert for_admins - {words[0] for words in OPERATOR_COMMANDS} == set()
 
@@ -61,7 +60,7 @@ def test_every_user_may_run_the_routing_commands(words: tuple[str, ...]) -> None
 
 @pytest.mark.sample(30)
 @pytest.mark.parametrize("words", key_commands("payroll"), ids=" ".join)
-def test_keys_of_other_buckets_are_forbidden(words: tuple[str, ...]) -> None:
+def test_a_command_on_a_key_of_a_forbidden_bucket_is_refused(words: tuple[str, ...]) -> None:
     """The answer is the same whether the key exists or not, and nothing is done."""
     answers = []
     for exists in (False, True):
@@ -269,7 +268,7 @@ def test_operators_actions_are_logged_with_their_result(caplog: pytest.LogCaptur
     "name", [b":1:alice", b"carts\0:alice", b"carts" + b"x" * 60 + b":alice", b"default:carts:alice", b""]
 )
 def test_a_key_name_without_a_valid_bucket_needs_rights_to_the_default_bucket(name: bytes) -> None:
-    """This also holds if a user's patterns cover the part before the colon, and that part was checked before."""
+    """This holds even if the user's patterns match the part before the colon, and KV.KEYS has just checked it."""
     session = session_of()
     assert isinstance(session.call("KV.KEYS", name.partition(b":")[0]), hiredis.ReplyError)
     for _ in range(2):

@@ -105,7 +105,7 @@ SENDER_BY_STATE: dict[str, Callable[[Session, Words], Any]] = {
 }
 
 
-def test_the_test_covers_every_command_that_needs_a_right() -> None:
+def test_the_list_of_forbidden_commands_includes_every_command_that_needs_a_right() -> None:
     guarded = {entry.name for entry in ALL_COMMANDS.values() if NEEDS_BY_COMMAND.get(entry.name) is not Need.NOTHING}
     assert guarded == {words[0].lower() for words in FORBIDDEN_COMMANDS}
 

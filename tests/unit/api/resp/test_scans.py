@@ -51,7 +51,7 @@ def test_a_node_that_does_not_know_a_cursor_fetches_it_from_its_peers(clients: C
     assert client.call("SPUBLISH", CURSOR_CHANNEL, "forged").startswith("ERR")
 
 
-def test_a_cluster_client_can_get_each_key_once(clients: Clients) -> None:
+def test_a_cluster_client_that_scans_every_node_gets_each_key_once(clients: Clients) -> None:
     everyone = [clients.client(node) for node in (1, 2, 3)]
     for client in everyone:
         client.call("CLIENT", "SETNAME", "shop@slots")

@@ -66,7 +66,7 @@ def test_the_number_and_size_of_cached_scripts_are_limited(monkeypatch: pytest.M
     assert client.call("SCRIPT", "EXISTS", *map(sha1, bodies)) == [1, 0, 1]
 
 
-def test_scripts_need_buckets_without_conflicts() -> None:
+def test_a_script_can_use_only_keys_of_conflicts_none_buckets() -> None:
     plain = Clients(defaults=BucketProperties(n=1, r=1, w=1)).client()
     assert "quorate bucket set carts conflicts=none" in plain.call("EVAL", INCREMENT_SCRIPT, 1, "carts:k", 1)
     assert "quorate bucket set carts conflicts=none" in plain.call("EVAL", "redis.pcall('DEL', 'carts:k')", 0)
@@ -207,7 +207,7 @@ def test_a_script_that_would_run_forever_is_ended_and_the_next_one_runs(endless:
     ],
 )
 def test_a_script_that_exceeds_its_memory_fails_without_ending_the_node(body: str, sizes: list[int]) -> None:
-    """Lua ends the process if it has no memory for its arguments."""
+    """Without a guard, Lua would abort the process if it ran out of memory while loading the arguments."""
     client = Clients().client()
     assert client.call("EVAL", body, 0, *[b"x" * size for size in sizes]).startswith("ERR ")
     assert client.call("EVAL", "return #ARGV[1]", 0, b"x" * (8 << 20)) == 8 << 20
@@ -242,7 +242,7 @@ def test_a_script_that_exceeds_its_memory_fails_without_ending_the_node(body: st
         ("if then", "Error compiling script"),
     ],
 )
-def test_the_sandbox_confines_scripts(body: str, error: str) -> None:
+def test_the_sandbox_refuses_unsafe_lua_code_and_forbidden_commands(body: str, error: str) -> None:
     answer = run_script(body)
     assert answer is None if not error else error in answer
 

@@ -1,4 +1,4 @@
-"""Every node is a Sentinel: all name the same ready node, and announce when that changes."""
+"""Every node acts as a Redis Sentinel: all name the same ready node as the master, and announce a new master."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def test_the_sentinel_master_is_replaced_as_soon_as_its_connection_breaks(cluste
     assert reported_masters(cluster, 2, 3) == [host_and_port_of(2)] * 2
 
 
-def test_an_isolated_node_disconnects_its_sentinel_clients_until_it_returns(cluster):
+def test_an_isolated_node_disconnects_its_clients_and_names_no_master_until_it_reconnects(cluster):
     assert reported_masters(cluster, 3) == [host_and_port_of(1)]
     client = cluster.client(1)
     cluster.isolate(1)
@@ -72,7 +72,7 @@ def test_an_isolated_node_disconnects_its_sentinel_clients_until_it_returns(clus
     assert reported_masters(cluster, 1, 2, 3) == [host_and_port_of(1)] * 3
 
 
-def test_only_the_configured_master_name_is_known(cluster):
+def test_sentinel_commands_accept_only_the_configured_master_name(cluster):
     cluster.servers[2].sentinel.name = "jobs"
     client = cluster.client(2, resp3=False)
     assert client.call("SENTINEL MASTERS") == [client.call("SENTINEL MASTER jobs")]

@@ -75,7 +75,7 @@ def test_commands_are_counted_by_their_outcome() -> None:
     assert "cmdstat_set" not in info_fields(session)
 
 
-def test_the_reported_size_of_a_key_follows_its_contents() -> None:
+def test_memory_usage_reports_about_the_size_of_a_keys_contents() -> None:
     session = Session()
     session.call("SET", "carts:a", b"x" * 1_000)
     session.call("HSET", "carts:b", "one", b"x" * 1_000, "two", b"x" * 1_000)

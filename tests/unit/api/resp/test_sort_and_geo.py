@@ -12,7 +12,7 @@ from tests.unit.isolated_sessions import Clients
 from tests.unit.user_examples import PASSWORD, user
 
 
-def test_the_ranges_of_a_geo_search_cover_its_area_at_the_edges_of_the_map():
+def test_the_score_ranges_of_a_geo_search_cover_its_whole_area_even_at_the_edges_of_the_map():
     random, inside = Random(1), 0
     for _ in range(300):
         center = geo.Point(random.choice((-180, 179.99, 0, 180)), random.choice((-85.05, -60, 0, 85.05)))

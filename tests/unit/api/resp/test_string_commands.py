@@ -84,7 +84,7 @@ def test_set_accepts_a_ttl(options: list[Any], milliseconds: int) -> None:
 
 @pytest.mark.parametrize("option", ["EX", "px", "Ex", "EXAT", "GET"])
 def test_set_parses_a_ttl_the_same_way_with_and_without_other_options(option: str) -> None:
-    """With one option, SET takes a shorter path."""
+    """A SET with only one option takes a fast path, which has its own parser."""
     for amount in ["1", "999999999", "9999999999", "0", "007", "-1", "+1", "1_0", "1.5", " 1", ""]:
         alone, with_get = Session(), Session()
         replies = alone.raw("SET", "k", "v", option, amount), with_get.raw("SET", "k", "v", option, amount, "GET")

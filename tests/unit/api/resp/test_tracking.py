@@ -20,7 +20,7 @@ TRACKING_ON = "CLIENT TRACKING ON"
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
-def test_a_tracked_key_is_invalidated_once_after_it_was_read(conflicts: Any) -> None:
+def test_a_tracked_key_is_invalidated_only_by_the_first_write_after_each_read(conflicts: Any) -> None:
     cluster = RedisServers(conflicts)
     reader, writer = cluster.client(1, TRACKING_ON), cluster.client(2)
     for write in (

@@ -1,4 +1,4 @@
-"""MULTI and EXEC, as Redis answers them."""
+"""MULTI and EXEC give the same replies as in Redis."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ def test_a_long_transaction_has_no_more_requests_in_flight_than_a_pipeline() -> 
     assert session.replies()[-2:] == [[b"OK"] * count, b"PONG"]
 
 
-def test_a_half_close_or_a_stopping_node_does_not_split_a_transaction() -> None:
+def test_a_half_close_after_exec_does_not_cut_the_transaction_short() -> None:
     session = Session()
     session.store.mode = "held"
     count = 2 * limits.PIPELINE_REQUESTS_MAX
@@ -173,7 +173,7 @@ def test_each_command_needs_its_right_when_it_is_queued() -> None:
 
 
 def test_each_command_needs_its_right_again_when_it_runs() -> None:
-    """Changing the users between queueing and EXEC does not abort the transaction."""
+    """If a right is revoked between queueing and EXEC, only the commands that need it fail."""
     session = Session(password="sesame")
     session.server.logins.renew({"shop": user(write=("carts",))})
     session.call("AUTH", "shop", PASSWORD)

@@ -1,4 +1,4 @@
-"""Blocking commands wake on the write, through any node, and in the order of their arrival."""
+"""A write through any node wakes the clients that are blocked on its key, in the order of their arrival."""
 
 from __future__ import annotations
 
@@ -132,7 +132,7 @@ def replicas_of(clients: Clients, key: bytes) -> tuple[int, ...]:
     return view.placements[partition_of(view, b"default", key)].read_replicas
 
 
-def test_blocked_clients_cost_little_however_many_there_are() -> None:
+def test_many_clients_blocked_on_one_key_cause_only_one_read_per_renewal_interval() -> None:
     clients = Clients(3)
     for _ in range(20):
         clients.client().send(("BLPOP", "jobs", 0))

@@ -80,7 +80,7 @@ def test_a_bucket_change_explains_its_effect_on_siblings(
         (["empty", "conflicts=none"], [], True),
     ],
 )
-def test_siblings_are_dropped_only_after_confirmation(
+def test_bucket_set_asks_for_confirmation_before_a_change_that_drops_siblings(
     arguments: list[str], answers: list[str], changes: bool, cluster: ScriptedBuckets, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     left = answers.copy()
@@ -91,7 +91,7 @@ def test_siblings_are_dropped_only_after_confirmation(
     assert not left
 
 
-def test_the_command_waits_for_a_change_that_moves_data(
+def test_bucket_set_waits_for_a_change_that_moves_data(
     cluster: ScriptedBuckets, capfd: pytest.CaptureFixture[str]
 ) -> None:
     cluster.property_replies = [
@@ -143,7 +143,7 @@ def test_an_aborted_change_is_reported_as_a_failure(
     assert "was aborted" in capfd.readouterr().err
 
 
-def test_the_command_waits_for_another_change_in_progress_but_fails_on_invalid_input(
+def test_bucket_set_waits_for_another_change_in_progress_but_fails_on_invalid_input(
     cluster: ScriptedBuckets, capfd: pytest.CaptureFixture[str]
 ) -> None:
     cluster.property_replies = [
@@ -172,7 +172,7 @@ def test_the_bucket_command_shows_the_defaults(cluster: ScriptedBuckets, capfd: 
     assert cluster.nodes[0].commands == [[b"KV.DEFAULTS"]]
 
 
-def test_a_property_that_is_set_to_its_usual_value_is_confirmed(cluster, capfd) -> None:
+def test_bucket_set_prints_a_property_even_if_it_was_set_to_its_default_value(cluster, capfd) -> None:
     assert run_bucket_command(cluster, "set", "carts", "conflicts=siblings", "placement=spread") == 0
     out, err = capfd.readouterr()
     assert "placement=spread" in out.splitlines() and "lww" not in err

@@ -26,12 +26,14 @@ from quorate.cli.import_export.exporter import Exporter
          b'{"key":"a","siblings":[{"content_type":"t/p","value":"1"},{"content_type":"t/p","value":"2"}]}\n'),
     ],
 )  # fmt: skip
-def test_lines_of_an_export_can_be_read_by_other_programs(key: bytes, values: list[Value], line: bytes) -> None:
+def test_each_line_of_an_export_is_a_json_object_with_a_key_and_its_values(
+    key: bytes, values: list[Value], line: bytes
+) -> None:
     assert write_line(key, values) == line
 
 
 class FakeSource:
-    """A bucket with the keys 0 to 99 on pages of 30. Those that end in 7 were deleted, and key 50 is `bad`."""
+    """A bucket with the keys 0 to 99 on pages of 30. Those that end in 7 were deleted, and with `bad`, key 50 fails."""
 
     def __init__(self, bad: bool) -> None:
         self.bad = bad

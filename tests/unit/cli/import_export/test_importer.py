@@ -29,7 +29,7 @@ class Killed(Exception):
 
 
 class FakeSink:
-    """Records all puts, and applies to the n-th put the fault in `faults`."""
+    """Records all puts. The n-th put raises `faults[n]`, if there is one."""
 
     def __init__(self, faults: dict[int, Exception] | None = None) -> None:
         self.rows: dict[bytes, dict[int, Value]] = {}
@@ -190,7 +190,7 @@ def test_an_import_waits_for_an_unreachable_cluster(tmp_path: Path) -> None:
     assert all(len(found) == 1 for found in sink.operation_ids_by_row.values())
 
 
-def test_the_import_gives_up_after_its_timeout_and_keeps_the_journal(tmp_path: Path) -> None:
+def test_an_import_gives_up_after_its_timeout_and_keeps_the_journal(tmp_path: Path) -> None:
     body = sample_file_body(20, {0})
     sink = FakeSink({n: Unavailable("no node answers") for n in range(6, 100_000)})
     with pytest.raises(Unavailable, match="nothing succeeded for 0 s; the last error: no node answers"):
@@ -258,7 +258,7 @@ def test_a_journal_that_cannot_be_written_stops_the_import(tmp_path: Path) -> No
         open_journal(tmp_path / "absent", b"").save()
 
 
-def test_operation_ids_have_nineteen_digits_and_tell_values_apart() -> None:
+def test_each_imported_value_gets_a_unique_operation_id_of_nineteen_digits() -> None:
     ids = [operation_id(run, line, index) for run in ("a", "b") for line in range(100) for index in range(3)]
     assert len(set(ids)) == 600
     assert all(len(str(each)) == 19 and each < 2**63 for each in ids)

@@ -19,7 +19,7 @@ REPLICA_INFO = {"role": "slave", "master_link_status": "up", "slave_repl_offset"
 
 
 class ScriptedRedis(Server):
-    """Reports `states` in turn, the last one for ever, and answers commands from `replies`."""
+    """Answers INFO with `states` in order, and repeats the last. Answers other commands from `replies`."""
 
     def __init__(self, *states, replies=()):
         self.name, self.states, self.replies, self.sent_pipelines = "Redis", list(states), dict(replies), []

@@ -87,7 +87,7 @@ def test_a_pipe_is_read_like_a_file() -> None:
         (b"REDIS0011\xfa", "redis://", None),
     ],
 )
-def test_a_file_with_an_ambiguous_encoding_is_refused(
+def test_a_file_with_an_ambiguous_or_unsupported_format_is_refused_with_advice(
     tmp_path: Path, data: bytes, advice: str, layout: dict[str, Any] | None
 ) -> None:
     with pytest.raises(CallerError, match=advice):

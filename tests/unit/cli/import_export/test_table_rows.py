@@ -89,7 +89,9 @@ def test_rows_that_are_not_items_are_rejected_one_by_one(target):
         ),
     ],
 )
-def test_importing_a_file_that_holds_no_table_items_into_a_table_is_refused(target, table, body, key_field, cause):
+def test_an_import_into_a_table_is_refused_if_the_file_or_the_table_is_unsuitable(
+    target, table, body, key_field, cause
+):
     with pytest.raises(CallerError, match=cause):
         read_rows_to_add(target(table), "f", body, key_field)
 

@@ -22,7 +22,7 @@ pytestmark = pytest.mark.sources
 
 
 class SimulatedAccess:
-    """Replaces the command line's access to the cluster. `meanwhile(command)` runs before each command."""
+    """Replaces the command line's access to the cluster. Tests inject faults through `before_each_command`."""
 
     password = None
 
@@ -88,7 +88,7 @@ def test_an_export_takes_a_new_snapshot_at_another_node_if_its_snapshot_is_lost(
     assert sum(found.values()) == 200 and found[b"x"] < 95
 
 
-def test_an_export_without_a_majority_suggests_the_option_that_helps(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_export_without_a_majority_suggests_accept_partial_transactions(monkeypatch: pytest.MonkeyPatch) -> None:
     scene = SimulatedAccess(monkeypatch)
     scene.cluster.kill(2)
     scene.cluster.kill(3)
@@ -116,7 +116,9 @@ def test_an_export_is_refused_if_the_cluster_cannot_take_snapshots(monkeypatch: 
 
 
 @pytest.mark.parametrize("reply", ["ERR unknown command 'KV.SNAPSHOT'", "ERR KV.SNAPSHOT takes a bucket, and OPEN"])
-def test_a_node_of_an_earlier_release_is_refused(monkeypatch: pytest.MonkeyPatch, reply: str) -> None:
+def test_a_snapshot_export_fails_if_the_node_is_too_old_for_snapshots(
+    monkeypatch: pytest.MonkeyPatch, reply: str
+) -> None:
     def refuse(words: tuple[Any, ...]) -> None:
         raise reply_error(reply)
 

@@ -1,4 +1,4 @@
-"""`quorate staleness` and its line in `quorate status`: nothing is promised that was not measured."""
+"""`quorate staleness`, and its line in `quorate status`, never claim more freshness than was measured."""
 
 from __future__ import annotations
 
@@ -107,7 +107,9 @@ def node(request: pytest.FixtureRequest) -> ScriptedNode:
     return found
 
 
-def test_each_combination_of_r_and_w_has_a_row(node: ScriptedNode, capfd: pytest.CaptureFixture[str]) -> None:
+def test_the_staleness_table_has_a_row_for_each_combination_of_r_and_w(
+    node: ScriptedNode, capfd: pytest.CaptureFixture[str]
+) -> None:
     assert run(["staleness", "--node", node.address]) == 0
     out = capfd.readouterr().out
     assert "n2 has timed 12000 writes and 800 reads of others in the last 75 s" in out

@@ -1,4 +1,4 @@
-"""`quorate status` shows a host with several workers on one line, and a single node unchanged."""
+"""`quorate status` shows one line for each node, or for each host with several workers."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def request_statistics(ok: int, failed: int, p99: float | None) -> dict[str, Any
     return {"requests": {"get": results, "put": results}, "latency_ms": {"get": latency, "put": latency}}
 
 
-def test_a_node_without_workers_is_shown_unchanged() -> None:
+def test_the_status_row_of_a_node_without_workers_shows_its_own_figures() -> None:
     assert row_texts("n1", [member_status("n1", 7401, **request_statistics(5, 1, 0.5))], {"n1": peer_health()}, 32) == [
         "n1", "up", "up, 0.5 ms", "50%", "3", "2", "0.5", "0.5", "25.0%", "6", "6", "1 of 10",
         "all within 5 s", "1.7 min", "50/s", "127.0.0.1:7401",
@@ -82,7 +82,7 @@ def test_a_dead_worker_is_not_hidden_by_the_other_workers_of_its_host() -> None:
     assert found["hints"] == "3", "of those that say anything"
 
 
-def test_each_host_has_one_line_unless_workers_are_requested() -> None:
+def test_status_shows_one_line_per_host_unless_each_worker_is_requested() -> None:
     members = [
         member_status("n1.1", 7401),
         member_status("n2", 7402),

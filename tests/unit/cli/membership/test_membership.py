@@ -141,9 +141,7 @@ def test_an_aborted_plan_is_distinguished_from_a_completed_one(
     assert "plan p1 was aborted" in capfd.readouterr().err
 
 
-def test_the_command_waits_for_a_change_in_progress(
-    cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
-) -> None:
+def test_join_waits_for_another_change_in_progress(cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]) -> None:
     cluster.transfers = [report_with_plan(2, "other"), report_with_plan(3, "other", "read new"), report_without_plan(4)]
     cluster.version = 4
     cluster.after_commit = [report_with_plan(5, "p4"), report_without_plan(7)]
@@ -172,7 +170,7 @@ def test_the_plan_is_made_again_if_the_ring_changes_before_the_commit(
     assert "planning again" in capfd.readouterr().err
 
 
-def test_a_join_waits_for_a_competing_change_that_its_node_sees_late_and_replans(cluster: ScriptedCluster) -> None:
+def test_join_plans_again_after_a_competing_change_that_its_node_reports_only_late(cluster: ScriptedCluster) -> None:
     """Two operators act at once. The second waits for the first, and then plans again."""
     cluster.after_commit = [report_with_plan(4, "p3"), report_without_plan(6)]
     cluster.transfers = [
@@ -203,7 +201,7 @@ def test_a_permanently_refused_commit_ends_the_command(
     assert "no candidate" in capfd.readouterr().err
 
 
-def test_the_command_follows_a_plan_that_has_already_begun(
+def test_join_follows_its_plan_if_the_commit_reports_that_it_has_already_begun(
     cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
     begin = cluster.commit
@@ -236,7 +234,7 @@ def test_an_outdated_progress_report_from_another_member_is_ignored(cluster: Scr
     assert len(cluster.transfers) == 1, "steady before the plan had begun does not end it"
 
 
-def test_the_command_looks_up_the_result_of_a_commit_with_an_unknown_outcome(
+def test_join_looks_up_the_result_of_a_commit_with_an_unknown_outcome(
     cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
     begin = cluster.commit
@@ -360,7 +358,9 @@ def test_the_force_command_does_not_prompt_if_it_would_be_refused(
     assert cluster.sent(b"KV.FORCE") == [[b"KV.FORCE", b'["n2"]', b"PREVIEW"]]
 
 
-def test_the_remedy_option_of_force_is_sent_to_the_node(cluster: ScriptedCluster) -> None:
+def test_force_and_leave_send_their_delete_bucket_and_partial_transaction_options_to_the_node(
+    cluster: ScriptedCluster,
+) -> None:
     options = ("--delete-bucket=b", "--delete-bucket", "c", "--accept-partial-transactions")
     remedy = {"delete_buckets": ["b", "c"], "accept_partial_transactions": True}
     assert run_command(cluster, "force", "--yes", "--lost", "n2", *options) == 0

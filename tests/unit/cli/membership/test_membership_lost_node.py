@@ -9,7 +9,7 @@ from quorate.cli.membership import changes
 from tests.unit.cli.scripted_cluster import ScriptedCluster, report_with_plan, report_without_plan, run_command
 
 
-def test_the_command_keeps_following_a_plan_after_the_contacted_node_dies(
+def test_leave_keeps_following_its_plan_after_the_contacted_node_dies(
     cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
     cluster.after_commit = [
@@ -33,7 +33,7 @@ def test_the_command_keeps_following_a_plan_after_the_contacted_node_dies(
     assert "done: n1 leaves" in capfd.readouterr().out
 
 
-def test_the_command_continues_if_the_contacted_node_dies_before_the_plan_starts(
+def test_join_continues_if_the_contacted_node_dies_before_the_plan_starts(
     cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
     cluster.after_commit = [report_with_plan(2, "p1"), report_without_plan(4)]
@@ -43,7 +43,7 @@ def test_the_command_continues_if_the_contacted_node_dies_before_the_plan_starts
     assert "done: n4 joins" in capfd.readouterr().out
 
 
-def test_the_command_continues_if_the_contacted_node_dies_during_the_prompt(
+def test_join_continues_if_the_contacted_node_dies_during_the_prompt(
     cluster: ScriptedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """No request reached the dead node, so the command starts the plan through another member."""
@@ -62,7 +62,7 @@ def test_the_command_continues_if_the_contacted_node_dies_during_the_prompt(
 
 
 @pytest.mark.parametrize(("begun", "others"), [(True, True), (False, True), (False, False)])
-def test_the_command_continues_if_the_contacted_node_dies_during_the_commit(
+def test_join_finishes_or_reports_an_unknown_outcome_if_the_contacted_node_dies_during_the_commit(
     cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str], begun: bool, others: bool
 ) -> None:
     """The error must not advise starting a cluster, because the other nodes know the outcome."""
@@ -82,7 +82,7 @@ def test_the_command_continues_if_the_contacted_node_dies_during_the_commit(
     assert "done: n4 joins" in said.out if begun else "the command may have taken effect" in said.err
 
 
-def test_the_command_reports_when_no_node_is_left_to_follow_the_plan(
+def test_transfers_watch_exits_as_unavailable_if_no_node_is_left_to_ask(
     cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(cluster_link, "RECONNECT_TIMEOUT_S", 0.0)

@@ -43,7 +43,7 @@ def test_long_lists_of_partitions_are_shortened() -> None:
     assert len(wait) < 120
 
 
-def test_the_description_of_a_finished_change_is_derived_from_the_member_list() -> None:
+def test_the_member_list_shows_whether_a_membership_change_has_taken_effect() -> None:
     def members(**sides: str) -> dict[str, Any]:
         return {"members": [{"name": name, "id": name * 2, "side": side, "weight": 2} for name, side in sides.items()]}
 

@@ -84,7 +84,7 @@ def test_a_different_or_excessive_number_of_workers_is_refused(tmp_path: Path) -
     assert not (tmp_path / "many").exists()
 
 
-def test_a_password_is_kept_and_can_be_changed(tmp_path: Path) -> None:
+def test_a_local_cluster_keeps_its_password_until_a_new_one_is_given(tmp_path: Path) -> None:
     plan_on_free_ports(tmp_path, nodes=1, password="one")
     assert plan_cluster(tmp_path).cluster.password == "one"
     assert plan_cluster(tmp_path, password="two").cluster.password == "two"
@@ -105,7 +105,7 @@ def test_the_error_for_a_missing_cluster_file_suggests_the_newest_copy_that_a_no
 
 
 def test_no_cluster_is_created_over_nodes_that_lost_their_cluster_file(tmp_path: Path) -> None:
-    """A missing file must not turn members into a new cluster."""
+    """Otherwise `quorate up` would create a new cluster on top of the data of the old one."""
     plan = plan_on_free_ports(tmp_path, nodes=1, partitions=16)
     directory = DataDirectory.open(tmp_path / "n1")
     configuration = NodeConfiguration(name="n1", cluster=str(plan.cluster_path))

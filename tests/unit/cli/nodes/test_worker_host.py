@@ -1,4 +1,4 @@
-"""The options with which a host starts its workers, and the mistakes that it refuses first."""
+"""The options with which a host starts its workers, and the invalid ones that it refuses before starting any."""
 
 from __future__ import annotations
 
@@ -116,7 +116,7 @@ def test_a_host_restarts_with_its_existing_workers(tmp_path: Path, made: list[Wo
         host_in(tmp_path, made, new_cluster=True)
 
 
-def test_a_host_start_that_died_before_creating_the_cluster_can_be_repeated(
+def test_starting_a_host_can_be_repeated_if_it_died_before_creating_the_cluster(
     tmp_path: Path, made: list[WorkerHost]
 ) -> None:
     host_in(tmp_path, made, workers=2, new_cluster=True, **listen_addresses())
@@ -145,7 +145,7 @@ def test_each_joining_worker_is_a_new_node_with_its_own_ports(tmp_path: Path, ma
 def test_workers_create_a_cluster_together_with_the_workers_of_other_hosts(
     tmp_path: Path, made: list[WorkerHost]
 ) -> None:
-    """Each worker is started with the addresses of all, and its own among them."""
+    """Each worker's `--peers` lists the workers of all hosts, including itself."""
     here = listen_addresses()
     flags = {"workers": 2, "secret": "s" * 16, "peers": f"{here['peer_listen']},192.0.2.77:7601", **here}
     host = host_in(tmp_path, made, **flags)
@@ -170,8 +170,10 @@ def test_a_worker_whose_directory_is_lost_returns_as_the_same_member(tmp_path: P
     assert (again["--cluster"], again["--join"]) == (str(tmp_path / "n4.1" / "cluster.json"), "")
 
 
-def test_a_lost_worker_starts_from_the_newest_cluster_file(tmp_path: Path, made: list[WorkerHost]) -> None:
-    """The host's own file keeps the secrets from before a rotation."""
+def test_a_worker_whose_directory_is_lost_starts_from_the_newest_cluster_file(
+    tmp_path: Path, made: list[WorkerHost]
+) -> None:
+    """The host's own cluster file may be outdated: it still has the old secrets after a rotation."""
     flags = {"name": "n4", "workers": 2, **listen_addresses()}
     become_member(host_in(tmp_path, made, **flags, new_cluster=True), 1)
     sibling = tmp_path / "n4.1" / "cluster.json"

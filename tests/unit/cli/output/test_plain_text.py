@@ -56,5 +56,5 @@ def test_escaped_json_output_parses_to_the_same_document() -> None:
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
-def test_saving_text_from_the_editor_stores_what_it_shows(encoding: str, end: str) -> None:
+def test_a_saved_file_decodes_to_the_same_text_with_any_encoding_and_line_ending(encoding: str, end: str) -> None:
     assert decode_saved_text(f"name = 'zoë'{end}n = 3{end}".encode(encoding)) == "name = 'zoë'\nn = 3\n"

@@ -100,7 +100,7 @@ def show(monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> 
 
 
 def rows_of(text: str) -> list[list[str]]:
-    """The words of the lines that begin with a node's name, as tables have them."""
+    """Return the table rows in `text`, each as a list of words. A row begins with a node's name."""
     return [line.split() for line in text.splitlines() if line.startswith(" quorate-")]
 
 

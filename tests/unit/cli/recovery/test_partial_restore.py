@@ -70,7 +70,7 @@ def test_a_merging_restore_refuses_to_load_only_one_of_two_buckets_that_share_tr
 
 
 def backup_and_state(**more: Any) -> tuple[Backup, dict[str, Any]]:
-    """A backup from second 0 of Unix time, and its cluster's reply to `KV.RESTORE BEGIN`."""
+    """Return a backup that was taken at Unix time 0, and its cluster's reply to `KV.RESTORE BEGIN`."""
     cluster = SmallCluster()
     node = cluster.nodes[1]
     part = Part("id", "", "n1", 1, "", "", ["n1"], msgspec.msgpack.encode(node.view.metadata).hex(), [], False, 0, [])

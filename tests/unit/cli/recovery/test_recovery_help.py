@@ -1,4 +1,4 @@
-"""The help and the advice of backup and relocate fit what the commands do."""
+"""The help of `quorate backup` and `quorate relocate` matches what the commands do."""
 
 from __future__ import annotations
 

@@ -127,7 +127,7 @@ def test_repair_progress_includes_both_the_scan_and_the_comparisons() -> None:
     assert repair_progress(repair_document("done", peers={})) == 1.0
 
 
-def test_compact_takes_the_name_of_a_host_for_all_its_workers(capfd: pytest.CaptureFixture[str]) -> None:
+def test_compact_with_a_host_name_compacts_all_workers_of_that_host(capfd: pytest.CaptureFixture[str]) -> None:
     def script(command: list[bytes]) -> bytes:
         if command != [b"KV.RING"]:
             return encode_json_reply({"state": "done"})

@@ -1,4 +1,4 @@
-"""Which bucket properties of a backup a cluster gets, and which of its own it keeps."""
+"""Which bucket properties a restore takes from the backup, and which it leaves as they are in the cluster."""
 
 from __future__ import annotations
 

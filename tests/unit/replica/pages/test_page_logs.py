@@ -1,4 +1,4 @@
-"""The pages of a busy collection are logged as patches, and only pages that are not soon replaced are stored."""
+"""Changes to a busy collection's pages are logged as patches. Only pages that are not replaced soon are stored."""
 
 from __future__ import annotations
 
@@ -93,13 +93,13 @@ def test_logged_changes_survive_a_crash_of_all_nodes(conflicts: Conflicts):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, *[pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 4)]])
-def test_page_trees_stay_complete_through_logged_and_direct_writes_crashes_and_garbage_collection(seed: int, caplog):
+def test_page_trees_stay_complete_despite_crashes_and_garbage_collection_between_writes(seed: int, caplog):
     cluster, rng, model = cluster_of("siblings" if seed % 2 else "none", fanout=3), random.Random(seed), {}
     first, *others = cluster.preference_list(b"k")[0]
     for _ in range(40):
         for _ in range(rng.choice([1, 12])):
-            count = 70 if not model or rng.random() < 0.05 else 1  # Too many pages for an entry.
-            scores = {f"{rng.randrange(80):0200}": rng.randrange(3) for _ in range(count)}  # Earlier pages recur.
+            count = 70 if not model or rng.random() < 0.05 else 1  # 70 members change too many pages to log.
+            scores = {f"{rng.randrange(80):0200}": rng.randrange(3) for _ in range(count)}  # Old pages recur.
             words = [word for member, score in scores.items() for word in (score, member)]
             assert client(cluster, first).call("ZADD", "b:k", *words) == len(scores.keys() - model.keys())
             model |= scores

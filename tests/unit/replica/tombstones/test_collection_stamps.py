@@ -45,7 +45,7 @@ def test_a_tombstone_collection_that_was_confirmed_but_never_ran_does_not_count_
     assert other.merge_peer_stamps(one.stamps, 2) == [] and not other.missed
 
 
-def test_a_store_refuses_to_confirm_a_tombstone_collection_that_is_not_newer_than_its_last() -> None:
+def test_a_store_refuses_to_confirm_a_tombstone_collection_that_is_not_newer_than_its_last_one() -> None:
     """Otherwise a store that is restored to a state between the two confirmations would wrongly count as having taken
     part in the earlier collection."""
     store = CollectionStamps({})
@@ -72,7 +72,7 @@ def test_a_member_that_joined_later_has_missed_no_collection() -> None:
     assert other.merge_peer_stamps(founder.stamps, 2) == [] and not other.missed
 
 
-def test_a_restored_founder_ignores_tombstone_collections_that_it_ran_after_the_snapshot() -> None:
+def test_a_founder_restored_to_its_single_node_state_discards_the_stamps_of_collections_it_ran_alone() -> None:
     earlier, later = make_stamp(1, 10), make_stamp(1, 20)
     other = {0: (earlier, earlier), 1: (stamp_at(30), stamp_at(30)), 2: (earlier, earlier)}
     founder = CollectionStamps({0: (later, later), 1: (stamp_at(30), stamp_at(30)), 2: (later, 0), 3: (later, later)})
@@ -83,7 +83,7 @@ def test_a_restored_founder_ignores_tombstone_collections_that_it_ran_after_the_
 
 
 def test_an_empty_store_counts_as_having_missed_every_collection() -> None:
-    """Such a store cannot tell others which copies are outdated."""
+    """An empty store lacks every key, so a key's absence there does not prove that the key was deleted."""
     newcomer = CollectionStamps({})
     newcomer.merge_peer_stamps({0: (make_stamp(1, 10),) * 2}, 0)
     assert newcomer.missed

@@ -1,4 +1,4 @@
-"""Which backups have every acknowledged write, although parts of some nodes are missing."""
+"""Whether a backup still has every acknowledged write if the parts of some nodes are missing."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def find_uncovered(
     return uncovered_partitions(make_metadata(nodes, table), copies, receiving)
 
 
-def test_a_backup_without_the_fallbacks_is_reported_as_possibly_incomplete() -> None:
+def test_a_backup_that_lacks_two_nodes_that_may_have_been_fallbacks_is_reported_as_incomplete() -> None:
     """Nodes 1 and 2 are cut off from the others, and acknowledge writes together. Then both are down."""
     cluster = SmallCluster(6)
     for one in (1, 2):
@@ -66,7 +66,7 @@ def test_backup_coverage_counts_only_replicas_if_there_are_no_fallbacks() -> Non
     assert find_uncovered(BucketTable(3), 1, 2, nodes=3) == PARTITIONS
 
 
-def test_a_node_that_lacks_writes_counts_as_missing_from_a_backup() -> None:
+def test_a_node_that_is_still_being_filled_or_receiving_hints_counts_as_missing_from_a_backup() -> None:
     everything = list(range(PARTITIONS))
     assert find_uncovered(STRICT_BUCKETS, n1=everything) == 0
     assert find_uncovered(STRICT_BUCKETS, 2, n1=everything) == find_uncovered(STRICT_BUCKETS, 1, 2)

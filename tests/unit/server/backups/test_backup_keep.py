@@ -45,7 +45,7 @@ def prune_backups(node, keep, good_id):
 
 
 @pytest.mark.parametrize("named", [True, pytest.param(False, id="command line of 0.10", marks=pytest.mark.extended)])
-def test_failed_backups_do_not_displace_good_ones(nodes, named):
+def test_pruning_does_not_count_failed_backups_among_those_to_keep(nodes, named):
     found = []
     for backup_id in BACKUP_IDS:
         is_good = backup_id != BACKUP_IDS[1]
@@ -82,7 +82,7 @@ def test_a_panic_in_a_backup_thread_is_returned_as_an_error():
 
 @pytest.mark.parametrize("nodes", ["shared folder"], indirect=True)
 @pytest.mark.parametrize("code", [errno.EPERM, errno.ENOENT])
-def test_a_file_that_cannot_be_deleted_is_reported_unless_another_node_was_faster(nodes, monkeypatch, code):
+def test_pruning_reports_a_file_that_it_cannot_delete_unless_the_file_is_already_gone(nodes, monkeypatch, code):
     back_up(nodes, BACKUP_IDS[0])
     back_up(nodes, BACKUP_IDS[1])
 

@@ -55,7 +55,7 @@ def test_a_backup_part_has_all_earlier_writes_and_shares_unchanged_files(node: N
 
 @pytest.mark.extended
 def test_a_backup_copies_a_file_with_the_same_name_and_size_but_different_content(node: Node, tmp_path: Path) -> None:
-    """As after a lost disk, the new store reuses file names."""
+    """After a node has lost its disk, its new store reuses the old file names."""
     node.write(b"a")
     node.back_up(BACKUP_IDS[0])
     node.engine.close()
@@ -82,7 +82,7 @@ def test_an_interrupted_backup_is_removed_by_the_next_one(node: Node) -> None:
     assert list(BackupFolder(node.folder).read(BACKUP_IDS[2]).parts) == ["n1"], "and stays"
 
 
-def test_a_backup_folder_holds_one_clusters_backups_in_order(node: Node) -> None:
+def test_a_backup_folder_refuses_a_backup_with_an_earlier_id_or_from_another_cluster(node: Node) -> None:
     node.back_up(BACKUP_IDS[1])
     with pytest.raises(BackupFailed, match="clocks"):
         node.back_up(BACKUP_IDS[0])
@@ -116,7 +116,7 @@ def test_only_one_of_two_clusters_can_claim_a_new_backup_folder(
         one.engine.close()
 
 
-def test_a_backup_leaves_free_space_on_its_target_disk(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_backup_fails_rather_than_fill_its_target_disk(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(writer_module, "BACKUP_FREE_FRACTION_MIN", 1.1)
     with pytest.raises(BackupFailed, match="free space"):
         node.back_up(BACKUP_IDS[0])
@@ -164,7 +164,7 @@ def test_pruning_old_backups_also_removes_the_parts_of_nodes_that_have_left(node
     assert len(keys_in_backup(BACKUP_IDS[3], node)) == 0, "shared files stay"
 
 
-def test_a_backup_can_be_looked_up_by_name(node: Node) -> None:
+def test_a_backup_is_chosen_by_its_id_or_else_the_latest_nonempty_one_is_used(node: Node) -> None:
     with pytest.raises(CallerError, match="no backup in"):
         chosen_backup(node.folder, None)
     node.back_up(BACKUP_IDS[0])
@@ -177,14 +177,14 @@ def test_a_backup_can_be_looked_up_by_name(node: Node) -> None:
     assert chosen_backup(node.folder, None).id == BACKUP_IDS[1], "nothing is in the last one"
 
 
-def test_node_names_that_are_not_valid_file_names_are_handled() -> None:
+def test_each_node_name_maps_to_a_distinct_and_safe_folder_name() -> None:
     names = ["n1", "n4.2", "..", ".", "a/b", "a%2Fb", "Knoten 1", ".x"]
     folders = [folder_of(name) for name in names]
     assert folders[:2] == names[:2] and len(set(folders)) == len(names)
     assert not any("/" in folder or folder.startswith(".") for folder in folders)
 
 
-def test_an_invalid_snapshot_is_refused(tmp_path: Path) -> None:
+def test_opening_a_missing_store_as_a_snapshot_raises_a_storage_error(tmp_path: Path) -> None:
     with pytest.raises(StorageError):
         Snapshot(tmp_path / "nothing")
 

@@ -52,7 +52,7 @@ def nodes(tmp_path: Path) -> Iterator[list[Node]]:
 
 
 def read_backup(nodes: list[Node], bucket: bytes = b"") -> tuple[dict[bytes, bytes], int]:
-    """Return the contents of a backup of these nodes, and its damaged copies."""
+    """Back up these nodes, and return the backup's records and its number of damaged copies."""
     for node in nodes:
         node.back_up(BACKUP_IDS[0])
     reader = BackupReader(chosen_backup(nodes[0].folder, None), bucket)
@@ -105,7 +105,8 @@ def flip_bit(table: Path, place: float) -> None:
 def test_a_backup_that_verifies_can_be_read_completely(
     tmp_path: Path, places: tuple[float, ...], whole: bool, before_the_backup: bool
 ) -> None:
-    """Each damaged table has one flipped bit. Two nodes that lack the same keys may be all that acknowledged them."""
+    """Each damaged table has one flipped bit. If two nodes lose the same keys, the backup counts as incomplete,
+    because those two may have been the only ones to acknowledge a write."""
     rng = random.Random(1)
     records = {storage_key(3, b"b", b"%d" % number): encoded_record(1, rng.randbytes(200)) for number in range(500)}
     for number in range(3):

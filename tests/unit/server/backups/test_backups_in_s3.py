@@ -87,7 +87,9 @@ def test_pruning_spares_the_files_that_another_member_is_uploading(store, nodes,
     assert S3Archive(store).ids() == [SECOND] and not nodes_with_bad_parts(store, SECOND, tmp_path)
 
 
-def test_an_interrupted_backup_part_does_not_count_and_its_files_are_removed(store, nodes, tmp_path, monkeypatch):
+def test_an_interrupted_backup_part_counts_as_missing_and_the_next_backup_removes_its_files(
+    store, nodes, tmp_path, monkeypatch
+):
     nodes[0].back_up(SECOND)
     upload = store.upload
 
@@ -138,7 +140,7 @@ def test_an_upload_fails_with_the_error_of_its_source_file(store):
 
 
 def test_no_s3_client_is_created_without_credentials(monkeypatch):
-    """The library would look for credentials at a metadata address."""
+    """Otherwise the S3 library would ask the cloud's instance metadata service for credentials."""
     monkeypatch.delenv("AWS_ACCESS_KEY_ID", raising=False)
     monkeypatch.setattr("obstore.store.S3Store", lambda *_, **__: pytest.fail("a client was made"))
     with pytest.raises(CallerError, match="AWS_ACCESS_KEY_ID"):
@@ -218,7 +220,7 @@ def test_leftovers_that_cannot_be_deleted_do_not_block_a_backup(store, nodes, tm
     assert SECOND not in backups_by_table_file(store, "n1")
 
 
-def test_an_unreachable_node_or_service_is_not_reported_as_a_good_backup(monkeypatch):
+def test_backup_commands_exit_with_code_1_if_the_node_or_the_s3_service_is_unreachable(monkeypatch):
     monkeypatch.setattr(ObjectStore, "sizes", Mock(side_effect=Unavailable("no answer")))
     monkeypatch.setattr("quorate.cli.connections.missing_node.explain_missing_node", str)
     assert run(["backup", "verify", "s3://bucket"]) == 1
@@ -226,7 +228,7 @@ def test_an_unreachable_node_or_service_is_not_reported_as_a_good_backup(monkeyp
         assert run(["backup", "s3://bucket", "--node", f"127.0.0.1:{port}"]) == 1
 
 
-def test_only_redundant_backup_parts_are_skipped_when_there_is_too_little_space(store, tmp_path):
+def test_a_download_without_enough_disk_space_skips_only_redundant_backup_parts(store, tmp_path):
     for number in (1, 2, 3):
         node = Node(tmp_path, number, 3)
         node.s3 = store

@@ -94,7 +94,9 @@ def test_a_changed_or_missing_answer_restarts_the_founding_rounds(changes: dict[
         ({"name": "h2"}, "has the same name as h2:7601: 'h2'"),
     ],
 )
-def test_founders_with_mismatched_settings_name_them_and_create_no_cluster(changes: dict[str, Any], words: str) -> None:
+def test_founders_with_mismatched_settings_report_the_mismatch_and_create_no_cluster(
+    changes: dict[str, Any], words: str
+) -> None:
     first = Founders(make_candidacy(1))
     for asked_s in (0, 2):
         assert deliver_answer(first, 2, asked_s, asked_s + 1) == ""
@@ -131,7 +133,7 @@ class Host:
 
 
 class Machines:
-    """Three hosts, which do one step at a time."""
+    """A model of three hosts that create a cluster, advanced one step at a time."""
 
     def __init__(self) -> None:
         self.hosts = {number: Host(number) for number in (1, 2, 3)}

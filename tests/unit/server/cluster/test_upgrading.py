@@ -185,7 +185,7 @@ def test_an_upgrade_that_is_killed_at_any_write_can_be_repeated(tmp_path, monkey
 
 
 @pytest.mark.extended
-def test_nodes_with_different_rings_and_files_derive_the_same_secrets(tmp_path):
+def test_upgraded_nodes_derive_the_same_secrets_even_from_different_rings_and_cluster_files(tmp_path):
     """In the old cluster, a secret in the configuration overruled the one in the cluster file."""
     first = format_1.write_data_directory(tmp_path / "n1", [ledger_row(ring(version=1))])
     second = format_1.write_data_directory(tmp_path / "n2", [ledger_row(ring(version=5))], number=2)
@@ -219,7 +219,7 @@ def test_an_upgrade_with_a_wrong_or_missing_secret_is_corrected_by_the_next_star
 
 @pytest.mark.extended
 @pytest.mark.parametrize("rotated", [False, True])
-def test_a_restart_after_an_upgrade_does_not_overwrite_a_rotated_or_unconfigured_secret(tmp_path, rotated):
+def test_a_restart_after_an_upgrade_keeps_the_stored_secret_if_it_was_rotated_or_none_is_configured(tmp_path, rotated):
     path = format_1.write_data_directory(tmp_path / "n1", OLD_STORE_ROWS)
     upgrade_directory(path, secret="ef" * 16)
     if rotated:
@@ -241,7 +241,7 @@ def test_a_secret_rotation_updates_the_cluster_file_of_an_upgraded_cluster(tmp_p
 
 @pytest.mark.extended
 @pytest.mark.parametrize(("down_days", "misses"), [(0, False), (0.4, False), (2, True)])
-def test_a_node_that_was_down_during_tombstone_collection_detects_that_after_an_upgrade(tmp_path, down_days, misses):
+def test_an_upgraded_node_detects_that_it_missed_a_tombstone_collection_while_it_was_down(tmp_path, down_days, misses):
     def stamps(name, **times_ms):
         signs = [(Space.META, key.encode(), add_checksum(ms.to_bytes(8, "big"))) for key, ms in times_ms.items()]
         path = format_1.write_data_directory(tmp_path / name, [ledger_row(ring()), *signs])
@@ -315,7 +315,7 @@ def test_a_running_node_of_the_first_release_is_recognised(cluster_id, found):
 
 
 def directory_at(path, level, metadata=None):
-    """The directory of n1 at this level, with the memory engine: that of a founder, or with the ring `metadata`."""
+    """Write a data directory for n1 at feature level `level`. Its ring is `metadata`, or else a new cluster's."""
     cluster = found_cluster(
         format_1.CLUSTER_ID, MEMBERS, NodeConfiguration(partitions=16, engine="memory", conflicts="lww")
     )

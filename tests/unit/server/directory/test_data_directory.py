@@ -138,7 +138,7 @@ def test_a_copied_cluster_file_does_not_give_a_node_the_addresses_of_another(
     assert [standing.own for standing in standings] == [member(2)] * 2
 
 
-def test_a_directory_with_another_name_cluster_id_or_engine_is_refused(tmp_path: Path) -> None:
+def test_a_data_directory_refuses_a_start_with_another_name_cluster_or_engine(tmp_path: Path) -> None:
     write_cluster_file(tmp_path / "one.json", cluster_of(3))
     write_cluster_file(tmp_path / "other.json", cluster_of(3, "d" * 32))
     stranger = cluster_of(3)
@@ -286,7 +286,7 @@ def test_only_a_node_that_creates_its_cluster_is_marked_as_new(tmp_path: Path) -
 
 
 def test_all_founders_derive_the_same_ring_from_the_cluster_file(tmp_path: Path) -> None:
-    """Rings are told apart by their digests: members that start with different ones would never agree."""
+    """A ring is identified by its digest, so founders that started with different digests would never agree."""
     cluster = cluster_of(3)
     write_cluster_file(tmp_path / "cluster.json", cluster)
     read = read_cluster_file(tmp_path / "cluster.json")
@@ -326,7 +326,7 @@ def test_a_node_keeps_its_last_configured_addresses(tmp_path: Path) -> None:
 
 
 def test_a_member_with_a_lost_disk_regains_its_identity_even_if_it_first_asked_to_join(tmp_path: Path) -> None:
-    """The node is refused, and told to start with --cluster alone. That works in the same directory."""
+    """The refusal of its join advises a start with only --cluster, which must work in the same directory."""
     write_cluster_file(tmp_path / "cluster.json", cluster_of(2))
     directory = DataDirectory.open(tmp_path / "n2")
     directory.save_candidate(Candidate("f" * 32, "n2"))
@@ -337,7 +337,9 @@ def test_a_member_with_a_lost_disk_regains_its_identity_even_if_it_first_asked_t
 
 
 @pytest.mark.parametrize("file_name", ["retired.json", "candidate.json"])
-def test_a_damaged_marker_is_never_mistaken_for_a_missing_one(tmp_path: Path, file_name: str) -> None:
+def test_a_damaged_retired_or_candidate_file_is_never_mistaken_for_a_missing_one(
+    tmp_path: Path, file_name: str
+) -> None:
     """A node that has left must not come back because a byte has flipped."""
     (tmp_path / file_name).write_bytes(b"{}")
     assert file_name in identify_error_message(tmp_path)
@@ -345,7 +347,7 @@ def test_a_damaged_marker_is_never_mistaken_for_a_missing_one(tmp_path: Path, fi
     assert file_name in identify_error_message(tmp_path)
 
 
-def test_a_store_without_an_identity_is_not_adopted(tmp_path: Path) -> None:
+def test_a_node_refuses_a_data_directory_that_has_a_store_but_no_identity_file(tmp_path: Path) -> None:
     (tmp_path / "store").mkdir()
     (tmp_path / "store" / "000001.sst").write_bytes(b"someone's data")
     assert "holds a store but no identity.json" in identify_error_message(tmp_path)
@@ -402,7 +404,7 @@ def test_a_full_disk_at_any_step_of_a_write_leaves_the_old_file_intact(
 def test_a_first_start_that_a_disk_error_interrupted_can_be_repeated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The identity is written last: until it is there, the directory counts as new, and keeps the secret it had."""
+    """The identity file is written last. Until it exists, the directory counts as new, but keeps its cluster secret."""
     directory = DataDirectory.open(tmp_path)
 
     def full(path: Path, *_: object) -> None:

@@ -48,7 +48,7 @@ def test_a_certificate_is_valid_only_for_the_names_in_it(authority: Authority, t
         assert not found.is_valid_for(host), host
 
 
-def test_files_that_cannot_be_used_are_refused_with_the_reason(
+def test_unusable_certificate_and_key_files_are_refused_with_the_reason(
     configuration: NodeConfiguration, authority: Authority, tmp_path: Path
 ) -> None:
     empty = tmp_path / "empty.pem"
@@ -67,7 +67,7 @@ def test_files_that_cannot_be_used_are_refused_with_the_reason(
             read_certificate(replace(configuration, **changes))
 
 
-def test_certificate_problems_that_clients_would_refuse_are_reported_at_startup(
+def test_a_certificate_that_clients_would_reject_is_reported_at_startup(
     configuration: NodeConfiguration, authority: Authority
 ) -> None:
     tls = ClientTls(configuration)

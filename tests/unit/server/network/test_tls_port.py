@@ -56,7 +56,7 @@ class ListenerWithoutDescriptors(socket.socket):
 
 
 class EchoPort:
-    """A port that echoes, and how to connect to it."""
+    """An echo server behind a `TlsPort`, with methods that connect to it."""
 
     def __init__(self, path: Path) -> None:
         authority = Authority(path / "ca.pem")
@@ -130,7 +130,7 @@ def test_tls_and_plain_clients_are_both_served_if_tls_is_optional(ground: EchoPo
     ground.run(work())
 
 
-def test_stalled_clients_are_dropped_to_admit_others(ground: EchoPort) -> None:
+def test_the_tls_port_drops_the_oldest_stalled_handshake_to_admit_a_new_client(ground: EchoPort) -> None:
     async def work() -> None:
         silent = [await ground.connect() for _ in range(2)]
         half, writer = await ground.connect()
@@ -143,7 +143,7 @@ def test_stalled_clients_are_dropped_to_admit_others(ground: EchoPort) -> None:
     ground.run(work())
 
 
-def test_little_data_is_buffered_from_a_client_that_waits_to_be_accepted(ground: EchoPort) -> None:
+def test_the_tls_port_buffers_little_data_from_a_client_while_reading_is_paused(ground: EchoPort) -> None:
     async def work() -> None:
         _, writer = await ground.connect(tls=True)
         writer.write(b"p")
@@ -184,7 +184,7 @@ def test_clients_wait_while_there_are_too_many_open_files(
     assert "not accepting clients for one second: Too many open files" in caplog.text
 
 
-def test_closing_the_port_ends_connections_that_were_not_accepted_yet(ground: EchoPort) -> None:
+def test_closing_the_tls_port_ends_unfinished_handshakes_but_not_established_connections(ground: EchoPort) -> None:
     async def work() -> None:
         reader, writer = await ground.connect(tls=True)
         silent, _ = await ground.connect()

@@ -103,7 +103,7 @@ def test_a_compaction_request_is_run_and_reported(engine: RocksDbEngine, compact
 
 
 @pytest.mark.extended
-def test_a_compaction_without_room_is_refused(
+def test_a_requested_compaction_fails_if_the_disk_has_too_little_free_space(
     engine: RocksDbEngine, compactor: Compactor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill_and_flush(engine, compactor)

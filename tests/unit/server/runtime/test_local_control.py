@@ -54,7 +54,7 @@ def test_a_control_request_is_forwarded_to_the_supervisor_and_answered() -> None
     assert len(node.replies) == 2
 
 
-def test_a_silent_supervisor_times_out_and_pending_requests_are_bounded() -> None:
+def test_requests_to_a_silent_supervisor_time_out_and_are_limited_in_number() -> None:
     node = Node()
     for _ in range(PENDING_REQUESTS_MAX + 1):
         node.supervision.nodes(node.replies.append)
@@ -75,7 +75,7 @@ def test_a_node_refuses_a_supervisor_action_that_would_keep_it_from_replying(act
 
 
 @pytest.mark.parametrize("line", [b"", b"no json", b"[1]", b'{"id":"one"}', b"\xff", b'{"do":"explode"}', b'{"id":99}'])
-def test_lines_that_are_not_from_a_supervisor_are_ignored(line: bytes) -> None:
+def test_a_node_ignores_malformed_or_unexpected_lines_from_its_supervisor(line: bytes) -> None:
     node = Node()
     node.supervision.on_line(line)
     assert (node.isolation_changes, node.replies) == ([], [])

@@ -30,7 +30,7 @@ def pipe() -> Iterator[tuple[int, int]]:
             continue
 
 
-def test_a_stalled_log_reader_loses_lines_and_does_not_block_the_node(pipe: tuple[int, int]) -> None:
+def test_log_lines_are_dropped_instead_of_blocking_the_node_if_their_reader_stalls(pipe: tuple[int, int]) -> None:
     """If the writer blocked, this test would hang, because the pipe is never read."""
     reading, writing = pipe
     writer = LineWriter(writing)
@@ -47,7 +47,7 @@ def test_a_stalled_log_reader_loses_lines_and_does_not_block_the_node(pipe: tupl
 
 
 @pytest.mark.parametrize("kind", ["socket", "terminal"])
-def test_an_unread_socket_and_a_paused_terminal_do_not_block(kind: str) -> None:
+def test_logging_to_an_unread_socket_or_a_paused_terminal_does_not_block(kind: str) -> None:
     reading, writing = os.openpty() if kind == "terminal" else [end.detach() for end in socket.socketpair()]
     writer = LineWriter(writing)
     writer.write(b"first")

@@ -29,7 +29,7 @@ def test_writes_are_refused_before_the_backlog_makes_rocksdb_stall() -> None:
             assert data.property_int_value("rocksdb.actual-delayed-write-rate") == 0
 
 
-def test_writes_without_a_deadline_wait_a_limited_time_for_a_disk_backlog() -> None:
+def test_writes_without_a_deadline_wait_a_limited_time_for_the_disks_write_backlog_to_clear() -> None:
     cluster = SmallCluster(1)
     node, replies = cluster.nodes[1], []
     limit_writes(node, SLOW_DOWN_BACKLOG)

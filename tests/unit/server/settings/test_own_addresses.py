@@ -47,9 +47,7 @@ def configuration_with_peers(*peers: str, **more: Any) -> NodeConfiguration:
         (("db2:7601", FOREIGN_ADDRESS), {"peer_advertise": FOREIGN_ADDRESS}, FOREIGN_ADDRESS),
     ],
 )
-def test_a_node_finds_its_own_entry_in_the_list_of_nodes(
-    peers: tuple[str, ...], more: dict[str, Any], entry: str
-) -> None:
+def test_a_node_finds_its_own_entry_in_the_peer_list(peers: tuple[str, ...], more: dict[str, Any], entry: str) -> None:
     assert own_peers_entry(configuration_with_peers(*peers, **more)) == entry
 
 
@@ -90,7 +88,7 @@ def test_a_node_that_is_missing_from_the_peer_list_or_listed_twice_gets_an_error
         ),
     ],
 )
-def test_a_nodes_addresses_are_derived_from_its_list_entry(
+def test_a_new_node_derives_its_addresses_from_its_own_entry_in_the_peer_list(
     entry: str, more: dict[str, Any], addresses: list[str]
 ) -> None:
     """A host name may resolve to any address, locally or on other machines, so the node listens on all addresses."""
