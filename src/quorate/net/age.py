@@ -1,12 +1,12 @@
 """Estimates how long a frame was in transit, without synchronised clocks.
 
 Each frame carries its sender's monotonic time. The difference to the receiver's clock is an unknown offset plus the
-frame's delay. The smallest difference seen so far serves as the baseline, and a frame's *age* is the amount by which it
-exceeds that: the time that it spent in buffers or a stalled event loop. A request that is older than its remaining time
-has expired, and can be dropped.
+frame's delay. The smallest difference seen so far serves as the baseline, and a frame's *age* is the amount by which
+its difference exceeds the baseline. That is the time that the frame spent in buffers or a stalled event loop. A request
+that is older than its remaining time has expired, and can be dropped.
 
-Clocks drift, so the baseline rises by `CLOCK_DRIFT_RATE` as time passes. As a result, the age in a queue that stays
-full is underestimated by 1 ms per second.
+Clocks drift, so the baseline rises by `CLOCK_DRIFT_RATE` as time passes. As a result, if a queue stays full, the ages
+of its frames are underestimated by a further 1 ms each second.
 """
 
 from __future__ import annotations

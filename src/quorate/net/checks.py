@@ -1,4 +1,4 @@
-"""Checks on arriving messages that depend on the cluster, and that the decoder therefore cannot make.
+"""Checks arriving messages against the state of the cluster, which the decoder does not know.
 
 Each message selects its own checks (`PeerMessage.check`). They reject what no node of this cluster would send, such as
 a partition that does not exist. Whether a valid message is still up to date is for its handler to decide.

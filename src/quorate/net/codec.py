@@ -57,7 +57,7 @@ class Codec:
             messages: list[PeerMessage] = self._decode_list(body)
             return messages
         except (ValueError, RecursionError) as error:
-            # ValueError is the base of msgspec's errors and of UnicodeDecodeError.
+            # Catching ValueError covers both msgspec's errors and UnicodeDecodeError.
             raise PeerError(f"a peer sent a frame without valid messages: {error}") from error
 
     def decode_large(self, body: Body) -> Iterator[PeerMessage]:

@@ -14,9 +14,9 @@ Besides known members, two kinds of peer are admitted:
 - A *candidate* has the number `CANDIDATE`, and wants to join or to found a cluster. It may not know the cluster's id.
 - A *newcomer* has a higher number than any that this node knows. Numbers only grow, so it belongs to a newer ring.
 
-Two members prove the membership key. If either side is a candidate, both prove the cluster secret instead, so that
-secret only allows asking to join (`metadata.secrets`). During a rotation, the dialer proves both the old and the
-new key, and the acceptor answers with one that it knows.
+Two members each prove that they have the membership key. If either side is a candidate, both prove that they have the
+cluster secret instead. So that secret only lets a node ask to join (`metadata.secrets`). During a rotation, the dialer
+sends proofs for both the old and the new key, and the acceptor answers with a key that it knows.
 
 Each HMAC-SHA256 covers the prover's role, the exact bytes of both hellos, and the acceptor's TLS certificate (as in RFC
 5929). So a proof cannot be replayed, reflected, relayed or downgraded, and TLS needs no certificate authority. The
@@ -169,8 +169,8 @@ class HandshakeRefused(PeerError):
     """Raised when the handshake has failed, and the connection must close.
 
     `code` is a `RefusalCode`, or any text if the peer sent it. `number` is the member that the peer claims to be, if it
-    said so. `answer` is the frame body to send before closing, or None if the peer refused. `proven` is true if the
-    peer's refusal has a valid HMAC.
+    has sent one. `answer` is the frame body to send before closing, or None if the peer refused. `proven` is true if
+    the peer's refusal has a valid HMAC.
     """
 
     def __init__(self, code: str, reason: str, number: int | None, answer: bytes | None, proven: bool = False) -> None:

@@ -2,8 +2,7 @@
 
 Each operation gets a request id, which its messages carry and its replies repeat. Each slot of the wheel lists the ids
 that are due at that tick. Finishing an operation only removes it from the table, and its id in the wheel is skipped
-later. So a request needs no timer of its own, which would cost 0.8 µs more. A reminder can be one tick late, but never
-early.
+later. So a request needs no timer of its own, which saves 0.8 µs. A reminder can be one tick late, but never early.
 
 If an operation raises an exception, the others still run, and the exception is raised afterwards.
 """
@@ -23,7 +22,7 @@ STALL_TICKS: Final = 15
 AGED_TICKS: Final = 2
 """`RequestTable.aged_operations` yields the operations that have been open for this many ticks. Most finish sooner."""
 BLOCK_MASK: Final = 127
-"""The low bits in which the request ids of one `IdBlock` differ."""
+"""A mask for the low bits in which the request ids of one `IdBlock` differ."""
 
 
 class Operation(Protocol):
@@ -125,7 +124,7 @@ class RequestTable:
     def slot(self, delay_ms: float) -> list[int]:
         """Return the timer wheel's list of the ids that are due after `delay_ms`.
 
-        The caller may append ids to the list until its last id has been handled.
+        The caller may append ids to the list until the timer has handled the list's last id.
         """
         if not self._is_timer_running:
             self._is_timer_running = True

@@ -1,8 +1,8 @@
 """Holds back clients' requests and peers' messages until the rows that they will read are in memory.
 
-It runs before the router and before every handler, and only while the disk is slow (`storage.cold_reads`). To the
-protocols, the wait looks like a slow network. Requests and messages for one key keep their order, while those for other
-keys may overtake them.
+This module runs before the router and before every handler, and only while the disk is slow (`storage.cold_reads`). To
+the protocols, the wait looks like a slow network. Requests and messages for one key keep their order, while those for
+other keys may overtake them.
 
 A request discovers some of the rows that it needs only while it runs: the pages of a large collection, and the further
 keys of a transaction. The request then waits for them and runs again (`replica.pages.cold_pages`,
@@ -91,7 +91,8 @@ class ColdRequests(Component):
     # --- Clients' requests ---
 
     def parks(self, request: _Request, reply: Callable[[Any], None], serve: Callable[[Any, Any], None]) -> bool:
-        """Return False if `request` can run now. Otherwise call `serve(request, reply)` later, or refuse it."""
+        """Queue `request` if it must wait for the disk, and return True. It is later passed to `serve(request, reply)`,
+        or refused. Returns False if the request can run now."""
         if request is self._resumed_request:
             self._resumed_request = None
             return False
@@ -160,8 +161,8 @@ class ColdRequests(Component):
             log.warning("dropped a message from %s: %s", self._peers.names([member])[0], error)
 
     def _refuse_message(self, member: int, message: Any) -> None:
-        """Answer a read, a write or a forwarded request with an overload error. Drop other messages: their senders
-        repeat them."""
+        """Refuse a message that cannot wait for the disk. A read, a write or a forwarded request gets an overload
+        error. Other messages are dropped, because their senders repeat them."""
         kind, send = type(message), self._ports.transport.send
         if kind in _FORWARD_MESSAGES:
             self.refuse_forward(member, message, DISK_IS_BUSY)
@@ -176,7 +177,7 @@ class ColdRequests(Component):
             return self._needs_of_request(message.request)
         if issubclass(kind, GroupMessage):
             return self._needs_of_group(member, message)
-        if kind is LeaseEnd:  # This message must not overtake the request for its lease.
+        if kind is LeaseEnd:  # The end of a lease must not overtake the request for that lease.
             return [(member, message.number)], list
         has_key = message.checks_key or kind in _READ_MESSAGES or kind in _WRITE_MESSAGES
         if not has_key or not is_storage_key(message.key, self._view.ring.partitions):

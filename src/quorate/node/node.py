@@ -111,8 +111,8 @@ class Node:
         """Load the stored state. Raises `StartupError`, `StorageError`.
 
         `founding` is the ring to use unless the store has a newer one, and `own` has this node's current addresses.
-        `newborn` is True if the node's identity was just created, and `new_cluster` if no member has used `founding`
-        yet. `on_departed` is called when the node has left the cluster and handed over its data.
+        `newborn` is True if the node's identity was just created, and `new_cluster` is True if no member has used
+        `founding` yet. `on_departed` is called when the node has left the cluster and handed over its data.
         """
         self.ports, self._is_new_member = ports, newborn
         self.read_only_mode = read_only_mode = ReadOnlyMode()
@@ -127,7 +127,7 @@ class Node:
         self.bootstrap = bootstrap = Bootstrap(ports, view, peers, storage)
         storage.arrivals.may_lack_writes = bootstrap.may_lack_writes
         self.on_message: Callable[[int, PeerMessage, float], None] = peers.dispatch.deliver
-        """Implements `PeerHandler.on_message`. Binding the dispatcher's method directly saves one call per message."""
+        """Passes a peer's message to its handler. Binding the dispatcher's method directly saves a call per message."""
         rings.on_message = self.on_message
         self.coordinator = Router(ports, read_only_mode, view, peers, load, rings, storage, bootstrap)
         self.groups = self.coordinator.group_path.groups

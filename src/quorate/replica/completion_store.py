@@ -55,7 +55,8 @@ class CompletionStore:
         """Completion records from before this monotonic time may be missing."""
 
     def load(self, is_new_member: bool) -> None:
-        """Load the records when the node starts. A new member cannot have lost any. Raises `StorageError`."""
+        """Load the records when the node starts. A new member cannot have lost any completion records. Raises
+        `StorageError`."""
         engine, clock = self._ports.engine, self._ports.clock
         complete = found = load_if_intact(engine, _COMPLETE_SINCE_KEY)
         if is_new_member and engine.report.fresh:

@@ -72,8 +72,8 @@ class DiskWatch:
         ports.tasks.add("disk-space", self.check, RESERVE_CHECK_INTERVAL_MS)
         self.writable_fraction: float | None = None
         self.measure_room: Callable[[], DiskRoom] | None = None
-        """Returns the free space, and the space that the engine needs for flushes and compactions. None if it needs
-        none. Set this before the node starts."""
+        """Returns the free space, and the space that the engine needs for flushes and compactions. This hook is None if
+        the engine needs no such space. Set it before the node starts."""
 
     def check(self) -> float:
         """Enter or leave read-only mode according to the free space. Raises `StorageError`."""

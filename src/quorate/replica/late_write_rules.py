@@ -1,15 +1,16 @@
 """The rules for *late writes*: writes that a cut-off member acknowledges after the others have deleted or replaced the
 bucket. They land in an outdated *epoch*, or generation, of the bucket (`metadata.bucket_epochs`).
 
-With w=1, a node accepts writes even while it is cut off, and the others cannot tell it from a node that is down. A
-bucket may be deleted or replaced while one member of a region is away, so that member must rescue its own late writes.
+With w=1, a node accepts writes even while it is cut off, and the other members cannot distinguish it from a node that
+is down. A bucket may be deleted or replaced while one member of a region is away, so that member must rescue its own
+late writes.
 
 Before a write with w=1, a member checks for *contact*: a recent answer from another member of its region. The command
 that deletes or replaces a bucket delays its reply until the absent member's contact has expired. So only writes without
 contact, or *lone* writes, can be late.
 
-The member records each period of lone writes (a *span*). It makes them under a new actor id, which keeps them apart
-from its earlier writes (`replica.lone_spans`). When contact returns, it copies them from outdated epochs into the
+The member records each period of lone writes (a *span*). It makes these writes under a new actor id, which keeps them
+apart from its earlier writes (`replica.lone_spans`). When contact returns, it copies them from outdated epochs into the
 current ones, as concurrent writes (`node.upkeep.buckets.late_writes`).
 
 The member skips a span that certainly ended before the bucket changed. This test compares durations, so clocks need not

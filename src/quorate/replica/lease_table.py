@@ -6,13 +6,13 @@ majority of the replicas before it reads, and ends it when a majority has its wr
 (`node.available.leases.quorum_lease`). Any two majorities overlap, so the next holder reads that write. A lease's
 *mode* decides which other leases it excludes.
 
-A grant expires, because its holder may have died. But the holder may only be paused, and write later. Two rules fence
-that write:
+A grant expires, because its holder may have died. But the holder may only be paused, and write later. Two rules keep
+that late write from doing harm:
 - The write must have an HLC time before `Grant.until`, and later holders write after that time. So it loses to their
   writes under last-write-wins.
 - The write is acknowledged only if the lease was held throughout.
 
-The oldest refused request is granted next, or a busy coordinator would keep the key forever.
+The oldest refused request is granted next. Otherwise a busy coordinator could keep the key's lease forever.
 
 A command that *takes* data (a pop, GETDEL, or a *move* such as RENAME) fails without a lease, because two clients could
 get the same data. With several regions it also needs a lease in the first region that stores the key
@@ -24,8 +24,8 @@ Later holders then list what they take in *completion records* (`values.crdt.tak
 Grants are kept in memory, so a restarted node grants nothing for `HOLD_MS`.
 
 Two simpler designs fail. An explicit handover of keys to a returning node fails if that node was only paused, because
-it does not know that it was away. Redoing a write that proves to be concurrent could discard the other write, which may
-already be acknowledged.
+the node does not know that it was away. Redoing a write that proves to be concurrent could discard the other write,
+which may already be acknowledged.
 """
 
 from __future__ import annotations
@@ -132,7 +132,8 @@ class LeaseTable:
 
     def needs_completions(self, granted: Grant, now_ms: float) -> bool:
         """True if a pop or GETDEL under an earlier lease on the key may have an unknown outcome. If `granted` is a
-        `WRITE` or `MOVE` lease, that is assumed of any other `WRITE` lease that was granted and has not ended."""
+        `WRITE` or `MOVE` lease, this is also True while the key has another `WRITE` lease that was granted and never
+        ended."""
         if now_ms < max(self._all_in_doubt_ms, self._in_doubt_until_ms.get(granted.key, now_ms)):
             return True
         writes = self._grants_by_key.get((granted.key, WRITE)) if granted.mode <= MOVE else None

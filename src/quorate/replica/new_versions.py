@@ -316,8 +316,8 @@ class NodeVersions(NewVersions):
         return expiry_to_keep(record, self._clock.wall_ms())
 
     def _with_read_puts(self, record: Record | None, seen: Context, last_write_wins: bool) -> Context:
-        """Add the puts that the client has read to its context `seen`, so that later attempts at them are ignored.
-        Raises `CallerError` if a put with this context could make increments count twice."""
+        """Add to the client's context `seen` the puts that the client has read, so that later attempts at those puts
+        are ignored. Raises `CallerError` if a put with this context could make increments count twice."""
         if seen.marks or (record is not None and record.elements):
             if lacks_totals(record, seen):
                 raise CallerError(_TOO_MANY_COUNTERS_TEXT)
@@ -440,8 +440,8 @@ class NodeVersions(NewVersions):
                 elements = with_observed_resets(elements, kept, resets, event.dot, event.time) if resets else elements
             new = sync(here, Record({**seen.clock, event.actor: event.counter}, [event], elements))
         else:
-            # Another write has replaced the put on this node. Still remove the reported versions. If they are later
-            # than the replacing write, repeat the put.
+            # Another write has replaced the put on this node. Still remove the reported versions. If those versions are
+            # later than the replacing write, repeat the put.
             new = sync(here, Record(seen.clock, [], sent.elements))
             # If the put lost only to a later timestamp, repeating it must keep the elements written since.
             has_lost = _lost_to_later_timestamp(here, new, told, last_write_wins)

@@ -1,8 +1,8 @@
 """Saves checkpoints of the hash trees, and restores the trees at a start without reading any record.
 
-Each partition has its own checkpoint, which names the first row of the journal (`dynamo.store.journal`) that it lacks.
-So partitions are saved a few at a time, while writes continue. Afterwards, a row called the *head* records the
-journal's new first row.
+Each partition has its own checkpoint, which records the first row of the journal (`dynamo.store.journal`) that the
+checkpoint does not include. So partitions are saved a few at a time, while writes continue. Afterwards, a row called
+the *head* records the journal's new first row.
 
 Nothing here needs an fsync: a power failure loses only the latest batches, and a batch's records and journal row are
 lost together. A partition whose checkpoint is damaged, missing or made for other schemes is rebuilt from its records.

@@ -136,7 +136,7 @@ class RangeStreamer:
         return _PacedScan(self, self._record_chunks(ranges), pace or self.admit)
 
     def snapshot(self, keys: Range, pace: Pace | None = None) -> _PacedScan[Chunk]:
-        """Like `records`, but reads ahead from a snapshot. It waits far less for the disk, but a record may be
+        """Like `records`, but reads ahead from a snapshot. This scan waits far less for the disk, but a record may be
         outdated."""
         return _PacedScan(self, self._snapshot_chunks(*keys), pace or self.admit)
 
@@ -164,7 +164,8 @@ class RangeStreamer:
         return _PacedScan(self, self._bucket_prefixes(), pace)
 
     async def admit(self, chunk: Chunk) -> None:
-        """The default `Pace`: charge `chunk` to the rate limiter of background work, and wait for it."""
+        """The default `Pace`: charge `chunk` to the rate limiter of background work, and wait until the limiter admits
+        it."""
         await self.throttle(-(-chunk.count // SCAN_RECORDS_PER_OPERATION))
 
     async def throttle(self, operations: int, delay_ms: float = 0) -> None:

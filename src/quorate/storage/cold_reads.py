@@ -1,7 +1,8 @@
 """Queues (*parks*) work while its rows are read in the background, so the event loop never waits for the disk.
 
 A row is *cold* if it is in no cache. The background read only fills the engine's cache, and the work then reads the row
-as usual. So a wrong guess costs time, but never returns a stale value. While the disk is fast, nothing is parked.
+as usual. So prefetching the wrong rows costs time, but never returns a stale value. While the disk is fast, nothing is
+parked.
 
 Each piece of parked work names its *lanes*, which are usually its keys. Work that shares a lane runs in order of
 arrival.
@@ -155,11 +156,12 @@ class ColdReads:
         return Wait(partial(self.when_warm, find))
 
     def records(self, keys: Sequence[bytes], writes: bool = False) -> Wait[bool]:
-        """Wait until these storage keys can be read, or also written, without the disk."""
+        """Wait until these storage keys can be read without waiting for the disk. With `writes`, wait until they can
+        also be written that way."""
         return self.warmed(partial(self.uncached_rows_for, keys, writes))
 
     def rows(self, space: Space, keys: Sequence[bytes]) -> Wait[bool]:
-        """Wait until the engine can return these rows without the disk."""
+        """Wait until the engine has these rows in memory."""
         return self.warmed(lambda: self.cold([(space, key) for key in keys]))
 
     def _begin_read_round(self, work: _ParkedWork, rows: list[Row]) -> None:

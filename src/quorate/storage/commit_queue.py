@@ -8,8 +8,8 @@ Invariants:
 - Every callback runs, even if another one raises.
 
 Three alternatives are slower. One engine write per request costs four times as much. Handing each commit to a thread
-costs more than an unsynced write. Requesting an fsync only after the previous one has ended gives an eighth fewer puts,
-with 64 in flight.
+costs more than an unsynced write. Requesting an fsync only after the previous one has ended lowers the rate of puts by
+an eighth, with 64 puts in flight.
 """
 
 from __future__ import annotations
@@ -28,7 +28,8 @@ _DATA: Final = Space.DATA
 _FSYNCS_IN_FLIGHT_MAX: Final = 64
 """The most fsync requests in flight. Later writes wait, and then share one request."""
 _NOT_QUEUED: Final = b""
-"""The result of looking up a key that is not in the queue. It cannot be None, which means a queued delete."""
+"""The result of looking up a key that is not in the queue. None cannot be used for that, because it stands for a queued
+delete."""
 
 
 def no_waiter(argument: object, durable: bool) -> None:

@@ -45,7 +45,7 @@ class ObservedReset(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
     run: Count
     counter: _Counter
     time: Count
-    """`counter` and the HLC `time` identify the shard's last increment that the reset has seen."""
+    """An HLC time. Together with `counter`, it identifies the shard's last increment that the reset has seen."""
     amount: Amount
     reset: bool = True
     """If False, this is a checkpoint: `amount` is subtracted only after the increments that it covers have expired."""
@@ -75,7 +75,8 @@ class Paged(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=4):
 
     root: PageId
     order: Annotated[bytes, Meta(max_length=40)]
-    """The root of a sorted set's second tree, which is ordered by score. For a hash, see `values.expiry.fields`."""
+    """The root of a sorted set's second tree, which is ordered by score. A hash uses this field for the TTLs of its
+    fields (`values.expiry.fields`)."""
     count: Count
     """The number of members."""
     size_bytes: Count
@@ -88,7 +89,7 @@ class Paged(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=4):
 
 
 CHECKPOINTS_MAX: Final = 16
-"""The most `Checkpoint`s of one counter shard. It has several only if TTLs were set while the node that writes the
+"""The most `Checkpoint`s of one counter shard. A shard has several only if TTLs were set while the node that writes the
 shard was unreachable."""
 Checkpoint = tuple[_Counter, Count, Amount]
 """The state of a counter shard when a TTL was set: the `counter` and HLC time of its last increment, and its total."""

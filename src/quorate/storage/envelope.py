@@ -24,7 +24,8 @@ from xxhash import xxh3_64_intdigest
 from quorate.base.errors import DamagedRecord
 
 _hash: Final[Callable[..., Any]] = xxh3_64_intdigest
-"""mypyc binds `Final` names at compile time, and leaves a result of type `Any` unconverted. Both save time."""
+"""The hash function, under an alias that is faster when compiled: mypyc binds `Final` names at compile time, and does
+not convert a result of type `Any`."""
 _FORMAT: Final = 1
 _HEADER: Final = Struct(">BQQ")
 HEADER_BYTES: Final = _HEADER.size

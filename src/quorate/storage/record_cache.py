@@ -3,8 +3,9 @@
 A warm read from the engine takes 5 to 10 µs, and each request reads on two or three nodes. A cache hit takes 0.1 µs.
 
 Two dicts approximate LRU. Writes, and hits in the old dict, go to the young dict. Entries are evicted from the old one,
-newest first, and when it is empty the two swap. Popular keys enter each dict early, so they are evicted last. A hit in
-the young dict moves nothing. Dropping the old dict all at once would block the node for 10 to 20 ms per 25,000 records.
+newest first, and when it is empty the two dicts swap roles. Popular keys enter each dict early, so they are evicted
+last. A hit in the young dict moves nothing. Dropping the old dict all at once would block the node for 10 to 20 ms per
+25,000 records.
 
 Invariant: the cache holds what the engine will hold once the queued batch is written. A failed batch clears it.
 """

@@ -115,8 +115,8 @@ class RingForks(Component):
         return True
 
     async def _keep_bucket_epochs(self, theirs: ClusterMetadata) -> bool:
-        """Merge the bucket deletions and replacements of the other ring, `theirs`. Nodes may already have acted on
-        them."""
+        """Merge the bucket deletions and replacements of the other ring, `theirs`. They must be kept, because nodes may
+        already have acted on them."""
 
         def merged(present: ClusterMetadata) -> ClusterMetadata:
             table = present.bucket_epochs.merged(theirs.bucket_epochs, present.ring.version + 1)

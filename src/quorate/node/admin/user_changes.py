@@ -27,7 +27,8 @@ class UserChanges:
         self._decisions = decisions
 
     def set(self, name: str, change: UserChange, password: PasswordHash | None, reply: Reply) -> None:
-        """Add the user `name`, or apply `change` to that user. A `password` is added beside the user's existing one."""
+        """Add the user `name`, or apply `change` to that user. A new `password` is added, and the user's existing
+        password stays valid too."""
         run(self._apply_user_change(lambda users: changed_users(users, name, change, password)), reply)
 
     def delete(self, name: str, reply: Reply) -> None:

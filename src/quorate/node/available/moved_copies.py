@@ -2,8 +2,8 @@
 
 A move writes the value to the target key (the *copy*), and then removes the source key. Other regions can receive these
 two writes in either order. If the removal arrived alone and this region were then lost, the value would be gone. So
-every region of the source's bucket must have the copy first. If one of those regions does not store the target's
-bucket, every region of the target's bucket must have the copy instead.
+every region of the source's bucket must have the copy before the source is removed. If one of those regions does not
+store the target's bucket, every region of the target's bucket must have the copy instead.
 
 The node that runs the move reads the copy from a majority of its replicas, and sends it to those regions.
 """
@@ -40,7 +40,7 @@ _ReplicasByRegion = dict[str, tuple[int, ...]]
 def begin_move(node: NodeContext, source: _BucketAndKey, target: _BucketAndKey) -> MovedCopy | Failure | None:
     """Prepare to send a move's target to the other regions. Call this before the move writes the target.
 
-    Returns None if no other region needs the copy, and a failure if one that does is unreachable.
+    Returns None if no other region needs the copy, and a failure if a region that needs it is unreachable.
     """
     view = node.view
     if not view.region_of or (view.bucket(source[0]).serialised and view.bucket(target[0]).serialised):

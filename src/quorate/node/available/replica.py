@@ -2,7 +2,8 @@
 
 A *register* is a key of a `conflicts=none` bucket, which is written through consensus. A large collection is stored
 outside its record, in *pages*. A node that forwards a client's write is often a replica too. The coordinator then sends
-it the client's reply in advance, as an *early result*, to pass on once it has stored the write.
+it the client's reply in advance, as an *early result*, which that node passes on to the client once it has stored the
+write.
 """
 
 from __future__ import annotations

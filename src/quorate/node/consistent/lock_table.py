@@ -2,9 +2,10 @@
 
 Without locks, the transactions nearest to a key would win every race. So a transaction that has lost a race takes a
 *ticket*, a priority number, and locks its keys as it reads them. Other writers wait until it has written, or its lease
-ends. A lower ticket is older, and takes the lock from a higher one, so there are no deadlocks. An ordinary write breaks
-a lock rather than time out. That would starve a long script, so a script's locks are *firm*: they last until the script
-ends. An ordinary write is then refused, and its sender retries it.
+ends. A lower ticket is older, and takes the lock away from a transaction with a higher ticket, so there are no
+deadlocks. An ordinary write that is about to time out breaks the lock instead. That would starve a long script, so a
+script's locks are *firm*: they last until the script ends. An ordinary write is then refused, and its sender retries
+it.
 
 Locks live only in memory. Losing one can cause a retry, but never a wrong result.
 """

@@ -8,7 +8,8 @@ from quorate.net.messages import PeerMessage
 
 
 class Renewal(PeerMessage, frozen=True, tag=60):
-    """Asks a member to propose a new ring version. The sender has lost its Paxos state, and needs one to vote again."""
+    """Asks a member to propose a new ring version. The sender has lost its Paxos state, and can vote again only under a
+    new version."""
 
     ring_version: Count
 
@@ -28,7 +29,7 @@ class WatchKey(PeerMessage, frozen=True, tag=90):
 
 
 class KeyChanged(PeerMessage, frozen=True, tag=91):
-    """The answer to a `WatchKey`."""
+    """Answers a `WatchKey`: the key has changed, so the watcher should read it again."""
 
     number: Count
 
@@ -41,13 +42,13 @@ class KeyAwaited(PeerMessage, frozen=True, tag=92):
 
 
 class WaitersServed(PeerMessage, frozen=True, tag=94):
-    """The answer to `AwaitWaiters`."""
+    """Answers `AwaitWaiters`, once the replica has stopped waiting for the key's blocked pops."""
 
     id: Count
 
 
 class AwaitWaiters(PeerMessage, frozen=True, tag=93):
-    """Ask a replica to reply when the blocked pops of `key` have tried its current version."""
+    """Asks a replica to reply once the blocked pops of `key` have tried to pop from the key's current version."""
 
     id: Count
     key: StorageKey
@@ -63,8 +64,8 @@ class PauseReply(PeerMessage, frozen=True, tag=96):
 
 
 class PauseAsk(PeerMessage, frozen=True, tag=95):
-    """Asks a member to pause the groups that it leads until the ring changes (`groups.pause`). It needs
-    `LEVEL_0_12`."""
+    """Asks a member to pause the groups that it leads until the ring changes (`groups.pause`). This message needs
+    feature level `LEVEL_0_12`."""
 
     id: Count
     ring_version: Count

@@ -10,13 +10,13 @@ So the node *abstains* until two things have happened, in this order:
 2. The node has every decided value again: it has bootstrapped, and has received its groups' tails from their leaders.
 
 The second step needs answers from a majority of voters that have kept their Paxos state, or else from every voter. But
-a store that has only been through a reboot is *intact*: it has all that it synced. So it waits `REPLICA_WAIT_MS` for a
-missing voter, and then counts towards a majority. Only unsynced entries can be lost that way, and no voter has applied
-those. A recent snapshot of a running node looks intact too, so the operator must declare it (`quorate start
---restored`).
+a store that has only been through a reboot is *intact*: it still has all the data that it synced. So it waits
+`REPLICA_WAIT_MS` for a missing voter, and then counts towards a majority. Only unsynced entries can be lost that way,
+and no voter has applied those. A recent snapshot of a running node looks intact too, so the operator must declare that
+it was restored (`quorate start --restored`).
 
 A store that may have been restored from a backup also abstains, until its peers have ruled that out. If several
-replicas have lost their disks, they keep abstaining where they could show half a transaction
+replicas have lost their disks, they keep abstaining in the buckets in which they could expose half a transaction
 (`node.consistent.transactions.emptied_check`). The founders of a new cluster have nothing to forget.
 
 A migrated node abstains until the members have decided a new ring version at `FEATURE_LEVEL_MIN`. Lower levels ran
@@ -52,6 +52,7 @@ CONNECTED_VOTER_WAIT_MS: Final = 30_000.0
 CHECK_INTERVAL_MS: Final = 100.0
 RENEWAL_INTERVAL_MS: Final = 2_000.0
 _EVERY_VERSION: Final = -1
+"""Stands for the newest ring version whose votes were forgotten, until recovery replaces it with the current one."""
 _END_OF_KEYS: Final = b"\xff\xff\xff"
 
 
@@ -82,7 +83,7 @@ class RegisterVotes:
         self._damaged_partitions: dict[int, bool] | None = None
         """The partitions to bootstrap again, if damaged records are the only reason to abstain. None means all."""
         self._is_intact = bool(load_number(node.ports.engine, INTACT_KEY, 0))
-        """True if the store has only been through reboots, and so still has all that it synced."""
+        """True if the store has only been through reboots, and so still has all the data that it synced."""
         self._waiting_since_ms = node.ports.clock.monotonic_ms()
         self._tails = storage.tails
         self._tails.may_vote_despite_loss = self._may_stop_waiting

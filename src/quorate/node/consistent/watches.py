@@ -11,7 +11,8 @@ Watches live only in memory, and their messages are not repeated. A watching nod
 
 In Redis, a blocked pop has happened when the push is acknowledged. So a node that has pushed asks the replica to wait
 for the woken clients, and only then replies. It asks only about *awaited* keys, which the watching nodes announce to
-all members. The leader cannot do the waiting, because the pushing transaction holds locks that the pop needs.
+all members. The leader cannot simply delay the push's reply, because the pushing transaction holds locks that the pop
+needs.
 """
 
 from __future__ import annotations
@@ -108,7 +109,7 @@ class Watches:
         self._watchers.when_served(message.key, reply)
 
     def _locate(self, name: KeyName) -> tuple[bytes, int]:
-        """Return a key's storage key, and the replica that keeps its watches; 0 if none is usable."""
+        """Return the storage key of `name`, and the replica that keeps its watches (0 if no replica is usable)."""
         key, view = self._storage_key(name), self._node.view
         return key, self._groups.leader_of(view.placement_of(key))
 
@@ -128,7 +129,7 @@ class Watches:
     def _on_awaited(self, member: int, message: KeyAwaited, age_ms: float) -> None:
         key, awaited = (message.bucket, message.key), self._awaited_keys
         awaited.pop(key, None)
-        for oldest in list(islice(awaited, 2)):  # Dropping two for each new key lets the table shrink.
+        for oldest in list(islice(awaited, 2)):  # Drop up to two old keys per new key, so the table can shrink.
             if len(awaited) >= limits.WATCHES_MAX or not self.is_awaited(oldest):
                 del awaited[oldest]
         awaited[key] = self._node.ports.clock.monotonic_ms()

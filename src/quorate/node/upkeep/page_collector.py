@@ -1,4 +1,4 @@
-"""A mark-and-sweep garbage collector for pages. It removes those that no record or hint needs, and verifies the rest.
+"""A mark-and-sweep garbage collector for pages. It removes the pages that nothing needs, and verifies the rest.
 
 For each key, it notes the roots of the stored trees in a *guard*, and waits for `PAGES_KEPT_MS`, so that readers and
 messages with an older record can finish. Trees that are used during the wait are noted too. Then it marks these trees,
@@ -6,7 +6,7 @@ and removes all other pages, parents first. No other node is involved.
 
 A key is collected once the bytes written to it reach half its size, so the cost per write does not grow with the
 collection. A busy key with many small members waits longer. While records change, a slow scan of all keys with pages
-finds those that were deleted or have moved. It also verifies each key once per `scrub_interval_ms`.
+finds the keys that were deleted or have moved. It also verifies each key once per `scrub_interval_ms`.
 
 The page logs (`replica.pages.page_logs`) are collected in *rounds*. A round *seals* the current entries of every log,
 which marks them for removal, and waits for `PAGES_KEPT_MS`. Then it stores the logged pages of all trees that were in
@@ -228,7 +228,7 @@ class PageCollector(Component):
 
     async def _collect_key(self, key: bytes, guard: GarbageGuard, admitted: bool) -> None:
         marked: dict[bytes, bool] = {}
-        """The ids of the pages in use, and whether the sweep has found each."""
+        """Maps the id of each page in use to whether the sweep has found that page in the store."""
         start: bytes | None = page_key(key)
         while start is not None:
             await (admission(self._ports, self._load.background, 1) if admitted else pause(self._ports, _PAUSE_MS))

@@ -71,7 +71,8 @@ class Scrub(Component):
         return self._check_interval_ms
 
     async def scrub_once(self) -> None:
-        """Run or resume a pass. A disk error interrupts it; if that recurs, the rest of the partition is skipped."""
+        """Run or resume a pass. A disk error interrupts it; if the error recurs, the rest of the partition is
+        skipped."""
         progress, (start, end) = self.schedule.progress, partition_range(0, self._view.ring.partitions)
         try:
             await self._scrub_range((progress.position or start, end), self._save_and_rest)

@@ -2,7 +2,7 @@
 
 An operation learns which page it needs only by reading the parent page. So a *cold* page, one that is not cached,
 counts as missing: the operation raises `PagesMissing`, waits in `warms`, and runs again. If the operation names the
-members that it touches, their pages are prefetched.
+collection's members that it touches, the pages of those members are prefetched.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class ColdPages:
         self._page_store = store
         self._records = records
         self.indexed_names: Callable[[bytes], list[bytes]] = lambda key: []
-        """Returns the members of a collection that every write to its storage key must read in order to update
+        """Given a storage key, returns the members of its collection that every write must read in order to update
         indexes."""
         cold_reads.referenced_rows = lambda key: self.cold_rows_on_paths(key, self.indexed_names(key))
 

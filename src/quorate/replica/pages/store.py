@@ -62,7 +62,8 @@ _CACHED_PAGE_BYTES: Final = 300
 """The memory that Python needs for a cache entry, in addition to the page."""
 _YOUNG_ROWS_MAX: Final = 8_192
 _URGENT_WRITTEN_BYTES: Final = 1 << 62
-"""A huge byte count for `PageStore.written`, which makes the garbage collector check the key's pages soon."""
+"""Stored in `PageStore.written` to make the garbage collector check a key's pages soon. It is larger than any real byte
+count."""
 _FETCH_WAITS_MAX: Final = 4
 """How many times `PageStore.fetched` waits for a record's missing pages before it gives up."""
 _WARMED_PAGES_MAX: Final = 1_024

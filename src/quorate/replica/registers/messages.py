@@ -27,8 +27,8 @@ class Entry(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """An entry in a replica group's log: the records that the leader wrote in one iteration of its event loop."""
 
     ballot: Ballot
-    """Identifies the entry: the leader's term, with the entry's number in the field `step`. Each of the records carries
-    this ballot too."""
+    """Identifies the entry: the leader's term, with the entry's number in the field `step`. Each of the entry's records
+    contains this ballot too."""
     records: dict[StorageKey, Body]
     needs_sync: bool = False
     """True if the entry must always be synced to disk before it is applied. Otherwise the sync may be skipped in a
@@ -83,12 +83,13 @@ class Promise(GroupMessage, frozen=True, tag=201):
 
 
 class Accept(GroupMessage, frozen=True, tag=202):
-    """Sends a voter the leader's log entries after the entry `previous`. Without entries, it checks that the
+    """Sends a voter the leader's log entries after the entry `previous`. A message without entries checks that the
     sender is still the leader."""
 
     term: Ballot
     serial: Count
-    """Numbers the leader's rounds of `Accept` messages in this term. The answer repeats the number."""
+    """The number of the leader's round of `Accept` messages, counted within this term. The answer repeats the
+    number."""
     previous: Ballot
     entries: list[Entry]
     floor: Ballot
@@ -129,7 +130,8 @@ class Accepted(GroupMessage, frozen=True, tag=203):
     applied: Count = 0
     """The number of the last entry whose records the voter has applied to its storage and synced to disk."""
     is_read_only: bool = False
-    """True if the voter's disk is full. It helps to decide earlier terms' entries, but takes no new records."""
+    """True if the voter's disk is full. The voter then still helps to decide earlier terms' entries, but accepts no new
+    records."""
 
     is_light = True
 

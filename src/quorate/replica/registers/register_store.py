@@ -76,7 +76,7 @@ class RegisterStore:
         syncs_transactions: bool,
     ) -> None:
         self.syncs_transactions = syncs_transactions
-        """The node's setting `sync_transactions`."""
+        """True if the steps of transactions are synced to disk (the setting `sync_transactions`)."""
         self._commits = commits
         self._records = records
         self._pages = pages
@@ -85,8 +85,8 @@ class RegisterStore:
         """Caches recently used records by storage key, both encoded and decoded. A transaction writes each key twice,
         and the second write then need not decode it."""
         self._older_decoded_cache: dict[bytes, tuple[bytes, Register]] = {}
-        """The older part of the `_decoded_cache` cache. It is evicted entry by entry, because freeing it in one go
-        would take milliseconds."""
+        """The older entries of `_decoded_cache`. They are evicted one by one, because freeing them all together would
+        take milliseconds."""
         self._decoded_bytes = 0
         self.traced = TracedBuckets(engine, commits, view)
         self.syncing: dict[bytes, int] = {}
@@ -168,8 +168,9 @@ class RegisterStore:
     def _follow_ids(
         self, key: bytes, earlier: tuple[int, ...], history: list[bytes], later: tuple[int, ...]
     ) -> tuple[int, ...]:
-        """Remember the ids that a busy key has dropped in `history`, its records between two lists of operation ids.
-        Returns the last list that was read. Bisection decodes only enough records for their lists to overlap."""
+        """Remember the operation ids that a busy key has dropped from its list of recent ids. `history` has the key's
+        records between the lists `earlier` and `later`. Returns the last list that was read. Bisection decodes only
+        enough records for their lists to overlap."""
         if not history or not may_skip_ids(earlier, later):
             return earlier
         middle = len(history) // 2
@@ -226,7 +227,7 @@ class RegisterStore:
             self._decoded_bytes -= len(evicted_key) + len(evicted) + _DECODED_ENTRY_BYTES
 
     def remove(self, key: bytes, digest: int, callback: CommitCallback, argument: Any) -> bool:
-        """Remove a record if it has this digest."""
+        """Remove the record of `key` if it has this digest."""
         held = self.held(key)
         if held.digest == digest:
             self._recent_operations.note_unlisted(key, operations_of(held.register))
@@ -278,7 +279,7 @@ class RegisterStore:
         """True if a write needs a sync, because `pending` holds a multi-key transaction's commit that is not yet on
         disk.
 
-        Any write can carry a commit that this node has missed, and readers must not see a commit before it is synced.
+        Any write can include a commit that this node has missed, and readers must not see a commit before it is synced.
         """
         if pending is None or not self.syncs_transactions:
             return False

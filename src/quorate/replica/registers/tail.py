@@ -151,16 +151,15 @@ class Tail:
         return [one.records[key] for one in entries if key in one.records and after < one.ballot < before]
 
     def last_known_decided(self, floor: Ballot) -> int:
-        """Return the number of the last entry that is certainly decided, when the leader has dropped its entries up to
-        `floor` and this tail lacks that entry."""
+        """Return the number of this tail's last entry that is certainly decided. Call this when the leader has dropped
+        its entries up to `floor`, and this tail lacks the entry `floor`."""
         for entry in reversed(self.entries):
             if is_same_term(entry.ballot, floor):
                 return max(self.stable, entry.ballot.step)
         return self.stable
 
     def fate_of(self, ballot: Ballot) -> EntryFate:
-        """Return whether an entry that this voter created as leader was decided, was lost, is still open, or is
-        unknown."""
+        """Return the outcome of an entry that this voter created as leader: decided, lost, still open, or unknown."""
         number = ballot.step
         if number <= self.floor.step:
             if is_same_term(self.floor, ballot):

@@ -216,7 +216,8 @@ class TailStore:
     def apply(self, tail: Tail, last: int, left_out: frozenset[bytes] = frozenset()) -> None:
         """Store each key's latest record among the entries up to `last`, except in the buckets `left_out`.
 
-        If the disk fails, the entries do not count as applied, or the leader could drop a write that few have stored.
+        If the disk fails, the entries do not count as applied, because the leader could otherwise drop a write that too
+        few voters have stored.
         """
         if last <= tail.applied:
             return
@@ -277,7 +278,8 @@ class TailStore:
         return failure
 
     def sync(self, tail: Tail, then: Callable[[], None]) -> None:
-        """Sync the disk, note how much of `tail` it now has, and call `then`, unless the disk fails."""
+        """Sync the disk, record how much of `tail` is now durable, and call `then`. If the disk fails, `then` is not
+        called."""
         self._commits.wait(True, _on_synced, (tail, tail.last, tail.applied, then))
 
     def _save_state(self, tail: Tail) -> None:
@@ -300,7 +302,8 @@ class TailStore:
 
     def when_applied(self, bucket: bytes, then: Callable[[bool], None]) -> None:
         """Call `then(True)` when storage has every write of `bucket` (or `ALL_BUCKETS`) that this node has accepted by
-        now. That is usually at once. Calls `then(False)` if a group has no leader or majority for too long."""
+        now. That is usually the case immediately. Calls `then(False)` if a group has no leader or majority for too
+        long."""
         name = bucket_name(bucket)
 
         def is_wanted(key: bytes) -> bool:

@@ -1,4 +1,4 @@
-"""The `conflicts=none` keys that a node *withholds* after the operator has *given it up*: removed it as lost, with
+"""Decides which `conflicts=none` keys a node *withholds* after the operator has *given it up*: removed it as lost, with
 `force` or `--stopped`.
 
 These keys may hold transactions that the cluster has lost. Handing them over key by key could apply half of one, if

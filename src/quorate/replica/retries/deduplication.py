@@ -1,15 +1,16 @@
 """Keeps a late retry from restoring a replaced put, after the record has forgotten the put's id.
 
-A later *attempt* at a put (a retry, or a `values.plain.second_round`) can wait on one side of a partition, while the
-other side replaces the first attempt. The replacing write *ends* the put: it lists the put's id, or a hash of it called
-its *name*, in `Sibling.ended`, which hides other attempts. But that list is short, and later writes push the id out.
+A later *attempt* at a put (a retry, or a `values.plain.second_round`) can be stored on one side of a network partition,
+while the other side replaces the first attempt. The replacing write *ends* the put: it lists the put's id, or a hash of
+it called its *name*, in `Sibling.ended`, which hides other attempts. But that list is short, and later writes push the
+id out.
 
 So each node that stores such a write also stores *deduplication entries*, outside the record (`deduplication_store`).
 If a record has a later attempt, and another sibling's list is full, the nodes are asked for entries about that attempt
 (`node.common.parts.late_attempts`). If an entry exists, the put's name goes back into the list, and hides the attempt.
 
-Rejected: an unbounded list, which every write would store and send; refusing the retry, because every partition would
-then fail the puts in flight.
+Two alternatives are worse. An unbounded list would have to be stored and sent by every write. Refusing the retry would
+make every network partition fail the puts in flight.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Remembers the operation ids of the writes that this node has stored recently, to decide whether a retry is safe.
 
 A record forgets a write's id soon after the write is replaced. Applying that write again would undo later ones. So a
-retry that the record does not recognise is applied only with one of these proofs that no attempt is in the key's
-history:
+retry that the record does not recognise is applied only if one of these facts proves that no earlier attempt is in the
+key's history:
 - The record shows the id of every write in its history, or of every write after the retry's context.
 - This node has stored every version of the key since the first attempt was sent, and none had the id.
 - The key's latest write is older than the first attempt, by more than the clock skew.
@@ -11,7 +11,7 @@ A *register*, a key of a `conflicts=none` bucket, lists its latest ids itself. W
 The ids are kept in memory, in a new and an old table of bounded size. A restart or a full table shortens the time that
 they cover, which only makes "unknown" more likely.
 
-Rejected: storing the ids and their times in each record, which would enlarge every put of the Python client.
+The ids and their times are not stored in the records, because that would enlarge every put of the Python client.
 """
 
 from __future__ import annotations
@@ -166,8 +166,8 @@ class RecentOperations:
         if has_seen_operation(record, request.operation):
             return False
         if self._remembered_digest(key, request.operation):
-            # This node has stored a write with this id, either with another value or while the bucket had
-            # `conflicts=none`.
+            # The retry cannot be proved safe: this node has stored a write with this id, either with another value or
+            # while the bucket had `conflicts=none`.
             return True
         seen = request.context.clock if request.context is not None else {}
         hides = record is not None and _hides_writes(record, seen) and not _names_every_write(record)
@@ -208,7 +208,8 @@ class RecentOperations:
 
 
 def may_skip_ids(earlier: tuple[int, ...], later: tuple[int, ...]) -> bool:
-    """True if a register may have had writes between these two lists of its operation ids that are in neither."""
+    """True if a register may have had writes whose ids are in neither its `earlier` nor its `later` list of operation
+    ids."""
     return len(later) == REGISTER_OPERATIONS_MAX and later[0] not in earlier
 
 

@@ -29,7 +29,7 @@ _ELEMENT_BYTES_MIN: Final = 23
 """A lower bound on the encoded size of a collection element. Its actor and time alone take 18 bytes."""
 _SIBLING_FIELDS: Final = 10
 _KIND_FIELD_INDEX: Final = 5
-"""The position of `Sibling.kind`, which `expiry_ms` follows."""
+"""The position of `Sibling.kind` among a sibling's encoded fields. `expiry_ms` comes next."""
 
 
 def is_permanent(body: bytes) -> bool:

@@ -1,7 +1,7 @@
 """Lets a store detect that it has missed a garbage collection of tombstones, called a *collection* below.
 
 A store restored from a backup may hold deleted values whose tombstones are gone elsewhere. To detect this, each
-collection has a *stamp*, a number that grows within a partition, and each store keeps two for each partition:
+collection has a *stamp*, a number that grows within a partition, and each store keeps two stamps for each partition:
 
 - `confirmed`: the latest collection that it has agreed to. This is written with the data, and so is restored with it.
 - `collected`: the latest collection that it knows of. Every member writes this before anything is removed.

@@ -5,13 +5,13 @@ may copy data (`node.admin.plans`). The reply comes when all reachable members a
 `PLAN_WAIT_MS` with the pending properties. Concurrent changes run in turn if there is time. Otherwise the second is
 refused.
 
-A change of `conflicts` needs every member, and normally a plan (`values.conversion_rules`). While another plan
-runs, an empty bucket can still change. To enter or leave `conflicts=none` it needs a *switch*: one ring version makes
-its writes need a majority, and the next changes the mode. A change to `conflicts=none` succeeds only when every member
-has confirmed it.
+A change of `conflicts` needs every member, and normally a plan (`values.conversion_rules`). While another plan runs, an
+empty bucket can still change. If that bucket enters or leaves `conflicts=none`, the change is a *switch*: one ring
+version makes the bucket's writes need a majority, and the next changes the mode. A change to `conflicts=none` succeeds
+only when every member has confirmed it.
 
-An empty bucket for a DynamoDB table needs only a majority. An absent member cannot hold writes to it, because that API
-writes only to `conflicts=none` buckets.
+Changing an empty bucket for a new DynamoDB table needs only a majority of the members. An absent member cannot hold
+writes to that bucket, because that API writes only to `conflicts=none` buckets.
 """
 
 from __future__ import annotations
@@ -321,7 +321,7 @@ def _is_scan_empty(scan: Scan, found: list[ScannedPartition]) -> bool:
 
 
 def changing_buckets(metadata: ClusterMetadata) -> list[dict[str, Any]]:
-    """The before and after settings of the buckets that the running plan changes, starting with the defaults."""
+    """Describe the buckets that the running plan changes, with their old and new settings. The defaults come first."""
     quorums, former = metadata.quorums(), metadata.former
     followed, regions = quorums[DEFAULTS], regions_of(metadata.ring)
     converted = None if former is None else former.converts
@@ -381,7 +381,8 @@ def _metadata_without_plan(bucket: bytes, changes: Mapping[str, str], present: C
 def _metadata_after_switch(
     bucket: bytes, changes: Mapping[str, str], since: int, present: ClusterMetadata
 ) -> ClusterMetadata:
-    """The metadata after the second step of a switch of `conflicts`. Ring version `since` made the first step."""
+    """Return the metadata after the second step of a switch, which changes `conflicts`. The first step, which made
+    writes need a majority, was ring version `since`."""
     return end_conflicts_switch(present, bucket, since, _metadata_without_plan(bucket, changes, present).buckets)
 
 

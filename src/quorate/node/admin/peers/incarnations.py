@@ -2,8 +2,8 @@
 
 Each start of a store begins an *incarnation*. Its number comes from the counter behind the actor ids in the store's
 version vectors (`dynamo.versions.epochs`). So the number only grows, and two copies of a store never share one. When
-two members connect, each sends a `Greeting` with the incarnations of other members that it has met. `check_greeting`
-concludes:
+two members connect, each sends a `Greeting` that lists the incarnations of other members to which it has been
+connected. `check_greeting` concludes:
 
 - If the peer remembers an incarnation that this store has forgotten, or remembers one as lasting longer than this store
   does, this store was restored from a backup.
@@ -96,7 +96,7 @@ class OwnHistory(msgspec.Struct, frozen=True, gc=False):
     connected: bool
     """True if this node is connected to any member other than the one whose greeting is being judged."""
     former_age_ms: int = -1
-    """How long this store's previous incarnation lasted according to its disk, or -1 if unknown."""
+    """How long this store's previous incarnation lasted, as saved on disk, or -1 if unknown."""
     disk: int = 0
 
 

@@ -2,8 +2,8 @@
 
 A restored store has forgotten Paxos votes that it cast, and counters that it issued under its *actor ids* in version
 vectors. Often the node detects the restore itself (`base.ports.Witness`). Otherwise its peers do: each durably records
-the incarnations that it has met, and reports them in a *greeting* when it connects (`incarnations`). A store that may
-have been restored therefore:
+the incarnations that it has met, and reports them in a *greeting* when it connects (`incarnations`). Until the peers
+have ruled out a restore, a store is restricted. It:
 
 - serves once any peer is connected, or after `FIRST_PEER_WAIT_MS` without one. The transport refuses a copy that runs
   beside its original.
@@ -138,8 +138,8 @@ class Incarnations(Component):
         super().__init__(node)
         self._on_failure = on_failure
         self._began_ms = self._watching_ms = node.ports.clock.monotonic_ms()
-        """`_began_ms` is when the current incarnation began. `_watching_ms` is the start of this process's current run
-        without a stall.
+        """`_began_ms` is when the current incarnation began. `_watching_ms` is the time since which this process has
+        run without a stall.
         """
         self._clocks_at_last_check = (self._began_ms, node.ports.clock.wall_ms())
         """The monotonic clock and the wall clock at the last check."""

@@ -5,8 +5,8 @@ read a member's disk. So a newcomer can read and write nothing until this node's
 queued if they name a newer ring, and dropped otherwise.
 
 This node normally learns a newer ring from the Paxos voters of its own ring, since any majority of them includes one
-that knows it. It accepts a ring from a newcomer only if it cannot reach such a majority. The node may then have been
-away so long that only newcomers are left.
+that knows it. It accepts a ring from a newcomer only if it cannot reach such a majority. In that case the node may have
+been away so long that newcomers have replaced all the members that it knows.
 """
 
 from __future__ import annotations

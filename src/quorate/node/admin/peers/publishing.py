@@ -3,8 +3,8 @@
 Each message is sent once, so unreachable nodes miss it. Messages for a slow node are dropped before they can delay the
 writes that share its connection.
 
-Messages go to every node, with or without subscribers. Otherwise a client would miss messages between the reply to its
-SUBSCRIBE and the moment when the other nodes learn of it.
+Messages go to every node, with or without subscribers. If they went only to nodes with subscribers, a client would miss
+the messages published between the reply to its SUBSCRIBE and the moment when the other nodes learn of it.
 """
 
 from __future__ import annotations

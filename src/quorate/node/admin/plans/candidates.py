@@ -78,7 +78,8 @@ class Candidates(Component):
     def candidates_named(self, name: str, if_member: str = "") -> list[Candidacy]:
         """Return the candidate with this name or id, or all waiting workers of the host with this name.
 
-        Raises `CallerError` if there is none. `if_member` is appended to the error if the node has already joined.
+        Raises `CallerError` if there is none. The text `if_member` is appended to the error message if the node has
+        already joined.
         """
         present = [found for found, _ in self.current_candidates()]
         found = nodes_named(present, name)
@@ -203,5 +204,5 @@ def invalid_reason(message: Candidacy) -> str:
 
 
 def as_member(candidate: Candidacy, number: int) -> Member:
-    """Return the member that `candidate` becomes. Every field but `number` comes from its announcement."""
+    """Return the member that `candidate` becomes. Every field but `number` comes from the candidate's announcement."""
     return Member(number, **{name: getattr(candidate, name) for name in Member.__struct_fields__[1:]})

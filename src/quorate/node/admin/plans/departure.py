@@ -10,7 +10,8 @@ The node always waits until its hints are delivered. How long it waits for its r
 - If it was removed while unreachable, or left with its whole region, it may hold the only copy. It waits until all
   records are delivered.
 
-It does not wait for records that may hold half a transaction, which it must keep (`replica.registers.withheld`).
+Records that may hold half a transaction must stay on the node, so it does not wait for them
+(`replica.registers.withheld`).
 """
 
 from __future__ import annotations

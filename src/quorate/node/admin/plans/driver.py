@@ -3,8 +3,9 @@ survives the failure of any one.
 
 Twice a second, a voter checks whether gossip suggests that the next stage may begin (`metadata.plans.advance`). It then
 waits in proportion to its position among the voters, so that usually only one proposes; Paxos settles any race. Before
-it proposes, it asks the members directly, because gossip may date from before a node lost its disk. Members also report
-their progress to the first voter, so a plan with little data to move takes only a few round trips.
+it proposes, it asks the members directly, because gossip may still show progress that a node has since lost with its
+disk. Members also report their progress to the first voter, so a plan with little data to move takes only a few round
+trips.
 
 The driver aborts a plan in two cases:
 
@@ -82,7 +83,7 @@ class PlanDriver(Component):
         self._plan_bootstrap = plan_bootstrap
         self._emptied_note = node.storage.emptied
         self.undrained: Callable[[], list[tuple[int, ...]]] = list
-        """Returns the replica groups that still have to hand over keys that the plan assigns to other groups."""
+        """Returns the replica groups that have not yet handed over the keys that the plan moves to other groups."""
         self._vetoing_members: tuple[int, ...] = ()
         """The members that vetoed the next stage when this node last asked."""
         self._may_advance_since_ms: float | None = None

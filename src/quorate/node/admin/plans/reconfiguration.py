@@ -1,8 +1,9 @@
 """The operator's commands for membership: plan, commit, abort and force.
 
 A *plan* is a staged change of the ring, such as a join. The command `plan` only shows what the change would do.
-`commit` computes the plan again on the current ring, and begins it only if it has the id that was shown. The module
-`driver` then moves the plan through its stages. `force` removes lost members without a Paxos majority.
+`commit` computes the plan again on the current ring, and begins it only if the plan's id is still the one that was
+shown. The module `driver` then moves the plan through its stages. `force` removes lost members without a Paxos
+majority.
 """
 
 from __future__ import annotations
@@ -113,8 +114,8 @@ class Reconfiguration(Component):
         made: list[tuple[ClusterMetadata, ClusterMetadata]] = []
 
         def begun(present: ClusterMetadata) -> ClusterMetadata:
-            # Paxos calls this on every attempt. Cache the plan: on a busy machine, computing it can outlast the peers'
-            # timeout.
+            # Paxos calls this function on every attempt. So cache the plan: on a busy machine, computing it can take
+            # longer than the peers' timeout.
             if not made or made[0][0] != present:
                 found, buckets = self._plan(present, change)
                 if found.id != plan_id:
@@ -287,7 +288,7 @@ class Reconfiguration(Component):
         names = {number: member.name for number, member in everybody.items()}
         copies = sum(plan.copied.values())
         defaults = view.bucket(DEFAULTS)
-        # Like `copies`, this counts a partition once for each group of buckets that is placed differently.
+        # Like `copies`, `stored` counts a partition once for each replica placement that any bucket uses.
         schemes = {quorum.scheme for quorum in view.quorums}
         stored = sum(placement.stores for scheme in schemes for placement in view.placements_of(scheme))
         n_after = buckets.properties(DEFAULTS).n

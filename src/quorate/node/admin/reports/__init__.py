@@ -3,6 +3,6 @@
 Read `inspection` first, which builds the document behind `quorate status`. `interface.reports.documents` has the types
 of such documents.
 
-Invariants: a report changes no value, and names the members that did not answer or fails without them. Long work is
+Invariants: a report changes no value. If members do not answer, the report either names them or fails. Long work is
 divided into short steps.
 """

@@ -33,8 +33,8 @@ SURVEY_TIMEOUT_MS: Final = 3_000
 
 
 class ActivityReports(Component):
-    """Implements `interface.reports.activity.Activity`. `own_history(since_ms)` gives this node's part of the
-    history."""
+    """Collects activity reports from all members, and answers their requests for this node's part.
+    `own_history(since_ms)` returns this node's history. Implements `interface.reports.activity.Activity`."""
 
     def __init__(self, node: NodeContext, log: CommandLog, own_history: Callable[[int], NodeHistory]) -> None:
         super().__init__(node)

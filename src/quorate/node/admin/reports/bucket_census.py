@@ -5,7 +5,8 @@ the figures. A member merges the scans of its partitions in bucket order, so a p
 partition, and one more for each bucket in it.
 
 In a large bucket, a member decodes only the first records to find the share of live keys, and counts only the first
-partitions. It assumes that its other partitions hold as many. Exact counters would cost every write, and miss expiries.
+partitions. It assumes that each of its other partitions holds as many keys. Exact counters would slow every write, and
+would still count expired keys.
 """
 
 from __future__ import annotations
@@ -52,9 +53,10 @@ CHUNK_RECORDS: Final = 256
 SEEK_RECORDS: Final = 32
 """When deciding whether to yield to the event loop, one seek counts as much work as reading this many records."""
 PAGE_MS: Final = 500
-"""The time for which a member counts before it returns a page."""
+"""How long a member may spend counting before it returns a page."""
 CENSUS_TIMEOUT_MS: Final = 15_000
-"""The time limit is long, because a member needs two seeks in each of its partitions, and the disk may be slow."""
+"""How long to wait for a member's reply. The limit is long, because a member needs two seeks in each of its partitions,
+and the disk may be slow."""
 RUNNING_COUNTS_MAX: Final = 16
 
 

@@ -33,7 +33,7 @@ from quorate.values.expiry.key_epochs import key_epoch_of
 from quorate.values.pages.layout import are_paged, paged_in
 
 POSSIBLY_LOST_MS: Final = 60_000.0
-"""A member that is unreachable for this long is reported as possibly lost. A restart takes less."""
+"""A member that is unreachable for this long is reported as possibly lost. A restart takes less time than this."""
 OLD_COUNTER_NAMES: Final = {"writes_to_fallbacks": "writes_stood_in", "former_incarnations_found": "former_lives_found"}
 """Maps a counter's name to its name in the first release. Reports include both, for compatibility."""
 TYPE_NAMES_BY_KIND: Final = {

@@ -1,9 +1,10 @@
 """Counts keys exactly, without transferring them. The replica nearest to the asking node counts each partition.
 
-A single replica has all keys only if it lacks no writes. So counting is refused while a member bootstraps or receives
-hints, or while partitions move. The caller then lists the keys with a quorum.
+One replica's count is right only if that replica has missed no writes. So counting is refused while a member bootstraps
+or receives hints, or while partitions move. The caller then lists the keys with a quorum.
 
-A replica does not know which `conflicts=none` writes it has missed. So a majority counts those keys, and must agree.
+A replica does not know which `conflicts=none` writes it has missed. So a majority of the replicas count those keys, and
+their counts must agree.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ from quorate.values.versions.algebra import resolve_last_write_wins
 
 CHUNK_RECORDS: Final = 256
 PAGE_MS: Final = 250
-"""The time for which a member counts before it returns a page."""
+"""How long a member may spend counting before it returns a page."""
 COUNT_TIMEOUT_MS: Final = 4_000
 RUNNING_COUNTS_MAX: Final = 16
 

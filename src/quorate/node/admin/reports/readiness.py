@@ -5,7 +5,8 @@ cluster without a ready node serves no clients. So missing writes make a node un
 other nodes are up to date.
 
 A full disk does not make a node unready: such a node serves reads and forwards writes, and a cluster's disks fill up
-together. Nor do suspicions of the failure detector, because under overload they come and go everywhere.
+together. Suspected peers do not make it unready either, because under overload every node suspects some peers from time
+to time.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ class Readiness(Component):
         """
         self.is_stopping = False
         self._awaited_members = dict.fromkeys(node.view.other_numbers, True)
-        """Members that have not connected since this node has started, or was cut off."""
+        """The members that have not connected since this node started or was last cut off."""
         self._began_ms = node.ports.clock.monotonic_ms()
 
     def on_introduced(self, member: int) -> None:
@@ -53,8 +54,8 @@ class Readiness(Component):
         self._awaited_members.pop(member, None)
 
     def check_until_ready(self) -> float | None:
-        """Check readiness periodically until the node is ready. The check also makes the node catch up, so it must not
-        depend on a load balancer's probes.
+        """Check readiness periodically until the node is ready. Each check also makes the node catch up, so checks must
+        run even if no load balancer asks for them.
         """
         return _CHECK_INTERVAL_MS if self.lacking() and not self._was_ready else None
 
@@ -85,8 +86,8 @@ class Readiness(Component):
         return missed
 
     def _wait_ms(self) -> float:
-        """Return how long to wait for members. After a restart, an outdated DNS entry can hide a running member, and
-        a rolling restart must not continue in the meantime.
+        """Return how long to wait for members to connect. A starting node waits longer for members with DNS names: an
+        outdated DNS entry can hide a running member, and a rolling restart must not continue in the meantime.
         """
         addresses = [
             member.peer_address for member in self._view.ring.members if member.number in self._awaited_members

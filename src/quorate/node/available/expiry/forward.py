@@ -1,7 +1,7 @@
 """Forwards a change of a key's TTL to a replica, when this node's region does not store the key.
 
 Coordinating the change here would cost a third round trip between regions, to get the key's lease. A change that may
-have arrived is not sent again, because a delayed copy could undo a later change.
+have reached the replica is not sent again, because a delayed copy could undo a later change.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Changes a key's TTL: read R replicas, change the expiry in the merged record, and write that to W replicas.
 
-This creates no version, so a put between the read and the write survives on every replica. It needs no actor either, so
-any node in one of the key's regions can do it. The node holds the key's *lease*, a timed lock, so that a concurrent
-RENAME or other move of the key either copies the new TTL or has finished.
+This creates no version, so a put between the read and the write survives on every replica. It needs no actor id (an
+entry in the vector clock) either, so any node in one of the key's regions can do it. The node holds the key's *lease*,
+a timed lock, so that a concurrent RENAME or other move of the key either copies the new TTL or has finished.
 
 A counter or collection (a key with *elements*) instead gets its TTL through a write at its coordinator.
 
@@ -85,7 +85,8 @@ class ExpiryOperation:
                 return node.load.count_failed_put(Failure("unavailable", NO_TIME_TO_RETRY))
 
     def _route_again(self) -> Wait[ExpiryResult | Failure]:
-        """Hand the request back to the router, because its bucket was deleted or has changed to `conflicts=none`."""
+        """Hand the request back to the router, because the request's bucket was deleted or has changed to
+        `conflicts=none`."""
         return Wait(partial(self._node.change_expiry, replace(self._request, timeout_ms=self._left_ms())))
 
     async def _read_and_change_ttl(self, key: bytes, lease: QuorumLease) -> ExpiryResult | Failure | None:

@@ -22,7 +22,7 @@ _REFUSED: Final = int(Status.FENCED)
 
 
 class CompletionsLost(Exception):
-    """Too many replicas may have lost completion records for a read to be complete."""
+    """Raised if a read may be incomplete, because too many replicas may have lost completion records."""
 
 
 class Completions:
@@ -81,7 +81,8 @@ class Completions:
         timeout_ms: int,
         suffice: Callable[[Answers], bool],
     ) -> Wait[Answers]:
-        """Ask all members of the replica sets `sides`, which may include this node, until the answers `suffice`."""
+        """Ask all members of the replica sets `sides`, which may include this node, and wait until `suffice` returns
+        True for their answers."""
         ports, peers = self._node.ports, self._node.peers
         members = list(dict.fromkeys([one for side in sides for one in side]))
         return answers_until(ports, peers, members, question, timeout_ms, suffice, ask_self=self._serve_request)

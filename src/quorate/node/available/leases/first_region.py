@@ -5,8 +5,8 @@ Each region grants its own leases (`replica.lease_table`). So pops, GETDEL, move
 region's replicas, runs the command in its own region, and replies when a majority in the first region has stored the
 result. So each holder sees the writes of all earlier ones. Other writes of the key never wait for this.
 
-Requiring a majority in every region would let one isolated region stop the others. A command that was forwarded to the
-first region would miss the client's own writes, and could race with appends in the client's region.
+Requiring a majority in every region would let one isolated region stop the others. Forwarding the command to the first
+region would not work either: it would miss the client's own writes, and could race with appends in the client's region.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ from quorate.values.requests import PutRequest
 LEASE_SHARING_MS: Final = 100
 """After a lease is acquired, further commands for the same key can share it for this long."""
 LEASE_LINGER_MS: Final = 20
-"""If a lease took at least this long to acquire, it is kept for this long after a reply. A pop that lost a race can
+"""A lease that took at least this long to acquire is kept for the same time after the reply. A pop that lost a race can
 then retry without acquiring the lease again.
 """
 
@@ -77,8 +77,8 @@ class FirstRegionSession:
         """True if a pop or GETDEL in this session may have removed data that its client has not received."""
 
     def use_for_writes(self, have_prepares: bool) -> None:
-        """Run this node's writes of the key under this session's lease. Set `have_prepares` for pops and GETDELs, whose
-        outcome is unknown if the lease is lost (`node.available.leases.origin_nodes`).
+        """Run this node's writes of the key under this session's lease. Set `have_prepares` if the writes are pops or
+        GETDELs, whose outcome is unknown if the lease is lost (`node.available.leases.origin_nodes`).
         """
         self.lease.is_in_doubt = have_prepares
         self._first_region.sessions[self._key] = self

@@ -32,8 +32,8 @@ from quorate.values.pages.incremental_write import IncrementalWrite
 from quorate.values.requests import OriginNode
 
 PREPARES_MAX: Final = 3
-"""The most times that the coordinator announces the data that one request will remove. If that data keeps changing, the
-request fails and removes nothing.
+"""How often the coordinator may send a prepare, which announces the data that one request will remove. If that data
+keeps changing, the request fails and removes nothing.
 """
 
 _NO_ORIGIN_FAILURE: Final = Failure(
@@ -131,7 +131,8 @@ class Handover:
         return None if completion is None else replace(completion, origin_node=one.request.origin_node)
 
     def _completions_needed(self, one: WaitingRequest) -> tuple[bool, bool]:
-        """Return two flags: whether the request needs a completion record in this region, and in the first region."""
+        """Return two flags: whether the request needs a completion record in this region, and whether it needs one in
+        the key's first region."""
         leases, changes = self._leases, one.request.changes
         is_move = is_part_of_move(changes)
         if is_move and one.request.origin_node is not None:  # `InDoubtTake` stores the completion record itself.
@@ -232,6 +233,6 @@ class Prepares:
 
 
 def _removes_data(one: WaitingRequest) -> bool:
-    """True if the request removes data. A GETDEL that finds nothing can still remove an expired value."""
+    """True if the request removes data. Even a GETDEL that returns nothing may remove data: an expired value."""
     changes = one.request.changes
     return takes_data(changes) and type(one.outcome) is tuple and (changes[0].action == EXCHANGE or any(one.outcome))

@@ -1,8 +1,8 @@
 """Resolves a pop or GETDEL that failed after its coordinator had reported the data to remove (the *prepare*).
 
 The client's node, or *origin node*, locks the key (`node.available.leases.move_locks`) and removes that data. It then
-reads from the *completion records* what other clients have received, and returns the rest (`values.crdt.takes`). Every
-step is idempotent.
+reads from the *completion records* what other clients have received, and returns the rest of the data to its own client
+(`values.crdt.takes`). Every step is idempotent.
 """
 
 from __future__ import annotations
@@ -52,7 +52,8 @@ class PreparedTake(NamedTuple):
 
 @dataclass
 class TakeAttempt:
-    """One attempt at a pop or GETDEL, at its origin node. `since_ms` and `ring` are from when it began."""
+    """One attempt at a pop or GETDEL, at its origin node. `since_ms` is when the attempt began, and `ring` is the ring
+    at that time."""
 
     request: PutRequest
     has_left: HasClientLeft
@@ -63,7 +64,7 @@ class TakeAttempt:
 
 
 class _OutcomeUndecidable(Exception):
-    """No retry can determine the outcome of the pop or GETDEL."""
+    """Raised if no retry can determine the outcome of the pop or GETDEL."""
 
 
 class InDoubtTake:
@@ -130,8 +131,8 @@ class InDoubtTake:
         return TAKEN_BY_ANOTHER if outcomes is None else PutResult(EMPTY_CONTEXT, 0, outcomes)
 
     def _is_abandoned(self) -> bool:
-        """True if the request is a GETDEL whose client has left. It is then not completed, since the value would be
-        lost."""
+        """True if the request is a GETDEL whose client has left. Its removal is then not completed, because no client
+        would receive the value."""
         return self._request.changes[0].action == EXCHANGE and self._attempt.has_left()
 
     def _possible_replicas(self) -> tuple[int, ...]:

@@ -1,9 +1,9 @@
 """Decides which requests need the lease (a timed lock) on their key, and how they fail without it.
 
-One write of a counter or collection (`node.available.merging.operation`) serves several requests. It drops those that
-are refused here, and continues with the others. If the key is busy or its replicas are slow, every request that needs a
-lease is refused. If no majority is reachable, the write refuses pops, GETDEL, moves, and any edits that last-write-wins
-could lose.
+One write of a counter or collection (`node.available.merging.operation`) serves several requests. The write drops the
+requests that this module refuses, and continues with the others. If the key is busy or its replicas are slow, every
+request that needs a lease is refused. If no majority is reachable, the write refuses pops, GETDEL, moves, and any edits
+that last-write-wins could lose.
 
 A *read-and-reset* is a GETSET of a counter. It also needs a majority. With several regions, it is dropped from the
 write, and tried again once the key's first region has granted a lease (`node.available.leases.first_region`).

@@ -49,18 +49,19 @@ class LeaseEnd(PeerMessage, frozen=True, tag=221):
     id: Count
     number: Count
     time: Annotated[int, Meta(ge=0, le=2**63 - 1)]
-    """An HLC time after the sender's write."""
+    """A hybrid logical clock (HLC) time that is later than the sender's write."""
     is_in_doubt: bool = False
     """True if a pop or GETDEL under this lease may have removed data that its client has not received."""
 
 
 class LeaseReply(PeerReply, frozen=True, tag=222):
-    """Answers a `LeaseAsk` or a `LeaseEnd`. To a `LeaseAsk`, `OK` means that the lease is granted, and `NOT_READY` that
-    it is granted but `digest` is unknown. To a `LeaseEnd`, `OK` means that the lease was held throughout.
+    """Answers a `LeaseAsk` or a `LeaseEnd`. In reply to a `LeaseAsk`, `OK` means that the lease is granted, and
+    `NOT_READY` that it is granted but `digest` is unknown. In reply to a `LeaseEnd`, `OK` means that the lease was held
+    throughout.
     """
 
     time: Annotated[int, Meta(ge=0, le=2**63 - 1)] = 0
-    """An HLC time after the writes of all earlier holders."""
+    """An HLC time that is later than the writes of all earlier holders of the lease."""
     digest: Hash = 0
     needs_completions: bool = False
     """True if an earlier pop or GETDEL may have an unknown outcome, so the lease holder must record what it removes."""

@@ -1,18 +1,18 @@
 """Locks the keys of a move (RENAME, SMOVE) at their coordinators, in buckets that have no transactions.
 
-A move locks both keys, copies the value, removes what it has read, and releases the locks. Other moves wait meanwhile.
-Two kinds of write to the source key wait too: those that return the value (GETSET, SPOP), and those that the copy would
-miss (APPEND, or EXPIRE of a collection). All other writes continue. A lock also holds a lease on its key
-(`replica.lease_table`), which excludes other coordinators and changes of a string's TTL.
+A move locks both keys, copies the value, removes what it has read, and releases the locks. Other moves of these keys
+wait until then. Two kinds of write to the source key wait too: those that return the value (GETSET, SPOP), and those
+that the copy would miss (APPEND, or EXPIRE of a collection). All other writes continue. A lock also holds a lease on
+its key (`replica.lease_table`), which excludes other coordinators and changes of a string's TTL.
 
-The source's lock is refused without a lease. Its reply has the clock of a record that includes all earlier pops and
-moves, and the move must read at least that.
+The source key is locked only if its lease is granted. The reply to the lock request has the vector clock of a record
+that includes all earlier pops and moves. The move must read a record that is at least that new.
 
 A command such as SUNIONSTORE, if its destination is also a source, locks that key as a move's target
 (`data.types.in_place`). Its write carries the lock's token, and is refused if the lock has expired. The lock cannot
 expire while that write runs.
 
-Locks are kept only in memory. They prevent duplicates, and no value's survival depends on them.
+Locks are kept only in memory. They keep a value from being duplicated. Losing a lock never loses a value.
 
 A request that has to wait is retried by the node that sent it. If the coordinator held it instead, the coordinator
 would seem slow, and other nodes would choose another one.
@@ -65,7 +65,7 @@ from quorate.values.requests import ForwardPut, PutRequest
 from quorate.values.versions.contexts import context_of
 
 LOCK_HOLD_MS: Final = 1_000
-"""How long a lock makes others wait. The limit exists because its holder may have died."""
+"""How long a lock may make other requests wait. The limit exists because the lock's holder may have died."""
 LEASE_MS: Final = 500
 """How long a lock's lease lasts. It is shorter than a request's timeout, so a request can wait for it to expire."""
 IDLE_LOCK_KEPT_MS: Final = 60_000
@@ -178,8 +178,8 @@ class MoveLocks:
         """The locks by storage key, oldest first."""
 
     def following_up(self, request: PutRequest, timeout_ms: int, reply: PutReply) -> PutReply:
-        """Wrap `reply` so that a request that meets a lock is retried, and a release that finds no lock is sent to all
-        replicas. Runs on the node that the client is connected to."""
+        """Wrap `reply` so that a request that meets a lock is retried, and a request to unlock that finds no lock is
+        sent to all replicas. Runs on the node that the client is connected to."""
         if may_wait(request):
             return self._with_retries(request, timeout_ms, reply)
         return self._with_release_on_all_replicas(request, reply) if request.changes[0].action == RELEASE else reply
@@ -205,8 +205,8 @@ class MoveLocks:
         return on_result
 
     def _with_release_on_all_replicas(self, request: PutRequest, reply: PutReply) -> PutReply:
-        """Wrap the `reply` of a release so that all replicas are asked if the lock is not found. The key's coordinator
-        may have changed since it was locked."""
+        """Wrap the `reply` of a request to unlock, so that all replicas are asked if the lock is not found. The key's
+        coordinator may have changed since the key was locked."""
         node, view = self._node, self._node.view
 
         def on_answers(answers: Answers) -> None:
@@ -228,7 +228,7 @@ class MoveLocks:
         return on_result
 
     def needs_completions(self, key: bytes) -> bool:
-        """True if a move must store a record of what it removes, so that no other client also gets it
+        """True if a move must store a record of what it removes, so that no other client also receives that data
         (`values.crdt.takes`). Also true if the key has no lock."""
         lock = self._locks.get(key)
         return lock is None or not lock.lease.is_held or lock.lease.needs_completions
@@ -341,7 +341,7 @@ class MoveLocks:
 
     def _removal_failure(self, key: bytes) -> Failure | None:
         """The error if the key has too many counters to be deleted (`values.crdt.sums`). A move checks this before it
-        copies."""
+        copies the value."""
         storage = self._node.storage
         try:
             record, marker, _ = storage.records.previous(key)

@@ -3,10 +3,10 @@
 The *origin node* is the node that the client has asked. Before the coordinator stores the removal, it sends the origin
 node a *prepare* with the data to be taken, and waits for the answer. If the command then fails, there are two cases:
 
-- The origin node has no prepare. Nothing was taken, and it refuses any prepare that arrives later. If there is time, it
-  tries once more.
+- The origin node has no prepare. Nothing was taken, and the node refuses any prepare that arrives later. If there is
+  time, it tries the command once more.
 - It has a prepare. It finds out whether another client has received the data (`node.available.leases.in_doubt`). If it
-  cannot, the outcome is unknown, and the error carries the data (`Failure.taken`).
+  cannot find out, the outcome is unknown, and the error carries the data (`Failure.taken`).
 
 The origin node also refuses a prepare if its client has disconnected, so nothing is taken for a client that is known to
 be gone.
@@ -43,7 +43,7 @@ log = logging.getLogger(__name__)
 
 
 class OriginNodes:
-    """Tracks the pops and GETDELs of this node's clients, and answers their prepares."""
+    """This node's role as an origin node: it tracks its clients' pops and GETDELs, and answers their prepares."""
 
     def __init__(self, node: NodeContext, completions: Completions) -> None:
         self._node = node
@@ -107,7 +107,7 @@ class OriginNodes:
         if prepared is None:
             if asked.timeout_ms or node.ports.clock.monotonic_ms() >= attempt.since_ms + timeout_ms * 2 / 3:
                 return Failure("unavailable", _NOTHING_REMOVED_TEXT, failure.missing)
-            # Only a request without an explicit timeout is retried, so setting one makes this the last attempt.
+            # Only a request without an explicit timeout is retried, so setting a timeout makes this the last attempt.
             return await Wait[PutResult | Failure](partial(node.put, replace(asked, timeout_ms=timeout_ms)))
         node.ports.count("takes_in_doubt")
         result = await InDoubtTake(node, self._completions, attempt).resolve()
@@ -115,7 +115,7 @@ class OriginNodes:
             log.error("could not learn the outcome of a pop or GETDEL of %r; its error has the data", asked.key[:128])
             result = _UNRESOLVED_FAILURE
         if isinstance(result, Failure) and result.kind == "unknown":
-            # A client that has closed only its sending side can still read this error.
+            # Put the data into the error, which even a client that has closed its sending side can still read.
             return replace(result, taken=_taken_data(asked.changes, prepared.outcomes))
         return result
 

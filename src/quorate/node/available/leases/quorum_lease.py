@@ -3,8 +3,9 @@
 APPEND, RENAME, TTL changes and *takes* (pops, GETDEL) all use this lease; `replica.lease_table` explains its
 guarantees. A take is *in doubt* if it may have removed data that its client has not received (`values.crdt.takes`).
 
-Grants carry the replicas' digests. If those agree, the holder needs no read, so a lease usually adds no round trip. If
-the holder finishes after the lease has expired, it asks the replicas whether another node took it over meanwhile.
+Each grant includes the digest of that replica's record. If the digests agree, the holder needs no read, so a lease
+usually adds no round trip. If the holder finishes after the lease has expired, it asks the replicas whether another
+node took it over meanwhile.
 
 Without a majority there is no lease, and the caller decides whether to continue.
 """
@@ -218,8 +219,8 @@ class QuorumLease:
         self._is_ending = False
         self._is_invalid = False
         self._requires_lease = False
-        """True once a request for the lease has timed out in a bucket with w>1. The write then keeps asking until its
-        deadline, even replicas that are suspected to be down.
+        """True once a request for the lease has timed out in a bucket with w>1. The write then keeps asking for the
+        lease until its deadline, and also asks replicas that are suspected to be down.
         """
         self._ends_ms = self._asked_ms = 0.0
         self._hold_ms = self._ring_version = self._write_time_max = self._must_exceed_time = (
@@ -322,7 +323,7 @@ class QuorumLease:
             return
         peers, waited_ms = self._node.peers, self._age_ms()
         peers.detector.on_answer(member, waited_ms)
-        # Ignore a grant that arrives after the lease's duration: another holder may have come and gone.
+        # Ignore a grant that arrives after the lease's duration: another node may have held the lease in the meantime.
         if self._is_ending or waited_ms < self._hold_ms:
             self._record_reply(member, message)
             self._check_majority()
@@ -415,7 +416,8 @@ class QuorumLease:
 
     def agreed_digest(self, r: int) -> int:
         """Return the digest of this node's record if the lease grants show that `r` replicas hold the same record, and
-        otherwise `NO_PREVIOUS`. More than two grants prove nothing, because the earliest may predate the last write.
+        otherwise `NO_PREVIOUS`. With more than two grants the digests are not trusted, because the earliest grant may
+        predate the key's last write.
         """
         own, granted = self._node.ports.number, self._granted_digests
         if not self.is_held or own not in granted or len(self._replica_sets) > 1 or not r <= len(granted) <= 2:

@@ -4,8 +4,8 @@ That node is outside the bucket's regions, is not a replica of the key in a `str
 must not forward the write: a retry could arrive after another client's pop, and so deliver a member twice.
 
 Instead it builds a record in memory, under a new actor, and sends that to the replicas
-(`node.common.parts.cross_region`). Receiving the same record again has no effect, even after a pop. The record has the
-time and TTL that the key had when it was last read.
+(`node.common.parts.cross_region`). Receiving the same record again has no effect, even after a pop. The record gets the
+timestamp and TTL that the key had when it was last read.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class Requeuer:
         for the individual changes."""
         changes, clock = request.changes, self._node.ports.clock
         began_ms, ttl_ms = clock.monotonic_ms(), self._node.view.bucket_of(key).ttl_ms
-        if ttl_ms and not request.expiry_ms:  # Fix the expiry now, so all parts of the write share it.
+        if ttl_ms and not request.expiry_ms:  # Compute the expiry once, so that all records of this write share it.
             request = replace(request, expiry_ms=clock.wall_ms() + ttl_ms)
         members, ttl = (changes[:-1], changes[-1:]) if changes[-1].name == EXPIRY else (changes, ())
         kept = self._node.storage.hints.keys_resent_from_memory

@@ -5,7 +5,8 @@ collection elements that it had missed (`values.plain.second_round`). An increme
 could return a result that fits no order of the commands. So the write reads the key from the put's coordinator, which
 answers when its puts of that key have ended. Puts never wait for this read, so there is no deadlock.
 
-If that node is unreachable or slow, the write assumes that the put has ended, because the bucket must stay writable.
+If the put's coordinator is unreachable or slow, the write assumes that the put has ended, because the bucket must stay
+writable.
 
 Repeating the increment after the put would not work: if a GETSET had already returned it, it would count twice.
 """
@@ -30,7 +31,7 @@ from quorate.node.common.context import NodeContext
 from quorate.values.crdt.messages import ReadAfterPuts
 
 _WAIT_TIME_DIVISOR: Final = 4
-"""A wait takes at most a quarter of the time that the write has left."""
+"""A write spends at most a quarter of its remaining time on waiting for puts."""
 
 
 class _WatchedCallback:

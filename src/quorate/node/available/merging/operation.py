@@ -8,9 +8,10 @@ one of these steps first. After the step, the next attempt begins.
 
 - *Lease*: a command that edits or pops the old value needs the key's lease, a timed lock that a majority of replicas
   grants. Without a majority, the requests that depend on the lease fail (`node.available.leases.lease_rules`).
-- *Read*: the coordinator reads other replicas, because it may have missed an acknowledged write. Increments of a key
-  that it keeps writing skip the read, and so do assignments and DEL at the first replica. Replicas then report any
-  missed writes, and a *second round* corrects the write (`values.crdt.missed_writes`).
+- *Read*: the coordinator reads other replicas, because it may have missed an acknowledged write. An increment skips the
+  read if the coordinator has been writing the key continuously. Assignments and DEL skip it if the coordinator is the
+  key's first replica. Replicas then report any missed writes, and a *second round* corrects the write
+  (`values.crdt.missed_writes`).
 - *Open puts*: a write that meets a racing put waits for it to end (`node.available.merging.open_puts`).
 - *Pages*: a very large write, or a pass over a large collection, is computed in steps.
 - *Prepare*: a pop or GETDEL is stored only after the client's node has received the data
@@ -101,8 +102,8 @@ class ElementOperation(PendingWrite):
             raise
 
     def _attempt_write(self) -> bool:
-        """Make one attempt. Returns True if it has dropped some requests, and the others should try again
-        immediately."""
+        """Make one attempt at the write. Returns True if some requests were dropped, and the write should be tried
+        again immediately for the others."""
         node, key = self._node, self._key
         partition, name, _ = split_storage_key(key)
         bucket = node.view.bucket(name)
@@ -137,8 +138,8 @@ class ElementOperation(PendingWrite):
         has_read = self._is_current or self._read_failure is not None
         is_first = placement.read_replicas[0] == node.ports.number
         self._usual_coordinator = 0 if is_first else element_coordinator(node, placement)
-        # `completes` is true if the write can be corrected afterwards, in a second round, should it have missed earlier
-        # writes. That matters even after a read, since the read may have failed.
+        # `completes` is true if a second round can correct the write in case it has missed earlier writes. That matters
+        # even after a read, since the read may have failed.
         completes = can_skip_read(self._changes, is_first or has_read)
         if not has_read and (not completes or node.bootstrap.may_lack_writes(key)):
             self._read(bucket, placement)
@@ -279,7 +280,7 @@ class ElementOperation(PendingWrite):
 
     def _majority_needed(self, placement: Placement) -> int:
         """The size of a majority of replicas, or 0 if the write needs none. A write under a lease, including a step of
-        RENAME, needs one so that the next lease holder sees it."""
+        RENAME, must reach a majority, so that the next lease holder sees it."""
         if self._has_lease() or any(map(is_part_of_move, self._changes)):
             return majority(len(placement.read_replicas))
         return 0
@@ -307,7 +308,7 @@ class ElementOperation(PendingWrite):
         return False
 
     def _refuse_requests(self, refusal: Refusal | None) -> None:
-        """Fail some requests. If none is left, the operation ends."""
+        """Fail the requests that `refusal` lists. If no request is left, the operation ends."""
         if refusal is None:
             return
         refused, failure = refusal
@@ -403,7 +404,8 @@ class ElementOperation(PendingWrite):
         w, left_ms = self._write_quorum(), self._left_ms()
         r = max(bucket.properties.r_before_write, w, self._majority_needed(placement), self._full_read_quorum())
         r = min(r + (not placement.coordinates), bucket.n)
-        # A read that needs more nodes than the write gets half the time, so that the write can still run if it fails.
+        # If the read needs more nodes than the write, give it only half the time, so that the write can still run if
+        # the read fails.
         get = self._node.new_get(bucket, placement, self._key, r, -(-left_ms // 2) if r > w else left_ms)
         get.start(partial(self.advance, partial(self._after_read, get)))
 

@@ -84,7 +84,7 @@ class PendingWrite:
         """The records that this node has read from others, if it is a fallback. A replica merges them into its store
         instead."""
         self._reads_all = False
-        """True if a conditional write must read all usable replicas. It is cleared if that read fails."""
+        """True if a conditional write must read all usable replicas. The flag is cleared if that read fails."""
         self._usual_coordinator = 0
         """The replica that normally coordinates this key, or 0 if that is this node."""
         self._precomputation_count = self._open_put_wait_count = 0
@@ -309,7 +309,7 @@ class PendingWrite:
         )
 
     def _is_too_late(self, time: int) -> bool:
-        """True if the lease does not allow a write with this HLC time. Call it after `_set_outcomes`."""
+        """True if the lease does not allow a write with this HLC time. Call this method after `_set_outcomes`."""
         if self._lease is None:
             return False
         is_met = any(type(one.outcome) is tuple and is_conditional(one.request.changes) for one in self._requests)

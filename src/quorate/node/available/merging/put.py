@@ -5,9 +5,10 @@ the coordinator's satisfy w=2. The coordinator sends that node the client's resu
 has missed no earlier write, it stores the record, replies to its client, and acknowledges with `Status.ANSWERED`.
 Otherwise it acknowledges as usual, and waits for the normal result.
 
-So the client may already be sending its next write. A *second round*, which corrects a write whose coordinator had
-missed earlier writes (`values.crdt.missed_writes`), could overwrite that next write. The coordinator therefore begins
-no second round until the forwarding node has acknowledged without `ANSWERED`.
+After an early result, the client may send its next write before the coordinator has finished this one. A *second
+round*, which corrects a write whose coordinator had missed earlier writes (`values.crdt.missed_writes`), could
+overwrite that next write. The coordinator therefore begins no second round until the forwarding node has acknowledged
+without `ANSWERED`.
 """
 
 from __future__ import annotations
@@ -75,7 +76,8 @@ class ElementPut(ExtendedPut):
         self.on_conflicts = on_conflicts
 
     def offer_early_result(self, request: WaitingRequest) -> None:
-        """Let the forwarding node reply to its client directly, if the put needs only its copy and this node's."""
+        """Let the forwarding node reply to its client directly, if the copies on that node and on this one are enough
+        for the put."""
         forwarder: object = request.reply
         if not isinstance(forwarder, Forwarder) or type(request.outcome) is Failure:
             return

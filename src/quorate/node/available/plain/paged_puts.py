@@ -30,8 +30,8 @@ from quorate.values.versions.write_rules import HEALTHY, WriteRules
 
 
 class PagedPuts:
-    """Runs a put on a small substitute for a large collection's record (with `NodeVersions`), and stores the resulting
-    pages.
+    """Applies a put to a key with a large collection. It runs `NodeVersions` on a small substitute for the key's
+    record, and stores the resulting pages.
     """
 
     def __init__(self, storage: NodeStorage) -> None:
@@ -49,7 +49,7 @@ class PagedPuts:
         rules: WriteRules = HEALTHY,
     ) -> PreparedPut:
         """Compute the put's new record, as `NodeVersions.coordinate` does. If `first` has the outcome of a first round,
-        compute the second (`values.plain.second_round`). May also raise `StorageError`."""
+        compute the second round (`values.plain.second_round`). May also raise `StorageError`."""
         if first is not None:
             return self._run_second_round(key, found, first, last_write_wins)
         record = found[0]

@@ -80,7 +80,8 @@ class ExtendedPut(PutOperation):
         self.node = node
         self.conflicts: list[Conflict] = []
         self.uncertain_copies = 0
-        """How many nodes acknowledged the put while bootstrapping. They may lack versions that it has to replace."""
+        """How many nodes acknowledged the put while bootstrapping. They may lack versions that the put has to replace,
+        and so cannot report them."""
         self._uncertain_peers = 0
         """How many of the `uncertain_copies` are on other nodes, and were reported in this attempt."""
         self._is_paused = False
@@ -172,7 +173,7 @@ class ExtendedPut(PutOperation):
         raise NotImplementedError
 
     def _awaits_replica(self, even_suspected: bool) -> bool:
-        """True if a replica has yet to answer. It may hold versions that this put must replace."""
+        """True if a replica has yet to answer. That replica may hold versions that this put must replace."""
         node, write_replicas = self.node, self.placement.write_replicas
         return any(
             member in write_replicas and member != node.ports.number and (even_suspected or node.peers.usable(member))

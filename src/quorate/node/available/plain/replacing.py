@@ -1,7 +1,7 @@
 """Runs a put's *second round*: another write, which replaces versions its coordinator had missed
 (`values.plain.second_round`).
 
-The put is already stored by then, so every failure means "unknown".
+The first round has already stored the put, so any failure of the second is reported as an unknown outcome.
 """
 
 from __future__ import annotations
@@ -58,8 +58,8 @@ class ReplacingPut(ExtendedPut):
         return True
 
     def _defer_for_pages(self, member: int, message: Conflict) -> bool:
-        """Start fetching the large collection that a replica has reported. Returns False, so that its reply counts
-        immediately: otherwise the put could time out on this replica and use a fallback."""
+        """Start fetching the large collection that a replica has reported. Returns False, so that the replica's reply
+        counts immediately. Otherwise the put could time out on this replica and use a fallback."""
         copy = record_of_peer(message.held)
         if not copy.elements or not all(isinstance(element.value, Paged) for element in copy.elements):
             raise PeerError("a peer sent an invalid conflict report for a large collection")

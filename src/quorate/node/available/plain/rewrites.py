@@ -37,7 +37,7 @@ def as_element_changes(request: PutRequest, now_ms: int, timeout_ms: int) -> Put
 
 def hiding_older(body: bytes) -> bytes:
     """Mark the single value in the record `body` as hiding all older ones. Otherwise older values on unreachable
-    replicas would reappear when it expires."""
+    replicas would reappear when this value expires."""
     record = decode_record(body)
     siblings = [replace(one, deleted=HIDES_OLDER) for one in record.siblings]
     return encode_record(replace(record, siblings=siblings)) if len(siblings) == 1 else body

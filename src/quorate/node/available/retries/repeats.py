@@ -1,8 +1,9 @@
 """Applies a retried put or delete in an always-writable bucket only if no earlier attempt took effect.
 
-`replica.retries.recent_operations` can prove that only for this node's record, so the coordinator first merges the
-other replicas' records, from every region. If it cannot reach enough of them, the outcome is unknown. The exception is
-a retry within the client call that sent the first attempt: every write that it could undo is concurrent with that call.
+`replica.retries.recent_operations` can rule out an earlier attempt only in this node's record, so the coordinator first
+merges the other replicas' records, from every region. If it cannot reach enough of them, the outcome is unknown. The
+exception is a retry within the client call that sent the first attempt: any write that the retry could undo is
+concurrent with that call, so the retry is safe.
 
 The outcome is also unknown if the key holds both an earlier attempt and members of a collection. The retry would have
 to remove only the members that are older than that attempt, and cannot tell which they are.
@@ -46,8 +47,8 @@ CUT_OFF_TEXT: Final = (
 )
 _VERSION_NOT_HELD_TEXT: Final = "no reachable node has the version in this context; read the key again"
 _CLIENT_CALL_MS_MIN: Final = 2_000
-"""How long after the first attempt a retry still counts as part of the same client call. Twice the request's timeout
-applies instead if that is longer.
+"""How long after the first attempt a retry still counts as part of the same client call. If twice the request's timeout
+is longer, that applies instead.
 """
 
 
@@ -148,7 +149,8 @@ def _has_attempt_and_elements(record: Record, request: PutRequest) -> bool:
 
 def _may_win_again(request: PutRequest) -> bool:
     """True if a write that lost under last-write-wins may be applied again. That is safe until the client's call
-    returns, because the winning write can only be older than the call, or concurrent with it."""
+    returns, because the winning write can only be older than the call, or concurrent with it. So the retry cannot
+    overwrite a write that began after the call returned."""
     return request.repeated and is_within_call(request)
 
 

@@ -134,7 +134,7 @@ class LiveBuckets(Component):
             self._node.rings.newer(self._view.version, CLOSED_BUCKET_WAIT_MS).start(end)
 
     def has_ended(self, stored: bytes) -> bool:
-        """True if no write may begin in this bucket epoch now."""
+        """True if no write may begin now in `stored`, a bucket's name with its epoch."""
         table = self._view.bucket_epochs
         return table.is_retired(stored) or table.is_closed(stored)
 

@@ -70,7 +70,7 @@ class LoneWrites(Component):
         return self._clock.monotonic_ms() < self._contact_until_ms
 
     def renew(self) -> None:
-        """Ask the nearest members for a sign of contact, unless this node has just done so."""
+        """Ask the nearest members to answer, which renews this node's contact. Does nothing if it has just asked."""
         now_ms = self._clock.monotonic_ms()
         if now_ms < self._next_ask_ms:
             return

@@ -16,7 +16,7 @@ from quorate.net.messages import PeerMessage
 
 
 class DroppedReply(PeerMessage, frozen=True, tag=111):
-    """The answer to a `DroppedAsk`."""
+    """Answers a `DroppedAsk` with the sender's progress in finishing the transactions of deleted buckets."""
 
     id: Count
     finished: Count
@@ -51,7 +51,7 @@ class VacantAsk(PeerMessage, frozen=True, tag=118):
 
 
 class ContactReply(PeerMessage, frozen=True, tag=121):
-    """The answer to a `ContactAsk`."""
+    """Answers a `ContactAsk` with the time of the last deletion or replacement of a bucket."""
 
     id: Count
     changed: Count

@@ -23,7 +23,7 @@ from quorate.values.pages.selections import BEING_FILTERED_ERROR, LongSelection
 from quorate.values.versions.write_rules import WriteRules
 
 PRECOMPUTATIONS_MAX: Final = 8
-"""The most attempts to precompute a write whose record keeps changing. After that, it runs in one long step."""
+"""The most attempts to precompute a write whose record keeps changing. After that, the write runs in one long step."""
 _UNSAVED_PAGES_MAX: Final = 1_024
 """Up to this many new pages stay in memory until the write stores its record. If there are more, they are saved
 early."""

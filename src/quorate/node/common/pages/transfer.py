@@ -47,7 +47,8 @@ _PAGES_REMOVED: Final = Failure(
     "unavailable", "no replica sent the missing part of the collection, which may have changed in the meantime"
 )
 _MISSES_BEFORE_PREFETCH: Final = 3
-"""After a read has hit a missing page this many times, it starts to prefetch pages, twice as many with each miss."""
+"""After a read has met this many missing pages, it starts to prefetch pages. It prefetches twice as many after each
+further miss."""
 _DISK_MISSES_BEFORE_PREFETCH: Final = 16
 """Like `_MISSES_BEFORE_PREFETCH`, but for pages that are on disk and not in memory. The threshold is higher, because an
 ordinary command misses once on each level of each tree.
@@ -55,7 +56,8 @@ ordinary command misses once on each level of each tree.
 _PREFETCHED_DOUBLINGS_MAX: Final = 10
 
 _QueuedFetch = tuple[Sequence[bytes], int, Callable[[bool], None], Record | None]
-"""A queued fetch: the roots, the member to ask first (0: any), the callback, and any record to merge afterwards."""
+"""A queued fetch: the root pages to fetch, the member to ask first (0: any), the callback, and any record to merge
+afterwards."""
 
 
 class PageTransfer(Component):

@@ -1,7 +1,7 @@
 """Stores the pages of a large collection while this node builds it, and offers them to the key's replicas.
 
-The replicas fetch the pages as they are built, so the final write (`values.pages.adoption`) sends none. A replica that
-falls behind is skipped, and fetches the pages when it gets the record.
+The replicas fetch the pages as they are built, so the final write (`values.pages.adoption`) need not send any pages. A
+replica that falls behind is skipped, and fetches the pages when it gets the record.
 """
 
 from __future__ import annotations
@@ -29,7 +29,8 @@ _OFFER_TIMEOUT_MS: Final = PAGES_KEPT_MS // 2
 
 
 class TreeBuilder:
-    """Implements `values.pages.adoption.Builder`."""
+    """Begins the page trees of new large collections, and chooses the dot of each. Implements
+    `values.pages.adoption.Builder`."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
@@ -70,7 +71,8 @@ class TreeBuilder:
 
 
 class _NewTree:
-    """Implements `values.pages.adoption.NewTree`."""
+    """Stores the pages of a tree under construction, and offers them to the key's other replicas. Implements
+    `values.pages.adoption.NewTree`."""
 
     def __init__(self, node: NodeContext, key: bytes, event: tuple[Actor, int, int]) -> None:
         self._node = node

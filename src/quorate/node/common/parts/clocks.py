@@ -6,7 +6,7 @@ detects a jump of this node's wall clock.
 
 A clock is wrong if a majority of the hosts agree with each other and not with it. Where no majority agrees, as between
 two hosts, the nodes only report the difference. If all clocks jump together, as when a laptop wakes, each node stops
-until the next round of gossip.
+serving until the next round of gossip.
 """
 
 from __future__ import annotations

@@ -110,7 +110,7 @@ class _RegionTransfer:
         self._cross_region.end(self, False)
 
     def owed(self) -> Iterable[tuple[int, float]]:
-        """The unanswered requests to report to the failure detector. A transfer reports none."""
+        """Return nothing, because a transfer reports no unanswered requests to the failure detector."""
         return ()
 
     def on_silent(self, member: int) -> None:
@@ -168,7 +168,7 @@ class CrossRegionReplication:
             copy.send_to_replica()
 
     async def store_on_majority(self, key: bytes, body: bytes, write_replicas: Sequence[int], timeout_ms: int) -> bool:
-        """Send the record to one region, and return True once a majority there has it. A failure leaves no hint.
+        """Send the record to one region, and return True once a majority there has it. No hint is stored if this fails.
 
         The first usable replica is asked first. It receives all writes from this region, so it probably has the pages
         of a large collection already.
@@ -324,7 +324,7 @@ class _RelayedWrite:
         self._acknowledge_if_ready()
 
     def owed(self) -> Iterable[tuple[int, float]]:
-        """The unanswered requests to report to the failure detector. A relayed write reports none."""
+        """Return nothing, because a relayed write reports no unanswered requests to the failure detector."""
         return ()
 
     def on_silent(self, member: int) -> None:

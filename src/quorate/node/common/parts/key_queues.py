@@ -85,7 +85,7 @@ class WaitingRequest:
         pass
 
     def owed(self) -> Iterable[tuple[int, float]]:
-        """The members whose answers this request awaits. A queued request awaits none."""
+        """Return nothing, because a queued request awaits no answer from any member."""
         return ()
 
     def on_silent(self, member: int) -> None:
@@ -159,9 +159,10 @@ class KeyQueues:
 def _count_batchable_requests(waiting: list[WaitingRequest]) -> int:
     """How many requests from the front of the queue one operation can serve.
 
-    A very large write runs alone, and so does a check of whether a failed pop took effect. No ordinary write may
-    precede a GETDEL, which must return a value that is already stored (`values.crdt.takes`). A write that replaces a
-    whole collection comes last, because a multi-part import recognises its collection by the operation's timestamp.
+    A very large write runs alone, and so does a check of whether a failed pop took effect. Within one operation, no
+    ordinary write may precede a GETDEL, because GETDEL must return a value that is already stored
+    (`values.crdt.takes`). A write that replaces a whole collection must be the operation's last. An import may send the
+    rest of that collection in later writes, and these recognise the collection by the operation's timestamp.
     """
     patches = count = 0
     has_others = False

@@ -2,8 +2,9 @@
 
 Any member may have stored the newer write, as a replica or a fallback. That member then has a *deduplication entry*
 with the id of the replaced write (`replica.retries.deduplication`). A request asks the reachable members for their
-entries before it uses the attempt. A background task keeps asking until all members have answered. Entries stay for
-`EXPIRED_KEPT_MS`, and then until all members have twice reported that they hold no undelivered attempt.
+entries before it uses the attempt. A background task keeps asking until all members have answered. Entries are kept for
+at least `EXPIRED_KEPT_MS`. After that, they are removed once all members have twice reported that they hold no
+undelivered attempt.
 """
 
 from __future__ import annotations
@@ -50,7 +51,8 @@ class ReplacementQuestion(NamedTuple):
     clock: VersionVector
     operations: list[int]
     dots: tuple[Dot, ...] = ()
-    """The dots of the record's siblings. Answers are cached until the dots change. If empty, answers are not cached."""
+    """The dots of the record's siblings. Answers are cached until the dots change. If this tuple is empty, answers are
+    not cached."""
 
 
 def question_about(key: bytes, record: Record) -> ReplacementQuestion:
@@ -111,8 +113,8 @@ class LateAttempts:
         return any(map(self._peers.usable, self._unasked_members(question_about(key, record))))
 
     async def ask(self, question: ReplacementQuestion, left_ms: float) -> bool:
-        """Ask the members, and store the entries that they return. Waits at most half of `left_ms`. True if all
-        answered."""
+        """Ask the members `question`, and store the deduplication entries that they return. Waits at most half of
+        `left_ms`. Returns True if all members answered."""
         key, peers = question.key, self._peers
         members = [one for one in self._unasked_members(question) if peers.usable(one)]
         work_ms = min(DEDUPLICATION_WAIT_MS, max(1, left_ms / 2) - peers.patience_ms(members))

@@ -6,9 +6,9 @@ much longer it took than the fastest one (`net.age`).
     back = half of the shortest round trip + the age of the reply
     away = round trip - back
 
-The only assumption is that the shortest round trip is symmetric, which is wrong by at most half of the shortest round
-trip. The replica's work and all unknown delays count as `away`, so writes seem to become visible later than they do.
-Halving every round trip would hide the slowest one-way delays, which cause stale reads.
+The only assumption is that both directions of the shortest round trip take equally long. The resulting error is at most
+half of that round trip. The replica's work and all unknown delays count as `away`, so writes seem to become visible
+later than they do. Simply halving every round trip would hide the slowest one-way delays, which cause stale reads.
 
 Figures cover the last one or two *windows* of `STALENESS_GENERATION_MS`. Histogram buckets add an error of up to an
 eighth. The estimate of stale reads samples each delay independently, so it is too optimistic for large read quorums

@@ -3,8 +3,8 @@
 During a restore, a write to a key that is not restored yet would build on a missing value. That hold is a lease which
 `quorate restore` renews on every member, so it ends if the command dies.
 
-While the disk is behind (`server.runtime.compactor`), writes without a deadline of their own wait instead. That
-slows a fast client down, whereas most clients would not repeat a refused write.
+While the disk is behind (`server.runtime.compactor`), writes without a deadline of their own are delayed, not refused.
+A delay only slows a fast client down, whereas most clients would not retry a refused write.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class WriteHolds:
         self._clock = clock
         self.until_ms: dict[bytes, float] = {}
         """Maps a bucket to the monotonic time at which its hold ends. The empty name stands for all buckets. The dict
-        is usually empty, so most writes only check that it is empty.
+        is usually empty, which makes the check cheap for most writes.
         """
         self._waiting_writes: deque[tuple[float, Put, PutRequest, Reply]] = deque()
         self._waiting_bytes = 0

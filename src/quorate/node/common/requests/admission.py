@@ -28,8 +28,8 @@ def is_for_register(request: PutRequest) -> bool:
     """True if `request` was made for a `conflicts=none` bucket, which may have become always writable since."""
     if request.delivery is not None or request.step is not None:
         return True
-    # A TTL change made for an always-writable bucket always has `IF_KEY_PRESENT`. One without it was made for a
-    # `conflicts=none` bucket.
+    # A TTL change that was made for an always-writable bucket always has `IF_KEY_PRESENT`. So a TTL change without it
+    # was made for a `conflicts=none` bucket.
     changes = request.changes
     return len(changes) == 1 and changes[0].name == EXPIRY and not changes[0].conditions & IF_KEY_PRESENT
 

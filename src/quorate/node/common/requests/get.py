@@ -115,7 +115,8 @@ class ExtendedGet(GetOperation):
         if is_new and late_attempts.must_ask(self.key, record):
             self._checked_digest, self._is_checking = self.digest, True
             question, left_ms = question_about(self.key, record), self._remaining_ms()
-            # Defer the question, or it could be answered before this get starts to wait for it.
+            # Send the question from a later callback. Otherwise it could be answered before this get starts to wait for
+            # the answer.
             scheduler = self.node.ports.scheduler
             scheduler.call_soon(lambda: run(late_attempts.ask(question, left_ms), self._on_retries_checked))
         return self._is_checking

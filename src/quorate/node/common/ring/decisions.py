@@ -115,7 +115,8 @@ class RingDecisions(Component):
     def decide(self, change: Change, done: OnDecided, awaits_vote: bool = False) -> None:
         """Propose `change`. Calls `done(None)` once this node uses the resulting ring, or else `done(failure)`.
 
-        A rebooted node cannot vote for a while. The change then fails, or with `awaits_vote` waits until it can.
+        A rebooted node cannot vote for a while. The change then fails, unless `awaits_vote` is set, in which case it
+        waits until the node can vote.
         """
         if len(self._queued_changes) >= WAITING_MAX:
             done(Failure("overloaded", "too many ring changes are queued. Try again later", [], 1_000))
@@ -124,7 +125,8 @@ class RingDecisions(Component):
         self._start_next_change()
 
     def decided(self, change: Change) -> Wait[Failure | None]:
-        """Propose `change`, and wait for the result. This is `decide` for coroutines, with `awaits_vote`."""
+        """Propose `change`, and wait for the result. This is the form of `decide` that a coroutine can await. It always
+        sets `awaits_vote`."""
         return Wait(lambda resume: self.decide(change, resume, awaits_vote=True))
 
     async def apply(self, change: Change) -> Failure | None:
@@ -296,7 +298,7 @@ class RingDecisions(Component):
         request = self._current_change
         assert request is not None
         self._proposer = None
-        self._attempt_number += 1  # Makes the callbacks that are still pending for this attempt do nothing.
+        self._attempt_number += 1  # Invalidates the pending callbacks of this attempt.
         ring = outcome.ring
         if ring is None:
             if outcome.abstaining and request.attempts >= ABSTENTIONS_MAX and not request.sent:
@@ -320,7 +322,8 @@ class RingDecisions(Component):
         self._rings.make_durable(self._ring_chain.learn(ring), learned, lambda: self._fail_on_disk_error(request))
 
     def _retry_change(self, request: _ChangeRequest, soon: bool = False) -> None:
-        """Try again after a random backoff, or `soon`. Fails the change if it has had too many attempts."""
+        """Retry the change after a random backoff, or with `soon` almost immediately. Fails the change if it has had
+        too many attempts."""
         self._proposer = None
         delay_ms = retry_delay_ms(max(1, request.attempts), self._ports.rng)
         if delay_ms is None:

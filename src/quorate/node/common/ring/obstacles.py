@@ -31,7 +31,7 @@ POLL_INTERVAL_MS: Final = 50.0
 
 
 async def wait_for_majority(node: NodeContext) -> Failure | None:
-    """Wait briefly for a majority of the voters to be connected. Returns a failure with advice if it is not."""
+    """Wait briefly for a majority of the voters to be connected. Returns a failure with advice if too few connect."""
     ports, peers = node.ports, node.peers
     ends_ms = ports.clock.monotonic_ms() + MAJORITY_WAIT_MS
     while True:

@@ -3,10 +3,10 @@
 Before the loss, the node may have confirmed a newer ring than it knows now. Serving under an older ring could miss
 writes (`plans.advance`), so the node serves only after it has found the current one.
 
-If some voters stay unreachable for `ABSENT_VOTER_WAIT_MS`, it serves (but does not vote) once a majority reports the
-same ring. Otherwise one lost disk and one node down would block writes. This has a risk. If this node and an
-unreachable one decided a newer ring, that ring stays unknown until the other node returns. Reads under the newer ring
-may then miss writes that were acknowledged in the meantime.
+If some voters stay unreachable for `ABSENT_VOTER_WAIT_MS`, the node serves (but does not vote) once a majority reports
+the same ring. Otherwise one lost disk and one node down would block writes. The risk is that reads may miss writes: if
+this node and an unreachable one decided a newer ring, that ring stays unknown until the other node returns. Reads under
+the newer ring may then miss writes that were acknowledged in the meantime.
 
 A *wiped* store is one that started empty in an existing cluster. It does not serve while it reaches only other wiped
 stores, because the data may be on members that it does not know.

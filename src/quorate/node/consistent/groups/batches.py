@@ -85,7 +85,7 @@ class BatchRun:
             return
 
     def _attempt(self, program: bytes) -> bytes | None:
-        """Run a program, and return its reply. If that is None, the caller must drop the program."""
+        """Run a program, and return its reply. If this returns None, the caller must undo the program's writes."""
         keys = self._keys
         if self._has_run and self._clock.monotonic_ms() > self._ends_ms:
             keys.postpone()
@@ -94,7 +94,8 @@ class BatchRun:
         if reply is None or keys.is_declined:
             return None
         changed = keys.changed()
-        # A reply may be the only copy of a popped element, so it must fit into the key that stores the batch's replies.
+        # Limit the size of the replies that will be stored in the batch key. They must fit there, because a reply may
+        # be the only copy of a popped element.
         is_stored = bool(changed) or keys.has_written or self._delivery.attempt > 0
         if self._replies_bytes + len(reply) > (BATCH_REPLIES_BYTES_MAX if is_stored else ONE_ROUND_WRITES_BYTES_MAX):
             keys.postpone()

@@ -1,8 +1,8 @@
 """Commits a transaction in one round, if all its keys are in one group.
 
-The commit is a put of the transaction's first key, the *primary*, whose step `COMMIT_ALL` carries the other puts. So it
-is forwarded and repeated like any write, and the primary's completion record makes it run only once. The leader checks
-every key's version, and puts all the new records into one entry.
+The commit is a put of the transaction's first key, the *primary*, whose step `COMMIT_ALL` contains the puts of the
+other keys. So it is forwarded and repeated like any write, and the primary's completion record makes it run only once.
+The leader checks every key's version, and puts all the new records into one entry.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from quorate.values.versions.contexts import context_of
 
 NEEDS_INTENTS: Final = PutResult(EMPTY_CONTEXT, 0, (-1,), False)
 """The reply to a commit that cannot be done in one round, and must store a pending write (*intent*) in each key first.
-Other refusals list the positions of the keys that have changed.
+Any other refusal of a commit lists the positions of the keys that have changed.
 """
 
 _decode_puts: Final = msgspec.msgpack.Decoder(list[PutRequest]).decode

@@ -4,9 +4,10 @@ A late reply does not show that the leader has failed: it may be overloaded, or 
 leader would help in neither case. So a voter replaces a connected leader only in these cases:
 
 - The leader has sent nothing for `LEADER_SILENCE_MS`, or longer under load, while this node itself ran without a stall.
-- The leader refuses work, or makes no progress while a request waits. A voter that has lost the lead *backs off*
-  first, for twice as long each time.
-- The voter is the group's first, and has been healthy for `RETAKE_LEAD_AFTER_MS`. That keeps the leaders spread evenly.
+- The leader refuses work, or makes no progress while a request waits. A voter that has itself lost the lead first waits
+  (*backs off*), twice as long after each loss.
+- The voter comes first in the group, and has been healthy for `RETAKE_LEAD_AFTER_MS`. That keeps the leaders spread
+  evenly.
 - Another voter, which is stopping or cannot reach the leader, asks it to take over.
 
 Raft's round of pre-votes is not used. A voter that has lost its link to the leader sends its requests to another voter,
@@ -61,7 +62,8 @@ class Election:
             self._last_stable_entry, self._last_progress_ms = message.stable, now_ms
 
     def _silence_ms(self) -> float:
-        """How long the leader may be silent. Under load, that grows with the time that its replies take."""
+        """How long the leader may be silent before it counts as stopped. Under load, the limit grows with the time that
+        the leader's replies take."""
         if self._load.in_flight < BUSY_IN_FLIGHT_MIN:
             return LEADER_SILENCE_MS
         detector, leader = self._peers.detector, self._tail.promised.proposer
@@ -90,7 +92,8 @@ class Election:
         if leader == self._ports.number or leader not in voters or not peers.connected(leader):
             return False
         now_ms, heard_ms = self._ports.clock.monotonic_ms(), self._last_prompt_message_ms
-        # A voter that suspects most of the others is probably the slow one.
+        # Count any traffic from the leader as a sign of life, unless the leader is suspected. If this voter suspects
+        # most of the others, count it anyway: this voter is probably the slow one.
         if peers.usable(leader) or 2 * sum([peers.usable(voter) for voter in voters]) <= len(voters):
             heard_ms = max(heard_ms, self._ports.transport.heard_ms(leader))
         timeout_ms = max(

@@ -63,8 +63,8 @@ _PROGRAMS_MS_MAX: Final = 10.0
 _WAITS_MAX: Final = 5
 """The most times that a program waits for keys to be loaded, or to be released by another transaction."""
 _DISK_WAITS_MAX: Final = 256
-"""The most times that a job waits for keys or pages to be read in the background. After that it reads the disk
-directly, because they may keep being evicted from the cache.
+"""The most times that a job waits for keys or pages to be read in the background. After that the job reads the disk
+directly, because the cache may keep evicting the data before the job uses it.
 """
 
 
@@ -81,7 +81,8 @@ class Job:
         self.precomputations = 0
         self.disk_waits = 0
         self.warmed: set[bytes] = set()
-        """The keys that it has waited for. It never waits for one again, because they may keep evicting each other."""
+        """The keys that this job has waited to have read from disk. It never waits for the same key twice, because the
+        keys may keep evicting each other from the cache."""
         self.is_paused = False
         self.awaits_former_group = False
 
@@ -430,7 +431,8 @@ class Executor:
     def _begin_key_write(
         self, key: bytes, held: Held, requests: list[object], pages: PageSet | None, keys: GroupKeys | None = None
     ) -> KeyWrite:
-        """Prepare `key` for running `requests` on its record `held`. A program passes `keys`, whose clock is used."""
+        """Prepare `key` for running `requests` on its record `held`. A program also passes its `keys`, and their clock
+        then supplies the time."""
         node, storage = self._node, self._node.storage
         base = KeyWrite.base_of(storage.pages, key, held)
         events = OwnEvents(storage.new_versions, self._own_actor(base))

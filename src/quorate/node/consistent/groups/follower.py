@@ -23,8 +23,8 @@ from quorate.values.registers.registers import ROUND_MAX
 
 UNCONFIRMED_PUT: Final = Failure("unknown", "this node could not store the write that the leader made for it")
 UNCONFIRMED_GET: Final = Failure("unavailable", "this node could not confirm the leader's answer")
-"""The failures that a follower returns, in place of the reply that the leader sent in advance, if it could not store
-the log entry. The request is then retried.
+"""If a follower cannot store a log entry, it discards the replies that the leader sent with the entry, and returns
+these failures instead. The request is then retried.
 """
 
 
@@ -47,7 +47,8 @@ class Follower:
     def on_prepare(self, member: int, message: Prepare, tail: Tail) -> None:
         """Promise the term, and send the entries that the candidate lacks."""
         if tail.promised != message.term and tail.promised.proposer == member:
-            # Ignore the outdated request. The candidate would mistake a refusal for a promise of its later term.
+            # Ignore this outdated `Prepare`. The same candidate has since begun a later term, and would mistake a
+            # refusal for a promise of that term.
             return
         previous = message.last if message.last.step > tail.floor.step and tail.has(message.last) else tail.floor
         entries = tail.after(previous.step) if tail.promised == message.term and tail.last > message.last else []
@@ -108,8 +109,8 @@ class Follower:
         self.pass_on(member, message, is_whole and durable)
 
     def pass_on(self, member: int, message: Accept, is_stored: bool) -> None:
-        """Deliver the replies that the leader has sent in `message` to the requests that this node forwarded, or fail
-        those requests unless `is_stored`.
+        """Deliver the early replies in `message` to the requests that this node forwarded. If `is_stored` is False,
+        fail those requests instead.
         """
         for reply in message.early_replies:
             failure = UNCONFIRMED_GET if type(reply.result) is GetResult else UNCONFIRMED_PUT

@@ -67,7 +67,7 @@ class Group:
         self._orphaned_replies: list[tuple[Ballot, Reply]] = []
         self._drain_waiters: set[int] = set()
         self.term_ms = self.heard_ms = node.ports.clock.monotonic_ms()
-        """When the term last changed, and when its leader last sent entries."""
+        """`term_ms` is when the term last changed, and `heard_ms` is when its leader last sent entries."""
 
     # --- terms ---
 
@@ -235,9 +235,9 @@ class Group:
                 )
 
     def _may_still_be_lost(self, ballot: Ballot, key: bytes) -> bool:
-        """True if a decided write may still be lost. Either its bucket was replaced, perhaps before the write, or it
-        was made during a change of `conflicts`, and may not have reached every replica. (That change copies only the
-        earlier writes.)"""
+        """True if a decided write may still be lost. There are two cases. Its bucket may have been replaced, perhaps
+        before the write. Or the write was made during a change of `conflicts`, which copies only earlier writes, so it
+        may not have reached every replica."""
         view = self._node.view
         if view.bucket_epochs.is_retired(bucket_of_storage_key(key)):
             return True

@@ -4,11 +4,13 @@ In the stage READ_OLD, the groups stay as they are, and the new replicas have no
 stored records. The leader *copies* each new entry to a majority of the new replicas, before it replies and before it
 drops the entry. So aborting the plan needs no step here.
 
-The stage READ_NEW gives the keys to their new groups. A *former* group may still hold an undecided entry, which two
-successors could judge differently. So it elects a leader once more and *drains*: it decides, copies and drops all
-entries from earlier terms. The new groups wait for that before they serve those keys, and so does the end of the plan.
+The stage READ_NEW gives the keys to their new groups. A *former* group may still hold an undecided entry, on whose
+outcome two new groups could disagree. So the former group elects a leader once more and *drains*: it decides, copies
+and drops all entries from earlier terms. The new groups wait for that before they serve those keys, and so does the end
+of the plan.
 
-While `conflicts` is being changed, the leader copies to all replicas, because a read may afterwards ask just one.
+While `conflicts` is being changed, the leader copies to all replicas, because after the change a read may ask only one
+replica.
 """
 
 from __future__ import annotations

@@ -4,12 +4,12 @@
 entry. Requests run as soon as it has the promises.
 
 *Rounds.* All writes of one iteration of the event loop form one entry. Their replies, and those of reads, are held
-until a majority has answered the next `Accept`. Only as many followers as a majority needs get it immediately. The
-others get several entries together after `LAZY_SEND_DELAY_MS`, or as soon as a round is late.
+until a majority has answered the next `Accept`. That `Accept` is sent immediately only to as many followers as a
+majority needs. The others get several entries together after `LAZY_SEND_DELAY_MS`, or as soon as a round is late.
 
 *Early replies.* With three voters, the leader and the follower that has forwarded a request are a majority. So the
 reply travels in the `Accept`, and the follower passes it on once it has stored the entry. That takes two messages in
-all. If the follower cannot accept, it repeats the request.
+all. If the follower cannot accept the entry, it sends the request again.
 
 *Checkpoints.* Every `CHECKPOINT_INTERVAL_MS`, the voters apply the stable entries and sync their disks. The applied
 entries are then dropped, which raises the tail's *floor*. Under load the voters have already stored most of the
@@ -95,7 +95,8 @@ class _Follower:
         self.sent_ms = self.updated_ms = 0.0
         """When the follower was last sent a message that needs an answer, and when it was last sent any message."""
         self.restarted_serial = 0
-        """Refusals of rounds below this one are outdated: the leader has since sent the missing entries."""
+        """The follower's refusals of rounds below this number are ignored, because the leader has since sent the
+        missing entries."""
         self.refusals = 0
         self.wanted = 0
         """The number of the entry that readers on the follower are waiting for. The follower is notified when that
@@ -120,13 +121,14 @@ class Leader:
         living = [voter for voter in tail.voters if voter not in node.view.ring.stopped]
         self._followers = [_Follower(voter) for voter in living if voter != node.ports.number]
         self.majority = min(len(tail.voters) // 2 + 1, len(living))
-        """After `quorate force`, the survivors count as a majority, so that they can hand over their tail."""
+        """The number of voters that count as a majority. After `quorate force`, the surviving voters are enough, so
+        that they can hand over their tail."""
         self._promises: dict[int, Promise] = {}
         self.first = 0
         """The number of this term's first entry; 0 during the takeover."""
         self.has_ended = False
         self.records: dict[bytes, bytes] = {}
-        """The records of the next entry."""
+        """The records that will form the next log entry, by storage key."""
         self._replies: list[Reply] = []
         self._synced_replies: list[Reply] = []
         self._rounds: deque[Round] = deque()
@@ -166,7 +168,8 @@ class Leader:
             self._take_over_if_possible()
 
     def _take_over_if_possible(self) -> None:
-        """Finish the takeover if enough voters have promised: a majority that has lost no log entries, or else all."""
+        """Finish the takeover if enough voters have promised: either a majority that has lost no log entries, or all
+        voters."""
         tail, promises = self.tail, self._promises
         remembering = self._store.counts_in_takeover(tail) + sum([promise.remembers for promise in promises.values()])
         if self.first or self.has_ended or (remembering < self.majority and len(promises) < len(self._followers)):
@@ -241,7 +244,7 @@ class Leader:
     def hold(self, reply: Reply, synced: bool, origin: int) -> None:
         """Hold a reply until the next round ends. With `synced`, a majority must also sync all entries so far.
 
-        `origin` is the member that has forwarded the request, or 0. It gets the entry first.
+        `origin` is the member that has forwarded the request, or 0. That member is sent the entry first.
         """
         if synced:
             self._synced_replies.append(reply)
@@ -269,7 +272,7 @@ class Leader:
                 follower.eager_until_ms = self._node.ports.clock.monotonic_ms() + EAGER_MS
 
     def update(self, member: int) -> None:
-        """Send `member` the entries that it lacks now, because it is about to read them."""
+        """Immediately send `member` the entries that it lacks, because it is about to read them."""
         for follower in self._followers:
             if follower.number == member and self.first and follower.sent < self.tail.last.step:
                 self._send_accept(follower, False, False, wants_answer=False)

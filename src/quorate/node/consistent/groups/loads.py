@@ -2,10 +2,10 @@
 
 The latest record is in the tail, or else in the storage of a majority. The leader's own storage may lack it: the node
 was down, is a new replica, or has lost writes. So the leader first *loads* each key: it reads a majority, and stores
-the newest copy. That costs a round trip, and is unnecessary in a *complete* partition, one that anti-entropy has
-compared with a majority since the last time that the node may have missed a write.
+the newest copy. That costs a round trip, which is skipped in a *complete* partition. A partition is complete if
+anti-entropy has compared it with a majority, and the node cannot have missed a write since.
 
-This knowledge is kept only in memory, and only for one ring version.
+The set of complete partitions is kept only in memory, and only for one ring version.
 """
 
 from __future__ import annotations
@@ -42,7 +42,8 @@ class Loads:
         self._complete_partitions: set[tuple[int, int]] = set()
         self._ever_complete_partitions: set[tuple[int, int]] = set()
         self.emptied: dict[int, bool] = {}
-        """True for the peers that have lost their disks. A comparison with them proves nothing."""
+        """Maps a peer to True if it has lost its disk. A comparison with such a peer does not make a partition
+        complete."""
         self._compare_requested_ms = -_COMPARE_INTERVAL_MS
         dispatch = node.peers.dispatch
         dispatch.register({LoadAsk: self._on_load_ask, LoadReply: dispatch.on_reply})

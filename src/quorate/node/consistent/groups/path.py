@@ -6,9 +6,9 @@ voter that is waiting for its answer takes over. The client's node may then safe
 
 A get needs no leader if a majority stores the same record, and none of them has a later one in its tail.
 
-A get with r=n makes the leader load the key, whatever it has stored. A restore uses that when its record has not
-reached every voter: the leader appends a restored record to the tail when it first reads it, so every later leader
-knows it too.
+A get with r=n makes the leader load the key, even if the leader has a record of it. A restore sends such a get when its
+record has not reached every voter. The leader appends a restored record to the tail when it first reads it, so every
+later leader has that record too.
 """
 
 from __future__ import annotations
@@ -67,8 +67,8 @@ class GroupPath(Path):
         others: list[WaitingRequest] = []
         for one in requests:
             if type(one.request) is PutRequest and one.request.origin_node is not None:
-                # The sender prepared this pop while the bucket was still always writable. It now has `conflicts=none`,
-                # so refuse the pop.
+                # The sender prepared this pop while the bucket was still always writable. The bucket now has
+                # `conflicts=none`, so refuse the pop.
                 one.answer(self.load.count_failed_put(Failure("unavailable", NOW_CONFLICTS_NONE_ERROR)))
             else:
                 others.append(one)

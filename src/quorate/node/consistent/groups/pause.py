@@ -1,8 +1,8 @@
-"""Has all leaders finish their rounds before a ring change deletes or replaces `conflicts=none` buckets.
+"""Makes all leaders finish their rounds before a ring change deletes or replaces `conflicts=none` buckets.
 
 A write that is in flight during that change ends as unknown: it may have been applied, so it cannot start again in the
-new contents. A write that is still queued at its leader can. The pause only avoids those errors, and nothing else
-relies on it.
+new contents. A write that is still queued at its leader can start again. The pause only avoids unknown outcomes, and
+nothing else relies on it.
 """
 
 from __future__ import annotations
@@ -18,7 +18,8 @@ from quorate.node.consistent.groups.group import Group
 from quorate.node.consistent.messages import PauseAsk, PauseReply
 
 PAUSE_MS: Final = 400
-"""The pause ends with the next ring version, or after this long. The requests that wait must not time out."""
+"""The pause ends with the next ring version, or after this long. It must be short enough that the waiting requests do
+not time out."""
 _DRAIN_TIMEOUT_MS: Final = PAUSE_MS // 4
 
 

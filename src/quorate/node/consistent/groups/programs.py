@@ -80,8 +80,8 @@ class GroupKeys:
         self._watched_keys = watched
         self._now_ms = now_ms
         self.clock = _StoppedClock(now_ms)
-        """The clock that the keys use. It is a separate object, because a reference cycle with this one would keep
-        their pages in memory until the garbage collector runs."""
+        """The stopped clock from which the keys take the time. It is a separate object, because a reference cycle
+        between the keys and this `GroupKeys` would keep their pages in memory until the garbage collector runs."""
         self._begin_key_write = begin
         self._keys: dict[KeyName, KeyWrite] = {}
         self._undo_log: list[_UndoEntry] = []
@@ -94,7 +94,7 @@ class GroupKeys:
         self.is_declined = False
         self.is_postponed = False
         """True if the running program was declined for lack of time or room in this batch, and may run at the start of
-        another.
+        another batch.
         """
         self.is_held = False
         """True if the running program was declined because another transaction holds a key."""
@@ -112,7 +112,7 @@ class GroupKeys:
         return list({one.write.key: one.write for one in self._undo_log if one.has_changed()}.values())
 
     def keep_program(self, changed: list[KeyWrite]) -> None:
-        """End the running program, which has `changed` these keys."""
+        """End the running program, and keep its writes to the keys `changed`."""
         mark_transaction(changed)
         self.has_written = self.has_written or bool(changed)
         self._undo_log = []
@@ -152,8 +152,8 @@ class GroupKeys:
         if reply is None or self.is_declined or self.unloaded or not fits or not self.close_values():
             result = NOT_RUN
         elif changed and first.value.record is None:
-            # Storing the reply in an absent key would create a tombstone, and so abort any WATCH of that key. Have the
-            # sender retry, addressing the program to a key that it changes.
+            # Storing the reply in an absent key would create a tombstone, and so abort any WATCH of that key. So have
+            # the sender send the program again, to a key that the program changes.
             result = PutResult(EMPTY_CONTEXT, 0, changed[0], False)
         if result.done:
             self.keep_program(self.changed())

@@ -108,8 +108,8 @@ class WriteRepeatPolicy(RepeatById):
         """True if this node takes over from a silent leader, and leaves it to the sender to repeat the write."""
         self.is_repeatable = self.is_repeatable or self._is_numbered
         self.may_take_over = may_lead and self.is_repeatable
-        # A lock request or a blocked pop may wait at the leader. That must not mark the leader as slow, or the unlock
-        # would be sent to another replica.
+        # A lock request or a blocked pop may wait at the leader. That wait must not mark the leader as slow, or the
+        # request to unlock would be sent to another replica.
         self.target_may_wait = may_wait(step)
         self.measures_load = not self.target_may_wait
 
@@ -145,7 +145,7 @@ class WriteRepeatPolicy(RepeatById):
         if self._leads_for_sender or (self._is_numbered and has_target_stopped):
             return True
         if self._is_numbered and self._placement.spans_regions:
-            return False  # Across regions, the leader may just be slow. A second one would compete with it.
+            return False  # Across regions, the leader may just be slow, and a new leader would compete with it.
         return super().may_retry(load, has_target_stopped)
 
     def stops_waiting(self, is_last_third: bool, has_target_stopped: bool) -> bool:

@@ -170,7 +170,8 @@ class Groups:
         return placement.coordinates and self.takes_part() and self._group_of(self.voters_of(placement)).take_over()
 
     def hand_over(self) -> bool:
-        """Ask other voters to lead this node's groups, because it is about to stop. Repeat it until it returns True."""
+        """Ask other voters to lead this node's groups, because it is about to stop. Call this repeatedly until it
+        returns True."""
         if not self._is_stopping:
             self._is_stopping = True
             self._last_terms = [group.leader for group in self.groups.values() if group.leader is not None]
@@ -208,7 +209,8 @@ class Groups:
     # --- requests ---
 
     def serve(self, job: Job) -> None:
-        """Run a job's requests, or pass them on. Even a bug must release the key, or later requests would wait."""
+        """Run a job's requests, or pass them on. The key is released even after an unexpected exception, or later
+        requests for it would wait forever."""
         load = self._node.load
         load.in_flight -= job.is_paused
         job.is_paused = job.awaits_former_group = False
@@ -509,9 +511,9 @@ class Groups:
             group.on_term(term)
 
     def _on_hurry(self, member: int, message: Hurry, group: Group, age_ms: float) -> None:
-        """Handle a request to take the lead. A sender that knows the current term must be unable to reach the leader,
-        so this node takes over. A sender with an older term is told the current one, unless that term belongs to an
-        earlier ring version.
+        """Handle a request to take the lead. If the sender knows the current term, it is asking because it cannot reach
+        the leader, so this node takes over. A sender with an older term is told the current one, unless that term
+        belongs to an earlier ring version.
         """
         tail, version, leader = group.tail, message.ring_version, self.known_leader(group.tail.voters)
         # A leader that can no longer vote sends no term. If it sends an older term, the request predates its takeover.

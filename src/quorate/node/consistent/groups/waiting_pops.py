@@ -1,9 +1,10 @@
 """Lets a blocking pop of an empty key wait briefly at the leader, so that it shares a log entry with the next push.
 
-The leader only delays the pop's batch, and runs it again later. So repeats and takeovers treat it like any other batch.
+The leader only delays the pop's batch, and runs it again later. So retries and changes of leader need no special
+handling for that batch.
 
 The wait lasts no longer than a slow round. A node that loses power sends no notice, so a longer wait could pop elements
-for clients that are gone. Afterwards the node watches the keys instead (`node.consistent.watches`).
+for clients that are gone. After the wait, the client's node watches the keys instead (`node.consistent.watches`).
 """
 
 from __future__ import annotations

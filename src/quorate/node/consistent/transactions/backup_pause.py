@@ -5,7 +5,8 @@ A transaction stores *intents* (pending writes) in its keys, and a *commit recor
 changes during that time, a restore can resolve every intent by its primary. `quorate backup` takes all nodes through
 these stages:
 
-1. `drain`: no commit begins, and those in flight finish. Few intents remain to block other requests.
+1. `drain`: no commit begins, and those in flight finish. So few intents remain, which could block other requests during
+   the pause.
 2. `freeze`: the node accepts no change of an intent or commit record, and finishes those in progress.
 3. `seal`, just before the copy: the node applies all entries that its groups have accepted. From now on it accepts no
    transaction, even from a leader that the command did not reach.
@@ -87,7 +88,8 @@ class BackupPause:
         self._storage.tails.when_applied(ALL_BUCKETS, done)
 
     def seal(self, done: Callable[[list[int]], None]) -> None:
-        """Call `done` when the store may be copied, with the partitions whose last writes could not be applied."""
+        """Call `done` when the store may be copied. Its argument lists the partitions whose last writes could not be
+        applied."""
         tails = self._storage.tails
 
         def on_applied(is_applied: bool) -> None:
@@ -117,7 +119,7 @@ class BackupPause:
     async def drain_for(self, snapshot: int) -> bool:
         """Pause transactions for a snapshot. This pause never expires, so the caller must call `end_for`.
 
-        Returns False if some are still running.
+        Returns False if some transactions are still running.
         """
         self._frozen_by_snapshot[snapshot] = False
         await self._wait_until_drained()

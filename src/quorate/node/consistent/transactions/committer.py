@@ -131,7 +131,8 @@ class Committer:
         return request._replace(writes=writes, reads=dict(reads))
 
     def _commit_limit_ms(self, request: CommitRequest) -> int:
-        """Return the time within which a transaction must commit. The tombstone of an abort must outlast it."""
+        """Return the time within which a transaction must commit. The tombstone that records an abort must be kept for
+        longer than this."""
         keys = len(request.writes) + len(request.reads)
         more_ms = keys * limits.COMMIT_MS_PER_KEY if keys > limits.ATOMIC_COMMAND_KEYS_MAX else 0
         return min(limits.COMMIT_MS_MAX + more_ms, self.completion_records_last_ms())
@@ -155,7 +156,8 @@ class Committer:
             traffic.countdown -= 1
             if traffic.countdown <= 0:
                 traffic.sample(bucket, key, writes)
-        # Offset the router's count of the batch's put, so that the hot-key report samples only clients' keys.
+        # The router will count the batch's put as a request. Cancel that out, so that the hot-key report samples only
+        # clients' keys.
         traffic.countdown += 1
         used = next((key for key, writes in uses if writes), uses[0][0])
         holder = self._batch_keys.beside(self._in_live_epoch(used), group, slot)
@@ -256,7 +258,8 @@ class Committer:
         if replies_first:
             node.ports.scheduler.call_soon(partial(reply, result))
         timeout_ms = long_write_ms(node.ports.options.request_timeout_ms, commit.changes_max) if is_long else 0
-        # If no intent holds a write, discard them even after a commit. That has the same effect, and needs no sync.
+        # If no intent holds a write, discard them even after a commit. That has the same effect as applying them, and
+        # needs no sync.
         action = APPLY if done and commit.written else DISCARD
         step = Step(action, intent.transaction, lease_ms=FORGET_AFTER_MS if syncs_later else 0)
         resolved = await send_to_all(node, commit.prepared, step, timeout_ms, commit.chunk_keys)
@@ -318,7 +321,8 @@ class _CommitAttempt:
 
         puts = others + await convert_in_slices(node, list(seen), guards)
         ordered: Iterable[PutRequest] = puts
-        # Sort by key, unless all puts are unconditional. Those keep the order that the caller chose.
+        # Sort the puts by key, unless all of them are unconditional. In that case, keep the order that the caller
+        # chose.
         if any(put.condition for put in puts):
             ordered = heapq.merge(
                 *await convert_in_slices(node, puts, lambda part: [sorted(part, key=_key_name_of)]), key=_key_name_of

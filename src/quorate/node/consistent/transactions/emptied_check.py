@@ -7,9 +7,9 @@ member drops its note when it has bootstrapped and no bucket is affected, includ
 rollback. `--accept-partial-transactions` also drops it.
 
 Two emptied replicas always see each other's notes: each one's bootstrap waits for the other, and a member is asked
-again whenever it reconnects. A *silent* member, one that does not answer, may have any trace, and counts as emptied if
-it shares keys with this node. A finished bootstrap alone proves nothing: its source may be another emptied replica,
-which looks complete once its own bootstrap is over.
+again whenever it reconnects. A member that does not answer is *silent*. Any bucket may have had transactions on it, and
+it counts as emptied if it shares keys with this node. A finished bootstrap alone proves nothing: its source may be
+another emptied replica, which looks complete once its own bootstrap is over.
 """
 
 from __future__ import annotations
@@ -50,8 +50,8 @@ class EmptiedCheck(Component):
         """True if `_find_affected_buckets` has run since the ring or any member's answer last changed."""
         self._is_clear = False
         self._was_clear = False
-        """True once a check has found no bucket affected. If no other disk is lost, that holds even after n is
-        lowered."""
+        """True once a check has found no bucket affected. If no other disk is lost, that result stays valid even after
+        n is lowered."""
         self._lost_disks = LostDisks()
         """The lost disks and traces on which the latest decision was based."""
         self._last_complete_result: LostDisks | None = None

@@ -1,7 +1,8 @@
-"""Deletes the keys of a listing in one entry, unless their group has appended any other entry since the listing began.
+"""Deletes the keys of a listing in one log entry, unless their group has appended any other entry since the listing
+began.
 
-That makes the listing and the deletes one transaction, which any write aborts, even of a new key. A flush of a small,
-idle database uses it instead of a ring change, which costs several times as much (`data.flush`).
+That makes the listing and the deletes one transaction. Any other write aborts it, even a write of a new key. A flush of
+a small, idle database uses this instead of a ring change, which costs several times as much (`data.flush`).
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ class GuardedDeletes:
             reply(0)
             return
         position = log_position_hash(tail)
-        # A listing might miss an entry that is not decided yet.
+        # Wait until the log is applied, because a listing might miss an entry that is not decided yet.
         tails.when_applied(ALL_BUCKETS, lambda is_applied: reply(position if is_applied else 0))
 
     def _only_group(self) -> Group:

@@ -2,11 +2,13 @@
 
 An *intent* is a pending write, and a *commit record* in the transaction's *primary* key commits it
 (`values.transactions.protocol`).
-- If requests wait for an intent, their proposer asks the primary. Reads never abort a transaction: while it is open,
-  they get the old value. A write aborts it after a timeout, or if its coordinator is disconnected.
+- If requests wait for an intent, the leader of their key asks the primary whether the transaction has committed. Reads
+  never abort a transaction: while it is open, they get the old value. A write aborts it after a timeout, or if its
+  coordinator is disconnected.
 - In the background, every replica resolves old intents in the same way, and removes old commit records.
 
-Both are safe at any time, because the primary decides. The timeouts only avoid disturbing a healthy coordinator.
+Both ways are safe at any time, because only the primary decides a transaction's outcome. The timeouts only avoid
+disturbing a healthy coordinator.
 """
 
 from __future__ import annotations
@@ -127,8 +129,8 @@ class TransactionRecovery:
         blocked.pop(key, None)
 
     def _wait_before_abort_ms(self, intent: Intent, write: WaitingRequest, since_ms: float) -> float:
-        """How long the blocked `write` waits before it aborts the transaction of `intent`. It must do so before it
-        times out."""
+        """How long the blocked `write` waits before it aborts the transaction of `intent`. The wait must end before the
+        write times out."""
         step = write.request.step if isinstance(write.request, PutRequest) else None
         is_rival = step is not None and step.action == RESERVE
         if is_rival and intent.patience_ms > limits.ISOLATED_MS_MAX:
@@ -166,7 +168,8 @@ class TransactionRecovery:
         return verdict
 
     async def _outcome_of_intent(self, key: bytes, commit_record: CommitRecord) -> int | None:
-        """Ask the primary `key`, because this node's copy of its commit record may be an undecided proposal."""
+        """Ask the primary `key` for the transaction's outcome. This node's copy of the commit record is not enough,
+        because it may be an undecided proposal."""
         return await self._ask_for_verdict(
             Intent(commit_record.transaction, self._ports.number, _key_name_of(key), NO_VERSION), CHECK
         )

@@ -176,8 +176,8 @@ class SnapshotPins:
     def _was_pause_unbroken(self, share: _SnapshotState, paused: list[int]) -> bool:
         """True if no transaction can have run during the pause.
 
-        That requires that the pause is still in force, and that no member outside `paused` has sent anything since it
-        began.
+        That requires that the pause is still in force, and that no member outside `paused` has sent anything since the
+        pause began.
         """
         if not share.paused:
             return False

@@ -51,7 +51,8 @@ class _SnapshotLost(Exception):
 
 
 class SnapshotReader:
-    """Implements `interface.snapshots.Snapshot`."""
+    """Reads the keys of one open snapshot from a majority of their replicas. Implements
+    `interface.snapshots.Snapshot`."""
 
     def __init__(
         self,
@@ -83,8 +84,8 @@ class SnapshotReader:
         self._disputed_bytes = 0
         self._committed_by_transaction: dict[int, bool] = {}
         self._last_read_key: tuple[bytes, bytes, list[bytes]] | None = None
-        """The name, storage key and copies of the key that `entry` read last. Further parts of it come from the same
-        copies."""
+        """The name, storage key and copies of the key that `entry` read last. Further parts of that key are read from
+        the same copies."""
 
     def coverage_failure(self) -> Failure | None:
         """Return a failure if some partition lacks a majority of pinned replicas; otherwise None."""

@@ -1,7 +1,7 @@
 """Gives a transaction this node's own copy of a key, without asking other replicas.
 
 Such a *speculative read* may return an outdated value, or a proposal that is never decided. That is safe, because a
-commit succeeds only if every key has the version that the transaction has seen, and a version names one value.
+commit succeeds only if every key has the version that the transaction has seen, and no two values share a version.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from quorate.values.registers.register_types import NO_BALLOT
 
 
 def read_speculatively(node: NodeContext, groups: Groups, name: KeyName) -> GetResult | None:
-    """Read the local copy of a key. Return None if the copy is large, cold, unusable or likely to be stale.
+    """Read the local copy of a key. Return None if the copy is large, not in memory, unusable or likely to be stale.
 
     `name` is (bucket, key), and the bucket's name includes its epoch (`metadata.bucket_epochs`).
     """

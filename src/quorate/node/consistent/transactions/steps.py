@@ -44,7 +44,8 @@ async def convert_in_slices(
 
 
 def keys_per_chunk(writes: Sequence[PutRequest]) -> int:
-    """How many keys get a step at a time. With many large values at once, their leader would be overloaded."""
+    """Return how many keys may be sent a step at the same time. Too many large values together would overload their
+    leader."""
     size_bytes = sum([len(write.value) for write in writes])
     return max(1, min(FAN_OUT_REQUESTS_MAX, _CHUNK_BYTES * len(writes) // max(1, size_bytes)))
 
@@ -84,7 +85,7 @@ async def send_to_all(
         answers = await send_some(node, chunk, all_done and len(keys) > chunk_keys)
         all_done = all_done and Failure not in map(type, answers)
         if at >= _ITEMS_PER_STEP and at % _ITEMS_PER_STEP < chunk_keys:
-            await pause(node.ports, 0)  # Refusals arrive without any wait, so yield to other requests.
+            await pause(node.ports, 0)  # A refusal returns immediately, so pause to let other requests run.
     return all_done
 
 

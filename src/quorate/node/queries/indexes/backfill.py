@@ -25,7 +25,7 @@ from quorate.storage.scans import ScanSlice
 log = logging.getLogger(__name__)
 
 RECORDS_PER_OPERATION: Final = 16
-"""This many records count as one operation for the rate limit of background work."""
+"""Indexing this many records counts as one operation towards the rate limit of background work."""
 REMOVED_ROWS_MAX: Final = 256
 RETRY_MS: Final = 5_000
 

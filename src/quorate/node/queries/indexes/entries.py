@@ -69,7 +69,7 @@ log = logging.getLogger(__name__)
 
 EXAMINED_ROWS_MAX: Final = 4_096
 EXAMINED_BYTES_MAX: Final = MIB
-"""One listing of entries examines at most this many rows and bytes."""
+"""One listing of index entries examines at most `EXAMINED_ROWS_MAX` rows and `EXAMINED_BYTES_MAX` bytes."""
 _ENTRY_VALUE_FORMAT: Final = Struct(">HH")
 _decode_terms: Final = msgspec.msgpack.Decoder(set[bytes]).decode
 KEPT_BYTES_MAX: Final = 4 * MIB

@@ -3,8 +3,8 @@
 Each member has one ordered list for all its partitions, so a query costs it one seek. Every reachable replica is asked,
 and r replicas of each partition must answer. So the entries include those of every write that a get would see.
 
-Asking only r replicas would reach nearly as many members. It could also miss a key, because a replica may have replaced
-a decided value with a Paxos proposal that is later lost.
+Asking only r replicas of each partition would save little, because that still involves nearly all members. It could
+also miss a key, because a replica may have replaced a decided value with a Paxos proposal that is later lost.
 """
 
 from __future__ import annotations

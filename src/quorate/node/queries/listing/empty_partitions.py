@@ -1,8 +1,8 @@
 """Lets a listing skip the partitions in which it would find nothing, so that listing a few keys costs little.
 
 The first page asks every replica for its Merkle roots. A partition is skipped if no replica holds a record of it, or if
-its roots are the same as when this listing last found it empty. That also covers tombstones and other buckets' keys.
-If any replica cannot answer, nothing is skipped.
+its roots are the same as when this listing last found it empty. The second rule also skips partitions that hold only
+tombstones or other buckets' keys. If any replica cannot answer, nothing is skipped.
 """
 
 from __future__ import annotations

@@ -12,8 +12,8 @@ If the prefix contains a hash tag such as `{tag}`, all keys are in one partition
 order, in either direction, with values. Values come from this node's own records where the replicas agree.
 
 In a `conflicts=none` bucket, Paxos has decided a record if a majority lists it with the same digest. Replicas also list
-deleted keys there, because an undecided delete may hide a decided value. Only recent deletes are listed singly, and one
-combined digest represents the older ones (`dead_runs`).
+deleted keys there, because an undecided delete may hide a decided value. Only recent deletes are listed one by one. The
+older ones are represented by one combined digest (`dead_runs`).
 """
 
 from __future__ import annotations
@@ -168,7 +168,7 @@ class Listing:
         """Add keys to the page until it is full, its time is up, or no partition is left."""
         while not isinstance(answers := await self._ask_replicas(), Failure):
             if self._note_silent(answers):
-                continue  # Each retry has fewer members to ask, so the retries end.
+                continue  # Each retry has fewer members to ask, so this cannot loop forever.
             if merged := self._merge_answers(answers):
                 if failure := await self._read_and_add(*merged):
                     return failure
@@ -390,8 +390,8 @@ class Listing:
             if any(scanned.left_out != whole[0].left_out for scanned in whole):
                 if reached is not None:
                     break
-                # The replicas skipped different deleted records. One may just have cached fewer of them (`dead_runs`),
-                # so ask again while that makes progress. Otherwise have them list every key.
+                # The replicas skipped different deleted records. One replica may just have cached fewer of them
+                # (`dead_runs`), so ask again while that makes progress. Otherwise have them list every key.
                 self._skips_dead_records = end is not None and end != self._differed_at and not self._is_page_time_up()
                 self._differed_at = end
                 return None

@@ -2,7 +2,7 @@
 
 A cursor ends with the bucket's epoch, an id that changes on a delete or replacement (`metadata.bucket_epochs`). The
 cursor is refused once the epoch changes. A listing of all buckets uses the ring version of the last replacement
-instead. It continues after a delete, which only removes keys.
+instead. Such a listing continues after a bucket is deleted, because a deletion only removes keys.
 """
 
 from __future__ import annotations

@@ -109,7 +109,7 @@ class Scanner:
         self._storage.commits.flush()
         if (
             self._dead_runs_ring_version != self._view.version
-        ):  # A bucket's properties decide which of its records are dead.
+        ):  # A new ring may change the bucket properties that decide which records are dead.
             self._dead_runs.clear()
             self._dead_runs_ring_version = self._view.version
         now_ms = message.now_ms or self._node.ports.clock.wall_ms()

@@ -4,7 +4,8 @@ While any node listens for expiries, every replica keeps a row on disk for each 
 the rows, and one scan adds those of the keys that were already stored. Each period of listening is a *run*, and the
 rows of earlier runs are deleted unread.
 
-When a row is due, the key's first usable replica reads the key from a quorum, since it may have missed a new TTL.
+When a row is due, the key's first usable replica reads the key from a quorum, because that replica may have missed a
+change of the TTL.
 """
 
 from __future__ import annotations

@@ -45,7 +45,7 @@ _DOUBT_MS: Final = 2_000
 unknown outcome may still take effect."""
 _FEED_EVENTS: Final = {b"del": b"del", b"rename_from": b"del", b"expired": b"expired"}
 """Maps event names to the names that are published for a bucket with a change feed. Such a bucket also publishes the
-events that the settings leave out, and those not listed here are published as `set`.
+events that the settings leave out, and publishes any event that is not listed here as `set`.
 """
 
 
@@ -58,7 +58,8 @@ class _ListenerLease(msgspec.Struct):
 
 
 class NotificationService:
-    """Implements `protocol.Notifications`. To receive its own changes, this node takes a lease from itself too."""
+    """Sends this node's key changes to the listening nodes, and listens for theirs. To receive its own changes, this
+    node registers as a listener with itself too. Implements `protocol.Notifications`."""
 
     def __init__(self, node: NodeContext, decisions: RingDecisions) -> None:
         self._node, self._decisions = node, decisions
@@ -103,7 +104,8 @@ class NotificationService:
 
     def on_ring(self) -> None:
         before, self._previous_metadata = self._previous_metadata, self._view.metadata
-        # Deleting, replacing or converting a bucket changes its keys without a write.
+        # Report lost events if a bucket was deleted, replaced or converted, because that changes its keys without a
+        # write.
         if (before.bucket_epochs, before.buckets) != (
             self._previous_metadata.bucket_epochs,
             self._previous_metadata.buckets,

@@ -2,7 +2,8 @@
 
 They are copied into the bucket's current *epoch*, or generation of contents (`replica.late_write_rules` has the rules).
 This node's hints usually hold all late writes. Its records are read too, in case it crashed before it stored a hint.
-Neither is removed until the copying ends (`LoneSpans.holds`). Copying a write twice changes nothing.
+Neither the hints nor the records are removed until the copying ends (`LoneSpans.holds`). Copying a write twice changes
+nothing.
 """
 
 from __future__ import annotations

@@ -6,7 +6,8 @@ holds data under it, and no write is under way. One member takes these steps:
 
 1. It picks some old names, and asks all members which of them are vacant.
 2. A ring change *closes* the vacant names. Writes to them wait (`node.common.buckets.live_buckets`).
-3. It asks again, twice, because a hint may move from a member that has not answered yet to one that has.
+3. It asks again, twice, because one round of questions could miss a hint that moves from a member that has not answered
+   yet to one that has.
 4. Another ring change *frees* the names that are still vacant, by removing their entries, and reopens the others.
 
 If the member fails after step 2, the member that takes over reopens all names. A store that is restored from before

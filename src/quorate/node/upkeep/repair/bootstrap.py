@@ -178,8 +178,8 @@ class PlanBootstrap(Component):
         self._record_completion()
 
     def _finish_just_compared(self) -> None:
-        """Check which of the partitions just compared are finished. They are batched, since thousands can end
-        together."""
+        """Check which of the partitions just compared are finished. They are checked together, since thousands of
+        comparisons can end at the same time."""
         compared, self._just_compared = self._just_compared, {}
         self._finish_if_complete([part for part in compared if part in self.waiting])
 

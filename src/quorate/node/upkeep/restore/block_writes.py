@@ -1,8 +1,8 @@
 """Writes many records to their replicas, with one message, a *block*, for each member.
 
 A replica treats a block as it would treat a `Write` of each record: only before the deadline, under the same ring, and
-while it accepts writes. It stores a block in rate-limited steps, and checks this before each. A block that is abandoned
-halfway does no harm, as the sender repeats it.
+while it accepts writes. It stores a block in rate-limited steps, and checks these conditions before each step. A block
+that is abandoned halfway does no harm, as the sender repeats it.
 """
 
 from __future__ import annotations

@@ -60,8 +60,8 @@ WRITE_TIMEOUT_MS: Final = 5_000
 READS_AT_ONCE: Final = 32
 READ_ATTEMPTS_MAX: Final = 4
 EPOCHS_AHEAD_MAX: Final = (366 * 86_400_000) << FIRST_EPOCH_RANDOM_BITS
-"""An actor id encodes the time when it was created. A restore is refused if the backup has one that is more than a year
-ahead of this node's clock."""
+"""An actor id encodes the time when it was created. A restore is refused if the backup has an actor id that is more
+than a year ahead of this node's clock."""
 _PLAIN_RECORD_FIRST_BYTE: Final = 0x93
 """The first byte of an encoded record that lacks the extra fields of a `conflicts=none` key."""
 _ANSWER_STATUSES: Final = (Status.OK, Status.ABSENT, Status.NOT_READY, Status.DAMAGED)
@@ -73,7 +73,8 @@ _BUSY_FAILURE: Final = Failure(
 
 
 class RestoreService(Component):
-    """Implements `interface.store.Store.begin_restore`, `restore` and `hold_writes`."""
+    """Prepares this node for a restore, and merges batches of a backup's records into their replicas. Implements
+    `interface.store.Store.begin_restore`, `restore` and `hold_writes`."""
 
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
@@ -292,7 +293,8 @@ class RestoreService(Component):
         return not self._view.region_of
 
     async def _store_in_blocks(self, writes: list[_RestoredWrite]) -> list[bool]:
-        """Send the records to all their replicas. Returns, in any order, whether each has reached enough of them."""
+        """Send the records to all their replicas. Returns one flag per record, in any order: True if the record has
+        reached enough replicas."""
         groups: dict[tuple[BucketView, Placement], list[_RestoredWrite]] = {}
         for write in writes:
             groups.setdefault((write.bucket, write.placement), []).append(write)

@@ -7,8 +7,8 @@ that were *dead* (deleted or expired) before a cut-off time, the *horizon*. Each
 1. First round: the leader asks every member to confirm, after an fsync, that it has no older copy. A confirmed batch is
    a *proof*.
 2. Second round: the leader waits `collect_quiet_ms`, so that messages in flight expire, and asks again. A member
-   confirms only if it has run for all that time, and records the stamp.
-3. All replicas remove what is dead from each record that has not changed.
+   confirms only if it has been running for all that time, and records the stamp.
+3. All replicas remove the dead siblings from each record that has not changed.
 
 Many batches run concurrently, so the wait does not limit the rate. After a restart, the sweep proposes them again.
 """

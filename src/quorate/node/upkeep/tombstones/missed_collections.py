@@ -8,7 +8,8 @@ connects (`replica.tombstones.stamps`). For each partition:
 2. If this process has already met peers, one of them may have been restored too. It notifies them, and waits for
    `collect_quiet_ms`, until no old version is left in any node's memory.
 3. It asks the other replicas, by the newest ring, about each record and hint from before the collection. It removes
-   those that none of them holds exactly. If one was only overwritten, repair brings the newer version.
+   each copy that no other replica holds exactly. If a removed copy was merely outdated, repair brings the newer
+   version.
 4. It releases the partition, which then bootstraps before it counts for reads.
 
 If all replicas were restored, the one with the latest stamp keeps its records, and the others follow it. So a cluster
@@ -202,7 +203,7 @@ class MissedCollections(Component):
                 self._return_to_service(partition)
         self._record_caught_up()
         if self._missed_flags and not self._bootstrap.held_back:
-            # Use the commit queue, so that the flags stay on disk until the old records are removed.
+            # Clear the flags through the commit queue, so that they stay on disk until the old records are removed.
             while self._missed_flags:
                 self._storage.commits.put_meta(self._missed_flags.pop(), None)
             self._storage.commits.wait(False, no_waiter, None)

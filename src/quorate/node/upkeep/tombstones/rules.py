@@ -3,12 +3,13 @@
 A sibling is *dead* if no reader will see it: a tombstone from when it was written, and a value from its expiry. It may
 be collected once it died before the *horizon*, which is at least `grace_ms` ago. There are two ways:
 
-- If the record keeps another sibling, only the dead ones go, and the clock stays. This is always safe: an event that
-  the clock covers and that is not among the siblings counts as overwritten everywhere.
-- If all siblings are dead, the record goes with its clock, and nothing shows any more that an older copy is outdated.
-  This needs a *proof* from **every member** that no older copy is left (`CollectAsk`). Each replica confirms that it
-  holds the same record, each other member that it holds none, and all that they have no hint of the key. They sync
-  before they answer, and are asked again after `COLLECT_QUIET_MS`. Only then do the replicas remove the record.
+- If the record keeps another sibling, only the dead siblings are removed, and the clock stays. This is always safe: an
+  event that the clock covers and that is not among the siblings counts as overwritten everywhere.
+- If all siblings are dead, the whole record is removed, including its clock. Nothing then shows that an older copy is
+  outdated. This needs a *proof* from **every member** that no older copy is left (`CollectAsk`). Each replica confirms
+  that it holds the same record, and each other member that it holds no record. All of them confirm that they have no
+  hint for the key. They sync before they answer, and are asked again after `COLLECT_QUIET_MS`. Only then do the
+  replicas remove the record.
 
 The same proof lets a live record drop its old trees of counter resets (`values.collections.reset_trees`). A member that
 cannot confirm prevents collection, which costs only space.
@@ -22,8 +23,9 @@ said. An older version, or the record itself, could be in these places when it i
    clock covers no later write of the key, because a store without a record writes as a new actor.
 3. A member that loses power after it has confirmed. It synced before it answered.
 4. A store that is restored from a backup, and has forgotten its confirmation. It finds out before it serves any peer
-   (`replica.tombstones.stamps`), and removes its old copies (`missed_collections`). A founder restored to when it was
-   alone can collect alone, but its stamp shows the old ring, so the others ignore it and return what they hold.
+   (`replica.tombstones.stamps`), and removes its old copies (`missed_collections`). The cluster's founder may be
+   restored to a time when it was the only member, and then collect on its own. But its stamp shows the old ring, so the
+   others ignore that collection and send their records back.
 5. A damaged copy. It counts as absent, and is never returned.
 6. A hint. Its holder does not confirm until the hint is delivered.
 7. A write, read repair or forwarded request in flight. It is dropped after its deadline, at most
@@ -33,11 +35,12 @@ said. An older version, or the record itself, could be in these places when it i
 9. The memory of a suspended machine. A member confirms the second round only if `COLLECT_QUIET_MS` has passed on its
    own monotonic clock, in the same process.
 10. A forwarded or retried put. It creates a new event, and an old context brings no version back.
-11. The record cache or the commit queue. A removal goes through both.
+11. The record cache or the commit queue. A removal updates both, so neither keeps the record.
 12. A former replica of the key. It does not confirm until it has handed its record over (`strays`). Nothing is
     collected during a ring change.
 13. A node that has left the cluster. Nothing is collected while it is connected, and case 4 applies if it reconnects.
-    After a forced removal, nothing is collected for `grace_ms`, so the node can return with values that only it has.
+    After a forced removal, nothing is collected for `grace_ms`, so that the node can still return and hand over values
+    that only it has.
 14. A late or repeated `Collect`. It applies only to a record with the digest that was confirmed.
 
 Wall clocks decide only how long dead siblings are kept. Each member refuses a horizon that is ahead of its own by more

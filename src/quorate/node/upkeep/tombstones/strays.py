@@ -1,7 +1,7 @@
 """Hands over *strays*, the records of keys that this node no longer replicates, and then removes them.
 
-The Merkle trees show which partitions hold any, so looking for strays reads nothing. If all replicas have the same tree
-as this node, its records are simply removed. Otherwise the replicas are asked about each record.
+The Merkle trees show which partitions hold strays, so looking for strays reads no records. If all replicas have the
+same tree as this node, its records are simply removed. Otherwise the replicas are asked about each record.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
 A key's first replica proposes records with *dead* (deleted or expired) siblings to the `TombstoneCollector`, and
 removes expired hash fields. On every replica, the key stays due until that has succeeded. A key whose data becomes
-removable later gets a timer. So a pass reads what was written or has died since the last one, whatever the size of the
-store.
+removable later gets a timer. So a pass reads what was written or has died since the last one, however large the store
+is.
 """
 
 from __future__ import annotations

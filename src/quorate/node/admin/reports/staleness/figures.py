@@ -6,7 +6,7 @@ read. So one read in N runs on the write's coordinator, and always sees the writ
 out.
 
 If k measurements show no stale read, up to 3/k of reads may still be stale, at 95% confidence. That is the document's
-`resolution`. With R + W > N reads are `certain` to be fresh, because the quorums overlap.
+`resolution`. If R + W > N, reads are `certain` to be fresh, because the quorums overlap.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from quorate.node.common.parts.one_way_latencies import (
 FRESHNESS_QUANTILES = {"p99": 0.99, "p999": 0.999, "p9999": 0.9999}
 RULE_OF_THREE = 3.0
 _ZERO_WAIT_QUANTILES = dict.fromkeys(QUANTILES, 0.0)
-"""A get with r=1 waits for no other replica."""
+"""The quantiles of the waiting time for a get with r=1. All are zero, because it waits for no other replica."""
 
 
 def links_of(measured: LatencySummary, peers: Sequence[int]) -> dict[int, Link]:

@@ -44,7 +44,8 @@ class _ComputedFigures(NamedTuple):
 
 
 class Staleness(Component):
-    """Implements `interface.store.Store.staleness`."""
+    """Answers requests for staleness estimates, and caches the results. Implements
+    `interface.store.Store.staleness`."""
 
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)

@@ -3,8 +3,9 @@
 The model is that of Bailis et al. (VLDB 2012, §5), adapted to this store: the coordinator is a replica, and a read asks
 only R replicas, including its coordinator.
 
-A *trial* is one write and one read. Its *lag* is how long after the write's acknowledgement the read must begin to see
-it. A trial uses the same latencies for every R and W, so a larger quorum never gets a longer lag by chance.
+A *trial* is one write and one read. Its *lag* is how long after the write's acknowledgement the read must start in
+order to see the write. A trial uses the same latencies for every R and W, so a larger quorum never gets a longer lag by
+chance.
 
 Trials leave out reads on the write's own coordinator, which are never stale. `figures` accounts for them.
 """
@@ -30,7 +31,8 @@ class Link(msgspec.Struct, frozen=True):
     write_away: LatencySampler
     write_back: LatencySampler
     read_away: LatencySampler | None = None
-    """None if no reads were measured. Reads are then assumed to arrive immediately, which is the worst case."""
+    """The latency of a read's trip to the replica, or None if no reads were measured. Reads are then assumed to arrive
+    immediately, which is the worst case."""
     read_back: LatencySampler | None = None
 
 
