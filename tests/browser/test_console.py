@@ -120,7 +120,7 @@ def test_editing_a_collection_keeps_its_ttl(page: Page, client: Any) -> None:
     assert client.pfcount("ordered:visitors") == 2
 
 
-def test_an_edit_never_overwrites_a_change_made_after_the_key_was_shown(page: Page, client: Any) -> None:
+def test_a_console_edit_never_overwrites_a_change_made_after_the_key_was_shown(page: Page, client: Any) -> None:
     def is_refused(button: str) -> bool:
         page.click(button)
         page.until(lambda: page.text("entry-result"), "the edit has ended")
@@ -153,7 +153,7 @@ def test_the_console_merges_siblings_and_asks_to_confirm_a_delete(page: Page, no
 
 
 @pytest.mark.parametrize("value", [b"\xff\x00\xfe", b"one\r\ntwo\r\n", b"one\rtwo\n"])
-def test_keeping_a_sibling_stores_its_exact_bytes(page: Page, node: Cluster, value: bytes) -> None:
+def test_choosing_a_sibling_in_the_console_stores_its_exact_bytes(page: Page, node: Cluster, value: bytes) -> None:
     for one in (value, b"text"):
         request_cart_key(node, "PUT", value.hex(), one, Quorate_Context="")
     page.open_key("carts", value.hex())
@@ -233,7 +233,7 @@ def test_the_console_orders_a_large_sorted_set_by_score_and_can_search_its_membe
     page.check_errors_and_requests(BUSY_MACHINE_ERRORS)
 
 
-def test_json_is_formatted_and_its_siblings_merge_into_valid_json(page: Page, node: Cluster) -> None:
+def test_the_console_formats_json_and_merges_json_siblings_into_valid_json(page: Page, node: Cluster) -> None:
     older = {
         "id": 12345678901234567890,
         "items": ["milk", "milk", "tea"],
@@ -255,7 +255,7 @@ def test_json_is_formatted_and_its_siblings_merge_into_valid_json(page: Page, no
     page.check_errors_and_requests(BUSY_MACHINE_ERRORS)
 
 
-def test_a_stream_shows_its_groups_with_their_lag(page: Page, client: Any) -> None:
+def test_the_console_shows_the_consumer_groups_of_a_stream_with_their_lag(page: Page, client: Any) -> None:
     for number in range(5):
         client.xadd("ordered:events", {"number": number}, f"{number + 1}-0")
     client.xgroup_create("ordered:events", HOSTILE_MARKUP, "0")
@@ -277,7 +277,7 @@ def enter_command(page: Page, line: str) -> str:
     return page.texts("#transcript > li > .reply")[-1]
 
 
-def test_the_command_line_works_like_redis_cli(page: Page, client: Any) -> None:
+def test_the_consoles_command_line_works_like_redis_cli(page: Page, client: Any) -> None:
     page.open("commands")
     assert enter_command(page, r'''RPUSH ordered:typed "a b\x00\xff" '<img src=x>' ""''') == "(integer) 3"
     assert client.lrange("ordered:typed", 0, -1) == [b"a b\x00\xff", b"<img src=x>", b""]
@@ -335,7 +335,7 @@ def test_every_bucket_is_listed_with_its_kind_and_size(page: Page, client: Any) 
     page.until(lambda: len(page.all("#new-type option:disabled")) == 2, "lists and streams are not offered")
 
 
-def test_a_membership_change_is_described_and_offers_abort_only_while_that_is_possible(page: Page) -> None:
+def test_the_console_describes_a_membership_change_and_offers_abort_only_while_that_is_possible(page: Page) -> None:
     draw = """const [stage, done] = arguments;
         import("./membership.js").then(({ drawTransfer }) => {
           drawTransfer({ plan: "1f", stage, joining: ["n4"] });
@@ -387,7 +387,9 @@ def test_a_table_item_is_found_by_its_key_and_edited_in_the_console(page: Page, 
     page.check_errors_and_requests(BUSY_MACHINE_ERRORS)
 
 
-def test_items_are_created_queried_and_deleted_and_a_stale_edit_is_refused(page: Page, node: Cluster) -> None:
+def test_the_console_creates_queries_and_deletes_table_items_and_refuses_a_stale_edit(
+    page: Page, node: Cluster
+) -> None:
     def run(statement: str, expected: str) -> None:
         page.fill("statement", statement)
         page.click("statement-go")
@@ -455,7 +457,9 @@ def test_every_console_view_fills_the_window_without_horizontal_scrolling(
 
 
 @pytest.mark.parametrize("keys", [2_000, pytest.param(100_000, marks=pytest.mark.slow)])
-def test_one_key_among_many_is_found_with_the_keyboard(page: Page, client: Any, keys: int) -> None:
+def test_a_console_user_can_find_and_open_one_key_among_many_with_only_the_keyboard(
+    page: Page, client: Any, keys: int
+) -> None:
     def load(begin: int) -> bool:
         try:
             return bool(client.mset({f"users:user{number:06}": number for number in range(begin, begin + 1_000)}))

@@ -69,7 +69,7 @@ PERSISTENT_ENGINE_KINDS = ["unreliable", "rocksdb"]
 
 @pytest.fixture(params=[*ENGINE_KINDS, "sim"])
 def lab(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[EngineFactory | SimulatedEngines]:
-    """Opens engines of each kind in turn, including the simulator's."""
+    """An engine factory. The test runs once for each kind of engine, including the simulator's."""
     if request.param == "sim":
         yield SimulatedEngines()
         return
@@ -108,7 +108,7 @@ def test_a_key_can_be_put_overwritten_and_deleted(lab: EngineFactory) -> None:
     engine.write([])
 
 
-def test_many_keys_are_read_in_the_order_given(lab: EngineFactory) -> None:
+def test_get_many_returns_values_in_the_order_of_the_given_keys(lab: EngineFactory) -> None:
     engine = lab.open()
     engine.write([(Space.DATA, b"a", b"1"), (Space.DATA, b"c", b"3"), (Space.META, b"b", b"2")])
     assert engine.get_many(Space.DATA, [b"c", b"b", b"a", b"c"]) == [b"3", None, b"1", b"3"]
@@ -138,7 +138,7 @@ def test_key_spaces_are_separate_but_one_batch_can_write_to_several(lab: EngineF
     assert [engine.get(space, b"k") for space in Space] == [b"DATA", None, b"HINTS"]
 
 
-def test_a_scan_stops_at_its_end_key_even_if_the_caller_has_dropped_that_object(lab: EngineFactory) -> None:
+def test_a_scan_stops_at_its_end_key_even_after_the_bytes_object_of_that_key_is_freed(lab: EngineFactory) -> None:
     """RocksDB keeps a pointer to the bound, not a copy, so freed bytes would soon hold other data."""
     engine = lab.open()
     keys = [bytes([letter]) * 20 for letter in b"abcdef"]

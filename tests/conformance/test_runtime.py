@@ -61,7 +61,7 @@ def freeze_scheduler_clock(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture(params=list(LOOP_FACTORIES))
 def turns(request: pytest.FixtureRequest) -> Iterator[LoopRunner]:
-    """A scheduler on a new event loop, of each kind in turn."""
+    """A scheduler on a new event loop. The test runs once on asyncio and once on uvloop."""
     loop = LOOP_FACTORIES[request.param]()
     yield LoopRunner(loop)
     loop.close()
@@ -247,7 +247,9 @@ def test_no_callback_runs_after_the_scheduler_is_closed(turns: LoopRunner, monke
     assert turns.notes == ["end"]
 
 
-def test_callbacks_of_the_same_turn_do_not_run_after_close(turns: LoopRunner, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_callback_that_closes_the_scheduler_cancels_the_others_of_the_same_loop_iteration(
+    turns: LoopRunner, monkeypatch: pytest.MonkeyPatch
+) -> None:
     freeze_scheduler_clock(monkeypatch)
     turns.scheduler.call_later(1, turns.scheduler.close)
     turns.scheduler.call_later(1, turns.note("timer"))

@@ -1,4 +1,4 @@
-"""Software that expects Redis, with the packages that its tests install, and what Quorate refuses of it.
+"""Lists software that expects Redis, the packages that its tests install, and which of those tests Quorate refuses.
 
 docs/build/redis-libraries.md has a row for each. The tests are functions of the programs in `programs/`.
 """

@@ -192,7 +192,7 @@ def _report_writes_as_overloaded(cluster: SmallCluster) -> None:
 
 
 @pytest.mark.extended
-def test_requests_that_a_coordinator_sheds_are_not_forwarded_to_all_other_nodes() -> None:
+def test_a_forwarding_node_does_not_try_every_replica_when_all_are_overloaded() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(b"k")
     for home in write_replicas:
@@ -225,7 +225,7 @@ def test_full_hint_stores_cause_no_storm_of_put_retries() -> None:
 
 
 @pytest.mark.extended
-def test_an_overloaded_node_sheds_immediately_and_recovers_afterwards() -> None:
+def test_an_overloaded_node_refuses_excess_requests_immediately_and_recovers_afterwards() -> None:
     cluster = SmallCluster(options=NodeOptions(in_flight_requests_max=64))
     cluster.delay_ms = {2: 40, 3: 40}
     begin_ms = cluster.world.now_ms

@@ -64,7 +64,9 @@ def test_a_listing_finds_one_key_among_thousands_of_deleted_ones(dead: Record) -
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_pages_finish_in_time_however_many_deleted_keys_lie_between_two_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_listing_page_finishes_in_time_however_many_deleted_keys_lie_between_two_live_keys(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(scanner, "LISTED_RECORDS_MAX", 3)
     monkeypatch.setattr(listing, "LIST_PAGE_MS", 20)
     cluster = SmallCluster()
@@ -76,7 +78,7 @@ def test_pages_finish_in_time_however_many_deleted_keys_lie_between_two_keys(mon
     assert [] in found, "a page may be empty, and not the last"
 
 
-def test_a_listing_page_that_cannot_continue_returns_its_keys_so_far() -> None:
+def test_a_listing_page_that_reaches_an_unavailable_partition_returns_the_keys_found_so_far() -> None:
     """Three of six nodes are down, including all replicas of some partitions. The next page reports that."""
     cluster = SmallCluster(6)
     for index in range(200):
@@ -208,7 +210,9 @@ def test_a_repair_exchange_moves_oversized_records_in_both_directions() -> None:
         assert cluster.values(other, b"large 2", r=2) == [b"v" * sizes[b"large"]]
 
 
-def test_a_record_too_large_for_a_frame_does_not_block_other_records(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_repair_exchange_skips_a_record_that_is_too_large_to_send_and_moves_all_others(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(exchange_module, "EXCHANGE_RECORD_BYTES_MAX", 5_000)
     monkeypatch.setattr(exchange_responder, "EXCHANGE_RECORD_BYTES_MAX", 5_000)
     for holder in (1, 2):

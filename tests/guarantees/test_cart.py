@@ -112,7 +112,9 @@ def test_a_node_cut_off_from_the_replicas_refuses_only_removals_of_fields_that_i
         "HSET b:k f v;EXPIRE b:k 600",
     ],
 )
-def test_the_expiry_of_a_value_does_not_revive_an_older_one(conflicts: str, old: str) -> None:
+def test_the_expiry_of_a_value_written_to_fallbacks_does_not_revive_the_older_value_on_the_replicas(
+    conflicts: str, old: str
+) -> None:
     cluster = outcome_cluster(5, conflicts)
     for line in old.split(";"):
         execute(cluster, 1, line)

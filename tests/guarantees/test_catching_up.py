@@ -106,7 +106,7 @@ def test_a_strict_put_needs_no_third_replica_while_the_others_catch_up() -> None
     assert call(cluster, "SET", f"b:{key_elsewhere(cluster)}", "v", node=first) == b"OK"
 
 
-def test_a_strict_increment_that_times_out_waiting_is_not_applied() -> None:
+def test_a_strict_increment_is_not_applied_if_it_times_out_while_replicas_catch_up() -> None:
     cluster = five_nodes(strict=True)
     collect_hints_while_away(cluster)
     come_back_slowly(cluster, 2_000)
@@ -156,7 +156,7 @@ def test_a_request_that_waited_for_catch_up_sees_the_write_that_was_in_flight(co
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("line", ["GET @", "HDEL @ f", "SCAN 0 MATCH b:*", "KV.QUERY b n", "KV.CHANGES b"])
-def test_a_wait_for_catch_up_times_out_without_blaming_a_running_node(line: str) -> None:
+def test_a_request_that_times_out_while_replicas_catch_up_does_not_report_them_as_down(line: str) -> None:
     cluster = five_nodes()
     collect_hints_while_away(cluster)
     come_back_slowly(cluster, 4_000)

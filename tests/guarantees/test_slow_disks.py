@@ -95,7 +95,7 @@ def paged_cluster(bucket):
 
 
 def empty_caches(cluster, blocked, read_ms=READ_MS):
-    """Make every row cold. `blocked` gets the callers of each get that then waits for the disk on the event loop."""
+    """Evict every row from the caches. Each later read that blocks the event loop adds its call stack to `blocked`."""
 
     def note(row):
         frames = [one for one in traceback.extract_stack() if "quorate" in Path(one.filename).parts[-6:]]
@@ -174,7 +174,7 @@ def test_requests_do_not_block_on_the_disk_while_a_replica_is_away(family, bucke
 
 @pytest.mark.extended
 @pytest.mark.parametrize("bucket", BUCKETS)
-def test_no_command_that_is_compared_with_redis_blocks_the_event_loop_on_the_disk(bucket):
+def test_no_command_of_the_redis_comparison_suite_makes_the_event_loop_wait_for_the_disk(bucket):
     cluster, blocked, random = paged_cluster(bucket), set(), Random(1)
     assert not isinstance(cluster.call(1, f"KV.BUCKET default {bucket}"), Exception)
     lines = [one for one in (*SUPPORTED_LINES, *CONDITIONAL_LINES, *REDIS_8) if " key" in one.text]
@@ -230,7 +230,7 @@ def test_requests_for_uncached_table_items_block_no_event_loop():
 
 @pytest.mark.extended
 @pytest.mark.parametrize("named", [{}, {"IndexName": "by_g"}], ids=["table", "index"])
-def test_a_long_scan_has_few_disk_reads_in_flight_at_a_time(named):
+def test_a_long_table_scan_blocks_the_event_loop_for_only_a_few_disk_reads_at_a_time(named):
     cluster = TableCluster()
     cluster.create({"pk": "S", "sk": "N", "g": "S"}, GlobalSecondaryIndexes=[index("by_g", "g")])
     for number in range(100):
@@ -274,7 +274,7 @@ def test_page_garbage_collection_takes_a_small_share_of_a_slow_disk():
 
 
 @pytest.mark.parametrize("bucket", BUCKETS)
-def test_a_cached_read_overtakes_commands_that_wait_for_the_disk_and_those_stay_in_order(bucket):
+def test_a_cached_read_overtakes_writes_that_wait_for_the_disk_without_reordering_those_writes(bucket):
     cluster = paged_cluster(bucket)
     empty_caches(cluster, set(), read_ms=100)
     cluster.call(1, "SET b:{k}hot 1; wait 500; PING")
@@ -286,7 +286,7 @@ def test_a_cached_read_overtakes_commands_that_wait_for_the_disk_and_those_stay_
     assert cluster.call(1, "wait 1000; GET b:{k}cold") == b"".join(b"%d" % number for number in range(20))
 
 
-def test_requests_are_refused_as_overloaded_if_too_many_wait_or_the_disk_hangs():
+def test_requests_are_refused_as_overloaded_if_too_many_wait_for_the_disk_or_the_disk_hangs():
     cluster, replies = MembershipCluster(1), []
     empty_caches(cluster, set(), read_ms=100 * COLD_WAIT_MS_MAX)
     for number in range(COLD_REQUESTS_MAX + 3):

@@ -45,7 +45,7 @@ def test_a_stopping_node_gives_no_job_to_a_waiting_worker():
 
 
 @pytest.mark.parametrize("node", [1, 2])
-def test_a_stopping_node_holds_a_new_blocking_pop_so_that_its_worker_can_finish_its_jobs(node):
+def test_a_stopping_node_leaves_a_new_blocking_pop_unanswered_and_keeps_its_connection_open(node):
     clients = Clients(3)
     worker, other = clients.client(node), clients.client(3)
     other.call("LPUSH", "b:jobs", "job")

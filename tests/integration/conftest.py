@@ -1,4 +1,4 @@
-"""What the integration tests share beyond clusters of real processes (see `tests/conftest.py`)."""
+"""Fixtures for the integration tests. Those that start clusters of real processes are in `tests/conftest.py`."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def run() -> Callable[[Coroutine[Any, Any, None]], None]:
 
 @pytest.fixture
 def up(tmp_path: Path) -> Iterator[Callable[..., UpProcess]]:
-    """Starts `quorate up`; ends what is still running."""
+    """A function that starts `quorate up`. Processes that still run at the end of the test are stopped."""
     started: list[UpProcess] = []
 
     def start(port: int | None, *options: str) -> UpProcess:

@@ -21,7 +21,7 @@ def parse_instructions() -> list[tuple[str, str]]:
 
 
 def health_check() -> str:
-    """The image's shell command."""
+    """Return the shell command of the image's HEALTHCHECK instruction."""
     return re.split(r"\sCMD\s", dict(parse_instructions())["HEALTHCHECK"])[1]
 
 

@@ -25,7 +25,7 @@ class ForgetfulEngine:
         return getattr(self._engine, name)
 
     def close(self) -> None:
-        # A trial does not compare the replicas of keys without conflicts.
+        # Spare `conflicts=none` keys, because a trial does not compare their replicas.
         keys = [key for key, _ in self._engine.scan(Space.DATA, b"", b"\xff") if BUCKET_REGISTERS not in key]
         self._engine.write([(Space.DATA, key, None) for key in keys[:FORGOTTEN_MAX]])
         self._engine.close()

@@ -34,7 +34,7 @@ _POLL_S: Final = 0.5
 
 
 class Kubernetes:
-    """Starts the control plane. `stack` stops it."""
+    """Starts a Kubernetes control plane, which runs until `stack` closes."""
 
     def __init__(self, path: Path, stack: ExitStack) -> None:
         self.path, self._stack = path, stack
@@ -63,7 +63,8 @@ class Kubernetes:
         self.call("POST", "/api/v1/namespaces", {"metadata": {"name": NAMESPACE, "labels": labels}})
 
     def start_controllers(self) -> None:
-        """Also add a machine of two cores, of which the system has taken one, and volumes for the pods."""
+        """Start the controllers and the scheduler, and register a machine with one free core and volumes for the
+        pods."""
         shared = f"--kubeconfig={self.config} --secure-port=0 --leader-elect=false"
         self._start(f"kube-controller-manager {shared} --controllers={_CONTROLLERS}")
         self._start(f"kube-scheduler {shared}")
@@ -117,7 +118,8 @@ class Kubelet:
         self.frozen: set[str] = set()
         """The pods of a machine that has failed: they are not ready, and do not end when they are deleted."""
         self.stops: list[tuple[str, list[str]]] = []
-        """Each node's pod that was deleted, with the other pods that were not ready at that time."""
+        """One entry for each deletion of a Quorate pod: its name, and the other pods that were not ready at that
+        time."""
         self.ready: set[str] = set()
         """The names of the pods that pass their readiness probe."""
         self._process_by_pod_uid: dict[str, Forked | subprocess.Popen[bytes]] = {}

@@ -31,7 +31,7 @@ from tests.conftest import EVENT_TIMEOUT_S, PATIENT_TIMEOUT_MS, Cluster, cluster
 _FORK_SERVER: Final = multiprocessing.get_context("forkserver")
 TTL_S: Final = 1
 CLIENT_FAULT_PROBABILITY: Final = 0.03
-"""The share of opportunities at which a client stops."""
+"""The probability that a client kills or suspends itself at each step of an increment."""
 COUNTS_BETWEEN_NODE_FAULTS: Final = 60
 RECORD_BYTES: Final = 42
 STOPS, REFUSED = -1, 0
@@ -69,7 +69,7 @@ class FencedCounterFile:
 
 
 def run_client(addresses: list[str], path: Path, events: Connection, fenced: bool) -> None:
-    """Count for ever, and report each number. At some moments, the client kills or suspends itself."""
+    """Increment the counter forever, and report each number. The client kills or suspends itself at random."""
     rng, file, me = random.Random(), FencedCounterFile(path, fenced), os.getpid()
 
     def report(number: int) -> None:
@@ -107,7 +107,7 @@ class LockTrial:
         self._client_arguments = (cluster.addresses, path, self._event_writer, fenced)
         self._client_by_pid: dict[int, ForkServerProcess] = {}
         self._stopped: dict[int, int] = {}
-        """For each stopped client, the number of counts when it stopped."""
+        """Maps the pid of each stopped client to the number of increments reported before it stopped."""
         self._node_faults = self._inject_node_faults()
         with quorate.connect(cluster.addresses, timeout_ms=PATIENT_TIMEOUT_MS) as db:
             db.bucket("locks").configure(conflicts="none")
@@ -132,7 +132,7 @@ class LockTrial:
 
     @property
     def unreported(self) -> int:
-        """Counts by clients that were killed before they could report them."""
+        """The number of increments whose clients were killed before they could report them."""
         return (self._counter_file.read() or 0) - len(self.numbers)
 
     def _start_client(self) -> None:

@@ -68,7 +68,7 @@ class UpProcess:
 
 
 def wait_until_gone(pid: int) -> None:
-    """Wait for the end of a process that is no child of ours."""
+    """Wait until a process has exited. It need not be a child of this process."""
     if not hasattr(os, "pidfd_open"):
         state = f"ps -o stat= -p {pid}"  # Z: it has ended, and its parent has not waited for it.
         eventually(f"process {pid} ends", lambda: subprocess.getoutput(state).strip()[:1] in ("", "Z"))

@@ -17,7 +17,7 @@ from tests.unit.client_flavours import connected_client
 pytestmark = pytest.mark.integration
 
 REFUSED_CALL_TIMEOUT_MS = 2_000
-"""The time limit of refused calls. It must let a node answer, or the error cannot name the cause."""
+"""The timeout of refused calls. A node must have time to answer, or the error cannot name the cause."""
 
 
 def start_on_the_same_ports(cluster: Cluster, path: Path) -> Cluster:
@@ -32,7 +32,7 @@ async def assert_calls_refused(client: Any, ours: str, theirs: str) -> None:
     # The read comes first: the client may not yet have seen that its connections are gone.
     with pytest.raises(Unavailable, match=words):
         await bucket.get("before", timeout_ms=REFUSED_CALL_TIMEOUT_MS)
-    for number in range(2):  # Each call tries all nodes, until its time is over.
+    for number in range(2):  # Each call tries all nodes until it times out.
         with pytest.raises(Unavailable, match=words):
             await bucket.put(f"k{number}", number, timeout_ms=REFUSED_CALL_TIMEOUT_MS)
 

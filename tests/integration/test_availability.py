@@ -34,7 +34,7 @@ def five(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 def test_writes_succeed_with_two_killed_nodes(five: Cluster) -> None:
-    """Some keys are left with one of their three replicas, and two fallbacks."""
+    """Some keys keep only one of their three replicas, and two fallbacks replace the others."""
 
     def trouble(users: BackgroundClients) -> None:
         five.node(3).kill()
@@ -76,7 +76,7 @@ def test_writes_succeed_with_a_very_slow_node(five: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_writes_succeed_during_a_flood_of_requests(five: Cluster) -> None:
+def test_a_cluster_serves_clients_again_and_converges_after_a_flood_of_requests(five: Cluster) -> None:
     """An open-loop load far above capacity is followed by the usual users.
 
     A write that timed out may or may not be applied, but its replicas must converge.

@@ -53,7 +53,7 @@ def test_the_redis_py_cluster_client_can_run_a_transaction(shared_cluster: Clust
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-def test_the_asynchronous_client_runs_transactions(shared_cluster: Cluster, protocol: int) -> None:
+def test_the_asynchronous_redis_py_clients_can_run_transactions(shared_cluster: Cluster, protocol: int) -> None:
     async def work() -> None:
         key = f"batch{protocol}:{{async}}"
         async with AsyncRedis(port=shared_cluster.port(2), protocol=protocol) as client:
@@ -100,7 +100,7 @@ def test_messages_reach_subscribers_on_all_nodes(shared_cluster: Cluster, protoc
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-def test_the_cluster_client_publishes_and_subscribes(shared_cluster: Cluster, protocol: int) -> None:
+def test_the_redis_py_cluster_client_can_publish_and_subscribe(shared_cluster: Cluster, protocol: int) -> None:
     with RedisCluster(host="127.0.0.1", port=shared_cluster.port(1), protocol=protocol) as client:
         subscriber: Any = client.pubsub()
         subscriber.subscribe("weather")

@@ -17,7 +17,7 @@ BENCH_OPTIONS = ("--processes", "2", "--keys", "200", "--concurrency", "8", "--t
 
 def test_the_results_of_two_benchmark_processes_add_up(shared_cluster: Cluster) -> None:
     run = ("--workload", "mixed,get", "--seconds", "1", "--warm-up", "0.2", "--windows", "0.5", "--bucket", "both")
-    # On a schedule, operations count in the window in which they were due, so a stall empties none.
+    # At a fixed rate, each operation counts in the window in which it was due, so a stall leaves no window empty.
     done = shared_cluster.cli("bench", *run, "--rate", "400", *BENCH_OPTIONS)
     assert done.returncode == 0, done.stderr.decode()
     lines = [json.loads(line) for line in done.stdout.splitlines()]

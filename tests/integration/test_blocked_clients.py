@@ -61,7 +61,9 @@ def reset_on_close(client: socket.socket) -> None:
 @pytest.mark.parametrize("behind", BYTES_SENT_AFTER_POP)
 @pytest.mark.parametrize("ending", ["close", "half close", "reset"])
 @pytest.mark.parametrize("tls", [False, True], ids=["plain", "tls"])
-def test_a_disconnected_client_pops_nothing(node: Node, tls: bool, ending: str, behind: str) -> None:
+def test_a_client_that_disconnects_during_a_blocking_pop_removes_no_element(
+    node: Node, tls: bool, ending: str, behind: str
+) -> None:
     key = f"jobs:{tls} {ending} {behind}"
     with node.connect(tls) as worker:
         worker.sendall(command("PING") + command("BRPOP", key, 0))

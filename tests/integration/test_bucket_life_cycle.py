@@ -79,7 +79,7 @@ def test_a_bucket_can_be_loaded_rolled_back_deleted_and_restored(make_cluster: M
         assert set(sizes) == {"p", "shop", "later"} and sizes["shop"] > 6_000 * 50
 
 
-def test_a_client_write_cannot_replace_a_counter_during_a_merging_restore(
+def test_a_conflicts_none_bucket_refuses_client_writes_during_a_merging_restore(
     make_cluster: MakeCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = make_cluster(1, patient=True)

@@ -122,7 +122,7 @@ def test_a_joining_node_asks_all_members_until_a_ring_includes_it(run: Callable[
 
 
 @pytest.mark.parametrize("down", [[], [2], [2, 3]])
-def test_the_log_shows_the_command_that_accepts_the_node(
+def test_a_joining_node_logs_the_command_that_admits_it_to_the_cluster(
     run: Callable[[Any], None], tmp_path: Path, caplog: pytest.LogCaptureFixture, down: list[int]
 ) -> None:
     caplog.set_level("INFO", "quorate.server")
@@ -151,7 +151,7 @@ def test_an_accepted_node_stores_its_new_identity_and_reads_it_back(tmp_path: Pa
     addresses = {"client_address": settings.client_listen, "http_address": settings.http_listen}
     member = msgspec.structs.replace(make_member(9, settings.peer_listen), **addresses)
     value = ring_of(make_member(1), member, version=5)
-    # As a later version may encode it: with one more field at the end of the map.
+    # Encode the ring as a later version might, with one more field at the end of the map.
     body = msgspec.msgpack.decode(value.body)
     value = msgspec.structs.replace(value, body=msgspec.msgpack.encode({**body, "later": 1}))
     identity = Identity(CLUSTER_ID, member.id, member.name, 9, "memory", feature_level=FEATURE_LEVEL_MAX)
@@ -230,7 +230,7 @@ def test_a_node_without_a_password_refuses_to_join_a_cluster_that_has_users(
 
 
 @pytest.mark.parametrize("way", ["join", "peers"])
-def test_a_node_that_several_members_refuse_reports_a_wrong_secret(
+def test_a_joining_node_with_a_wrong_secret_logs_which_members_refuse_it_and_why(
     run: Callable[[Any], None], tmp_path: Path, caplog: pytest.LogCaptureFixture, way: str
 ) -> None:
     caplog.set_level("INFO", "quorate.server")
@@ -398,7 +398,9 @@ def test_a_member_with_an_empty_disk_recovers_its_identity_without_an_operator(
     run(main())
 
 
-def test_a_joining_node_ignores_an_older_ring_that_included_it(run: Callable[[Any], None], tmp_path: Path) -> None:
+def test_a_joining_node_ignores_a_ring_that_includes_it_if_a_newer_ring_does_not(
+    run: Callable[[Any], None], tmp_path: Path
+) -> None:
     """The node's plan was aborted, and one member has not learned that."""
 
     async def main() -> None:

@@ -66,7 +66,7 @@ def test_a_node_does_nothing_after_it_logs_stopped(
 ) -> None:
     member = cluster.members[1]
     data, founding = cluster.plan.data_path(member), cluster.plan.cluster_path
-    # The watched node replaces a class, which only the sources allow.
+    # The watched node subclasses the clock, which works only without the compiled modules.
     command = ["env", "QUORATE_PURE=1", sys.executable, "-m", "tests.integration.node_stopped_during_work", part]
     watched = NodeProcess(
         [*command, "--name", member.name, "--data", str(data), "--cluster", str(founding)], Path(f"{data}-watched.log")

@@ -62,7 +62,7 @@ def test_clients_do_not_notice_the_loss_of_one_node_in_three(cluster: Cluster, f
     asyncio.run(main())
 
 
-def test_clients_report_the_true_outcome_with_two_of_three_nodes_down(cluster: Cluster) -> None:
+def test_the_client_reports_the_true_outcome_of_each_put_while_two_of_three_nodes_are_down(cluster: Cluster) -> None:
     def kill_two() -> None:
         cluster.node(2).kill()
         cluster.node(3).kill()

@@ -105,7 +105,7 @@ def test_the_synchronous_client_loads_no_module_that_it_does_not_need(shared_nod
     assert not {"asyncio", "ssl", "logging", "pydantic", "opentelemetry", "quorate.metadata.contents"} & {*loaded}
 
 
-def test_only_tracing_needs_opentelemetry():
+def test_the_client_imports_without_opentelemetry_and_needs_it_only_for_tracing():
     program = """
 import importlib, pkgutil, sys
 sys.modules["opentelemetry"] = None

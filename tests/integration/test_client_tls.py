@@ -296,7 +296,7 @@ def test_clients_can_switch_to_tls_without_changing_the_port(node: ConfiguredNod
 def test_a_stopping_node_waits_for_pending_replies_but_not_for_idle_clients(
     node: ConfiguredNode, tmp_path: Path
 ) -> None:
-    """Idle clients do not confirm the close of a connection."""
+    """An idle client never acknowledges the TLS shutdown, so the node must not wait for that."""
     authority = Authority(tmp_path / "ca.pem")
     authority.issue(tmp_path / "n1.pem", HOST)
     node.write(f'tls_certificate = "{tmp_path / "n1.pem"}"\n')
@@ -350,7 +350,7 @@ def test_an_expired_certificate_is_reported(node: ConfiguredNode, tmp_path: Path
     assert "n1.pem expired on" in node.process.log()
 
 
-def test_a_client_with_tls_learns_that_the_port_does_not_use_tls(node: ConfiguredNode) -> None:
+def test_a_tls_client_reports_a_clear_error_if_the_port_does_not_use_tls(node: ConfiguredNode) -> None:
     node.process.start()
     node.process.wait_for("ready")
     with pytest.raises(CallerError, match="this port does not accept TLS"):
@@ -360,7 +360,7 @@ def test_a_client_with_tls_learns_that_the_port_does_not_use_tls(node: Configure
 
 
 def test_clients_authenticate_with_certificates(node: ConfiguredNode, tmp_path: Path) -> None:
-    """Health checks need no certificate."""
+    """Health checks are the exception: they need no certificate."""
     authority = Authority(tmp_path / "ca.pem")
     authority.issue(tmp_path / "n1.pem", HOST)
     authority.issue(tmp_path / "client.pem", "client")

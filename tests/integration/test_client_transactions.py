@@ -67,7 +67,7 @@ def test_a_transaction_function_that_raises_writes_nothing(db: quorate.Client) -
 
 
 @pytest.mark.parametrize("ending", ["returns", "raises", "writes"])
-def test_a_transaction_attempt_that_read_inconsistent_values_is_discarded(db: quorate.Client, ending: str) -> None:
+def test_a_transaction_function_runs_again_if_it_has_read_inconsistent_values(db: quorate.Client, ending: str) -> None:
     bank = db.bucket("bank")
     for key in ("left", "right"):
         bank.put(key, 1)
@@ -90,7 +90,7 @@ def test_a_transaction_attempt_that_read_inconsistent_values_is_discarded(db: qu
     assert ending != "writes" or bank.get("sum").value == 4
 
 
-def test_a_transaction_that_always_conflicts_ends_and_writes_nothing(db: quorate.Client) -> None:
+def test_a_transaction_that_always_conflicts_gives_up_and_writes_nothing(db: quorate.Client) -> None:
     def change(tx: quorate.Transaction) -> None:
         tx.bucket("bank").put("outrun", tx.bucket("bank").get("busy").value or 0)
         db.bucket("bank").counter("busy").increment()
@@ -111,7 +111,9 @@ def test_transactions_are_refused_in_always_writable_buckets(db: quorate.Client,
     assert not db.bucket("bank").get("mixed") and not db.bucket("carts").get("k")
 
 
-def test_a_condition_with_the_context_of_another_key_is_refused(db: quorate.Client, shared_cluster: Cluster) -> None:
+def test_kv_transact_refuses_a_condition_with_the_context_of_another_key(
+    db: quorate.Client, shared_cluster: Cluster
+) -> None:
     context = db.bucket("bank").put("mine", 1)
     with redis.Redis.from_url(f"redis://{shared_cluster.address(1)}") as client:
         with pytest.raises(redis.ResponseError, match="another key"):

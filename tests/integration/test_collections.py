@@ -124,7 +124,7 @@ def test_sets_and_sorted_sets_can_be_written_and_read(db: quorate.Client) -> Non
     assert board.remove("bob", "alice") == 1
 
 
-def test_the_asynchronous_client_has_collections_too(shared_cluster: Cluster) -> None:
+def test_the_asynchronous_client_supports_counters_maps_sets_and_sorted_sets(shared_cluster: Cluster) -> None:
     async def story() -> None:
         async with quorate.aio.connect(shared_cluster.address(2), timeout_ms=PATIENT_TIMEOUT_MS) as db:
             bucket = db.bucket("async")
@@ -157,7 +157,9 @@ class Http:
         return response.status, response.read().decode()
 
 
-def test_elements_can_be_read_and_written_over_http(shared_cluster: Cluster, db: quorate.Client) -> None:
+def test_single_elements_of_a_collection_can_be_read_and_written_over_http(
+    shared_cluster: Cluster, db: quorate.Client
+) -> None:
     ask = Http(shared_cluster.members[2].http_address)
     elements = "http/keys/cart/cells"
     assert ask("GET", f"{elements}/milk")[0] == 404
@@ -185,7 +187,9 @@ def expiries_s(db: quorate.Client, bucket: str, key: str) -> list[float]:
     return [sibling["expiry_ms"] / 1000 for replica in replicas for sibling in replica.get("siblings", [])]
 
 
-def test_collection_elements_over_http_have_a_type_and_a_ttl(shared_cluster: Cluster, db: quorate.Client) -> None:
+def test_http_requests_for_an_element_check_the_keys_type_and_can_set_its_ttl(
+    shared_cluster: Cluster, db: quorate.Client
+) -> None:
     ask = Http(shared_cluster.members[1].http_address)
     bucket = db.bucket("http-lifetimes")
     keys = "http-lifetimes/keys"
@@ -207,7 +211,7 @@ def test_collection_elements_over_http_have_a_type_and_a_ttl(shared_cluster: Clu
     assert (status, json.loads(problem)["detail"][:40]) == (409, "the key holds a plain value, not a hash;")
 
 
-def test_an_incremented_number_reads_as_a_number(db: quorate.Client) -> None:
+def test_the_client_reads_an_incremented_key_as_a_python_number(db: quorate.Client) -> None:
     bucket = db.bucket("counted")
     bucket.put("w", 5)
     bucket.counter("w").increment(2)
@@ -236,7 +240,9 @@ def test_collections_can_be_written_and_read_as_json_over_http(shared_cluster: C
     eventually("the third replica has the hash, too", lambda: types() == ["hash"] * 3)
 
 
-def test_export_and_import_keep_types(shared_cluster: Cluster, db: quorate.Client, tmp_path: Path) -> None:
+def test_export_and_import_preserve_maps_sets_and_sorted_sets(
+    shared_cluster: Cluster, db: quorate.Client, tmp_path: Path
+) -> None:
     bucket, path = db.bucket("moved"), tmp_path / "moved.jsonl"
     bucket.map("map").update({"a": 1, "b": "text"})
     bucket.set("set").add("x", b"\xff")

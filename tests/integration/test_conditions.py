@@ -73,7 +73,7 @@ def test_a_failed_condition_raises_an_error_with_the_current_value(play: Play) -
     play(scenario)
 
 
-def test_buckets_with_conflicts_refuse_conditional_writes(play: Play) -> None:
+def test_always_writable_buckets_refuse_conditional_writes(play: Play) -> None:
     async def scenario(db: Any) -> None:
         with pytest.raises(CallerError, match="quorate bucket set carts conflicts=none"):
             await db.bucket("carts").put("alice", 1, if_absent=True)
@@ -169,7 +169,7 @@ def test_an_exception_inside_a_lock_block_is_not_masked_by_the_release(play: Pla
     play(scenario)
 
 
-def test_a_lock_needs_a_bucket_without_conflicts(play: Play) -> None:
+def test_acquiring_a_lock_needs_a_conflicts_none_bucket_and_a_positive_ttl(play: Play) -> None:
     async def scenario(db: Any) -> None:
         with pytest.raises(CallerError, match="quorate bucket set carts conflicts=none"):
             await db.bucket("carts").lock("job").acquire()

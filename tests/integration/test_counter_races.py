@@ -18,7 +18,7 @@ pytestmark = pytest.mark.integration
 INCREMENTS_PER_CLIENT = 100
 """The number of increments that each of the six clients sends."""
 UNKNOWN_MAX = 20
-"""Increments whose outcome is unknown. That happens only while a busy machine makes a node look slow."""
+"""The most increments that may have an unknown outcome. They occur only while a busy machine makes a node look slow."""
 
 
 def connect(cluster: Cluster, node: int) -> redis.Redis:

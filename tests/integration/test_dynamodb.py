@@ -23,7 +23,9 @@ def compress_request(params: dict[str, Any], **_: Any) -> None:
     params["headers"]["Content-Encoding"] = "gzip"
 
 
-def test_exports_of_dynamodb_and_of_quorate_are_imported(shared_cluster: Cluster, tmp_path: Path) -> None:
+def test_the_import_command_loads_tables_exported_from_dynamodb_and_from_quorate(
+    shared_cluster: Cluster, tmp_path: Path
+) -> None:
     client = BOTO_SESSION.client("dynamodb", **connection_options(shared_cluster))
     client.create_table(**definition(TableName="loaded"))
     items, file = [item(pk="Zoë", n=1.5, l=[None, {1, 2}]), item(pk=1)], tmp_path / "items.json"
@@ -38,7 +40,7 @@ def test_exports_of_dynamodb_and_of_quorate_are_imported(shared_cluster: Cluster
     assert client.get_item(TableName="copy", Key=item(pk="Zoë"))["Item"] == items[0]
 
 
-def test_with_a_password_only_signed_requests_are_answered(make_cluster: MakeCluster) -> None:
+def test_a_cluster_with_a_password_answers_only_correctly_signed_dynamodb_requests(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(nodes=1, engine="memory", password="the cluster's password")
 
     def user(*arguments: str) -> bytes:

@@ -46,13 +46,13 @@ def test_the_cart_example_keeps_the_changes_of_both_sides_of_a_partition():
     ]
 
 
-def test_removed_cart_items_stay_removed():
+def test_the_cart_story_example_loses_no_item_and_revives_no_removed_one():
     assert run_command(sys.executable, EXAMPLES_FOLDER / "cart_story.py").endswith(
         "Nothing was lost, and nothing came back.\n"
     )
 
 
-def test_the_recipe_and_the_readme_quote_the_test_of_the_shop_example_exactly():
+def test_the_testing_recipe_and_the_readme_contain_an_exact_copy_of_the_shop_examples_test():
     test = (SHOP_FOLDER / "test_shop.py").read_text()
     assert code_blocks_in("python", DOCS / "recipes" / "test-your-application.md") == [test]
     assert test[test.index("@pytest") :] in code_blocks_in("python", ROOT / "README.md")

@@ -38,7 +38,7 @@ class Hosts:
         self.move()
 
     def move(self) -> None:
-        """All hosts get other addresses."""
+        """Give all hosts new ports."""
         self._ports = {host: free_ports(3) for host in HOST_NUMBERS}
 
     def peer(self, host: int) -> str:
@@ -97,7 +97,7 @@ def hosts(tmp_path: Path) -> Iterator[Hosts]:
         made.close()
 
 
-def test_five_hosts_found_one_cluster_and_survive_lost_disks_and_new_addresses(hosts: Hosts) -> None:
+def test_five_hosts_form_one_cluster_that_survives_lost_disks_and_new_addresses(hosts: Hosts) -> None:
     clusters = {host: hosts.start(host) for host in HOST_NUMBERS}
     found = {process.wait_for("ready")["cluster_id"] for process in clusters.values()}
     assert len(found) == 1

@@ -81,7 +81,7 @@ def test_chart_settings_reach_the_node_and_restart_its_pod(tmp_path: Path, monke
     assert manifests.node_template["metadata"] != render_chart().node_template["metadata"]
 
 
-def test_the_chart_renders_without_the_values_that_older_charts_lacked() -> None:
+def test_the_chart_renders_the_same_manifests_if_values_added_in_newer_charts_are_missing() -> None:
     """`helm upgrade --reuse-values` does not add the new chart's defaults."""
     newer = ("settings", "singleMachine", "plainRollout", "serviceAccountName", "extraEnv", "extraVolumes")
     assert render_chart(**dict.fromkeys(newer), extraVolumeMounts=None).objects == render_chart().objects

@@ -38,7 +38,7 @@ def test_a_request_without_a_quorum_gets_503_and_is_reported_as_not_done(make_cl
     assert unready.json()["detail"] == "too few replicas can be reached. Not connected: n2, n3"
 
 
-def test_the_readiness_endpoint_can_pace_a_rolling_restart(make_cluster: MakeCluster) -> None:
+def test_a_restarted_node_reports_ready_only_once_it_has_received_its_hints(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(patient=True)
     for number in (1, 2, 3):
         assert cluster.node(number).terminate() == 0

@@ -67,7 +67,7 @@ def assert_all_exported(cluster: Cluster, path: Path, node: int, rows: list[dict
 
 @pytest.fixture
 def start_import() -> Iterator[Callable[..., subprocess.Popen[bytes]]]:
-    """Starts an import in the background: (cluster, path, *options). Ends what is still running."""
+    """A function that starts an import in the background. Imports that still run at the end of the test are killed."""
     started: list[subprocess.Popen[bytes]] = []
 
     def start(cluster: Cluster, path: Path, *options: str, key: str | None = "Package") -> subprocess.Popen[bytes]:
@@ -161,7 +161,7 @@ def test_an_import_can_resume_after_its_process_is_killed(
     assert_all_exported(cluster, tmp_path / "out.jsonl", 3, rows)
 
 
-def test_an_interrupted_importer_reports_its_position(
+def test_an_import_interrupted_by_ctrl_c_explains_how_to_resume(
     make_cluster: MakeCluster, tmp_path: Path, start_import: StartImport
 ) -> None:
     write_rows(tmp_path / "p.jsonl", package_rows(ROW_COUNT))
@@ -175,7 +175,7 @@ def test_an_interrupted_importer_reports_its_position(
     assert told[1:] == ["interrupted"]
 
 
-def test_an_importer_without_a_cluster_exits_with_5_and_keeps_its_journal(
+def test_an_import_exits_with_code_5_if_all_nodes_die_and_can_be_resumed_later(
     cluster: Cluster, tmp_path: Path, start_import: StartImport
 ) -> None:
     rows = package_rows(ROW_COUNT)
@@ -257,7 +257,9 @@ def test_an_import_restores_what_was_exported(shared_cluster: Cluster, tmp_path:
         assert restored.map("map").all() == odd.map("map").all()
 
 
-def test_a_file_that_is_not_an_export_needs_a_key_field(shared_cluster: Cluster, tmp_path: Path) -> None:
+def test_importing_a_file_that_is_not_an_export_requires_the_key_option(
+    shared_cluster: Cluster, tmp_path: Path
+) -> None:
     path = tmp_path / "rows.jsonl"
     path.write_text('{"id": "a"}\n')
     done = shared_cluster.cli("import", "rows", str(path))
@@ -322,7 +324,9 @@ def test_exporting_a_deleted_table_does_not_overwrite_an_earlier_export(
     assert (shared_cluster.cli("export", "dynamodb.gone", str(path)).returncode, path.read_text()) == (4, "earlier")
 
 
-def test_import_and_export_refuse_the_wrong_kind_of_target(shared_cluster: Cluster, tmp_path: Path) -> None:
+def test_export_refuses_a_folder_as_its_target_and_restore_refuses_to_turn_a_bucket_into_a_table(
+    shared_cluster: Cluster, tmp_path: Path
+) -> None:
     assert shared_cluster.cli("export", "b", f"{tmp_path}/folder/", "--allow-empty").returncode == 2
     refused = shared_cluster.cli("restore", str(tmp_path), "--bucket", "b", "--as", "dynamodb.orders", "--replace")
     assert (refused.returncode, b"table" in refused.stderr) == (2, True)

@@ -37,7 +37,7 @@ def send_http_request(cluster: Cluster, path: str, method: str = "GET", body: ob
 
 
 def stream_feed_events(cluster: Cluster) -> Generator[dict[str, Any], None, None]:
-    """The changes from now on, and {} for each cursor."""
+    """Yield each change from now on, and an empty dict for each cursor in the event stream."""
     with send_http_request(cluster, "changes?cursor=now", Accept="text/event-stream") as stream:
         for line in stream:
             if line.startswith((b"id: ", b"data: {")):
@@ -116,7 +116,7 @@ def test_indexes_and_feeds_work_in_every_interface(make_cluster: MakeCluster, tm
 
 
 @pytest.mark.extended
-def test_an_idle_change_feed_reader_waits_at_the_node_instead_of_polling_repeatedly(
+def test_a_client_that_follows_an_idle_change_feed_uses_long_polls_rather_than_many_requests(
     make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster, reads = make_cluster(3, patient=True), Mock(wraps=asynchronous_indexes.changes_command)

@@ -100,7 +100,7 @@ def test_a_node_can_join_serve_and_leave_but_cannot_rejoin(newcomer: tuple[Clust
     assert "n4" not in members_by_name(cluster)
 
 
-def test_a_node_that_was_removed_while_it_was_away_hands_over_and_stops(make_cluster: MakeCluster) -> None:
+def test_a_node_that_was_removed_while_it_was_down_retires_and_exits_when_it_returns(make_cluster: MakeCluster) -> None:
     """The node is n1, which the others would normally dial, but no longer do."""
     cluster = make_cluster(4, "rocksdb")
     # A node serves once it has asked all others whether anything was decided; from then on it votes as well.

@@ -37,7 +37,7 @@ def kubernetes(tmp_path: Path, stack: ExitStack) -> Kubernetes:
 
 
 class Release:
-    """The release `quorate`, as its operator uses it."""
+    """Installs, upgrades and inspects the Helm release `quorate`, as an operator would."""
 
     def __init__(self, kubernetes: Kubernetes, stack: ExitStack) -> None:
         self.kubernetes = kubernetes

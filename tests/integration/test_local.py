@@ -170,7 +170,7 @@ def test_invalid_calls_are_refused_and_leave_the_local_cluster_usable(three):
     three.client.bucket("notes").put("k", "fine", w=3)
 
 
-def test_a_data_folder_is_persistent_and_is_used_by_one_cluster_at_a_time(tmp_path):
+def test_a_local_cluster_keeps_its_data_in_the_given_folder_and_locks_out_a_second_cluster(tmp_path):
     with quorate.local(data=tmp_path) as cluster:
         cluster.client.bucket("notes").put("k", "kept")
         with pytest.raises(quorate.StartupError, match="already running"):
@@ -188,7 +188,7 @@ def test_a_data_folder_is_persistent_and_is_used_by_one_cluster_at_a_time(tmp_pa
         assert read_sibling_values(again.client) == ["kept"]
 
 
-def test_the_cluster_outlives_the_thread_that_started_it_and_works_inside_an_event_loop():
+def test_a_local_cluster_outlives_the_thread_that_started_it_and_works_inside_an_event_loop():
     started = []
     thread = threading.Thread(target=lambda: started.append(quorate.local()))
     thread.start()
@@ -203,7 +203,7 @@ def test_the_cluster_outlives_the_thread_that_started_it_and_works_inside_an_eve
     assert asyncio.run(cell_of_a_notebook()) == ["v"]
 
 
-def test_the_asyncio_local_cluster_can_inject_the_same_faults():
+def test_the_asyncio_local_cluster_can_partition_kill_restart_and_reset_its_nodes():
     async def run():
         async with quorate.aio.local(nodes=2) as cluster:
             await cluster.client.bucket("notes").configure(r=1, w=1)

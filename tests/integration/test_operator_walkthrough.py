@@ -50,7 +50,7 @@ class Hosts:
         return node
 
     def run(self, page: str, command: str, **replaced: str) -> str:
-        """Run a command of a page, which must succeed, and return its output. `replaced` maps names that differ
+        """Run a command of a page, which must succeed, and return its output. `replaced` maps its names to those used
         here."""
         here = command
         for name, other in replaced.items():

@@ -73,7 +73,7 @@ def test_the_commands_on_the_operator_pages_run(page: Path, shared_cluster: Clus
         assert done.returncode == 0, f"{script}\n{done.stdout}{done.stderr}"
 
 
-def test_tls_can_be_tried_on_one_computer(tmp_path: Path) -> None:
+def test_the_manuals_tls_example_works_on_a_single_machine(tmp_path: Path) -> None:
     base_port = free_base_port()
     client, http, peer = (f"127.0.0.1:{base_port + offset}" for offset in (1, 101, 201))
     environment = {**environment_with_quorate(tmp_path), "QUORATE_NODE": client}

@@ -246,7 +246,7 @@ def other_side(number: int) -> set[str]:
 
 
 def all_together(work: Callable[[int], None], times: int = 1) -> None:
-    """Have clients 1 to 4 do `work`."""
+    """Run `work` for clients 1 to 4 concurrently, `times` times."""
     with ThreadPoolExecutor(4) as threads:
         for _ in range(times):
             list(threads.map(work, range(1, 5)))

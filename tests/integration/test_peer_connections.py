@@ -124,7 +124,7 @@ def test_a_late_connection_attempt_does_not_replace_a_working_connection(run: Ca
 
 
 @pytest.mark.sources
-def test_two_nodes_that_dial_each_other_keep_the_same_one_of_both_connections(
+def test_two_nodes_that_dial_each_other_agree_on_which_connection_to_keep(
     run: Callable[[Any], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If each side kept the connection that it saw last, they could each close a different one, and lose both."""

@@ -21,7 +21,7 @@ from tests.transport_peers import WAIT_SECONDS, Peer, RawPeer, members_on_free_p
 pytestmark = pytest.mark.integration
 
 
-def test_a_peer_that_does_not_read_is_sent_a_bounded_amount(run: Callable[[Any], None]) -> None:
+def test_a_node_buffers_a_bounded_number_of_bytes_for_a_peer_that_does_not_read(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         peer = Peer(1, members_on_free_ports())
         async with running_peers(peer):

@@ -211,7 +211,7 @@ def test_a_new_member_whose_number_is_not_in_the_ring_is_disconnected(run: Calla
 # Members that were removed.
 
 
-def test_a_departing_member_keeps_its_connection_until_it_has_finished(run: Callable[[Any], None]) -> None:
+def test_a_member_that_has_left_stays_connected_until_it_has_handed_over_its_data(run: Callable[[Any], None]) -> None:
     """A member that has left may have hints to hand over."""
 
     async def main() -> None:
@@ -234,7 +234,7 @@ def test_a_departing_member_keeps_its_connection_until_it_has_finished(run: Call
     run(main())
 
 
-def test_a_removed_node_is_notified_once_although_it_keeps_retrying(run: Callable[[Any], None]) -> None:
+def test_a_removed_node_learns_of_its_removal_only_once_although_it_keeps_dialing(run: Callable[[Any], None]) -> None:
     """The node comes back with the ring of its former incarnation."""
 
     async def main() -> None:
@@ -255,7 +255,7 @@ def test_a_removed_node_is_notified_once_although_it_keeps_retrying(run: Callabl
     run(main())
 
 
-def test_a_removed_node_is_notified_even_if_no_member_dials_it(run: Callable[[Any], None]) -> None:
+def test_a_removed_node_learns_of_its_removal_even_if_no_member_dials_it(run: Callable[[Any], None]) -> None:
     """The node has the lowest number, so all others should have dialled it. The test advances its clock manually."""
 
     async def main() -> None:
@@ -336,7 +336,7 @@ def test_a_node_whose_address_differs_from_the_ring_dials_all_members(run: Calla
     run(main())
 
 
-def test_nodes_that_all_changed_address_reconnect_through_a_given_address(
+def test_nodes_that_all_changed_address_reconnect_through_one_configured_peer_address(
     run: Callable[[Any], None],
 ) -> None:
     async def main() -> None:
@@ -394,7 +394,7 @@ def test_a_node_dials_all_members_only_while_the_ring_has_its_address_wrong(
     run(main())
 
 
-def test_the_node_that_accepted_a_connection_detects_its_loss(
+def test_the_node_that_accepted_a_connection_dials_the_peer_itself_after_losing_that_connection(
     run: Callable[[Any], None],
 ) -> None:
     async def main() -> None:

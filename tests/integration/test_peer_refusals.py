@@ -118,7 +118,9 @@ def test_a_silent_unauthenticated_connection_is_closed_in_time(run: Callable[[An
 
 
 @pytest.mark.sources
-def test_unauthenticated_connections_are_bounded(run: Callable[[Any], None], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_peer_port_limits_the_number_of_unauthenticated_connections(
+    run: Callable[[Any], None], monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The number of silent connections is bounded. The oldest are closed to admit newer ones."""
 
     async def main() -> None:

@@ -59,7 +59,7 @@ class Authority:
         return certificate.public_bytes(serialization.Encoding.PEM)
 
 
-def test_a_connection_is_encrypted_with_tls_1_3(run: Callable[[Any], None]) -> None:
+def test_a_peer_connection_is_encrypted_with_tls_1_3(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         peer = Peer(1, members_on_free_ports())
         async with running_peers(peer):
@@ -108,7 +108,7 @@ def test_silent_connections_are_dropped_to_admit_newer_ones(
     run(main())
 
 
-def test_large_and_small_messages_arrive_in_order(run: Callable[[Any], None]) -> None:
+def test_large_and_small_messages_arrive_in_order_over_tls(run: Callable[[Any], None]) -> None:
     """Large frames are written in pieces."""
 
     async def main() -> None:

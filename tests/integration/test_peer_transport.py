@@ -91,7 +91,9 @@ def test_messages_sent_in_one_event_loop_iteration_share_one_frame(run: Callable
     run(main())
 
 
-def test_messages_that_exceed_one_frame_are_split(run: Callable[[Any], None]) -> None:
+def test_the_transport_spreads_queued_messages_over_several_frames_if_they_do_not_fit_in_one(
+    run: Callable[[Any], None],
+) -> None:
     async def main() -> None:
         both = members_on_free_ports()
         low, high = Peer(1, both), Peer(2, both)

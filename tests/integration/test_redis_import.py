@@ -161,7 +161,7 @@ def test_a_cluster_cannot_be_imported_into_itself(shared_cluster: Cluster, run_i
     assert "quorate export" in error
 
 
-def test_imported_writes_with_an_unknown_outcome_are_not_applied_twice(
+def test_a_redis_import_does_not_apply_a_write_twice_if_its_reply_was_lost(
     shared_cluster: Cluster, start_redis: StartRedis, run_import: Import, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     redis, port = start_redis()

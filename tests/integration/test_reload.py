@@ -44,7 +44,7 @@ def test_a_reload_applies_limits_host_names_and_log_settings_immediately(node: C
     assert "value_bytes_max must be from" in node.process.log().splitlines()[-1]
 
 
-def test_a_reload_reports_a_changed_zone_or_weight_with_the_command_that_applies_it(node: ConfiguredNode) -> None:
+def test_a_reload_with_a_new_zone_or_weight_logs_the_command_that_applies_the_change(node: ConfiguredNode) -> None:
     node.reload('zone = "b"\nweight = 2\n', "To apply this, run `quorate weight n1 2`")
     text = "has zone b, and the cluster has ''. To apply this, run `quorate relocate n1 --zone=b`"
     assert text in node.process.log()

@@ -1,4 +1,4 @@
-"""Removals need replicas, through the Python client and through HTTP."""
+"""A delete without a context needs a reachable replica, in the Python client and over HTTP."""
 
 from __future__ import annotations
 

@@ -47,7 +47,7 @@ def test_redis_cli_works_unchanged(shared_cluster: Cluster, protocol: int) -> No
     assert "'SWAPDB' is not supported" in output_of(*cli, "SWAPDB", key)
 
 
-def test_redis_cli_finds_the_cluster_complete(shared_cluster: Cluster) -> None:
+def test_redis_cli_cluster_check_reports_that_all_slots_are_covered(shared_cluster: Cluster) -> None:
     report = output_of("redis-cli", "--cluster", "check", f"127.0.0.1:{shared_cluster.port(2)}")
     assert "All nodes agree about slots configuration" in report
     assert "All 16384 slots covered" in report

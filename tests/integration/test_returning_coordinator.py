@@ -61,7 +61,9 @@ class Clients:
 
 
 @pytest.mark.parametrize("fault", ["terminate", "kill", "stop"])
-def test_each_token_is_popped_exactly_once_when_a_coordinator_returns(cluster: Cluster, fault: str) -> None:
+def test_no_append_is_lost_and_no_append_or_getset_is_applied_twice_when_a_coordinator_returns(
+    cluster: Cluster, fault: str
+) -> None:
     with connect(cluster, 1) as client:
         client.execute_command("KV.BUCKET", "last", "conflicts=lww")
     clients = Clients(cluster)

@@ -32,7 +32,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.timeout(1_8
 PASSWORD = "the cluster's password"
 NODE_NUMBERS = (1, 2, 3, 4, 5)
 EVENTS_PER_SEED = 10
-"""The number of events for each of two seeds."""
+"""The number of restarts, or of cut and healed links, in one test case."""
 CLIENTS = 6
 REQUESTS_BETWEEN_EVENTS = 150
 PAUSE_S = 0.02

@@ -59,7 +59,7 @@ def dynamodb_client(cluster: Cluster) -> Any:
 
 
 def completeness_by_backup(url: str) -> dict[str, bool]:
-    """Whether each backup is complete."""
+    """Map the id of each backup to whether that backup is complete."""
     return {one["id"]: one["complete"] for one in json.loads(run_cli("backup", "list", url, "--json").stdout)}
 
 
@@ -89,7 +89,9 @@ def add_user_index_and_table(cluster: Cluster) -> Callable[[Cluster], None]:
     return check
 
 
-def test_a_cluster_that_has_lost_every_disk_is_restored(s3: S3Server, make_cluster: MakeCluster) -> None:
+def test_a_cluster_that_has_lost_every_disk_can_be_restored_from_an_s3_backup(
+    s3: S3Server, make_cluster: MakeCluster
+) -> None:
     url, cluster = f"s3://{BUCKET}/whole cluster", make_cluster(patient=True)
     values = store_large_values(cluster, 1, 20)
     check = add_user_index_and_table(cluster)
@@ -121,7 +123,9 @@ def interrupted_backup(cluster: Cluster, url: str, fault: Callable[[], None]) ->
 
 
 @pytest.mark.slow
-def test_backups_continue_after_the_server_and_a_node_were_killed(s3: S3Server, make_cluster: MakeCluster) -> None:
+def test_a_new_backup_succeeds_after_earlier_ones_were_interrupted_by_killing_s3_and_a_node(
+    s3: S3Server, make_cluster: MakeCluster
+) -> None:
     url, cluster = f"s3://{BUCKET}/killed", make_cluster(patient=True)
     values, check = store_large_values(cluster, 1, 1), add_user_index_and_table(cluster)
     first = cluster.document("backup", url)["id"]

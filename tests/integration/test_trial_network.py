@@ -49,7 +49,7 @@ for _ in range({DATAGRAM_COUNT}):
 print(json.dumps([answered, fastest_ms]))
 """
 Answered = tuple[int, float]
-"""(the number of datagrams that were answered, the fastest round trip in milliseconds)"""
+"""The number of datagrams that were answered, and the fastest round trip in milliseconds."""
 
 
 @asynccontextmanager

@@ -93,7 +93,7 @@ def test_values_are_stored_as_json_and_read_back_equal(with_each_client, kind, v
     with_each_client(scenario)
 
 
-def test_get_and_update_merge_siblings(with_each_client):
+def test_get_and_update_merge_siblings_with_the_buckets_merge_function(with_each_client):
     async def scenario(db, name):
         carts = db.bucket(name, type=Cart, merge=merge_carts)
         for item in "abc":
@@ -163,7 +163,7 @@ def test_a_value_of_the_wrong_type_is_reported_with_its_key_and_field_and_is_kep
         (Login, Login(token="sesame")),
     ],
 )
-def test_a_value_that_would_not_read_back_is_not_written(with_each_client, kind, value):
+def test_a_typed_bucket_refuses_to_write_a_value_that_it_could_not_read_back(with_each_client, kind, value):
     async def scenario(db, name):
         with pytest.raises(CallerError):
             await db.bucket(name, type=kind).put("k", value)
@@ -236,7 +236,7 @@ async def waiting(db: quorate.aio.Client) -> None:
 
 
 @pytest.mark.slow
-def test_mypy_knows_the_type_of_a_bucket(tmp_path):
+def test_mypy_infers_the_value_type_of_a_typed_bucket(tmp_path):
     (tmp_path / "program.py").write_text(TYPED_PROGRAM)
     command = [sys.executable, "-m", "mypy", "--strict", "program.py"]
     report = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False).stdout

@@ -39,7 +39,7 @@ def with_elements(got: list[Any]) -> list[Any]:
 
 
 def extend_reply(command: list[bytes], reply: Any) -> Any:
-    """The reply of a later release."""
+    """Return `reply` with extra fields and elements, as a later release might send it."""
     if not command[0].startswith(b"KV."):
         return reply
     if isinstance(reply, bytes) and reply.startswith(b"{"):

@@ -25,7 +25,7 @@ from tests.settled import eventually
 pytestmark = pytest.mark.integration
 
 
-def test_options_that_differ_from_the_existing_cluster_are_refused(
+def test_quorate_up_refuses_options_that_differ_from_those_of_the_existing_cluster(
     up: Callable[..., UpProcess], tmp_path: Path
 ) -> None:
     running = up(free_base_port(), "--nodes", "1", "--engine", "memory")
@@ -125,7 +125,7 @@ def test_quorate_up_suggests_commands_to_try(tmp_path: Path) -> None:
     assert all(line.startswith("n1 │ ") for line in log.splitlines() if line[:1] == "n")
 
 
-def test_any_local_node_can_control_the_others(up: Callable[..., UpProcess]) -> None:
+def test_any_node_of_quorate_up_can_pause_kill_start_and_cut_off_nodes_over_http(up: Callable[..., UpProcess]) -> None:
     running = up(free_base_port(), "--nodes", "3")
     addresses = running.wait_for("ready")["nodes"]
 

@@ -183,7 +183,7 @@ def test_the_commands_that_a_new_cluster_suggests_work(running: QuorateUp) -> No
     assert mask_variable_parts(shell(running, "\n".join(["set -e", *suggested]))) == ["CONTEXT", '{"milk": 1}OK']
 
 
-def test_the_rate_limiter_recipe_holds_within_any_minute_and_while_a_node_is_down(running: QuorateUp) -> None:
+def test_the_rate_limiter_recipe_enforces_its_limit_across_minutes_and_while_a_node_is_down(running: QuorateUp) -> None:
     now_s = [FULL_MINUTE_S + 59.0]
     with RedisCluster(host="127.0.0.1", port=running.base_port + 1) as client:
         limiter = runpy.run_path(str(ROOT / "examples" / "rate_limiter.py"))["RateLimiter"](

@@ -30,14 +30,14 @@ def guarded(make_cluster: MakeCluster) -> Cluster:
 
 
 def user_command(cluster: Cluster, *arguments: str) -> str:
-    """Run `quorate user` as an operator; the password that it shows, if any."""
+    """Run `quorate user` as an operator. Returns the password that it prints, if any."""
     done = cluster.cli("user", *arguments, *OPERATOR_OPTIONS, "--json")
     assert done.returncode == 0, done.stderr
     return json.loads(done.stdout)["password"] if b"password" in done.stdout else ""
 
 
 class BackgroundLoad:
-    """A thread that writes and reads, until it is stopped. Every failure counts."""
+    """A thread that writes and reads until it is stopped, or until its first failure."""
 
     def __init__(self, name: str, put: Callable[[str, str], object], get: Callable[[str], object]) -> None:
         self.failures: list[Exception] = []
@@ -72,8 +72,8 @@ class BackgroundLoad:
 
 
 def start_loads(cluster: Cluster, name: str, password: str) -> list[BackgroundLoad]:
-    """Load from our client and from redis-py's cluster client, as the user shop."""
-    # Time enough for a busy machine: a request that only takes long has not failed.
+    """Start background requests as the user `shop`, from our client and from redis-py's cluster client."""
+    # The timeout is long, so that a slow request on a busy machine does not count as a failure.
     ours = quorate.connect(cluster.addresses, password, timeout_ms=10_000, user="shop").bucket("carts")
     host, port = cluster.address(1).split(":")
     theirs = RedisCluster(host=host, port=int(port), username="shop", password=password)

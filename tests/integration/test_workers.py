@@ -53,7 +53,7 @@ class Host:
 
 @pytest.fixture
 def host(tmp_path: Path) -> Iterator[Callable[..., Host]]:
-    """Starts `quorate start` in the folder `host`; ends what still runs."""
+    """A function that runs `quorate start` in the folder `host`. Its processes are stopped at the end of the test."""
     started: list[Host] = []
 
     def start(*flags: str) -> Host:

@@ -1,4 +1,4 @@
-"""A node of a trial that writes to keys without conflicts whether the write's condition is met or not."""
+"""A faulty node for trials: it applies each write to a `conflicts=none` key even if the write's condition fails."""
 
 from __future__ import annotations
 

@@ -154,7 +154,7 @@ def test_a_value_that_is_too_large_is_refused(shared_cluster: Cluster) -> None:
     assert shared_cluster.cli("get", "b", "large").returncode == 4
 
 
-def test_a_key_can_be_named_as_in_redis_and_a_ttl_can_have_a_unit(shared_cluster: Cluster) -> None:
+def test_the_cli_accepts_redis_style_key_names_and_ttls_with_units(shared_cluster: Cluster) -> None:
     shared_cluster.output("put", "named:a:b", "milk", "--ttl", "1h30m")
     assert shared_cluster.output("get", "named", "a:b") == shared_cluster.output("get", "named:a:b") == b"milk"
     with Link(shared_cluster.address(), None) as link:
@@ -164,7 +164,7 @@ def test_a_key_can_be_named_as_in_redis_and_a_ttl_can_have_a_unit(shared_cluster
     assert shared_cluster.document("bucket", "set", "named", "ttl=2d")["ttl"] == 172_800
 
 
-def test_the_list_of_indexes_counts_their_entries(shared_cluster: Cluster) -> None:
+def test_the_index_list_command_shows_the_number_of_entries_of_each_index(shared_cluster: Cluster) -> None:
     with Link(shared_cluster.address(), None) as link:
         for key, value in {"a": '{"age": 1}', "b": '{"age": 1}', "c": "{}"}.items():
             link.command("KV.PUT", f"counted:{key}", value, "TYPE", "application/json")

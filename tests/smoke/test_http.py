@@ -34,7 +34,7 @@ def test_the_redis_and_http_ports_reach_the_same_key(shared_cluster: Cluster, ke
     resp.close()
 
 
-def test_a_retried_write_counts_once(shared_cluster: Cluster) -> None:
+def test_an_http_put_retried_at_several_nodes_is_stored_once(shared_cluster: Cluster) -> None:
     path = "/v1/buckets/carts/keys/retried"
     for number in (1, 2, 3):
         assert (

@@ -18,7 +18,7 @@ def is_n5_down_with_hints(link: Link) -> bool:
     return hinted and reports["n1"]["peers"]["n5"]["state"] == "down"
 
 
-def test_a_killed_node_fails_no_request_and_loses_no_write(make_cluster: MakeCluster) -> None:
+def test_no_request_fails_and_no_write_is_lost_when_a_node_is_killed(make_cluster: MakeCluster) -> None:
     five = make_cluster(5, patient=True)
 
     def trouble(users: BackgroundClients) -> None:

@@ -21,7 +21,7 @@ PROTOCOLS = [2, 3]
 
 
 def coordinator_of(client: RedisCluster, key: str, cluster: Cluster) -> tuple[str, str]:
-    """(the node that the slot map names, the node that coordinated the key's only write)."""
+    """Return the node that the slot map names for the key, and the node that coordinated the key's only write."""
     node = client.get_node_from_key(key)
     assert node is not None
     where = json.loads(client.execute_command("KV.WHERE", key))

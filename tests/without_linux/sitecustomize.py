@@ -28,10 +28,10 @@ REMOVED_NAME_PREFIXES = {
     time: ("CLOCK_BOOTTIME",),
     resource: ("prlimit",),
 }
-"""Prefixes of names; `=` marks the end of a name."""
+"""Prefixes of the names to remove from each module. An entry that ends with `=` matches only that exact name."""
 F_FULLFSYNC = 51
 OPEN_FILES_MAX = 4_000
-"""Like kern.maxfilesperproc, which getrlimit(2) does not report."""
+"""A limit on open files that getrlimit(2) does not report, like kern.maxfilesperproc on macOS."""
 
 
 def refuse_hidden(path):

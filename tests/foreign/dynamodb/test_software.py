@@ -81,7 +81,7 @@ def create_test_table(port: int) -> None:
 
 
 def request_outcome(port: int, operation: str, request: Any) -> tuple[Any, str]:
-    """The reply or the kind of error, and the error's message."""
+    """Send a request. Returns its reply and an empty string, or the kind of its error and the error's message."""
     try:
         status, reply = send_request(port, operation, request)
     except ConnectionError:

@@ -195,7 +195,7 @@ MOMENTS = [
     (Stage.READ_NEW, 300),
     (None, 0),
 ]
-"""(the stage that the first node has just adopted, the milliseconds since then)"""
+"""When the power fails: the stage that the first node has just adopted, and the milliseconds since then."""
 DOWN_MS = 2_000
 
 
@@ -222,7 +222,7 @@ def install_flushed_engine(cluster: SmallCluster, number: int) -> None:
 
 
 def flush_first_ledger(cluster: SmallCluster, number: int) -> None:
-    """A node's identity is stored before the node starts (`server.cluster.identity`)."""
+    """Treat the first ledger as synced, because a real node stores its identity before it starts."""
     engine = cluster.engines[number]
     if engine.flushed is None:
         engine.flushed = engine.data[LEDGER]
@@ -239,7 +239,9 @@ def cut_power(cluster: SmallCluster, number: int) -> None:
 @pytest.mark.extended
 @pytest.mark.parametrize(("stage", "after_ms"), MOMENTS)
 @pytest.mark.parametrize("victim", list(VICTIMS))
-def test_a_node_that_loses_power_during_a_plan_resumes_it(victim: str, stage: Stage | None, after_ms: int) -> None:
+def test_a_node_that_loses_power_during_a_membership_change_resumes_the_change(
+    victim: str, stage: Stage | None, after_ms: int
+) -> None:
     cluster = MembershipCluster(4, before_boot=install_flushed_engine, after_boot=flush_first_ledger)
     cluster.stock()
     traffic = Traffic(cluster, [b"hot%d" % index for index in range(10)], clients=10)
@@ -302,7 +304,7 @@ def test_a_node_whose_join_was_aborted_hands_over_its_acknowledged_writes() -> N
             assert [sibling.value for sibling in cluster.get(1, key, bucket=b"notes").siblings] == [b"new"]
 
 
-def test_a_joining_node_acknowledges_no_write_before_it_has_connected() -> None:
+def test_a_joining_node_acknowledges_no_write_during_the_connect_stage() -> None:
     cluster = begin_second_node_join()
     cluster.run_until(lambda: 2 in cluster.nodes and cluster.stage(2) == Stage.CONNECT, "it starts")
     cluster.cut(1, 2)
@@ -383,7 +385,7 @@ def test_one_broken_link_is_not_enough_to_declare_a_member_stopped() -> None:
 
 @pytest.mark.extended
 def test_removed_members_hand_over_what_they_had_acknowledged() -> None:
-    """This includes partitions of which the remaining members had no replica."""
+    """They also hand over the partitions of which the remaining members had no replica."""
     cluster = MembershipCluster(5)
     cluster.stock()
     cut_off(cluster)
@@ -399,7 +401,7 @@ def test_removed_members_hand_over_what_they_had_acknowledged() -> None:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("stage", [Stage.CONNECT, Stage.READ_OLD])
-def test_removed_members_that_return_during_another_plan_exit_after_it(stage: Stage) -> None:
+def test_removed_members_that_return_during_a_later_join_exit_once_that_join_ends(stage: Stage) -> None:
     """Otherwise they would wait for that plan forever, and block the removal of tombstones."""
     cluster = MembershipCluster(5, anti_entropy=True)
     cluster.stock()
@@ -462,7 +464,7 @@ def test_a_removed_member_may_hand_over_its_writes_however_late_it_returns() -> 
 
 
 def cluster_after_removing_members() -> MembershipCluster:
-    """Return a cluster after three of five members were forced out. Its values and tombstones predate `grace`."""
+    """Return a cluster after three of five members were forced out. Its data is older than `grace`."""
     cluster = MembershipCluster(5, options=OPTIONS)
     cluster.stock()
     for key in KEYS[::2]:

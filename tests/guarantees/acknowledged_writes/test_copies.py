@@ -194,7 +194,7 @@ def test_an_explicit_replica_count_stays_as_hosts_join_until_it_is_reset_to_defa
     assert (n_r_w_of_bucket(cluster), n_r_w_of_bucket(cluster, b"cache")) == ((3, 2, 2), (3, 2, 2))
 
 
-def test_the_number_of_copies_stays_when_a_host_leaves() -> None:
+def test_one_of_three_hosts_can_leave_only_after_the_operator_lowers_n() -> None:
     cluster = grown_to_three_nodes()
     refused = cluster.call(lambda reply: cluster.nodes[1].plan(MembershipChange("leave", "n3"), reply))
     assert isinstance(refused, Failure) and "lower n with `quorate bucket set`" in refused.message

@@ -59,7 +59,7 @@ def test_a_value_with_an_extended_ttl_survives_expiry_and_rewrites_in_another_re
 
 @each_always_writable_kind
 @pytest.mark.parametrize("change", ["PERSIST @", "TTL @"])
-def test_a_string_made_permanent_elsewhere_survives_when_its_recreated_key_is_emptied(
+def test_a_string_persisted_on_one_side_survives_if_the_other_side_recreates_and_empties_the_key(
     conflicts: str, change: str
 ) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
@@ -92,7 +92,7 @@ def test_a_late_ttl_extension_survives_many_short_lived_rewrites_of_the_key() ->
         ("ZINCRBY @ 1 f", "ZADD @ 2 f", "ZSCORE @ f", b"2"),
     ],
 )
-def test_a_set_member_with_an_extended_ttl_outlives_the_value_that_replaced_it(
+def test_a_late_ttl_extension_revives_the_latest_value_of_a_collection_element(
     count: int, creation: str, replacement: str, read: str, value: Any
 ) -> None:
     def others(number: int) -> str:
@@ -175,7 +175,7 @@ def test_records_of_expiring_keys_do_not_grow_while_a_node_fails_repeatedly() ->
 
 @pytest.mark.extended
 @pytest.mark.parametrize("members", ["a", MEMBERS.replace(" ", "x ")], ids=["small", "large"])
-def test_members_made_permanent_elsewhere_stay_when_their_recreated_key_is_renamed(members: str) -> None:
+def test_set_members_persisted_on_one_side_stay_if_the_other_side_recreates_and_renames_the_key(members: str) -> None:
     cluster = tagged_cluster()
     write_on_both_sides(
         cluster, [(f"SADD @ z {MEMBERS}; EXPIRE @ 2", "PERSIST @", f"SADD @ z {members}; RENAME @ @x")], 2_500
@@ -316,7 +316,7 @@ def test_an_expired_string_is_retained_while_another_replica_keeps_failing(write
 
 
 @pytest.mark.sources
-def test_a_counter_at_its_size_limit_refuses_writes_until_it_is_replaced(monkeypatch):
+def test_a_counter_with_too_many_retained_expired_sums_refuses_increments_until_it_is_deleted(monkeypatch):
     monkeypatch.setattr(late_extensions, "EXPIRED_SUMS_MAX", 10)
     cluster = persist_at_cut_off_replica("INCRBY @ 50")
     cluster.call(cluster.second, on_numbered_key(0, "INCR @; PEXPIRE @ 5; wait 10; " * 10 + "GET @"))
@@ -378,7 +378,7 @@ def test_a_refused_command_does_not_fail_the_others_in_its_batch():
 
 
 @pytest.mark.parametrize("write", WRITE_COMMANDS)
-def test_a_ttl_removed_by_a_returning_replica_keeps_a_value_that_expired_on_a_fallback(write):
+def test_a_value_survives_if_a_returning_replica_removes_its_ttl_while_cut_off_from_the_others(write):
     cluster = tagged_cluster()
     cluster.kill(cluster.first)
     cluster.call(cluster.second, on_numbered_key(0, "wait 1000; SET @ a EX 5"))

@@ -116,7 +116,7 @@ def test_hints_for_a_briefly_absent_replica_are_kept() -> None:
 
 
 def test_hints_are_kept_again_for_a_replica_that_has_returned_after_a_long_absence() -> None:
-    """The earlier absence does not count towards the time for which hints wait."""
+    """Each absence starts a new wait before the replica's hints go to the other replicas."""
     cluster = SmallCluster(size=4, options=OPTIONS)
     write_replicas, (fallback,) = cluster.preference_list(b"k")
     for value, expected in ((b"first", {}), (b"second", {fallback: {write_replicas[2]: 1}})):
@@ -153,7 +153,7 @@ def test_correcting_a_clock_drops_no_hint(step_hours: int) -> None:
 
 
 def ring_without(cluster: SmallCluster, gone: int) -> Ring:
-    """The ring without the given member, one version later."""
+    """Return the next version of the ring, without the member `gone`."""
     left = [member(number) for number in cluster.nodes if number != gone]
     ring = create_ring(cluster.ring.cluster_id, left, cluster.ring.partitions)
     return msgspec.structs.replace(ring, version=cluster.ring.version + 1)

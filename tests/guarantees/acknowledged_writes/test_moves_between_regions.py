@@ -107,7 +107,7 @@ def test_a_move_copies_the_value_to_other_regions_for_every_kind_of_bucket(
 
 @pytest.mark.extended
 @pytest.mark.parametrize("kind", SETUP_AND_MOVE_BY_KIND)
-def test_a_move_works_if_its_coordinator_has_the_only_copy_in_its_region(kind: str) -> None:
+def test_moving_a_key_works_if_the_coordinator_has_the_only_copy_in_its_region(kind: str) -> None:
     cluster = LossyRegions("n=1 r=1 w=1", f"n=1 r=1 w=1 {CONFLICTS_NONE}", size=1)
     move = cluster.create(kind)
     cluster.losses, cluster.deaf = 1_000, US
@@ -126,7 +126,7 @@ def test_moving_a_key_copies_all_its_siblings() -> None:
 
 
 @pytest.mark.extended
-def test_a_move_with_w_1_still_needs_the_copy_on_more_than_one_replica() -> None:
+def test_moving_a_key_with_w_1_keeps_the_source_until_a_majority_stores_the_copy() -> None:
     """A majority without the copy would return the destination's earlier value."""
     cluster = LossyRegions(target="r=1 w=1")
     move = cluster.create()

@@ -206,7 +206,7 @@ def values_of(replies: list[object]) -> list[bytes]:
 @pytest.mark.parametrize("others_gone", [False, True])
 def test_a_value_that_a_get_returned_survives_if_its_node_is_killed_immediately(others_gone: bool) -> None:
     cluster = SmallCluster(3)
-    (first,) = put_at_n1(cluster, b"first", None, 1)  # The next put with w=1 then needs no answer from a peer to begin.
+    (first,) = put_at_n1(cluster, b"first", None, 1)  # Lets the next put begin without contacting a peer.
     assert isinstance(first, PutResult)
     if others_gone:
         for one, other in ((1, 2), (1, 3)):
@@ -372,7 +372,7 @@ def test_a_new_connection_is_not_mistaken_for_a_restored_disk() -> None:
     assert "former_incarnations_found" not in cluster.nodes[2].ports.counters
 
 
-def test_peers_detect_a_restored_disk_even_after_they_have_restarted() -> None:
+def test_peers_that_have_restarted_still_detect_another_nodes_restored_disk() -> None:
     cluster, disk = with_a_copy_of_n2()
     add_sibling(cluster, 2, b"2")
     for peer in (1, 3):

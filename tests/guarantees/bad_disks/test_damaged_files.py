@@ -44,7 +44,7 @@ from tests.guarantees.support.damage import (
 
 KEYS = 4
 WRITES_PER_KEY = 2
-"""The number of writes of each key: each is overwritten once."""
+"""Each key is written, and then overwritten once."""
 VALUES_BY_KEY = {f"{durability}-{key}": [f"value {key}.{turn}".encode() for turn in range(WRITES_PER_KEY)]
            for durability in ("os", "fsync") for key in range(KEYS)}  # fmt: skip
 DAMAGED_OFFSETS_MAX = 100
@@ -157,7 +157,9 @@ def test_a_joining_node_with_a_damaged_file_keeps_its_identity_or_reports_the_da
 
 @pytest.mark.extended
 @pytest.mark.integration
-def test_a_node_that_has_left_cannot_rejoin_even_if_its_marker_is_damaged(node: dict[str, bytes], folder: Path) -> None:
+def test_a_node_that_has_left_cannot_rejoin_even_if_its_retirement_file_is_damaged(
+    node: dict[str, bytes], folder: Path
+) -> None:
     path = write_store_files(folder / "n1", node)
     directory = DataDirectory.open(path)
     directory.retire(Retirement("n1", "has left cluster x", "2025-01-01T00:00:00Z"))
@@ -260,7 +262,9 @@ def test_a_real_node_with_a_damaged_file_refuses_to_start_with_a_one_line_error(
 
 @pytest.mark.extended
 @pytest.mark.integration
-def test_a_real_node_rebuilds_its_list_of_table_files(node: dict[str, bytes], tmp_path: Path) -> None:
+def test_a_real_node_with_a_damaged_manifest_rebuilds_it_and_loses_no_key(
+    node: dict[str, bytes], tmp_path: Path
+) -> None:
     manifest = next(name for name in node if "MANIFEST" in name)
     flipped = bytes([node[manifest][0] ^ 1]) + node[manifest][1:]
     log, answers = start_and_read(write_store_files(tmp_path / "n1", {**node, manifest: flipped}))
@@ -269,7 +273,9 @@ def test_a_real_node_rebuilds_its_list_of_table_files(node: dict[str, bytes], tm
 
 @pytest.mark.extended
 @pytest.mark.integration
-def test_damaged_metadata_in_a_table_file_is_refused_with_advice(node: dict[str, bytes], tmp_path: Path) -> None:
+def test_a_node_with_damaged_metadata_in_a_table_file_refuses_to_start_and_names_the_next_step(
+    node: dict[str, bytes], tmp_path: Path
+) -> None:
     """After a clean stop, all data is in table files, whose blocks are read on demand."""
     path = write_store_files(tmp_path / "n1", node)
     start_and_read(path)
@@ -342,7 +348,9 @@ def test_an_undamaged_store_is_complete_and_reports_no_damage(store: dict[str, b
         "rocksdict",
     ],
 )
-def test_any_damage_to_a_rocksdb_file_is_reported(store: dict[str, bytes], folder: Path, part: str) -> None:
+def test_damage_to_a_rocksdb_file_is_either_harmless_or_reported(
+    store: dict[str, bytes], folder: Path, part: str
+) -> None:
     names = [name for name in store if part in name]
     assert names
     outcomes: dict[str, int] = {}
@@ -357,7 +365,7 @@ def test_any_damage_to_a_rocksdb_file_is_reported(store: dict[str, bytes], folde
 
 @pytest.mark.extended
 @pytest.mark.parametrize("part", [".log", "MANIFEST", "CURRENT", ".sst", "engine.state", "engine.high-water-mark"])
-def test_a_store_with_a_missing_rocksdb_file_is_detected_as_damaged(
+def test_a_missing_rocksdb_file_is_either_harmless_or_reported(
     store: dict[str, bytes], folder: Path, part: str
 ) -> None:
     name = newest_file_with(store, part)
@@ -482,7 +490,7 @@ def test_table_files_that_the_manifest_does_not_list_yet_are_not_reported_as_dam
 @pytest.mark.slow
 @settings(max_examples=25, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(sizes=st.lists(st.integers(0, 3 * BLOCK_BYTES) | st.integers(BLOCK_BYTES - 120, BLOCK_BYTES), max_size=12))
-def test_an_intact_log_of_many_blocks_is_left_unchanged(folder: Path, sizes: list[int]) -> None:
+def test_the_log_repair_leaves_an_intact_log_of_many_blocks_unchanged(folder: Path, sizes: list[int]) -> None:
     path = write_store_files(folder / "n1", {})
     engine = RocksDbEngine(path, lambda callback: None)
     for size in sizes:

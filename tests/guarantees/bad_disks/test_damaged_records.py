@@ -69,7 +69,7 @@ def test_one_repair_exchange_restores_a_damaged_record(offset: int, cut: bool) -
     stored[offset] ^= 0x10
     data[place] = bytes(stored[:offset]) if cut else bytes(stored)
     cluster.nodes[2].storage.cache.clear()
-    cluster.get(2, b"k", r=2)  # The damage was detected.
+    cluster.get(2, b"k", r=2)  # This read detects the damage.
     cluster.world.run(5_000)
     figures = run_exchange(cluster, 2, 1)
     assert figures.received == 1

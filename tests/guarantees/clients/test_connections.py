@@ -118,8 +118,8 @@ def test_a_permanent_connection_error_is_raised_without_waiting_for_the_timeout(
 @pytest.mark.parametrize(
     "trouble", [b"-UNAVAILABLE 1 of 2 replicas answered\r\n", TOO_MANY_CLIENTS_REPLY, CLOSE_CONNECTION]
 )
-def test_a_call_survives_more_failures_than_there_are_nodes(flavour: str, trouble: object) -> None:
-    """All attempts belong to one operation, whatever their outcomes."""
+def test_a_client_call_succeeds_after_more_failed_attempts_than_there_are_nodes(flavour: str, trouble: object) -> None:
+    """All attempts carry the same operation id, whatever their outcomes."""
     left = 15
 
     def script(arguments: list[bytes]) -> object:
@@ -201,7 +201,7 @@ def received_command_names(cluster: FakeCluster) -> set[bytes]:
 
 
 async def assert_calls_refused(bucket: Any, words: str, kind: type[QuorateError] = Unavailable) -> None:
-    """Check that reads and writes fail as "not done", with `words` in the error message."""
+    """Check that reads and writes raise `kind`, with `words` in the error message."""
     # The read comes first: the client may not yet have seen that the old connections are gone.
     with pytest.raises(kind, match=words):
         await bucket.get("k", timeout_ms=300)

@@ -25,7 +25,7 @@ from quorate.client.wire import commands
 from tests.conftest import ENVIRONMENT
 from tests.conftest import Cluster as RealCluster
 
-# --- Compare aerospike-client-python#78, flask-cqlalchemy#27.
+# --- Helpers that fork. For similar bugs, compare aerospike-client-python#78, flask-cqlalchemy#27.
 
 
 TIMEOUT_S = 120

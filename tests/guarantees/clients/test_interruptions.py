@@ -148,7 +148,7 @@ def _assert_counts_its_requests(db: Any) -> None:
 
 
 async def _until_nothing_is_in_flight(db: Any) -> None:
-    """A probe or a poll of the ring may be in flight at any time, and so may the request of a cancelled call."""
+    """Wait until no request is in flight. A probe, a poll of the ring or a cancelled call may still await a reply."""
     _assert_counts_its_requests(db)
     async with asyncio.timeout(10):
         while db._calls._session.traffic.in_flight:  # noqa: ASYNC110 - no event marks a reply.
@@ -160,10 +160,11 @@ async def _until_nothing_is_in_flight(db: Any) -> None:
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 @pytest.mark.parametrize("error", [Interrupted, KeyboardInterrupt])
 @pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
-def test_a_client_stays_usable_wherever_a_loop_over_its_results_is_interrupted(
+def test_an_async_client_stays_usable_wherever_its_event_loop_is_interrupted(
     new_loop: Callable[[], Any], error: type[BaseException]
 ) -> None:
-    """`KeyboardInterrupt` ends the loop, which then runs again, as in a notebook; other errors do not."""
+    """`KeyboardInterrupt` stops the event loop, and the test restarts it, as a notebook does. Other errors leave the
+    loop running."""
     loop = new_loop()
     loop.set_exception_handler(lambda *_: None)
 

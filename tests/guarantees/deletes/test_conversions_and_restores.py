@@ -148,7 +148,7 @@ def test_a_bucket_conversion_does_not_revive_expired_increments_beside_a_later_s
 @pytest.mark.slow
 @each_single_value_kind
 @COLLECTIONS
-def test_a_converted_collection_keeps_exactly_its_live_members(
+def test_a_bucket_conversion_keeps_exactly_the_live_members_of_a_collection(
     conflicts: str, command: str, expired: int, live: int
 ) -> None:
     cluster, before = with_partly_expired_members(command, expired, live)
@@ -306,7 +306,7 @@ def test_a_merging_restore_waits_for_a_replica_that_may_have_a_longer_ttl(member
     assert agreed_reply(target, "SCARD @") == members + 1
 
 
-# --- Increments and members that have outlived their own TTL with a concurrent string stay alive.
+# --- Increments and members that a concurrent string keeps alive beyond their own TTL survive when it is dropped.
 
 
 HISTORIES = pytest.mark.parametrize(
@@ -368,7 +368,7 @@ def test_a_restore_keeps_live_collection_elements(
 @each_single_value_kind
 @pytest.mark.parametrize("early", ["INCRBY @ 5", "INCRBY @ 5; EXPIRE @ 1", "INCRBY @ 5; EXPIRE @ 60"])
 @pytest.mark.parametrize(("first_ttl_ms", "later_ttl_ms"), [(0, 40_000), (90_000, 40_000), (90_000, 0)])
-def test_a_converted_or_restored_key_keeps_its_ttl(
+def test_a_key_keeps_its_ttl_through_a_bucket_conversion(
     conflicts: str, early: str, first_ttl_ms: int, later_ttl_ms: int
 ) -> None:
     cluster = write_to_isolated_replicas(early, "", first_ttl_ms, later_ttl_ms)
@@ -395,7 +395,7 @@ def after_isolated_writes(properties: list[str], steps: list[tuple[int, str]]) -
 
 @pytest.mark.extended
 @each_single_value_kind
-def test_an_overridden_ttl_does_not_return_after_a_conversion_or_restore(conflicts: str) -> None:
+def test_an_overridden_ttl_does_not_return_after_a_bucket_conversion(conflicts: str) -> None:
     steps = [(0, "SET @ 1 EX 6000; INCR @"), (2, "SET @ 10 EX 80"), (1, "SET @ 100")]
     cluster = after_isolated_writes(["ttl=200"], steps)
     before = agreed_reply(cluster, "PEXPIRETIME @")
@@ -471,7 +471,7 @@ def test_the_tests_catch_a_merge_that_revives_an_unchosen_paxos_proposal(route: 
         test_an_unchosen_paxos_proposal_does_not_outlive_a_delete(route, Source.OWN_REGISTERS)
 
 
-def test_an_unchosen_proposal_does_not_change_a_converted_key() -> None:
+def test_restoring_an_unchosen_paxos_proposal_does_not_change_a_key_in_a_converted_bucket() -> None:
     cluster, backup = with_lost_proposal(PutRequest(b"b", b"k", condition=IF_ABSENT, operation=5, repeated=True))
     convert_bucket(cluster, "lww")
     assert isinstance(merge_backup(cluster, backup, Source.OWN_REGISTERS), Admin)
@@ -539,7 +539,7 @@ def test_a_merging_restore_waits_for_the_replicas_that_may_have_a_later_write() 
     assert not any(cluster.bodies(b"k"))
 
 
-def test_the_restore_command_names_the_source_of_each_bucket() -> None:
+def test_the_restore_command_determines_the_kind_and_cluster_that_each_backed_up_bucket_came_from() -> None:
     metadata = converted_cluster(3, "none").nodes[1].view.metadata
     part = Part("id", "", "n1", 1, "", "", ["n1"], msgspec.msgpack.encode(metadata).hex(), [], False, 0, [])
     backup = Backup("id", Path(), {"n1": part}, {})

@@ -70,7 +70,7 @@ def test_a_hyperloglog_deleted_during_a_long_partition_counts_only_the_other_sid
 
 
 @pytest.mark.extended
-def test_a_hyperloglog_count_stays_exact_after_more_network_partitions_than_it_can_keep_sketches_for() -> None:
+def test_a_hyperloglog_count_stays_exact_if_network_partitions_outnumber_the_sketch_limit() -> None:
     cluster = tagged_cluster()
     for number in range(SKETCHES_MAX + 1):
         cluster.on_both_sides("PING", pfadd_command(number, number + 1))
@@ -128,7 +128,7 @@ def test_a_hyperloglog_context_is_refused_if_a_later_sketch_includes_the_one_tha
 
 
 @pytest.mark.slow
-def test_a_write_with_a_context_removes_the_hyperloglog_elements_it_read_although_sketches_expired() -> None:
+def test_a_delete_with_a_context_removes_the_hyperloglog_elements_it_read_after_many_earlier_expiries() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, "PFADD b:{k} a; PEXPIRE b:{k} 2; wait 4; " * CONTEXT_SUMS_MAX + pfadd_command(0, 50))
     context = cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()

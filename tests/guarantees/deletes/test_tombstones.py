@@ -143,7 +143,7 @@ def test_the_tombstone_quiet_period_is_longer_than_any_message_can_be_in_flight(
     assert longest_ms < COLLECT_QUIET_MS
 
 
-def test_a_delete_with_w_1_is_collected_once_all_replicas_have_it() -> None:
+def test_the_tombstone_of_a_delete_with_w_1_is_collected_only_once_all_replicas_have_it() -> None:
     cluster = SmallCluster(options=OPTIONS)
     write_replicas = cluster.preference_list(b"k")[0]
     cluster.put(write_replicas[0], b"k", b"v")
@@ -303,7 +303,7 @@ def check_nothing_comes_back(cluster: MembershipCluster) -> None:
 
 @pytest.mark.extended
 def test_a_node_that_is_cut_off_while_n_is_lower_revives_no_deleted_value() -> None:
-    """The change waits for the node that is cut off, so the operator eventually aborts it."""
+    """The change of n waits for the node that is cut off, so the operator eventually aborts that change."""
     cluster = cluster_with_absent_node()
     changes = {"n": "2", "r": "1", "w": "2"}
     configure_bucket(cluster, **changes)

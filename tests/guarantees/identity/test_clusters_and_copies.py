@@ -76,7 +76,7 @@ def attempt_handshake(cluster: MembershipCluster, stranger: Identity) -> Handsha
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("number", [2, CANDIDATE], ids=["a member", "a candidate that was with the other one before"])
-def test_a_node_that_is_pointed_at_the_wrong_cluster_is_refused_by_its_id(number: int) -> None:
+def test_a_node_that_dials_the_wrong_cluster_is_refused_because_the_cluster_ids_differ(number: int) -> None:
     cluster = MembershipCluster(3)
     refused = attempt_handshake(cluster, Identity(OTHER_CLUSTER_ID, number, f"{2:032x}", "n2"))
     assert refused.code == RefusalCode.WRONG_CLUSTER

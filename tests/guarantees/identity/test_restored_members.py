@@ -183,7 +183,7 @@ def test_a_power_failure_causes_at_most_one_new_ring_version_per_member() -> Non
 @pytest.mark.parametrize(
     ("level", "witness"), [(10, Witness.SILENT), (11, Witness.DISAGREES)], ids=["0.11", "declared"]
 )
-def test_a_restored_node_accepts_confirmation_of_its_state_only_from_members_that_knew_it(
+def test_a_member_that_was_absent_since_a_snapshot_cannot_vouch_for_the_node_restored_from_it(
     lost: str, level: int, witness: Witness
 ) -> None:
     """n2 is restored from a snapshot. The only other running member was absent ever since that snapshot."""
@@ -283,7 +283,7 @@ def test_a_restored_founder_serves_once_the_other_members_have_connected(machine
 
 
 @pytest.mark.parametrize("machine_restarts", [False, True])
-def test_a_restored_founder_serves_alone_if_the_cluster_has_no_other_members(machine_restarts: bool) -> None:
+def test_a_restored_founder_serves_alone_after_a_wait_if_no_other_member_connects(machine_restarts: bool) -> None:
     """The node cannot tell that it once had peers, so it serves after a wait. Their data is merged when they
     connect."""
     cluster = restore_member(machine_restarts)

@@ -270,7 +270,7 @@ def test_one_of_two_puts_that_race_with_an_increment_survives() -> None:
 
 
 @each_always_writable_kind
-def test_a_delayed_earlier_put_does_not_make_an_old_value_overwrite_a_later_one(conflicts: str) -> None:
+def test_a_delayed_put_does_not_let_the_first_of_two_later_puts_win(conflicts: str) -> None:
     cluster = SmallCluster(defaults=BucketProperties(n=3, r=2, w=2, conflicts=conflicts))
     cluster.put(1, b"k", b"before", w=3)
     cluster.link_ms[1, 2] = 40
@@ -333,7 +333,7 @@ def test_record_merges_are_associative_and_idempotent(merge: Merge) -> None:
 
 
 def test_two_different_values_with_the_same_dot_merge_identically_everywhere() -> None:
-    """The protocol rules this out. But if a disk image is restored unnoticed, the replicas must still agree."""
+    """Two values share a dot only if a disk image is restored unnoticed. The replicas must agree even then."""
     one = record_after_put(None, EMPTY_CONTEXT, A, 10)
     other = record_after_put(None, EMPTY_CONTEXT, A, 11)
     wider = record_after_put(other, EMPTY_CONTEXT, B, 12)

@@ -180,7 +180,7 @@ def test_a_write_replaced_by_two_concurrent_puts_has_an_unknown_outcome(conflict
 @pytest.mark.parametrize(
     ("missed", "write"), [(Change(ADD, HASH + b"n", 5), "HINCRBY @ n 1"), (Change(REMOVE, HASH + b"n"), "HSET @ n 1")]
 )
-def test_a_write_has_an_unknown_outcome_if_a_removal_hides_an_acknowledged_write(
+def test_a_hash_write_has_an_unknown_outcome_if_a_concurrent_removal_hides_a_write_that_it_missed(
     fields: int, missed: Change, write: str
 ) -> None:
     cluster, answers = SlowLinks("siblings"), []
@@ -269,14 +269,14 @@ def test_a_delete_has_an_unknown_outcome_if_it_missed_a_write_from_a_fast_clock(
 
 
 @each_always_writable_kind
-def test_a_put_has_an_unknown_outcome_if_a_counter_mixes_older_and_later_increments(conflicts: str) -> None:
+def test_a_put_has_an_unknown_outcome_if_a_counter_mixes_increments_from_before_and_after_it(conflicts: str) -> None:
     cluster, answer = overtaken_put(conflicts, "INCRBY @ 5", "KV.GET @; INCR @")
     assert isinstance(answer, Failure) and answer.kind == "unknown"
     assert agreed_reply(cluster, "GET @") == b"106"
 
 
 @each_always_writable_kind
-def test_an_increment_of_a_value_survives_while_the_put_of_that_value_is_in_flight(conflicts: str) -> None:
+def test_an_increment_survives_if_it_builds_on_a_put_that_is_still_in_flight(conflicts: str) -> None:
     cluster, answer = overtaken_put(conflicts, "SET @ 5", "INCR @")
     assert isinstance(answer, PutResult) or answer.kind == "unknown"
     assert agreed_reply(cluster, "GET @") == b"101"
@@ -292,7 +292,7 @@ def test_an_increment_that_overtakes_a_put_or_delete_is_kept(conflicts: str, for
 
 
 @each_always_writable_kind
-def test_an_increment_learns_of_a_concurrent_put_in_its_second_round(conflicts: str) -> None:
+def test_a_put_has_an_unknown_outcome_if_an_increment_finds_it_and_needs_a_second_round(conflicts: str) -> None:
     cluster, answers = SlowLinks(conflicts), []
     first, second, third = cluster.first, cluster.second, third_replica_of(cluster)
     cluster.held = {(first, third): [], (second, third): [], (third, first): []}
@@ -314,7 +314,7 @@ def test_an_increment_learns_of_a_concurrent_put_in_its_second_round(conflicts: 
 
 
 @each_always_writable_kind
-def test_a_fallback_learns_of_a_concurrent_put_from_a_hint(conflicts: str) -> None:
+def test_a_put_has_an_unknown_outcome_if_a_fallbacks_hint_holds_an_increment_that_overtook_it(conflicts: str) -> None:
     cluster, answers = SlowLinks(conflicts), []
     first, third, fallback = cluster.first, third_replica_of(cluster), cluster.fallback
     cluster.kill(cluster.second)
@@ -343,7 +343,7 @@ def test_an_increment_that_overtakes_a_delete_is_kept_if_the_delete_missed_only_
     assert agreed_reply(cluster, "GET @") == b"1"
 
 
-def test_an_increment_that_has_read_the_put_survives() -> None:
+def test_an_increment_that_has_read_an_unfinished_put_survives_when_that_put_reaches_a_fallback() -> None:
     cluster, answers = SlowLinks("siblings"), []
     first, third, fallback = cluster.first, third_replica_of(cluster), cluster.fallback
     cluster.kill(cluster.second)
@@ -429,7 +429,9 @@ HIDDEN_WRITES = {
 
 @pytest.mark.extended
 @each_always_writable_kind
-def test_the_reply_to_a_racing_put_agrees_with_the_stored_value(conflicts: str) -> None:
+def test_the_reply_to_a_collection_write_matches_the_stored_value_if_its_coordinator_missed_a_put(
+    conflicts: str,
+) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     for key, (write, hidden, reply, read, value) in enumerate(HIDDEN_WRITES.values()):
         context = cluster.call(cluster.first, on_numbered_key(key, f"{write}; KV.GET @"))[0].decode()

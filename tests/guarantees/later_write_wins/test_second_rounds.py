@@ -41,7 +41,7 @@ def with_a_missed_put(ahead_ms: float) -> SmallCluster:
 
 
 @pytest.mark.parametrize("new", [None, b"new"])
-def test_a_write_that_read_a_puts_first_round_also_replaces_its_second_round(new: bytes | None) -> None:
+def test_a_write_that_read_the_first_round_of_a_put_also_replaces_that_puts_second_round(new: bytes | None) -> None:
     cluster = with_a_missed_put(ahead_ms=50)
     cluster.delay_ms.update({1: 30, 3: 1})
     put: list[Any] = []
@@ -174,7 +174,7 @@ def stored_siblings(cluster: SlowLinks, node: int) -> list[Sibling]:
     return record_at(cluster, node, b"{k}").siblings
 
 
-def test_a_retried_put_does_not_undo_an_append_that_raced_with_its_second_round() -> None:
+def test_retrying_a_put_does_not_undo_an_append_that_raced_with_the_second_round_of_that_put() -> None:
     cluster = SlowLinks("siblings")
     setter = race_with_append(cluster)
     cluster.call(setter, "KV.PUT b:{k} v OP 7")
@@ -344,7 +344,7 @@ def test_a_retried_delete_keeps_a_write_that_has_read_its_first_attempt(conflict
 
 
 @each_always_writable_kind
-def test_the_second_round_of_a_put_keeps_an_increment_made_on_its_retry(conflicts: str) -> None:
+def test_the_second_round_of_a_put_keeps_an_increment_that_built_on_a_retry_of_that_put(conflicts: str) -> None:
     cluster, (editor, other, setter) = cluster_with_held_links(conflicts)
     first = cluster.begin(setter, "KV.PUT b:{k} 100 OP 7")
     retry = cluster.begin(other, "KV.PUT b:{k} 100 OP 7 MARKED")
@@ -359,7 +359,7 @@ def test_the_second_round_of_a_put_keeps_an_increment_made_on_its_retry(conflict
 
 
 @pytest.mark.parametrize("order", [1, -1])
-def test_a_retried_put_survives_a_race_between_an_increment_and_its_second_round(order: int) -> None:
+def test_an_increment_builds_on_a_retried_put_even_if_it_races_with_that_puts_second_round(order: int) -> None:
     cluster, (editor, *others) = cluster_with_held_links("siblings")
     first, second = others[::order]
     retry = cluster.begin(second, "KV.PUT b:{k} 100 OP 7 MARKED")
@@ -413,7 +413,7 @@ def test_the_list_of_replaced_operation_ids_has_room_for_both_retried_writes_and
     assert latest_of(read) == read[-ENDED_MAX:]
 
 
-def test_the_second_round_of_a_put_keeps_an_increment_of_the_puts_value() -> None:
+def test_the_second_round_of_a_put_keeps_an_increment_that_built_on_that_put() -> None:
     cluster, (editor, other, setter) = cluster_with_held_links("siblings")
     cluster.shorten_retry_interval(editor)
     cluster.begin(other, "SET b:{k} 7")

@@ -56,7 +56,7 @@ def in_an_hour(cluster: SmallCluster) -> int:
 @pytest.mark.extended
 @each_always_writable_kind
 @pytest.mark.parametrize("expiring", ["the coordinator", "another replica", "a node without a replica"])
-def test_a_put_that_races_with_a_ttl_change_survives(conflicts: str, expiring: str) -> None:
+def test_a_ttl_change_never_undoes_a_concurrent_put(conflicts: str, expiring: str) -> None:
     for moment_ms in RACE_DELAYS_MS:
         cluster = SmallCluster(5, defaults=BucketProperties(n=3, r=2, w=2, conflicts=conflicts))
         write_replicas, others = cluster.preference_list(b"k")
@@ -101,7 +101,7 @@ def test_a_ttl_change_expires_both_stored_attempts_of_a_retried_write() -> None:
     assert values_and_expiries(cluster, 1) == values_and_expiries(cluster, 3) == []
 
 
-def test_a_key_without_a_value_has_no_ttl() -> None:
+def test_setting_a_ttl_on_a_missing_or_deleted_key_changes_nothing() -> None:
     cluster = SmallCluster()
     assert change_expiry(cluster, 1, in_an_hour(cluster)).siblings == []
     put = cluster.put(1, b"k", b"v")
@@ -221,7 +221,7 @@ def test_the_tests_catch_a_merge_that_restores_a_discarded_ttl() -> None:
         ("SET b:k 1; EXPIRE b:k 900; PERSIST b:k", "EXPIRE b:k 300", "PERSIST b:k", True, -1),
     ],
 )
-def test_the_later_ttl_change_wins_whichever_command_makes_it(
+def test_the_later_of_two_ttl_changes_wins_whichever_command_makes_it(
     created: str, earlier: str, later: str, at_replica: bool, ttl_s: int
 ) -> None:
     assert race_ttl_changes("siblings", created, earlier, "DEL b:k", later, at_replica) == ttl_s
@@ -266,7 +266,8 @@ def test_a_longer_ttl_beats_a_concurrent_append_with_a_shorter_ttl() -> None:
 
 
 def reply_when_interrupted(cluster: RedisCluster, command: str, between: str, key: int = 0) -> tuple[Any, int]:
-    """The reply to `command` if `between` comes after its read, and then the key's lifetime in hundreds of seconds."""
+    """Run `between` between the read and the write of `command`. Returns the reply to `command`, and the key's TTL
+    rounded to 100 seconds."""
     coordinator, held = cluster.nodes[cluster.second].coordinator, []
     put = coordinator.put
     coordinator.put = lambda *arguments: held.append(arguments)

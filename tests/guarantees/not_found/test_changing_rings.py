@@ -46,7 +46,7 @@ def operator_node(deaf: tuple[int, ...]) -> int:
 
 
 def is_plan_blocked(cluster: MembershipCluster, deaf: tuple[int, ...]) -> bool:
-    """Return whether two changing replicas of some partition receive no messages, which blocks the plan for all
+    """Return whether two replicas of a moving partition receive no messages, which blocks the plan for all
     nodes."""
     before = PreferenceLists(cluster.ring)
     replicas = [before.replicas(partition, 3) for partition in range(cluster.ring.partitions)]
@@ -204,7 +204,7 @@ def write_all(cluster: MembershipCluster, node: int, prefix: bytes) -> dict[byte
 
 
 def count_reads(cluster: MembershipCluster, node: int, written: dict[bytes, Any], prefix: bytes) -> int:
-    """Count the answered reads. Each must return every acknowledged write, or know that it was replaced."""
+    """Count the answered reads. The context of each must cover the acknowledged write of its key."""
     answers: dict[bytes, Any] = {}
     keys = [key for key, answer in written.items() if isinstance(answer, PutResult)]
     for key in keys:
@@ -311,7 +311,7 @@ def test_changing_a_large_bucket_replies_quickly_with_the_pending_properties() -
     configure_bucket(cluster, n="1")
     for key in RAISED_KEYS:
         assert isinstance(cluster.put(1, key, b"old"), PutResult)
-    cluster.muted.add(3)  # Enough data to make the change take a while.
+    cluster.muted.add(3)  # Slows the change down, as a large bucket would.
     done = cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"n": "3"}, reply))
     assert isinstance(done, Admin)
     assert (done.document["n"], done.document["becomes"]) == (1, {"n": 3, "r": 2, "w": 2})

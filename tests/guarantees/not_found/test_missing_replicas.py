@@ -77,7 +77,7 @@ def test_a_not_found_reply_needs_answers_from_r_replicas(down: int) -> None:
 
 
 def test_a_key_stays_unavailable_if_only_fallbacks_hold_its_delete() -> None:
-    """The delete's coordinator may not have seen the value that it should delete."""
+    """The delete's coordinator may have missed the value, so a read cannot conclude that the key is absent."""
     cluster, _, fallbacks = with_replicas_down(3)
     assert isinstance(cluster.delete(fallbacks[0], KEY, EMPTY_CONTEXT), PutResult)
     for number in fallbacks:
@@ -160,7 +160,7 @@ def test_a_value_written_while_its_replicas_were_down_is_found_and_can_be_delete
 
 
 @pytest.mark.slow
-def test_a_range_includes_writes_that_recently_returned_replicas_have_missed() -> None:
+def test_a_range_read_includes_writes_that_recently_returned_replicas_have_missed() -> None:
     """Unlike a get, a range cannot ask fallbacks, so it fails until two replicas are ready."""
     cluster, keys = _restart_two_replicas(b"{k%d}")
     answers = [cluster.call(partial(cluster.nodes[2].keys, KeysRequest(b"b", key))) for key in keys]
@@ -217,7 +217,7 @@ def test_a_strict_bucket_fails_a_request_if_no_reachable_replica_has_the_acknowl
 
 @pytest.mark.extended
 def test_a_returning_sole_replica_does_not_report_a_key_written_in_its_absence_as_not_found() -> None:
-    """There is no other replica to read from, so the value is briefly unavailable, and not absent."""
+    """There is no other replica to read from, so a read may fail briefly, but must not report the key as absent."""
     cluster = SmallCluster(size=5, anti_entropy=True)
     configure_bucket(cluster, n="1")
     cluster.world.run(500)

@@ -46,7 +46,9 @@ def _heal_and_read(cluster: SmallCluster, key: bytes) -> list[bytes]:
         ("up dead dead up silent", {"w": 3}, "unknown", [b"v"]),
     ],
 )
-def test_a_failed_put_has_an_unknown_outcome_exactly_if_it_was_stored(states: str, options, kind: str, left) -> None:
+def test_a_failed_put_reports_unknown_if_it_was_stored_and_unavailable_if_it_was_not(
+    states: str, options, kind: str, left
+) -> None:
     cluster = SmallCluster(size=len(states.split()))
     write_replicas, fallbacks = cluster.preference_list(b"k")
     faults = {
@@ -198,7 +200,7 @@ def test_an_edit_during_a_bucket_conversion_is_unavailable_and_changes_nothing(
 ) -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, "SET b:k 1")
-    # The bucket's properties as they were when the command began.
+    # Make the command act as if the bucket still had `conflicts=none`, as it did when the command began.
     monkeypatch.setattr(DataSession, "is_register", lambda self, key: True)
     monkeypatch.setattr(DataSession, "spans", lambda self, keys: True)
     for node in (cluster.first, cluster.fallback):
@@ -257,7 +259,7 @@ def test_commands_after_a_refused_select_do_not_run_in_the_old_database() -> Non
     assert replies[2:] == ["OK", "None"]
 
 
-def test_replies_stay_in_order_for_a_client_that_does_not_read_them() -> None:
+def test_a_command_sent_after_client_reply_off_runs_and_gets_no_reply() -> None:
     session = Session()
     replies = send_pipeline(session, ("CLIENT", "REPLY", "OFF"), ("SET", "k", "v"), ("CLIENT", "REPLY", "ON"))
     assert replies == ["OK"] and len(session.store.requests) == 1

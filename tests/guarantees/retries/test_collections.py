@@ -33,7 +33,7 @@ JSON_BY_TYPE = {
 
 
 def send_attempt(cluster: RedisCluster, kind: str, age_ms: int = 0, options: str = "", document: str = "") -> Any:
-    """Send the first attempt, or a retry with this age."""
+    """Send the first attempt of a collection put. With `age_ms`, send a retry of that age instead."""
     limit = f"TIMEOUT 1000@{cluster.world.now_ms:.0f}:{min(1_000_000, 1001 + age_ms // 100)}" if age_ms else ""
     line = (
         f"KV.PUT b:k {document or JSON_BY_TYPE[kind]} TYPE application/vnd.quorate.{kind}+json OP 7 {options} {limit}"
@@ -74,7 +74,7 @@ def test_a_retried_collection_write_keeps_later_writes(conflicts: str, kind: str
 
 
 @each_bucket_kind
-def test_an_immediate_retry_is_not_applied_twice(conflicts: str) -> None:
+def test_an_immediate_retry_of_a_collection_put_does_not_restore_a_member_removed_since(conflicts: str) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")
     send_attempt(cluster, "set")
     assert cluster.call(cluster.second, "SREM b:k f") == 1
@@ -98,7 +98,7 @@ def test_a_retried_collection_put_succeeds_if_the_key_already_holds_its_value(
 
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
 @pytest.mark.parametrize("earlier", ["PING", f"HSET b:k old 1; wait {CLOCK_SKEW_MAX_MS + 4_000}; PING"])
-def test_a_retry_is_applied_if_the_first_attempt_never_arrived(conflicts: str, earlier: str) -> None:
+def test_a_retried_collection_put_is_applied_if_its_first_attempt_never_arrived(conflicts: str, earlier: str) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")
     cluster.call(cluster.second, earlier)
     assert OUTCOME_FORGOTTEN_ERROR in str(send_attempt(cluster, "hash", GRACE_DEFAULT_MS + 100_000_000))
@@ -227,7 +227,7 @@ def test_a_retried_put_keeps_a_later_increment(conflicts):
 
 @each_always_writable_kind
 @small_and_paged
-def test_a_retry_keeps_members_that_arrive_after_its_read(conflicts, counters):
+def test_a_retried_delete_keeps_members_that_reach_its_coordinator_after_it_has_read_the_key(conflicts, counters):
     cluster = cluster_of(conflicts, 3, fanout=4)
     first, _, third = cluster.preference_list(b"k")[0]
     assert isinstance(put_at_coordinator(cluster, third, DELETE_REQUEST), PutResult)
@@ -244,7 +244,9 @@ def test_a_retry_keeps_members_that_arrive_after_its_read(conflicts, counters):
 @each_always_writable_kind
 @small_and_paged
 @marked_and_unmarked_retry
-def test_a_retried_put_is_not_acknowledged_while_older_members_remain(conflicts, counters, retry):
+def test_a_retried_delete_is_not_acknowledged_while_members_that_its_first_attempt_missed_remain(
+    conflicts, counters, retry
+):
     cluster = cluster_of(conflicts, 3, fanout=4)
     first, _, third = cluster.preference_list(b"k")[0]
     increment_scores(cluster, first, range(counters), 5)

@@ -82,7 +82,7 @@ def test_the_tests_catch_a_first_attempt_that_survives_its_replaced_retry() -> N
         test_a_write_that_replaces_a_retried_write_replaces_all_its_attempts(b"two", 1)
 
 
-def test_a_late_retry_does_not_bring_a_deleted_value_back() -> None:
+def test_retrying_a_put_after_its_value_was_deleted_does_not_bring_the_value_back() -> None:
     cluster = SmallCluster()
     written = cluster.put(1, b"k", b"one", operation=OPERATION)
     assert isinstance(written, PutResult)
@@ -103,7 +103,9 @@ def test_the_operation_id_of_a_deleted_write_cannot_be_reused_for_another_write(
 
 
 @pytest.mark.parametrize("later", [None, b"two"])
-def test_a_coordinator_that_missed_a_retry_does_not_revive_its_replaced_first_attempt(later: bytes | None) -> None:
+def test_a_write_replaces_all_attempts_of_a_retried_put_even_if_its_coordinator_missed_the_retry(
+    later: bytes | None,
+) -> None:
     cluster = SmallCluster(5)
     (first, second, third), (fallback, other) = cluster.preference_list(b"k")
     cluster.delay_ms[third] = 50
@@ -131,7 +133,9 @@ def test_a_coordinator_that_missed_a_retry_does_not_revive_its_replaced_first_at
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("later", [None, b"two"])
-def test_a_late_first_attempt_does_not_undo_writes_made_after_its_retry(later: bytes | None) -> None:
+def test_the_delayed_first_attempt_of_a_put_does_not_undo_writes_made_after_that_put_was_retried(
+    later: bytes | None,
+) -> None:
     """The put learns of the later write in its first round, and must not replace that write in its second."""
     cluster = SmallCluster()
     cluster.put(1, b"k", b"before", w=3)
@@ -146,7 +150,9 @@ def test_a_late_first_attempt_does_not_undo_writes_made_after_its_retry(later: b
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("later", [None, b"two"])
-def test_a_write_with_the_context_of_a_delete_also_replaces_a_delayed_first_attempt(later: bytes | None) -> None:
+def test_a_write_with_the_context_of_a_delete_also_replaces_a_delayed_attempt_of_the_deleted_put(
+    later: bytes | None,
+) -> None:
     """The next writer passes the context to a node that holds the first attempt, and has not received the delete."""
     cluster = retried_elsewhere()
     deleted = cluster.delete(1, b"k", None)
@@ -202,7 +208,7 @@ def count_listed_operations(cluster: RedisCluster) -> int:
         ("wait 120000; SET b:{k} new PX 10", ()),
     ],
 )
-def test_a_first_attempt_does_not_return_after_its_retry_was_overwritten(
+def test_the_first_attempt_of_a_put_does_not_reappear_after_the_retry_of_that_put_was_overwritten(
     conflicts: str, lines: str, left: tuple[bytes, ...]
 ) -> None:
     cluster = after_a_failure(conflicts)
@@ -235,7 +241,7 @@ def test_a_write_with_a_context_is_refused_if_its_node_cannot_look_up_replaced_r
 
 
 @pytest.mark.extended
-def test_a_first_attempt_stays_replaced_however_long_a_fallback_holds_it() -> None:
+def test_a_retried_put_stays_deleted_however_long_a_fallback_holds_its_first_attempt() -> None:
     cluster = tagged_cluster()
     isolate(cluster, cluster.fallback)
     cluster.world.run(2_000)
@@ -289,7 +295,7 @@ def put_with_an_id(value: bytes) -> Command:
     [(delete_command(b"b", "k", operation_id(), None, None, False), []), (put_with_an_id(b"new"), [b"new"])],
 )
 @each_always_writable_kind
-def test_a_node_does_not_start_an_attempt_that_its_client_has_abandoned(
+def test_a_node_does_not_start_a_put_whose_client_has_already_given_up_waiting(
     conflicts: str, later: Command, left: list[bytes]
 ) -> None:
     cluster = SmallCluster()
@@ -342,7 +348,7 @@ def test_deleted_keys_stay_deleted_when_a_paused_node_resumes(shared_cluster: Re
     asyncio.run(main())
 
 
-# --- A repeat of a write that was done is not reported as refused.
+# --- The retry of a write that succeeded is never reported as refused.
 
 
 @pytest.mark.parametrize("conflicts", KINDS)
@@ -397,7 +403,9 @@ def heal(cluster: MembershipCluster) -> None:
 
 @each_single_value_kind
 @ORDERS
-def test_a_late_attempt_does_not_replace_the_value_that_reads_return(conflicts: str, nodes: tuple[int, ...]) -> None:
+def test_a_bucket_conversion_keeps_the_latest_value_rather_than_a_late_retry_of_an_earlier_put(
+    conflicts: str, nodes: tuple[int, ...]
+) -> None:
     cluster = three_isolated_nodes()
     put_alone(cluster, nodes[0], b"retried", operation=7)
     put_alone(cluster, nodes[1], b"latest")
@@ -410,7 +418,9 @@ def test_a_late_attempt_does_not_replace_the_value_that_reads_return(conflicts: 
 
 @each_single_value_kind
 @ORDERS
-def test_a_late_attempt_does_not_bring_back_a_removed_ttl(conflicts: str, nodes: tuple[int, ...]) -> None:
+def test_a_bucket_conversion_does_not_bring_back_a_removed_ttl_from_a_late_retry_of_the_put(
+    conflicts: str, nodes: tuple[int, ...]
+) -> None:
     cluster = converted_cluster()
     cluster.isolate(nodes[0])
     put_alone(cluster, nodes[1], b"v", operation=7, ttl_ms=20_000)
@@ -431,7 +441,7 @@ def delay_second_round(cluster: MembershipCluster, late: int) -> None:
     """Hold back the messages from which node `late` would learn of a concurrent write, or of the merged record."""
 
     def settles(message: PeerMessage) -> bool:
-        """True if the message changes the record without a new event."""
+        """True if the message changes the record of node `late` without adding a version."""
         if not isinstance(message, Write):
             return False
         old, new = stored_record(cluster, late), decode_record(message.body)
@@ -447,7 +457,7 @@ def delay_second_round(cluster: MembershipCluster, late: int) -> None:
 @each_single_value_kind
 @ORDERS
 @pytest.mark.parametrize("between", [False, True], ids=["alone", "beside another value"])
-def test_a_retried_put_survives_a_race_between_an_edit_and_its_second_round(
+def test_a_retried_put_survives_if_its_second_round_races_with_a_bucket_conversion(
     conflicts: str, nodes: tuple[int, ...], between: bool
 ) -> None:
     cluster, (first, late, other), replies = MembershipCluster(3), nodes, list[Any]()

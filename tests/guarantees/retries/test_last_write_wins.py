@@ -55,7 +55,9 @@ def after_a_lost_retry() -> RedisCluster:
         ("DEL b:{k}; SADD b:{k} a; DEL b:{k}", ()),
     ],
 )
-def test_a_later_write_also_replaces_the_first_attempt_of_a_retried_write(lines: str, left: tuple[bytes, ...]) -> None:
+def test_a_later_write_also_replaces_the_first_attempt_of_a_put_whose_retry_lost_by_timestamp(
+    lines: str, left: tuple[bytes, ...]
+) -> None:
     cluster = after_a_lost_retry()
     assert cluster.values(cluster.second, KEY) == [b"7"]
     assert not isinstance(cluster.call(cluster.second, lines.replace("@", read_token(cluster))), Exception)
@@ -121,7 +123,7 @@ def test_a_quickly_retried_put_replaces_an_older_value_that_has_a_later_timestam
     assert values_after_healing(cluster) == {(b"new",)}
 
 
-def test_a_late_retry_of_a_put_that_lost_by_timestamp_is_unknown_and_not_applied() -> None:
+def test_a_late_retry_of_a_put_that_lost_by_timestamp_is_not_applied_and_reports_an_unknown_outcome() -> None:
     cluster = after_a_lost_race()
     cluster.world.run(30_000)
     retried = cluster.put(third_replica_of(cluster), KEY, b"new", operation=25, repeated=True, age_ms=31_500)

@@ -113,7 +113,7 @@ def test_a_late_retry_does_not_revive_a_replaced_value(conflicts: str, side: str
 
 
 @pytest.mark.sources
-def test_the_planted_bug_of_not_storing_replaced_operation_ids_is_caught() -> None:
+def test_the_tests_catch_nodes_that_do_not_store_the_operation_ids_of_replaced_writes() -> None:
     with caught("nodes-store-no-endings"):
         test_a_late_retry_does_not_revive_a_replaced_value("siblings", "replica")
 
@@ -180,7 +180,7 @@ def test_one_write_can_replace_more_siblings_than_its_list_of_operation_ids_hold
 
 
 @pytest.mark.parametrize(("conflicts", "values"), [("siblings", (b"new", b"old")), ("lww", (b"old",))])
-def test_a_retry_is_kept_if_its_first_attempt_never_arrived(conflicts: str, values: tuple[bytes, ...]) -> None:
+def test_a_retried_put_is_kept_if_its_first_attempt_never_arrived(conflicts: str, values: tuple[bytes, ...]) -> None:
     cluster, near, far = partitioned(conflicts)
     cluster.put(near[0], KEY, b"other", operation=PUT + 1)
     assert isinstance(retry(cluster, far[0]), PutResult)
@@ -273,7 +273,7 @@ def race_with_second_round(cluster: SlowLinks, line: str, writes: int) -> list[l
 
 
 @pytest.mark.parametrize("line", PUT_COMMANDS)
-def test_a_late_second_round_does_not_revive_a_replaced_value(line: str) -> None:
+def test_the_late_second_round_of_a_put_does_not_revive_that_puts_replaced_value(line: str) -> None:
     assert race_with_second_round(SlowLinks("siblings"), line, WRITES) == [[b"new"]] * 4
 
 
@@ -286,7 +286,7 @@ def test_a_replaced_put_stays_replaced_even_if_the_keys_list_of_operation_ids_is
 
 
 @pytest.mark.parametrize("line", PUT_COMMANDS)
-def test_a_second_round_does_not_overwrite_the_writes_that_replaced_its_value(line: str) -> None:
+def test_the_second_round_of_a_put_does_not_overwrite_later_writes_that_replaced_that_put(line: str) -> None:
     cluster = SlowLinks("lww")
     (editor, other, setter), (fallback,) = cluster.preference_list(KEY)
     cluster.held = {link: [] for node in (editor, other, fallback) for link in ((setter, node), (node, setter))}
@@ -314,7 +314,7 @@ def test_a_late_retry_stays_hidden_even_if_the_write_that_replaced_it_loses_by_t
     assert values_after_heal(cluster) == {(b"new",)}
 
 
-def test_a_retry_is_checked_with_peers_once_and_not_again_for_each_increment() -> None:
+def test_a_node_asks_peers_only_once_whether_a_retried_put_was_replaced_and_not_at_each_increment() -> None:
     cluster, near, far = partitioned("lww")
     cluster.put(near[0], KEY, b"other", operation=PUT + 1)
     cluster.put(far[0], KEY, b"5", operation=PUT, repeated=True, age_ms=5)
@@ -326,7 +326,7 @@ def test_a_retry_is_checked_with_peers_once_and_not_again_for_each_increment() -
 
 
 @pytest.mark.usefixtures("no_background")
-def test_a_node_that_cannot_store_the_result_of_a_retry_check_asks_again() -> None:
+def test_a_late_retry_stays_hidden_even_if_the_node_cannot_store_the_result_of_checking_it() -> None:
     cluster, _, far = partitioned_with_replaced_put("lww", "fallbacks")
     cluster.heal()
     cluster.world.run(5_000)
@@ -459,6 +459,6 @@ class RandomHistory:
 @pytest.mark.parametrize("seed", [*range(12), 329])
 @pytest.mark.parametrize("blind", [False, True])
 @each_always_writable_kind
-def test_no_random_history_revives_or_loses_a_value(conflicts: str, blind: bool, seed: int) -> None:
+def test_random_partitions_and_retries_neither_revive_nor_lose_a_value(conflicts: str, blind: bool, seed: int) -> None:
     history = RandomHistory(seed, conflicts, blind)
     assert not history.faults(7 if seed < 12 else 12), history.log

@@ -65,7 +65,7 @@ def fill(cluster: RedisCluster, conflicts: str, then: str) -> dict[str, str]:
 @pytest.mark.extended
 @each_bucket_kind
 @pytest.mark.parametrize("held", ["PING", "SET @ old EX 7000", "SADD @ old; EXPIRE @ 7000", "HSET @ f 1; PERSIST @"])
-def test_writes_to_an_imported_key_renew_the_ttl_of_the_new_bucket(
+def test_a_write_to_an_imported_key_resets_its_ttl_to_that_of_the_target_bucket(
     tmp_path, monkeypatch, conflicts: str, held: str
 ) -> None:
     cluster = import_cluster(monkeypatch, conflicts)

@@ -64,7 +64,7 @@ def test_a_delete_at_another_coordinator_removes_all_acknowledged_import_parts(c
 
 @pytest.mark.extended
 @each_always_writable_kind
-def test_an_imported_part_that_races_with_a_delete_reports_the_delete(conflicts: str) -> None:
+def test_kv_putpart_reports_an_unknown_outcome_if_a_concurrent_delete_removes_the_earlier_parts(conflicts: str) -> None:
     cluster, left = tagged_cluster(f"conflicts={conflicts}"), set[int]()
     for delay_ms in range(14):
         key = f"b:{{k}}{delay_ms}"
@@ -90,7 +90,7 @@ def test_no_part_is_imported_after_a_delete_on_the_other_side_of_a_partition(con
 
 @pytest.mark.extended
 @each_bucket_kind
-def test_an_imported_part_does_not_undo_an_expire(conflicts: str) -> None:
+def test_importing_a_part_of_a_collection_does_not_undo_a_concurrent_expire(conflicts: str) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     for delay_ms in range(8):
         key = f"b:{{k}}{delay_ms}"
@@ -140,7 +140,7 @@ def test_clients_may_remove_members_of_a_collection_that_is_still_being_imported
     assert cluster.call(cluster.second, f"SPOP b:k 199; {part}") == b"OK" and cluster.call(1, "SCARD b:k") == 201
 
 
-def test_an_imported_part_needs_the_context_of_its_own_key() -> None:
+def test_kv_putpart_refuses_a_context_that_is_not_from_the_first_part_of_its_key() -> None:
     cluster = tagged_cluster()
     absent = cluster.context()
     part, other = put_first_part(cluster, "b:k")[0], put_first_part(cluster, "b:other")[1].split()[-1]
@@ -150,7 +150,7 @@ def test_an_imported_part_needs_the_context_of_its_own_key() -> None:
 
 @pytest.mark.parametrize(("conflicts", "kind"), [one for one in EVERY_TYPE if one[0] == "none"])
 @pytest.mark.parametrize("members", [20, 300])
-def test_an_imported_part_in_multi_is_reported_as_unchecked_unless_the_leader_runs_it(
+def test_kv_putpart_in_multi_replies_unchecked_unless_the_leader_runs_the_transaction(
     conflicts: str, kind: str, members: int
 ) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")

@@ -160,7 +160,7 @@ def test_later_import_parts_do_not_revive_a_deleted_collection(
     assert execute(cluster, "SMEMBERS c:k") == members
 
 
-def test_no_part_of_a_collection_is_imported_after_a_rejected_one(tmp_path, monkeypatch) -> None:
+def test_an_import_rejects_all_remaining_parts_of_a_collection_once_one_part_is_rejected(tmp_path, monkeypatch) -> None:
     cluster = import_cluster(monkeypatch, "siblings")
     body = export_of_parts(0).replace(b'[\\"3\\"]', b"{")
     interrupt_import(cluster, tmp_path, body, 2, 0)
@@ -212,7 +212,9 @@ def test_a_collection_is_not_imported_at_all_if_its_first_part_is_rejected(tmp_p
     assert execute(cluster, "EXISTS c:k") == 0
 
 
-def test_the_parts_of_a_rejected_row_are_not_added_to_an_earlier_row(tmp_path, monkeypatch) -> None:
+def test_the_later_parts_of_a_rejected_collection_are_not_added_to_an_earlier_import_of_the_key(
+    tmp_path, monkeypatch
+) -> None:
     cluster = import_cluster(monkeypatch, "siblings")
     earlier = write_line(b"k", [Value(b'["earlier"]', MEDIA_TYPES[SET], 0)])
     assert run_import(cluster, tmp_path, earlier + export_of_parts(0).replace(b'[\\"0\\"]', b"{")) == MEMBERS

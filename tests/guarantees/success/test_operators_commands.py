@@ -19,7 +19,7 @@ from tests.unit.membership_cluster import KEYS, MembershipCluster
 
 
 def with_single_copies() -> MembershipCluster:
-    """Five members, a bucket whose keys have one replica each, and n2 is dead."""
+    """Return a cluster of five members with a bucket that has n=1. The member n2 is dead."""
     cluster = MembershipCluster(5)
     cluster.stock()
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"one", {"n": "1", "r": "1", "w": "1"}, reply))
@@ -73,8 +73,10 @@ def test_a_plan_blocked_by_a_dead_member_names_it_and_suggests_a_command_that_wo
     ],
     ids=lambda change: f"{change.kind} {change.node} {change.stopped}",
 )
-def test_a_plan_that_cannot_finish_is_reported_before_it_starts(change: MembershipChange, single_copies: bool) -> None:
-    """Aborting the plan would waste the joining node, which cannot join a second time."""
+def test_the_preview_of_a_membership_plan_predicts_whether_a_dead_member_will_block_it(
+    change: MembershipChange, single_copies: bool
+) -> None:
+    """The operator needs the warning before the plan starts, because a node whose join is aborted cannot join again."""
     cluster = with_single_copies() if single_copies else MembershipCluster(5)
     if not single_copies:
         cluster.kill(2)
@@ -143,8 +145,8 @@ def test_a_plan_that_waits_for_a_dead_leaving_member_says_how_long_it_will_wait(
 
 
 @pytest.mark.extended
-def test_a_plan_that_cannot_finish_can_still_be_aborted() -> None:
-    """With r=1, a dead member that returns with the old ring could answer a read, so it must miss no write."""
+def test_a_quorum_change_that_a_dead_member_blocks_can_be_aborted() -> None:
+    """The change waits for the dead member: with r=1, that member could return and answer a read under the old ring."""
     cluster = MembershipCluster(4)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"one", {"n": "3", "r": "1", "w": "3"}, reply))
     cluster.until_steady()
@@ -170,7 +172,7 @@ def two_nodes_with_one_lost() -> MembershipCluster:
     return cluster
 
 
-def test_without_a_majority_commands_give_advice_immediately() -> None:
+def test_operator_commands_fail_promptly_and_suggest_force_if_there_is_no_majority() -> None:
     cluster = two_nodes_with_one_lost()
     node, leave = cluster.nodes[1], MembershipChange("leave", "n2", stopped=True)
     for command in (

@@ -79,7 +79,7 @@ class RandomRaces:
         cluster.send_on_link(sender, target, message)
 
     def run_clients(self, *clients: list[str]) -> list[Call]:
-        """Each client sends its commands one after the other, to random nodes."""
+        """Run clients concurrently, and return their calls. Each sends its commands in sequence, to random nodes."""
         calls: list[Call] = []
         waiting: list[tuple[Call, Session, list[str]]] = []
 

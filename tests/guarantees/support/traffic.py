@@ -55,14 +55,14 @@ class Traffic:
         self.cluster = cluster
         self.keys = list(keys)
         self.acknowledged: dict[bytes, bytes] = {}
-        """Value → key."""
+        """Maps each acknowledged value to its key."""
         self.failures: list[Failure] = []
         self.answered = 0
         """The number of requests that were answered."""
         self._replaced_by: dict[bytes, list[bytes]] = {}
         """Maps a value to the values of the writes that had seen it, except refused writes."""
         self._newest_values_by_key: dict[bytes, dict[bytes, bool]] = {}
-        """Key → acknowledged values that no acknowledged write is known to have replaced."""
+        """Maps a key to its acknowledged values that no acknowledged write is known to have replaced."""
         self._random = random.Random(seed)
         self._write_count = 0
         self._stopped = False

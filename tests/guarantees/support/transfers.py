@@ -19,7 +19,7 @@ ACCEPT = Remedy(accept_partial_transactions=True)
 
 
 def bank_cluster(size: int = 6, regions: Sequence[str] = ("eu", "us"), **more: Any) -> MembershipCluster:
-    """The buckets `b`, `c` and `locks` have conflicts=none. Only `locks` is never part of a transaction."""
+    """Return a cluster whose buckets `b`, `c` and `locks` have conflicts=none. No transaction uses `locks`."""
     cluster = MembershipCluster(size, regions=regions, **more)
     cluster.world.run(2_000)
     for name in (b"b", b"c", b"locks"):

@@ -114,7 +114,7 @@ class Bank:
 
 @pytest.mark.parametrize("size, slow", [(3, 0), (3, 3), (5, 2)])
 @pytest.mark.extended
-def test_an_export_under_transfer_load_has_the_exact_total_and_no_client_fails(size: int, slow: int) -> None:
+def test_exported_balances_add_up_during_continuous_transfers_and_no_transfer_fails(size: int, slow: int) -> None:
     cluster = TransactionCluster(size)
     cluster.delay_ms[slow] = 6
     bank, seen = Bank(cluster, [1, 2, 3], size + slow), []
@@ -126,7 +126,7 @@ def test_an_export_under_transfer_load_has_the_exact_total_and_no_client_fails(s
 
 
 @pytest.mark.slow
-def test_an_export_has_the_exact_total_if_one_member_takes_its_snapshot_late() -> None:
+def test_exported_balances_add_up_even_if_one_member_takes_its_snapshot_late() -> None:
     cluster = TransactionCluster(5)
     transmit, bank = cluster.transmit, Bank(cluster, [1, 2, 3], 1)
 
@@ -140,7 +140,7 @@ def test_an_export_has_the_exact_total_if_one_member_takes_its_snapshot_late() -
     assert {sum(map(int, read_snapshot_values(cluster, 1).values())) for _ in range(3)} == {2_500} and not bank.errors
 
 
-def test_an_export_has_the_exact_total_while_a_member_joins() -> None:
+def test_exported_balances_add_up_while_a_member_joins() -> None:
     cluster = TransactionCluster()
     for key in ACCOUNT_KEYS:
         cluster.client(1).call("SET", key, 100)
@@ -158,10 +158,10 @@ def test_an_export_has_the_exact_total_while_a_member_joins() -> None:
 
 
 @pytest.mark.parametrize("action, moved", [(COMMIT, 0), (APPLY, 3)])
-def test_an_export_resolves_a_dead_coordinators_pending_writes_from_the_transactions_primary_key(
+def test_an_export_reads_the_primary_key_of_an_abandoned_transaction_to_resolve_its_pending_writes(
     action: int, moved: int
 ) -> None:
-    """The transaction's primary key is in another bucket than the intent."""
+    """The primary key, which records the transaction's outcome, is not in the exported bucket."""
     cluster = cluster_with_accounts()
     cluster.interrupt(1, action)
     number = open_snapshot(cluster, 2, "c")
@@ -210,7 +210,7 @@ def test_a_transaction_committed_on_one_replica_is_exported_whole_if_that_replic
     assert read_snapshot_values(cluster, node, number) == before == {b"x": b"97", b"y": b"103"}
 
 
-def test_an_export_snapshot_is_refused_if_a_member_can_still_commit_transactions() -> None:
+def test_an_export_snapshot_is_refused_if_one_member_could_not_pause_its_transactions() -> None:
     cluster = cluster_with_accounts()
     cluster.cut(1, 3)
     cluster.delay_ms[1] = 20
@@ -235,7 +235,7 @@ def test_an_export_snapshot_needs_a_majority_and_works_only_for_its_own_bucket()
         assert "too few replicas" in str(cluster.client(1).call("KV.SNAPSHOT", "b", *words))
 
 
-def test_an_emptied_replica_does_not_count_towards_a_snapshot_quorum() -> None:
+def test_a_replica_that_lost_its_disk_does_not_count_towards_the_quorum_of_an_export_snapshot() -> None:
     cluster = cluster_with_accounts()
     cluster.wipe(2)
     cluster.kill(3)
@@ -314,7 +314,7 @@ def test_transactions_stay_paused_for_an_export_when_a_concurrent_backup_ends() 
 
 
 @pytest.mark.slow
-def test_a_reader_cannot_keep_transactions_paused_by_asking_every_node() -> None:
+def test_a_client_cannot_keep_transactions_paused_by_opening_snapshots_on_every_node() -> None:
     cluster = cluster_with_accounts(7)
     cluster.delay_ms.update(dict.fromkeys(cluster.nodes, 10))
     taken, paused_ms = list[int](), 0
@@ -435,7 +435,9 @@ def parse_balances(lines: str) -> list[int]:
     return [int(json.loads(line)["value"]) for line in lines.splitlines()]
 
 
-def test_an_export_has_the_exact_total_on_stdout_and_in_a_file(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_an_export_during_transfers_has_balances_that_add_up_both_on_stdout_and_in_a_file(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     result = export_during_transfers(monkeypatch, {"conflicts": "none"})
     assert (sum(parse_balances(result.stdout)), result.stderr) == (200, "exported 2 keys\n")
     to_file = export_during_transfers(monkeypatch, {"conflicts": "none"}, str(tmp_path / "b.jsonl"), "--json")
@@ -455,5 +457,7 @@ def test_an_export_that_accepts_partial_transactions_takes_no_snapshot(monkeypat
 
 
 @pytest.mark.parametrize("properties", [{"conflicts": "lww"}, {"read_only": "true"}])
-def test_buckets_without_transactions_are_exported(monkeypatch: pytest.MonkeyPatch, properties: dict[str, str]) -> None:
+def test_an_export_also_works_for_last_write_wins_and_read_only_buckets(
+    monkeypatch: pytest.MonkeyPatch, properties: dict[str, str]
+) -> None:
     assert export_during_transfers(monkeypatch, properties).stderr == "exported 2 keys\n"

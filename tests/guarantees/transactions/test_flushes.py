@@ -114,7 +114,7 @@ def test_a_flush_also_deletes_a_key_that_is_being_renamed_from_bucket_to_bucket(
 
 
 @pytest.mark.usefixtures("both_ways")
-def test_a_flush_with_wildcards_spares_what_its_user_may_not_delete():
+def test_a_flush_by_a_user_with_wildcard_rights_spares_the_buckets_that_the_user_may_not_write():
     cluster = TransactionCluster()
     admin, flusher = cluster.client(1), client_with_rights(cluster, "app*", "redis-*")
     deleted, kept = ["app:k", "app*:k", "apple:k"], ["ap:k", "app-fixed:k", "redis-db-1:k", "k"]
@@ -124,7 +124,7 @@ def test_a_flush_with_wildcards_spares_what_its_user_may_not_delete():
     assert admin.call("MGET", *deleted, *kept) == [None] * len(deleted) + [b"1"] * len(kept)
     assert flusher.call("FLUSHALL") == b"OK"
     assert admin.call("MGET", *kept) == [b"1", b"1", None, b"1"]
-    assert isinstance(admin.call("KV.DROP", "a*:"), ReplyError)  # Only a flush takes wildcards.
+    assert isinstance(admin.call("KV.DROP", "a*:"), ReplyError)  # Unlike a flush, KV.DROP takes no wildcard.
 
 
 @pytest.mark.usefixtures("both_ways")
@@ -161,7 +161,7 @@ def test_flushing_one_database_does_not_affect_an_interrupted_transaction_in_ano
     assert client.call("MGET", *keys) == [b"new" if step == APPLY and "redis-db" in key else None for key in keys]
 
 
-def test_always_writable_buckets_are_flushed_too_while_a_node_is_down():
+def test_a_flush_empties_both_always_writable_and_conflicts_none_buckets_while_a_node_is_down():
     cluster = TransactionCluster()
     client = cluster.client(1)
     client.call("KV.BUCKET", "cache", "conflicts=lww")
@@ -194,7 +194,7 @@ WRITE_COMMANDS = [
 
 
 def replies_during_flushes(cluster):
-    """Clients of every node keep writing. Returns their replies."""
+    """Flush three times while clients of every node keep writing. Returns the replies to their writes."""
     clients = [(cluster.client(node), write) for node in cluster.nodes for write in WRITE_COMMANDS]
     flusher, replies = cluster.client(2), []
 
@@ -215,12 +215,12 @@ def replies_during_flushes(cluster):
 
 
 @pytest.mark.extended
-def test_a_flush_fails_no_write_that_is_under_way():
+def test_writes_that_run_concurrently_with_a_flush_get_no_error():
     assert not [reply for reply in replies_during_flushes(TransactionCluster()) if isinstance(reply, ReplyError)]
 
 
 @pytest.mark.extended
-def test_a_write_that_races_with_a_flush_gets_an_unknown_outcome_instead_of_hanging(monkeypatch):
+def test_a_write_that_races_with_a_flush_has_an_unknown_outcome_if_leaders_cannot_pause(monkeypatch):
     async def do_nothing(self, members):
         pass
 
@@ -262,7 +262,7 @@ def test_a_flush_also_deletes_a_write_that_arrives_after_it_has_listed_the_keys(
 
 
 @pytest.mark.extended
-def test_a_database_too_large_for_one_commit_is_flushed_too():
+def test_flushdb_empties_a_database_that_is_too_large_for_one_commit():
     client = TransactionCluster().client(1)
     client.call("MSET", *[word for at in range(flush.COMMITTED_KEYS_MAX + 1) for word in (f"b:{at}", 1)])
     assert client.call("FLUSHDB") == b"OK" and client.call("DBSIZE") == 0

@@ -183,7 +183,7 @@ def test_keys_blocked_by_lost_disks_stay_blocked_after_a_restart(restarted: Sequ
 
 
 @pytest.mark.slow
-def test_a_blocked_bucket_can_be_deleted_and_restored_immediately() -> None:
+def test_a_bucket_blocked_by_lost_disks_can_be_deleted_and_then_restored_from_a_backup() -> None:
     cluster = bank_cluster()
     backup = [(b"b", key, cluster.bodies(key)[0] or b"") for key in (b"x", b"y")]
     cluster_with_emptied_region(cluster=cluster)
@@ -255,7 +255,7 @@ def test_rolling_back_to_data_from_before_a_disk_loss_blocks_its_keys_again() ->
 
 
 @pytest.mark.slow
-def test_the_operator_can_accept_a_rollback_after_disks_were_lost() -> None:
+def test_a_bucket_can_be_rolled_back_after_a_disk_loss_once_the_operator_accepts_partial_transactions() -> None:
     cluster, _ = cluster_with_blocked_key()
     replace_keys(cluster)
     accept_partial_transactions(cluster, (1, 3))
@@ -280,7 +280,7 @@ def change_bucket(cluster: MembershipCluster, bucket: bytes, node: int = 2, **ch
 
 
 @pytest.mark.slow
-def test_a_bucket_blocked_by_lost_disks_keeps_its_replicas_and_its_kind() -> None:
+def test_changing_n_or_conflicts_is_refused_for_a_bucket_that_lost_disks_have_blocked() -> None:
     cluster, credited = cluster_with_blocked_key()
     for node in (1, 2):
         for changes in ({"n": "5"}, {"n": "1"}, {"conflicts": "lww"}):
@@ -345,7 +345,9 @@ def test_restored_keys_from_an_old_backup_are_treated_as_having_had_transactions
 
 @pytest.mark.slow
 @pytest.mark.parametrize("transaction", [True, False])
-def test_a_silent_member_of_another_region_is_assumed_to_have_taken_part_in_transactions(transaction: bool) -> None:
+def test_keys_on_lost_disks_stay_blocked_until_a_member_of_another_region_reports_its_transactions(
+    transaction: bool,
+) -> None:
     cluster = bank_cluster(7, ("eu",) * 6 + ("us",))
     for name, region in ((b"b", "eu"), (b"locks", "eu"), (b"c", "us")):
         set_bucket(cluster, name, regions=region)
@@ -406,7 +408,7 @@ def until_released(cluster: MembershipCluster) -> None:
 
 
 @pytest.mark.slow
-def test_disks_that_are_lost_one_after_the_other_need_no_operator() -> None:
+def test_a_cluster_recovers_without_an_operator_if_its_disks_are_lost_one_at_a_time() -> None:
     cluster = five_nodes_after_transfer()
     for number in (1, 3, 2):
         restart_with_empty_disks(cluster, [number])
@@ -440,7 +442,7 @@ def test_recovery_from_lost_disks_does_not_wait_for_a_member_of_another_region(s
 
 
 @pytest.mark.slow
-def test_two_lost_disks_need_no_operator_if_there_were_no_transactions() -> None:
+def test_a_cluster_without_transactions_recovers_from_two_lost_disks_without_an_operator() -> None:
     cluster = bank_cluster(5, ("",), anti_entropy=True)
     restart_with_empty_disks(cluster, (1, 3))
     assert nodes_marked_as_emptied(cluster) == [1, 3]
@@ -449,7 +451,7 @@ def test_two_lost_disks_need_no_operator_if_there_were_no_transactions() -> None
 
 
 @pytest.mark.slow
-def test_losing_two_of_five_replicas_loses_no_data() -> None:
+def test_a_bucket_with_five_replicas_loses_no_data_if_two_lose_their_disks() -> None:
     cluster = five_nodes_after_transfer()
     for name in (b"b", b"c", b"locks"):
         set_bucket(cluster, name, n="5")
@@ -470,7 +472,8 @@ def test_founders_and_new_nodes_are_not_marked_as_having_lost_their_disks() -> N
 
 @pytest.mark.slow
 def test_a_bucket_is_blocked_if_its_replicas_lose_their_disks_and_former_replicas_hold_some_keys() -> None:
-    """Former replicas drop their copies one by one after a move, and hand the rest to the emptied ones."""
+    """After a move, former replicas drop their keys one by one, so they can refill a new disk with half a
+    transaction."""
 
     def confirm_no_trees(cluster: SmallCluster, sender: int, target: int, message: PeerMessage) -> None:
         if isinstance(message, HoldsTreesAsk):  # Confirmed trees would let both keys be dropped together.
@@ -500,7 +503,7 @@ def test_a_bucket_is_blocked_if_its_replicas_lose_their_disks_and_former_replica
 
 
 @pytest.mark.slow
-def test_a_bucket_without_transactions_needs_no_operator_if_all_its_replicas_are_emptied() -> None:
+def test_a_bucket_without_transactions_unblocks_automatically_after_all_its_replicas_lose_their_disks() -> None:
     cluster = bank_cluster()
     set_bucket(cluster, b"locks", regions="eu")
     cluster.until_steady()

@@ -71,7 +71,7 @@ def test_force_can_delete_the_affected_bucket_and_a_backup_restores_it() -> None
 
 @pytest.mark.slow
 @pytest.mark.parametrize("names", [("b", "carts"), ("b", ""), ("b", "a:b")])
-def test_force_deletes_only_buckets_that_can_have_transactions(names: tuple[str, ...]) -> None:
+def test_force_refuses_to_delete_a_bucket_that_cannot_have_transactions(names: tuple[str, ...]) -> None:
     cluster = bank_cluster()
     tear_transfer(cluster)
     version = cluster.ring_now().version
@@ -175,7 +175,7 @@ def test_removing_a_stopped_region_is_refused_if_it_could_leave_half_a_transacti
 
 
 @pytest.mark.extended
-def test_replacing_the_only_replica_of_some_keys_is_refused() -> None:
+def test_replacing_a_stopped_member_is_refused_if_it_is_the_only_replica_of_keys_with_transactions() -> None:
     cluster = bank_cluster(3, ("",))
     set_bucket(cluster, b"b", n="1")
     cluster.until_steady()
@@ -198,7 +198,7 @@ def test_force_still_refuses_a_bucket_with_past_transactions_after_deletes_and_a
 
 
 @pytest.mark.extended
-def test_a_deleted_bucket_starts_without_transaction_markers() -> None:
+def test_past_transactions_do_not_block_force_once_their_bucket_is_deleted() -> None:
     cluster = bank_cluster()
     transfer(cluster)
     assert isinstance(cluster.call(lambda reply: cluster.nodes[1].delete_buckets([b"b"], reply)), Admin)
@@ -207,7 +207,7 @@ def test_a_deleted_bucket_starts_without_transaction_markers() -> None:
 
 
 @pytest.mark.extended
-def test_restored_records_keep_their_transaction_marker() -> None:
+def test_records_of_a_transaction_still_block_force_after_a_restore_into_another_bucket() -> None:
     cluster = bank_cluster()
     transfer(cluster)
     set_bucket(cluster, b"copy", conflicts="none")
@@ -220,7 +220,7 @@ def test_restored_records_keep_their_transaction_marker() -> None:
 
 
 @pytest.mark.extended
-def test_a_silent_member_is_assumed_to_have_a_transaction_marker() -> None:
+def test_force_assumes_that_all_buckets_had_transactions_if_a_remaining_member_does_not_answer() -> None:
     cluster = bank_cluster()
     kill_and_wait(cluster, (*EU, 4))
     refusal = force_removal(cluster)
@@ -229,7 +229,7 @@ def test_a_silent_member_is_assumed_to_have_a_transaction_marker() -> None:
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_force_refuses_all_buckets_if_too_many_have_had_transactions_to_track_them(
+def test_force_treats_all_buckets_as_affected_if_more_had_transactions_than_a_node_can_track(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(traced_buckets, "TRACED_BUCKETS_MAX", 1)
@@ -361,7 +361,7 @@ def test_a_returning_member_serves_no_data_during_the_plan_that_removes_it() -> 
 
 
 @pytest.mark.slow
-def test_a_returning_member_keeps_nothing_of_a_deleted_bucket() -> None:
+def test_a_removed_member_that_returns_withholds_no_data_of_a_bucket_that_force_deleted() -> None:
     cluster = bank_cluster()
     tear_transfer(cluster)
     assert isinstance(force_removal(cluster, remedy=Remedy(("b",))), Admin)

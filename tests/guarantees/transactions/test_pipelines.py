@@ -138,7 +138,7 @@ def test_dropping_a_bucket_deletes_only_the_pipelined_writes_that_were_sent_befo
 
 
 @pytest.mark.parametrize("end", ["resume_writing", "hang_up"])
-def test_a_pipeline_waits_while_its_client_does_not_read(end):
+def test_a_pipeline_pauses_while_its_client_reads_no_replies(end):
     cluster = cluster_with_as_redis()
     client, other = cluster.client(2), cluster.client(3)
     other.call("SET", "b:large", bytes(BATCH_REPLIES_BYTES_MAX // 2))
@@ -248,7 +248,7 @@ def test_xreadgroup_runs_at_the_leader_and_requeues_entries_that_were_not_delive
     assert cluster.client(3).call(*read) == [[b"b:log", [[b"7-1", [b"n", b"1"]]]]]
 
 
-def test_events_and_messages_return_from_the_leader_once_and_in_order():
+def test_keyspace_events_of_a_pipeline_are_published_once_and_in_order_even_if_the_leader_dies():
     cluster = cluster_with_as_redis()
     cluster.client(1).call("CONFIG", "SET", "notify-keyspace-events", "EA")
     listener, client = cluster.client(3), cluster.client(2)
@@ -279,7 +279,7 @@ def test_pipelined_writes_publish_their_events_once_after_an_outage():
     assert [key for *_, key in listener.pushed()] == [b"b:x", b"c:y"]
 
 
-def test_pipelined_commands_count_as_requests():
+def test_pipelined_commands_count_in_the_leaders_request_metrics():
     cluster = cluster_with_as_redis()
     measures = cluster.nodes[1].load.measures
     before = measures.puts["ok"], measures.gets["ok"]

@@ -25,7 +25,7 @@ from quorate_testing.sim.transactions.run import TransactionSimulation
 
 
 class TransferScenario:
-    """Two keys with the value 0 and no common replica. Their transaction's coordinator stores neither."""
+    """A transfer between two keys that start at 0 and share no replica. Its coordinator stores neither key."""
 
     def __init__(self, sync_transactions: bool = True) -> None:
         options = SimOptions(workload="transactions", faults=(), nodes=7, regions=1, durability="os")
@@ -94,7 +94,8 @@ class TransferScenario:
         return kept[0]
 
     def cut_power(self, losing: Collection[int], keeping: Collection[int] = ()) -> None:
-        """The disks of `losing` lose all unsynced writes, and those of `keeping` lose none."""
+        """Cut the power and restart the nodes. Those in `losing` lose all unsynced writes, and those in `keeping`
+        none."""
         for number in keeping:
             self.cluster.machines[number].disk.write_back()
         for number in [*losing, *keeping]:
@@ -109,7 +110,7 @@ class TransferScenario:
         return b"" if stored is None else unpack(self.locate(key), stored)[2]
 
     def stall_syncs(self, numbers: Collection[int] = ()) -> None:
-        """Hold back the disk syncs of these nodes, by default all, until a blackout."""
+        """Hold back the disk syncs of these nodes, by default all, until `cut_power` restarts them."""
         for number in numbers or self.cluster.machines:
             self.cluster.machines[number].disk.sync_min_ms = 1e9
 
@@ -142,7 +143,7 @@ def test_a_committed_transaction_stays_whole_when_all_nodes_lose_power(moment: s
 
 @pytest.mark.slow
 @pytest.mark.parametrize("then", ["nothing", "the mark is due", "the primary commits with another key"])
-def test_the_last_transaction_of_a_series_survives_a_power_failure_completely(then: str) -> None:
+def test_the_last_of_several_transactions_on_the_same_keys_survives_a_power_failure_whole(then: str) -> None:
     story = TransferScenario()
     for _ in range(3):
         story.ask(lambda: story.table.multi(story.transfer_commands))
@@ -159,7 +160,7 @@ def test_the_last_transaction_of_a_series_survives_a_power_failure_completely(th
 
 
 @pytest.mark.slow
-def test_a_late_commit_fails_although_the_abort_was_not_synced_before_a_power_failure() -> None:
+def test_a_late_commit_cannot_half_apply_a_transaction_that_was_aborted_before_a_power_failure() -> None:
     story = TransferScenario()
     send_commit = story.transfer_until(COMMIT)
     reader = min(story.replicas(story.other_key))
@@ -173,7 +174,7 @@ def test_a_late_commit_fails_although_the_abort_was_not_synced_before_a_power_fa
 
 
 @pytest.mark.slow
-def test_a_transactions_lock_on_a_key_that_it_only_reads_survives_a_power_failure() -> None:
+def test_the_read_lock_of_a_transaction_survives_a_power_failure() -> None:
     story = TransferScenario()
     story.transfer_commands = [("GET", story.other_key), ("INCR", story.primary_key)]
     send_commit = story.transfer_until(COMMIT)

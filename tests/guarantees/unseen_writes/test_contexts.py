@@ -162,7 +162,9 @@ def contexts_of(cluster: SmallCluster, bucket: bytes, key: bytes) -> list[Contex
 
 
 @pytest.mark.parametrize(("bucket", "key"), [(b"b", b"other"), (b"another", b"k")])
-def test_a_context_of_another_key_or_bucket_is_refused_in_every_interface(bucket: bytes, key: bytes) -> None:
+def test_every_node_refuses_a_put_or_delete_with_the_context_of_another_key_or_bucket(
+    bucket: bytes, key: bytes
+) -> None:
     cluster = SmallCluster(size=5)
     cluster.put(1, b"k", b"mine")
     for coordinator in cluster.nodes:
@@ -174,7 +176,7 @@ def test_a_context_of_another_key_or_bucket_is_refused_in_every_interface(bucket
     assert cluster.values(1, b"k", r=3) == [b"mine"]
 
 
-def test_contexts_of_the_same_key_and_contexts_without_a_key_are_accepted() -> None:
+def test_a_put_accepts_a_context_of_its_own_key_and_a_context_that_names_no_key() -> None:
     cluster = SmallCluster()
     for context in contexts_of(cluster, b"b", b"k"):
         for same in (context, msgspec.structs.replace(context, key_hash=0), EMPTY_CONTEXT):
@@ -192,7 +194,7 @@ def _outsider_and_replicas(cluster: SmallCluster, key: bytes) -> tuple[int, list
     return outsider, replicas
 
 
-def test_a_single_writer_through_a_forwarding_node_makes_exactly_one_sibling() -> None:
+def test_a_single_writer_creates_no_siblings_when_its_puts_are_forwarded() -> None:
     cluster = SmallCluster(size=5)
     outsider, _ = _outsider_and_replicas(cluster, b"k")
     context = None
@@ -225,7 +227,7 @@ def test_a_write_forwarded_to_a_non_replica_is_refused_and_not_forwarded_again()
     "change",
     [MembershipChange("join", "n6"), MembershipChange("replace", "n2", by="n6"), MembershipChange("leave", "n3")],
 )
-def test_a_single_writer_during_a_transfer_makes_exactly_one_sibling(change: MembershipChange) -> None:
+def test_a_single_writer_creates_no_siblings_during_a_membership_change(change: MembershipChange) -> None:
     """Each key is written through all nodes in turn, from before the plan until after it. Nodes learn of the plan at
     different times."""
     clusters = [_write_during_change(change, seed) for seed in (1, 2, 3)]

@@ -240,7 +240,7 @@ def test_a_converted_counter_keeps_the_increments_that_earlier_contexts_did_not_
 
 @pytest.mark.extended
 @each_always_writable_kind
-def test_increments_made_after_a_conversion_survive(conflicts: str) -> None:
+def test_a_delete_with_a_context_from_before_a_conversion_keeps_increments_made_after_it(conflicts: str) -> None:
     cluster = tagged_cluster("conflicts=none")
     context = context_after_commands(cluster, "INCRBY @ 5")
     convert_bucket_and_wait(cluster, conflicts)
@@ -256,7 +256,7 @@ def test_an_old_context_does_not_delete_a_hyperloglog_that_was_renamed_onto_its_
     assert agreed_reply(cluster, "PFCOUNT @") == 1
 
 
-def test_a_conditional_write_forwarded_during_a_conversion_can_be_retried() -> None:
+def test_a_conditional_write_forwarded_during_a_conversion_gets_a_retryable_error() -> None:
     cluster, answers = tagged_cluster(), []
     request = PutRequest(b"b", b"{k}0", delete=True, context=EMPTY_CONTEXT, condition=IF_UNCHANGED)
     for remaining_ms in (500, 0):

@@ -215,7 +215,7 @@ def test_a_copy_command_keeps_the_writes_of_the_other_side_of_a_partition() -> N
 
 
 @pytest.mark.extended
-def test_a_copy_command_keeps_a_string_from_another_region_and_its_ttl() -> None:
+def test_a_copy_command_neither_replaces_nor_expires_a_concurrent_string_of_another_region() -> None:
     cluster = two_regions(delay_ms=60)
     cluster.call(1, on_numbered_key(0, "SET @a x; wait 500"))
     cluster.part(2, 4, 6)

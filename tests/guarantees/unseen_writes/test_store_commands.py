@@ -58,11 +58,11 @@ ORDERED_CASES = [
     (CREATE_SORTED_SETS, UNION_WITH_HALVED_SCORES, UNION_WITH_HALVED_SCORES, ["k=5 m=4 n=3"]),
     (CREATE_SETS, "ZUNIONSTORE @ 2 @ @d", "SREM @ a", ["b=2 c=1 e=1", "a=1 b=2 c=1 e=1"]),
 ]
-"""More such cases, whose two writes conflict unless one coordinator orders them."""
+"""Cases like `MERGING_CASES`, but their two writes conflict unless one coordinator orders them."""
 
 
 def short_members(cluster: Any, node: int, number: int) -> str:
-    """The members with a name of one letter."""
+    """Return the members whose names have one letter, as text. This omits those that `with_extra_members` adds."""
     if isinstance(cluster.call(node, on_numbered_key(number, "ZCARD @")), Exception):
         names = cluster.call(node, on_numbered_key(number, "SMEMBERS @"))
         return " ".join(sorted(name.decode() for name in names if len(name) == 1))
@@ -202,7 +202,7 @@ def test_a_slow_store_command_finishes_despite_other_writes() -> None:
     assert (store.finish(), short_members(cluster, cluster.first, 0)) == (1, "k=21")
 
 
-def test_a_stalled_store_command_is_unknown_if_another_coordinator_has_rewritten_its_key() -> None:
+def test_a_stalled_store_command_has_an_unknown_outcome_if_another_coordinator_rewrote_its_key() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_numbered_key(0, CREATE_SORTED_SETS))
     store = StalledStoreCommand(cluster, "ZDIFFSTORE @ 2 @ @d")
@@ -344,7 +344,7 @@ def test_sunionstore_keeps_the_other_sources_members_if_its_target_expires_meanw
 
 
 @pytest.mark.extended
-def test_a_merge_of_hyperloglogs_does_not_undo_a_delete() -> None:
+def test_pfmerge_does_not_undo_a_concurrent_delete_of_its_target() -> None:
     cluster = tagged_cluster()
     for number in range(1, 9):
         cluster.call(cluster.first, on_numbered_key(number, "PFADD @ a b c; PFADD @d e"))
@@ -377,7 +377,7 @@ def test_a_store_command_too_large_for_one_edit_keeps_a_concurrent_increment(
 @pytest.mark.extended
 def test_a_restarted_store_command_does_not_grow_the_version_vector() -> None:
     cluster = tagged_cluster()
-    store = on_numbered_key(0, "ZUNIONSTORE @ 1 @")  # It changes the type, so it replaces the key.
+    store = on_numbered_key(0, "ZUNIONSTORE @ 1 @")  # Changes the key's type, and so replaces the key.
     for delay_ms in range(1, 9):
         cluster.call(cluster.first, on_numbered_key(0, "DEL @; SADD @ a b"))
         race(cluster, (3, cluster.second, store), (delay_ms, cluster.first, on_numbered_key(0, "SADD @ m")))
