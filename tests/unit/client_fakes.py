@@ -47,7 +47,7 @@ def get_reply(context: str, *rows: tuple[bytes, str, int]) -> bytes:
 
 
 def parse_options(arguments: list[bytes], first: int) -> dict[bytes, bytes]:
-    """The options of a command: name → value (STRICT has none)."""
+    """Return the options of a command by name. STRICT takes no argument, and gets an empty value."""
     found, index = {}, first
     while index < len(arguments):
         if arguments[index] == b"STRICT":

@@ -1,4 +1,4 @@
-"""One way to drive both clients: the synchronous one behind a proxy that makes every call on a thread."""
+"""Lets one async test drive both clients. A proxy makes each call of the synchronous client on a thread."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -1,4 +1,4 @@
-"""A Redis client of a node in a `SmallCluster`: its commands take as long as the cluster needs for them."""
+"""A Redis client of a node in a `SmallCluster`. Each call advances virtual time until its reply arrives."""
 
 from __future__ import annotations
 

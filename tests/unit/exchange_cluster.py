@@ -28,13 +28,13 @@ def stored_key(cluster: SmallCluster, key: bytes, bucket: bytes = b"b") -> bytes
 
 
 def record_of(value: bytes, member: int = 1, counter: int = 1) -> Record:
-    """A record with one sibling, the `counter`-th put that `member` coordinated."""
+    """Return a record with one sibling, as written by the `counter`-th put that `member` coordinated."""
     actor = make_actor(member, 7)
     return Record({actor: counter}, [Sibling(actor, counter, (1_700_000_000_000 + counter) << 16, value, "", VALUE)])
 
 
 def plant_record(cluster: SmallCluster, number: int, key: bytes, record: Record, bucket: bytes = b"b") -> None:
-    """Let node `number` alone hold `record`, as if it had come by replication and the others had missed it."""
+    """Store `record` only on node `number`, as if it had been replicated there and the other nodes had missed it."""
     place = stored_key(cluster, key, bucket)
     cluster.nodes[number].storage.records.merge(
         place, encode_record(record), False, False, lambda argument, durable: None, None
@@ -92,7 +92,7 @@ def version_vectors(cluster: SmallCluster, number: int) -> dict[bytes, dict[int,
 
 
 def put_raw(cluster: SmallCluster, number: int, key: bytes, body: bytes) -> None:
-    """Put bytes that need not be a record into node `number`, checksum and tree included."""
+    """Store arbitrary bytes as a record on node `number`, with a valid checksum, and update its hash tree."""
     place = stored_key(cluster, key)
     digest = digest_of(place, body)
     cluster.engines[number].data[(Space.DATA, place)] = pack(digest, 0, body)

@@ -1,9 +1,9 @@
-"""A Store in memory for tests of the interfaces: one actor, no replicas, real causality, answers when it is told to.
+"""An in-memory `Store` for tests of the front ends, with one actor, no replicas and real version vectors.
 
 `mode` says when a request is answered: `at once` (inside the call), or `held` until `release` (in any order), so that
 tests decide what arrives when. `fail_next` makes the next requests fail.
 
-Of membership it knows one plan at a time, which moves no data: `commit` begins it, `abort` ends it.
+It runs one membership plan at a time, which moves no data: `commit` begins it, and `abort` ends it.
 """
 
 from __future__ import annotations
@@ -228,7 +228,7 @@ class FakeWatch:
 
 
 class FakeTransactions:
-    """Commits by putting each write in turn. That is atomic only if the store's `mode` is `at once`."""
+    """Commits by applying each write as a separate put. That is atomic only if the store's `mode` is `at once`."""
 
     def __init__(self, store: FakeStore) -> None:
         self._store = store
@@ -253,7 +253,7 @@ class FakeTransactions:
         return False
 
     def serve_programs(self, run: Any) -> None:
-        """No program is ever sent."""
+        """Do nothing, because the fake store never sends a transaction to a leader."""
 
     def read_speculatively(self, key: Any) -> None:
         """Return no speculative value, so that the caller sends a get."""
@@ -271,7 +271,7 @@ class FakeTransactions:
         return 0
 
     def builder(self) -> None:
-        """The fake store makes no pages."""
+        """Return no tree builder, because the fake store does not split collections into pages."""
 
     def is_awaited(self, key: Any) -> bool:
         return False

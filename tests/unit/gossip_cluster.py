@@ -85,7 +85,7 @@ class GossipCluster:
         return sent
 
     def rounds_until(self, reached: Callable[[Gossip], bool], limit: int = 60) -> int:
-        """Return the number of rounds until the condition holds at every node."""
+        """Run rounds until the condition holds at every node. Returns their number."""
         for rounds in range(limit):
             if all(map(reached, self.nodes.values())):
                 return rounds
@@ -101,7 +101,7 @@ class GossipCluster:
         )
 
     def rounds_until_agreed(self, limit: int = 60) -> int:
-        """Rounds until every node knows the present state of every member."""
+        """Run rounds until every node knows the current state of every member. Returns their number."""
         for rounds in range(limit):
             if self.agree():
                 return rounds

@@ -20,7 +20,7 @@ PageCounter = Callable[[SmallCluster], list[int]]
 
 @pytest.fixture
 def pages_per_turn(monkeypatch: pytest.MonkeyPatch) -> PageCounter:
-    """Counts the different pages that each callback of a cluster reads or makes. Unlike time, that is exact."""
+    """Count the distinct pages that each callback of a cluster reads or creates. Unlike timing, this is exact."""
     used: set[bytes] = set()
     find, make = PageSet.find, PageSet.make
     monkeypatch.setattr(PageSet, "find", lambda self, page: used.add(page) or find(self, page))

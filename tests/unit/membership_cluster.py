@@ -42,7 +42,7 @@ class MembershipCluster(SmallCluster):
     def __init__(self, size: int = 3, **more: Any) -> None:
         super().__init__(size, **more)
         self.waiting: dict[str, Member] = {}
-        """Candidates by id; their numbers are not known yet."""
+        """The candidates that wait to join, by id, because they have no member number yet."""
         self.refused: dict[str, str] = {}
 
     def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
@@ -74,7 +74,7 @@ class MembershipCluster(SmallCluster):
         self.world.at(CANDIDACY_INTERVAL_MS, lambda: self._ask(candidate_id))
 
     def _on_reply(self, candidate_id: str, number: int, reply: CandidacyReply) -> None:
-        """Handle the reply of the member `number`. It would send its whole ring if the candidate had proved its id."""
+        """Handle a reply from member `number`. If its ring lists the candidate, start the candidate with that ring."""
         if reply.refused:
             self.refused[candidate_id] = reply.refused
         for found in decode_ring_value(reply.ring).ring.members:
@@ -159,7 +159,7 @@ class MembershipCluster(SmallCluster):
                     assert facts is not None and facts.confirmed == position, (number, other)
 
     def check_data(self, keys: list[bytes], value_of: Callable[[bytes], bytes]) -> None:
-        """Every key is read with R = 2 through every running node."""
+        """Check that reading each key with r=2 through each running node returns `value_of(key)`."""
         for number in self.running():
             for key in keys:
                 assert self.values(number, key, r=2) == [value_of(key)], (number, key)

@@ -40,7 +40,7 @@ def page_keys_at(cluster: SmallCluster, node: int) -> list[bytes]:
 
 
 def count_local_fields(cluster: SmallCluster, node: int) -> int:
-    """How many fields of b:k the node can read from its own disk."""
+    """Return how many fields of b:k the node can read from its own disk."""
     store = cluster.nodes[node].storage
     leaves = 0
     pages = cluster.nodes[node].pages(b"b", b"k")

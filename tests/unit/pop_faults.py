@@ -1,4 +1,4 @@
-"""Commands that take a value (pops and `GETDEL`), and faults that leave their outcome in doubt."""
+"""Commands that remove and return a value (pops and `GETDEL`), and faults that leave their outcome unknown."""
 
 from __future__ import annotations
 

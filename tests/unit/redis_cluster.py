@@ -32,7 +32,7 @@ class RedisCluster(MembershipCluster):
         (self.first, self.second, _), (self.fallback,) = self.preference_list(b"{k}")
 
     def call(self, node: int, lines: str) -> Any:
-        """The reply to the last of the commands in `lines`, which share a connection."""
+        """Run the commands in `lines` on one connection, and return the last reply. `wait N` lets N ms pass."""
         session = session_of(self, node)
 
         def has_whole_reply() -> bool:
@@ -146,7 +146,7 @@ def is_refused(reply: Any) -> bool:
 
 
 class Regions(RedisCluster):
-    """Three regions of three nodes. `eu` is the first, 80 ms from `us` and 300 ms from `ap`."""
+    """Three regions of three nodes. A round trip from the first, `eu`, takes 80 ms to `us` and 300 ms to `ap`."""
 
     def __init__(self, *properties: str, nodes_per_region: int = 3) -> None:
         regions, size = ("eu", "us", "ap"), 3 * nodes_per_region

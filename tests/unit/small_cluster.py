@@ -47,13 +47,13 @@ SECRET = ClusterSecret("the secret of a small cluster", "5c" * 32)
 
 
 Envelope = tuple[int, int, PeerMessage]
-"""(sender, target, message)"""
+"""A message in transit, as (sender, target, message)."""
 Rule = Callable[[int, int, PeerMessage], Any]
 """A function of (sender, target, message) that selects messages, or gives their delay."""
 Interceptor = Callable[["SmallCluster", int, int, PeerMessage], None]
 """A function of (cluster, sender, target, message) that may call `send_on_link`: now, later, twice or never."""
 BootHook = Callable[["SmallCluster", int], None]
-"""A function of (cluster, node number)."""
+"""A function of (cluster, node number) that runs before or after a node boots."""
 
 
 def no_messages(sender: int, target: int, message: PeerMessage) -> bool:
@@ -100,7 +100,7 @@ class Wire:
         return cluster.world.now_ms if member in cluster.talking else cluster.heard_ms.get((self._number, member), 0.0)
 
     def exchanged(self, member: int) -> tuple[int, int]:
-        """Return the number of messages (sent to, received from) this member."""
+        """Return how many messages were sent to this member, and how many were received from it."""
         frames = self._cluster.frames
         return frames.get((self._number, member, "sent"), 0), frames.get((self._number, member, "received"), 0)
 
@@ -118,7 +118,7 @@ class Wire:
             self._cluster.world.at(0, lambda: self._cluster.follow(self._number))
 
     def admits(self, member: int) -> bool:
-        """Return whether a connection with this member is allowed. A member that is newer than all known ones is."""
+        """Return whether this member may connect. An unknown one may if its number is above all known numbers."""
         members = self.members or []
         if member in members or member in self.lingering:
             return True
@@ -185,14 +185,14 @@ class SmallCluster:
         self.heard_ms: dict[tuple[int, int], float] = {}
         """Maps (receiver, sender) to the arrival time of the latest message."""
         self.talking: set[int] = set()
-        """Members whose traffic keeps arriving, even if their answers are lost."""
+        """Members that never count as silent: other traffic seems to arrive from them even if no answer does."""
         self.sent: list[tuple[int, int, PeerMessage]] = []
         self.frames: defaultdict[tuple[int, int, str], int] = defaultdict(int)
         """(member, peer, "sent" or "received") → messages since the member's process began."""
         self.waiting_bytes: dict[tuple[int, int], int] = {}
         """(member, peer) → the bytes that are queued for sending."""
         self.outsiders: set[int] = set()
-        """Peers that are linked with every node, and run no node themselves. Messages to them end in `sent`."""
+        """Fake peers that are connected to every node. Messages to them are only recorded in `sent`."""
 
     def _set_link_rules(self, drops: Rule, postpones: Rule, interceptor: Interceptor) -> None:
         self.delay_ms: dict[int, float] = {}
@@ -272,7 +272,7 @@ class SmallCluster:
         self.engines[number] = DictEngine(self.ports[number])
 
     def set_back(self, number: int, snapshot: dict[Any, bytes], machine_restarts: bool) -> None:
-        """Restore a stopped node's earlier data. If its machine restarts, the machine forgets the store."""
+        """Restore a stopped node's earlier data. With `machine_restarts`, it looks like a power failure to the node."""
         engine = self.engines[number]
         if machine_restarts:
             engine.data.clear()
@@ -292,7 +292,7 @@ class SmallCluster:
                 self.cut(one, other)
 
     def heal(self, introduced: bool = False) -> None:
-        """Undo all cuts. `introduced`: the nodes use each other at once, as if they had been connected all the time."""
+        """Undo all cuts. With `introduced`, the nodes skip the introduction and use each other immediately."""
         cut, self.cut_links = sorted(self.cut_links), set()
         for one, other in cut:
             if one < other and self.linked(other, one) and self.linked(one, other):
@@ -442,7 +442,7 @@ class SmallCluster:
     # --- inspection ---
 
     def preference_list(self, key: bytes) -> tuple[list[int], list[int]]:
-        """(replicas, fallbacks) of a key of bucket b. A replica group's leader comes first."""
+        """Return the (replicas, fallbacks) of a key of bucket b. A replica group's preferred leader comes first."""
         placement = next(iter(self.nodes.values())).coordinator.place(self.bucket_view(), b"b", key)[1]
         replicas = placement.read_replicas
         if self.bucket_view().serialised:
@@ -470,7 +470,7 @@ class SmallCluster:
         return found
 
     def counter(self, event: str) -> int:
-        """How often `event` was counted on all nodes."""
+        """Return how often `event` was counted, summed over all nodes."""
         return sum(node.ports.counters.get(event, 0) for node in self.nodes.values())
 
     # --- client requests ---
@@ -514,7 +514,7 @@ class SmallCluster:
                 self.world.run(10)
 
     def bodies(self, key: bytes) -> list[bytes | None]:
-        """What each node's engine holds of a key of bucket b, without the local marker."""
+        """Return each node's encoded record of a key of bucket b, or None for a node that does not store it."""
         self.apply_tails()
         found = []
         for number in self.nodes:

@@ -39,7 +39,7 @@ def source_files(folder: str) -> list[SourceFile]:
 
 
 def imported_modules(file: SourceFile, tree: ast.Module | None = None) -> Iterator[tuple[int, str]]:
-    """(line, dotted name) of everything that a file imports, wherever in it; `from a import b` is `a.b`."""
+    """Yield (line, dotted name) for every import anywhere in a file. `from a import b` gives `a.b`."""
     for node in ast.walk(tree or file.tree()):
         if isinstance(node, ast.Import):
             for alias in node.names:
@@ -51,7 +51,7 @@ def imported_modules(file: SourceFile, tree: ast.Module | None = None) -> Iterat
 
 
 def find_calls(tree: ast.AST) -> Iterator[tuple[int, str, str]]:
-    """(line, callee, arguments) of every call, as text."""
+    """Yield (line, callee, arguments) for every call, with the callee and arguments as source text."""
     for node in ast.walk(tree):
         if isinstance(node, ast.Call):
             yield node.lineno, _unparse_fast(node.func), ", ".join(map(_unparse_fast, node.args))

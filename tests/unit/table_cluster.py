@@ -104,7 +104,7 @@ class TableCluster(MembershipCluster):
         self.run_until(condition, step_ms=1)
 
     def ask(self, operation: str, node: int = 1, account: Account = ADMIN_ACCOUNT, **request: Any) -> Document:
-        """The reply to a request, by default for `TABLE`. Raises `Refused`."""
+        """Send a request, by default for `TABLE`, and return its reply. Raises `Refused` on an error."""
         replies = self.send(operation, {"TableName": TABLE, **request}, node, account)
         self.until(lambda: replies)
         if replies[0].error:

@@ -64,7 +64,7 @@ class Client:
         return self.replies()
 
     def pushed(self) -> list[Any]:
-        """What a subscriber has received since the reply to its last command."""
+        """Return what a subscriber has received since the reply to its last command."""
         self._cluster.world.run(100)
         return parse_replies(b"".join(self._transport.written))[self._sent :]
 
@@ -110,12 +110,12 @@ class TransactionCluster(MembershipCluster):
         return kept
 
     def run_here(self, *nodes: int) -> None:
-        """These nodes run their clients' transactions themselves, as they do when a leader declines."""
+        """Make these nodes run their clients' transactions themselves, as they do when a leader declines."""
         for node in nodes:
             self.nodes[node].transactions().group_for = lambda keys: ()
 
     def use_intents(self, node: int) -> None:
-        """The node commits as if its transactions spanned replica groups."""
+        """Make the node commit with intents, as if its transactions spanned several replica groups."""
         self.run_here(node)
         self.nodes[node].transactions()._one_round.one_round_put = lambda request: None
 

@@ -86,7 +86,7 @@ class PaperCluster:
         return sorted(sibling.value for sibling in result.siblings), result.context
 
     def place(self, key):
-        """The key's replicas, and the other members."""
+        """Return the key's replicas, and the other members."""
         bucket = self.nodes[1].parts.view.bucket(b"b")
         replicas = bucket.placements[partition_of(bucket, b"b", key)].write_replicas
         return list(replicas), [number for number in NODE_NUMBERS if number not in replicas]

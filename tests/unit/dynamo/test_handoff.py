@@ -206,7 +206,7 @@ def test_a_fenced_fallback_neither_delivers_nor_drops_hints() -> None:
     assert cluster.hints() == {1: {3: 3}}
 
 
-def test_full_hint_stores_refuse_a_write_with_a_retry_time() -> None:
+def test_a_write_is_refused_with_a_retry_delay_if_the_hint_store_is_full() -> None:
     cluster = SmallCluster(size=5, options=NodeOptions(hints_bytes_max=60))
     write_replicas, fallbacks = cluster.preference_list(b"k")
     for number in cluster.nodes:

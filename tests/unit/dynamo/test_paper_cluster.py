@@ -6,7 +6,7 @@ import sys
 from tests.unit.source_tree import ROOT
 
 
-def test_the_core_dynamo_modules_serve_hand_off_and_repair_without_the_extensions():
+def test_the_dynamo_package_alone_serves_requests_delivers_hints_and_repairs_replicas():
     command = [sys.executable, "-m", "tests.unit.dynamo.paper_cluster"]
     run = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=120, check=False)
     assert run.returncode == 0, run.stderr

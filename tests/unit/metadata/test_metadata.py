@@ -68,7 +68,7 @@ def test_ring_metadata_that_does_not_match_its_envelope_is_refused() -> None:
 
 
 @pytest.mark.parametrize("body", [b"", b"\xc1", b"\x80", msgspec.msgpack.encode([1, 2]), b"\x91" * 100_000])
-def test_a_ring_value_without_metadata_is_refused(body: bytes) -> None:
+def test_a_ring_value_with_an_undecodable_body_is_refused(body: bytes) -> None:
     with pytest.raises(PeerError, match="cannot read"):
         decode_ring_value(with_changes(encode_metadata(steady_metadata(), 0), body=body))
 

@@ -74,7 +74,7 @@ def test_a_password_can_be_changed_in_two_steps_without_downtime() -> None:
     assert users["shop"].write == ["carts*"], "the rights stay"
 
 
-def test_only_the_named_fields_of_a_user_change() -> None:
+def test_changing_a_user_keeps_the_fields_that_the_change_does_not_name() -> None:
     users = changed_users({"shop": SHOP_USER}, "shop", UserChange(read=[]), None)
     assert users["shop"] == User([], SHOP_USER.write, False, SHOP_USER.passwords)
     assert changed_users(users, "shop", UserChange(admin=True), None)["shop"].admin
@@ -107,7 +107,7 @@ def test_an_unknown_user_cannot_be_changed_or_deleted() -> None:
     assert without_user({"shop": SHOP_USER}, "shop") == {}
 
 
-def test_a_users_passwords_can_be_looked_up_by_their_hashes() -> None:
+def test_a_password_is_matched_only_against_hashes_of_its_own_kind() -> None:
     random = hash_generated_password(b"random", bytes(SALT_BYTES))
     hashes = [OLD, random, NEW]
     assert find_scrypt_match(PASSWORD.encode(), hashes) == OLD
@@ -116,7 +116,7 @@ def test_a_users_passwords_can_be_looked_up_by_their_hashes() -> None:
     assert find_generated_password_match(PASSWORD.encode(), hashes) is None
 
 
-def test_no_document_contains_a_password_hash() -> None:
+def test_user_listings_contain_no_password_hash() -> None:
     assert users_document({"shop": SHOP_USER})["shop"] == {
         "admin": False, "read": ["catalog"], "write": ["carts*"], "passwords": 1,
     }  # fmt: skip

@@ -50,7 +50,7 @@ def test_names_of_workers_are_distinguished_from_other_names(name: str, parts: t
     assert parts is None or worker_name(*parts) == name
 
 
-def test_the_common_prefix_of_its_workers_names_a_host() -> None:
+def test_the_name_of_a_host_selects_all_its_workers() -> None:
     everybody = [make_worker(1, "n1", 10), make_worker(2, "n1", 2), make_worker(3, "n2", 1), member(4)]
     assert [one.number for one in nodes_named(everybody, "n1")] == [2, 1], "in the order of their indices"
     assert [one.number for one in nodes_named(everybody, "n1.10")] == [1]

@@ -43,7 +43,7 @@ class FakeLoop:
         return self.handled_messages
 
 
-def test_queued_requests_get_a_fair_share_of_time_and_their_wait_counts_as_age():
+def test_queued_requests_get_as_much_time_as_other_work_and_their_age_includes_the_wait():
     loop = FakeLoop()
     loop.receive(1, 2, 3, 4, 5)
     assert loop.turn() == [(1, 0)]

@@ -158,7 +158,7 @@ def test_frame_age_is_the_delay_beyond_that_of_the_fastest_frame() -> None:
     age = FrameAge()
     assert age.of(100.0, 5100.0) == 0.0
     assert age.of(200.0, 5230.0) == pytest.approx(30.0, abs=0.2)
-    assert age.of(300.0, 5295.0) == 0.0  # faster than ever: the offset is 4995
+    assert age.of(300.0, 5295.0) == 0.0  # The fastest frame so far lowers the clock offset to 4995.
     assert age.of(400.0, 5400.0) == pytest.approx(5.0, abs=0.2)
 
 

@@ -68,7 +68,7 @@ def test_the_accepting_side_identifies_its_peer_before_the_dialling_side_does() 
 # Refused peers.
 
 
-def test_another_cluster_is_refused_by_its_id() -> None:
+def test_a_peer_with_another_cluster_id_is_refused() -> None:
     """Separate clusters never merge, even if they share a secret."""
     stranger = msgspec.structs.replace(make_identity(2), cluster_id="d2" * 16)
     who, error, told = run_until_refused(dialer(identity=stranger), acceptor())
@@ -82,7 +82,7 @@ REMAINING_MEMBERS = {1: MEMBERS[1], 3: MEMBERS[3]}
 
 
 def test_a_member_that_the_ring_does_not_know_is_refused() -> None:
-    """An example is a node whose join was aborted: its number is not in the ring, and will never be reused."""
+    """One example is a node whose join was aborted: its number is not in the ring, and will never be reused."""
     who, error, told = run_until_refused(dialer(), acceptor(members=REMAINING_MEMBERS))
     assert who == "acceptor" and error.code == told.code == RefusalCode.UNKNOWN_MEMBER
     assert error.number == 2 and member_id(2) in told.reason and "cannot rejoin" in told.reason
@@ -186,7 +186,7 @@ def test_a_joining_node_has_to_prove_the_cluster_secret() -> None:
     assert who == "acceptor" and error.code == RefusalCode.WRONG_SECRET
 
 
-def test_a_member_under_another_id_is_refused() -> None:
+def test_a_peer_with_a_known_member_number_but_the_wrong_id_is_refused() -> None:
     """Member 2 was replaced, and the old machine still considers itself member 2."""
     impostor = msgspec.structs.replace(make_identity(2), id="ab" * 16)
     who, error, _ = run_until_refused(dialer(identity=impostor), acceptor())
@@ -237,7 +237,7 @@ def test_a_handshake_proof_of_any_length_is_checked_safely(mac: bytes) -> None:
         theirs.receive(encode(Proof(mac)))
 
 
-def test_refusals_record_which_side_refused() -> None:
+def test_a_refusal_from_the_peer_gets_no_answer_and_its_text_is_sanitised() -> None:
     with pytest.raises(HandshakeRefused) as error:
         dialer().receive(encode(Refusal("any\ncode" * 100, "line\x1b[31m\nbreak" * 1000)))
     assert error.value.answer is None
@@ -286,7 +286,7 @@ def test_a_handshake_is_refused_if_the_protocol_versions_are_too_far_apart() -> 
 def test_a_peer_below_the_minimum_feature_level_is_refused_unless_it_missed_one_upgrade(
     number: int, levels: tuple[int, int], admits_lower_levels: bool, admitted: bool
 ) -> None:
-    """A member announces its ring's feature level as its lowest. A candidate has no ring."""
+    """The lowest level that a member accepts is its ring's feature level. A candidate has no ring to set that."""
     old = with_versions(msgspec.structs.replace(make_identity(2), number=number, admits_lower_levels=True), *levels)
     first = dialer(None if number == CANDIDATE else 1, old)
     second = acceptor(msgspec.structs.replace(make_identity(1), admits_lower_levels=admits_lower_levels))
@@ -309,7 +309,7 @@ def test_a_hello_from_a_later_version_may_have_more_fields() -> None:
 
 @examples(40)
 @given(st.integers(0, 3), st.data())
-def test_tampering_with_a_handshake_makes_both_sides_fail(step: int, data: st.DataObject) -> None:
+def test_a_handshake_does_not_complete_if_any_frame_is_altered(step: int, data: st.DataObject) -> None:
     """If any frame is altered, its receiver does not complete the handshake."""
     ours, theirs = dialer(), acceptor()
     sides, body = (theirs, ours), ours.start()

@@ -22,7 +22,7 @@ def test_a_new_node_takes_data_from_members_whose_disks_are_full() -> None:
         assert len(cluster.held(number)) < before[number], "it has deleted what it no longer replicates"
 
 
-def test_a_full_fallback_hands_over_its_hints() -> None:
+def test_a_fallback_with_a_full_disk_still_delivers_its_hints() -> None:
     cluster = SmallCluster(4)
     write_replicas, fallbacks = cluster.preference_list(b"k")
     cluster.kill(write_replicas[2])

@@ -88,7 +88,7 @@ def test_agreeing_replicas_answer_with_digests_only() -> None:
     assert [reply.body for reply in replies] == [b""]
 
 
-def test_requests_survive_one_node_down_and_name_both_when_two_are_down() -> None:
+def test_requests_succeed_with_one_node_down_and_fail_with_two_down_naming_both() -> None:
     cluster = SmallCluster()
     cluster.put(1, b"k", b"a")
     cluster.kill(3)
@@ -256,7 +256,7 @@ def test_a_retried_write_or_delete_is_recognised_after_a_ttl_change() -> None:
     assert cluster.values(1, b"k", r=3) == []
 
 
-def test_a_disk_failure_fences_the_node_and_the_put_goes_to_another() -> None:
+def test_a_disk_failure_fences_the_node_and_later_puts_go_to_another_coordinator() -> None:
     cluster = SmallCluster()
     cluster.engines[1].failure = StorageError("No space left on device")
     first = cluster.put(1, b"k", b"a")
@@ -383,7 +383,7 @@ def test_a_listing_shows_each_live_key_once_page_by_page(limit: int) -> None:
 
 
 def test_a_listing_of_a_bucket_that_became_last_write_wins_agrees_with_a_get() -> None:
-    """The latest sibling is a tombstone."""
+    """The latest sibling is a tombstone, but the conversion keeps the live value, so the key must be listed."""
     cluster = SmallCluster()
     for delete in (False, True):
         cluster.put(1, b"k", b"" if delete else b"v", EMPTY_CONTEXT, delete=delete, w=3)
@@ -410,6 +410,7 @@ def test_a_listing_honours_its_prefix_and_refuses_a_bad_cursor() -> None:
 
 
 def test_expired_requests_are_dropped_and_reported_as_not_done() -> None:
+    """A replica neither runs nor answers a peer's request whose deadline has passed."""
     cluster = SmallCluster()
     node = cluster.nodes[1]
     cluster.put(1, b"k", b"v", w=3)
@@ -429,8 +430,8 @@ def test_requests_above_the_in_flight_limit_are_refused_immediately() -> None:
     assert result.retry_after_ms > 0
 
 
-def test_forty_writers_without_contexts_hit_the_sibling_limit_with_a_clear_error() -> None:
-    """The sibling limit applies to clients' writes."""
+def test_a_put_that_would_create_sibling_101_is_refused_with_a_clear_error() -> None:
+    """Each put has the empty context, so each adds a sibling."""
     cluster = SmallCluster()
     results = [cluster.put(1, b"k", b"%d" % index, EMPTY_CONTEXT) for index in range(101)]
     assert all(isinstance(result, PutResult) for result in results[:100])

@@ -51,7 +51,7 @@ def test_the_admission_limit_of_a_slow_node_shrinks_and_grows_back() -> None:
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("reading", [True, False])
-def test_silent_replicas_do_not_shrink_the_limit_of_the_node_that_waits_for_them(reading: bool) -> None:
+def test_waiting_for_silent_replicas_does_not_lower_the_admission_limit_of_the_coordinator(reading: bool) -> None:
     cluster = SmallCluster(size=5)
     write_replicas, _ = cluster.preference_list(b"k")
     node = cluster.nodes[write_replicas[0]]
@@ -86,7 +86,7 @@ def test_answered_requests_that_wait_for_stragglers_do_not_count_as_load() -> No
 
 
 @pytest.mark.extended
-def test_each_request_is_counted_once_however_it_ends() -> None:
+def test_no_request_stays_counted_as_in_flight_however_it_ends() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(b"k")
     for step in range(6):

@@ -31,7 +31,7 @@ def make_suspected(detector: FailureDetector, peer: int, now_ms: float = 1_000.0
     assert peer in detector.suspects
 
 
-def test_suspecting_a_peer_needs_evidence_and_reports_its_reason() -> None:
+def test_the_failure_detector_suspects_a_peer_only_after_several_timeouts_and_gives_the_reason() -> None:
     detector = detector_with_peers(2)
     for _ in range(int(SUSPICION_TIMEOUTS_MIN) - 1):
         detector.on_timeout(2, 100.0, 1_000.0)
@@ -182,7 +182,7 @@ def test_a_silent_peer_is_soon_suspected_and_avoided_and_is_used_again_when_it_a
     assert cluster.values(victim, b"k", r=1) == [b"v2"], "and what it missed came to it"
 
 
-def test_a_single_unanswered_read_makes_no_peer_suspected() -> None:
+def test_one_unanswered_read_is_not_enough_to_suspect_a_peer() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, _ = cluster.preference_list(b"k")
     coordinator = write_replicas[0]

@@ -41,7 +41,7 @@ def make_member_state(number: int, generation: int, sequence: int = 0, software:
     return MemberState(number, member_id(number), generation, sequence, facts(number, software=software))
 
 
-# --- one conversation ---
+# --- a single gossip exchange ---
 
 
 def test_both_sides_of_a_gossip_exchange_learn_new_member_states() -> None:
@@ -265,7 +265,7 @@ def test_an_overflowing_sequence_number_starts_the_next_generation() -> None:
 # --- members ---
 
 
-def test_a_removed_member_is_dropped_with_the_ring_and_does_not_come_back() -> None:
+def test_gossip_forgets_the_state_of_a_removed_member_and_never_accepts_it_again() -> None:
     cluster = GossipCluster(4)
     cluster.rounds_until_agreed()
     cluster.rings[0, 2] = members(1, 2, 3)
@@ -304,7 +304,7 @@ def test_a_member_number_that_gets_a_new_identity_loses_its_gossip_state() -> No
     assert gossip.table.state(2) is None
 
 
-def test_an_older_ring_is_ignored_and_a_forced_one_is_newer_than_any_other() -> None:
+def test_gossip_ignores_an_older_ring_and_ranks_a_forced_ring_above_unforced_ones() -> None:
     gossip = make_gossip(1, TWO_MEMBERS)
     gossip.set_ring((1, 1), members(1, 2, 3))
     gossip.set_ring((0, 99), TWO_MEMBERS)
@@ -337,7 +337,7 @@ def test_a_gossip_exchange_between_equal_tables_still_announces_a_newer_ring() -
 # --- invalid input ---
 
 
-def test_an_older_version_relays_fields_that_it_does_not_know() -> None:
+def test_a_node_of_an_older_release_relays_gossip_fields_that_it_does_not_know() -> None:
     """In a rolling upgrade, a relayed state keeps the fields of a newer wire version, and its hash."""
     everyone = members(1, 2, 3)
     relay, end = make_gossip(1, everyone), make_gossip(2, everyone)

@@ -146,7 +146,7 @@ def test_the_size_of_a_batch_is_bounded() -> None:
     assert (count_messages_by_type(cluster)[ReadBatch], count_messages_by_type(cluster)[Read]) == (2, 1)
 
 
-def test_a_batched_get_returns_the_newest_value_of_a_key_that_its_coordinator_missed() -> None:
+def test_a_batched_get_returns_the_newest_value_even_if_its_coordinator_missed_that_write() -> None:
     cluster = cluster_with_keys()
     transmit = cluster.transmit
 
@@ -220,7 +220,9 @@ REPLICA_FAULTS: dict[str, Callable[[SmallCluster, int], object]] = {
 @pytest.mark.parametrize("trouble", REPLICA_FAULTS)
 @pytest.mark.parametrize("number", [2, 3])
 @pytest.mark.parametrize("sent", [False, True])
-def test_one_failing_replica_fails_no_request_and_gets_hints(trouble: str, number: int, sent: bool) -> None:
+def test_batched_requests_succeed_if_one_replica_fails_and_the_coordinator_keeps_hints_for_it(
+    trouble: str, number: int, sent: bool
+) -> None:
     cluster = cluster_with_keys()
     replies = start_requests(cluster, [*make_gets(KEYS[:4]), *make_puts(b"new", KEYS[4:])])
     if sent:
@@ -258,7 +260,7 @@ def test_no_batch_is_sent_to_replicas_if_the_local_commit_fails() -> None:
     assert not count_messages_by_type(cluster)[WriteBatch] and not count_messages_by_type(cluster)[Write]
 
 
-def test_a_reply_callback_that_raises_does_not_block_others() -> None:
+def test_a_reply_callback_that_raises_does_not_block_the_other_requests_of_its_batch() -> None:
     cluster = cluster_with_keys()
 
     def fail(result: object) -> None:
@@ -291,7 +293,7 @@ def test_a_reply_that_matches_no_batch_is_refused(reply: Callable[[int], PeerMes
 
 
 def nine_nodes() -> tuple[SmallCluster, list[bytes]]:
-    """A cluster, and stored keys of which node 1 is a replica. They have many more preference lists than peers."""
+    """Return a cluster and stored keys that node 1 replicates, with many more preference lists than it has peers."""
     cluster = SmallCluster(9, 128, ALWAYS_BATCH)
     keys = [key for key in (b"%d" % number for number in range(180)) if 1 in cluster.preference_list(key)[0]]
     assert len({frozenset(cluster.preference_list(key)[0]) for key in keys}) > 16
@@ -318,7 +320,7 @@ def test_each_peer_gets_one_message_whatever_the_preference_lists() -> None:
 
 
 @pytest.mark.parametrize("trouble", REPLICA_FAULTS)
-def test_a_failing_peer_removes_only_its_own_puts_from_the_batch(trouble: str) -> None:
+def test_if_a_peer_fails_only_the_puts_that_it_replicates_leave_the_batch(trouble: str) -> None:
     cluster, keys = nine_nodes()
     replies = start_requests(cluster, make_puts(b"new", keys, w=3))
     REPLICA_FAULTS[trouble](cluster, 2)

@@ -50,7 +50,7 @@ def test_a_non_idempotent_write_does_not_go_to_fallbacks_if_the_replicas_are_sil
 
 
 def test_a_write_that_may_have_been_done_elsewhere_is_never_reported_as_not_done() -> None:
-    """The attempt on fallbacks can fail too, which says nothing about whether the silent node applied the write."""
+    """The silent replica may have applied the write, so the outcome is unknown even if the fallbacks then fail."""
     cluster = SmallCluster(5)
     write_replicas, (node, other) = cluster.preference_list(KEY)
     cluster.muted = set(write_replicas)
@@ -68,5 +68,5 @@ def test_a_write_that_may_have_been_done_elsewhere_is_never_reported_as_not_done
 
 
 def test_a_read_waits_for_silent_replicas_instead_of_trusting_fallbacks(silent: SmallCluster) -> None:
-    """A key that a fallback lacks is not proven absent."""
+    """If a fallback lacks a key, the replicas may still have it."""
     assert not isinstance(silent.get(first_non_replica(silent), KEY), GetResult)

@@ -47,7 +47,7 @@ def test_a_hedged_read_is_sent_after_the_95th_percentile_latency_and_the_first_a
     assert not cluster.nodes[1].peers.requests.pending
 
 
-def test_a_read_without_hedging_budget_asks_another_replica_later_from_the_retry_budget() -> None:
+def test_if_the_hedging_budget_is_empty_a_read_waits_longer_and_then_uses_the_retry_budget() -> None:
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v")
     node = cluster.nodes[1]
@@ -77,7 +77,7 @@ def test_a_read_waits_for_its_deadline_if_the_hedging_and_retry_budgets_are_empt
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("timeout_ms", [1, 5, 15, 99, 100, 101, 150, 200, 333, 1_000])
-def test_deadlines_are_exact_to_the_timer_wheel_and_never_early(timeout_ms: int) -> None:
+def test_a_get_times_out_within_the_timer_granularity_of_its_deadline_and_never_early(timeout_ms: int) -> None:
     cluster = SmallCluster()
     cluster.muted = {2, 3}
     replies = start_get(cluster, timeout_ms)
@@ -90,7 +90,7 @@ def test_deadlines_are_exact_to_the_timer_wheel_and_never_early(timeout_ms: int)
     assert cluster.nodes[1].load.in_flight == 0
 
 
-def test_with_no_replica_left_to_ask_a_read_sends_no_more_and_keeps_its_deadline() -> None:
+def test_a_read_that_has_asked_every_replica_sends_nothing_more_and_fails_at_its_deadline() -> None:
     cluster = SmallCluster()
     cluster.muted = {2, 3}
     replies = start_get(cluster, 950, r=3)
@@ -134,7 +134,7 @@ def test_an_unresponsive_replica_is_detected_although_hedged_reads_succeed() -> 
 
 @pytest.mark.extended
 def test_under_heavy_load_hedges_stay_within_5_percent_and_all_extra_requests_within_10_percent() -> None:
-    """Speculative retries must not cause further retries. The test counts every message."""
+    """Hedged reads must not cause further retries. The test counts every read that is sent."""
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v")
     node = cluster.nodes[1]

@@ -87,7 +87,7 @@ def test_fallbacks_refuse_a_delete_whose_context_covers_only_their_own_write(con
 
 
 @pytest.mark.extended
-def test_a_replica_that_has_lost_its_disk_does_not_count_for_a_delete() -> None:
+def test_a_replica_that_has_lost_its_disk_does_not_count_towards_the_quorum_of_a_delete() -> None:
     cluster = outcome_cluster(7, "siblings")
     emptied = cluster.replicas[0]
     cluster.put(emptied, KEY, b"v")
@@ -234,7 +234,9 @@ def test_a_region_whose_replicas_are_down_refuses_a_removal_or_forwards_it_to_an
 @pytest.mark.parametrize(
     ("write", "move"), [("SET b:{k}a v", "RENAME b:{k}a b:{k}b"), ("SADD b:{k}a m", "SMOVE b:{k}a b:{k}b m")]
 )
-def test_a_move_whose_removal_is_refused_is_not_reported_as_not_done(write: str, move: str) -> None:
+def test_a_move_that_wrote_its_destination_but_cannot_remove_its_source_has_an_unknown_outcome(
+    write: str, move: str
+) -> None:
     cluster = outcome_cluster(5, "siblings")
     replicas, (fallback, _) = cluster.preference_list(b"{k}a")
     stop_nodes(cluster, *replicas)
@@ -257,7 +259,9 @@ def test_a_move_whose_removal_is_refused_is_not_reported_as_not_done(write: str,
         ("INCR b:k", "GETDEL b:k"),
     ],
 )
-def test_a_single_replica_that_missed_a_write_cannot_remove_it(conflicts: str, write: str, removal: str) -> None:
+def test_a_removal_is_refused_if_the_only_reachable_replica_missed_the_write(
+    conflicts: str, write: str, removal: str
+) -> None:
     cluster = outcome_cluster(6, conflicts)
     first, second, last = cluster.replicas
     stop_nodes(cluster, last)
@@ -270,7 +274,7 @@ def test_a_single_replica_that_missed_a_write_cannot_remove_it(conflicts: str, w
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("removal", ["DEL b:k", "KV.DEL b:k", "PEXPIRE b:k 5"])
-def test_a_single_replica_that_holds_the_value_can_remove_it(removal: str) -> None:
+def test_a_removal_succeeds_if_the_only_reachable_replica_holds_the_value(removal: str) -> None:
     cluster = outcome_cluster(5, "siblings")
     fallback = cluster.others[0]
     execute(cluster, fallback, "SET b:k v")
@@ -291,7 +295,7 @@ def test_a_removal_is_unknown_if_replicas_stop_answering_during_it(removal: str)
     assert str(execute(cluster, first, removal)).startswith(("UNKNOWN", "UNAVAILABLE"))
 
 
-def test_a_delete_needs_only_the_minimum_number_of_replicas() -> None:
+def test_a_delete_succeeds_on_two_replicas_and_on_one_if_it_has_a_context_or_w_is_1() -> None:
     cluster = outcome_cluster(5, "siblings")
     first, second, third = cluster.replicas
     stop_nodes(cluster, third)
@@ -326,7 +330,7 @@ def test_one_replica_is_enough_for_a_put_with_a_ttl() -> None:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", WRITABLE)
 @pytest.mark.parametrize("at_replica", [False, True])
-def test_a_retry_that_is_cut_off_from_its_first_attempt_has_an_unknown_outcome(
+def test_a_retried_put_has_an_unknown_outcome_if_no_node_that_stored_its_first_attempt_is_reachable(
     conflicts: str, at_replica: bool
 ) -> None:
     cluster = outcome_cluster(6, conflicts)
@@ -384,7 +388,7 @@ def test_a_retry_that_states_no_age_is_treated_as_arbitrarily_old(conflicts: str
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("conflicts", KINDS)
-def test_a_put_from_the_second_releases_importer_replaces_a_key_with_a_long_history(conflicts: str) -> None:
+def test_a_put_in_the_format_of_an_old_importer_overwrites_a_key_that_was_written_many_times(conflicts: str) -> None:
     cluster = outcome_cluster(3, conflicts, options=OPTIONS)
     overwrite(cluster, REGISTER_OPERATIONS_MAX + 1)
     stop_nodes(cluster, 1, 2, 3)
@@ -454,7 +458,7 @@ def with_late_attempt(conflicts: str, later: bytes | None, **more: Any) -> Membe
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("later", [b"new", None])
 @pytest.mark.parametrize(("conflicts", "becomes"), [("lww", "none"), ("lww", "siblings"), ("siblings", "lww")])
-def test_a_first_attempt_from_a_fast_clock_does_not_undo_a_later_write(
+def test_a_delayed_first_attempt_of_a_put_does_not_undo_a_later_write_even_if_its_clock_was_ahead(
     conflicts: str, becomes: str, later: bytes | None
 ) -> None:
     cluster = with_late_attempt(conflicts, later)
@@ -477,7 +481,7 @@ def test_tombstone_collection_also_removes_a_delayed_first_attempt_of_the_delete
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("write", ["INCR b:k", "SADD b:k a", "HSET b:k a 1"])
 def test_a_write_whose_coordinator_dies_before_replicating_is_unknown_and_applied_once(write: str) -> None:
-    """The client's node must not repeat it: the first attempt takes effect when the coordinator returns."""
+    """The client's node must not resend the write, because it takes effect when the coordinator restarts."""
     cluster = outcome_cluster(3, "siblings")
     first, second, third = cluster.replicas
     cluster.drops = messages_to({second, third}, Write)

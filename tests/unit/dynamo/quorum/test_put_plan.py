@@ -59,7 +59,7 @@ def test_a_put_plans_one_copy_fewer_if_an_unreachable_replica_has_no_fallback() 
     assert (plan.replicas_without_fallback, plan.copies) == ([write_replicas[1]], (2,))
 
 
-def test_a_put_replaces_a_suspected_replica_by_a_fallback_or_else_sends_to_it_anyway() -> None:
+def test_a_put_is_sent_to_a_suspected_replica_only_if_no_fallback_can_replace_it() -> None:
     cluster = SmallCluster(size=4)
     write_replicas, fallbacks = cluster.preference_list(KEY)
     detector = cluster.nodes[write_replicas[0]].peers.detector

@@ -47,7 +47,7 @@ def test_a_coordinator_that_was_cut_off_reads_before_it_writes(before: str, miss
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("before", "missed", "line"), REFUSED_WRITE_CASES)
-def test_a_coordinator_that_missed_a_write_still_refuses_a_command_that_it_makes_invalid(
+def test_a_coordinator_refuses_a_command_that_is_invalid_because_of_a_write_that_it_missed(
     before: str, missed: str, line: str
 ) -> None:
     cluster = RedisCluster()
@@ -60,7 +60,7 @@ def test_a_coordinator_that_missed_a_write_still_refuses_a_command_that_it_makes
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize(("before", "missed", "line"), REFUSED_WRITE_CASES[2:])
-def test_a_write_found_invalid_only_after_it_was_stored_is_unknown_and_replaces_nothing(
+def test_a_write_that_proves_invalid_after_it_was_stored_has_an_unknown_outcome_and_replaces_nothing(
     before: str, missed: str, line: str
 ) -> None:
     cluster = RedisCluster("strict=true")
@@ -89,7 +89,7 @@ def test_the_tests_catch_a_replica_that_does_not_report_a_put_that_the_coordinat
 
 
 @pytest.mark.sources
-def test_the_tests_catch_a_write_that_returns_its_first_rounds_reply_after_a_second_round() -> None:
+def test_the_tests_catch_a_two_round_write_that_returns_the_outdated_reply_of_round_one() -> None:
     with caught("a-second-round-keeps-the-first-reply"):
         test_an_increment_adds_to_a_put_that_its_coordinator_missed()
 

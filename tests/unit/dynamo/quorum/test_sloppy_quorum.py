@@ -67,7 +67,7 @@ def test_with_one_node_left_a_put_with_w_1_succeeds_and_reaches_its_replicas(sur
     assert cluster.hints() == {}
 
 
-def test_a_put_is_not_done_if_w_exceeds_the_reachable_nodes() -> None:
+def test_a_put_is_refused_if_w_exceeds_the_number_of_reachable_nodes() -> None:
     cluster = SmallCluster(size=5)
     for number in (2, 3, 4, 5):
         cluster.kill(number)
@@ -296,7 +296,7 @@ def test_each_fallback_gets_a_put_once_even_if_a_replica_is_lost_while_it_is_sen
     assert len(hinted) == len(set(hinted)) == 2
 
 
-def test_requests_that_one_replica_sheds_go_to_the_next_only_within_the_retry_budget() -> None:
+def test_writes_that_overloaded_replicas_refuse_go_to_fallbacks_only_within_the_retry_budget() -> None:
     """Rejected writes that are retried at once elsewhere spread the overload."""
     cluster = SmallCluster(size=5)
     write_replicas, _ = cluster.preference_list(KEY)

@@ -162,7 +162,7 @@ def test_repair_verifies_and_compares_everything_and_reports_its_progress() -> N
     assert replicas_agree(cluster), "what node 3 alone had came to node 1 after that had compared with node 2"
 
 
-def test_a_repair_without_a_reachable_peer_is_reported_as_incomplete() -> None:
+def test_a_repair_is_reported_as_incomplete_if_one_peer_is_unreachable() -> None:
     cluster = SmallCluster()
     cluster.kill(2)
     cluster.nodes[1].repair(b"", lambda result: None)
@@ -186,7 +186,7 @@ def test_repair_waits_for_a_peer_that_is_rebuilding_its_trees() -> None:
     assert document["complete"]
 
 
-def test_a_repair_of_one_bucket_leaves_the_others_alone_and_runs_one_at_a_time() -> None:
+def test_a_repair_of_one_bucket_skips_other_buckets_and_no_second_repair_starts_while_it_runs() -> None:
     cluster = SmallCluster(size=2, partitions=4)
     for bucket in (b"carts", b"other"):
         for key in numbered_keys(20):
@@ -219,7 +219,7 @@ def test_a_fenced_node_refuses_to_repair() -> None:
     assert "Input/output error" in found.message
 
 
-def test_a_node_that_is_fenced_during_its_repair_reports_it() -> None:
+def test_a_repair_is_reported_as_failed_if_the_node_is_fenced_during_it() -> None:
     cluster = SmallCluster()
     cluster.nodes[1].ports.tasks["merkle-trees"].stop()
     cluster.nodes[1].repair(b"", lambda result: None)
@@ -233,7 +233,7 @@ def test_a_node_that_is_fenced_during_its_repair_reports_it() -> None:
 # --- steps ---
 
 
-def test_a_thousand_sequential_steps_run_in_order_without_overflowing_the_stack() -> None:
+def test_a_coroutine_can_await_thousands_of_steps_in_a_row_without_overflowing_the_stack() -> None:
     cluster = SmallCluster()
     node = cluster.nodes[1]
     done: list[int] = []

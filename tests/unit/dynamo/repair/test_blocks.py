@@ -72,7 +72,7 @@ def test_a_new_member_is_filled_with_blocks_of_records() -> None:
 
 
 @pytest.mark.extended
-def test_a_new_member_fetches_records_from_replicas_that_send_no_blocks() -> None:
+def test_a_new_member_that_is_being_filled_gets_no_records_from_exchanges_that_its_peers_start() -> None:
 
     cluster = cluster_during_replacement(drops=messages_of(FillKeys), anti_entropy=True)
     cluster.world.run(30_000)
@@ -149,7 +149,7 @@ def test_two_records_of_one_key_in_the_same_block_are_merged() -> None:
     assert trees_are_exact(cluster, 1)
 
 
-def test_an_unreadable_record_fails_its_block_but_not_the_other_records() -> None:
+def test_a_block_with_an_unreadable_record_gets_an_error_reply_but_its_other_records_are_stored() -> None:
     cluster = SmallCluster()
     send_block(cluster, [(stored_key(cluster, b"bad"), b"no record"), (stored_key(cluster, b"good"), RECORD_BODY)])
     assert wait_for_block_reply(cluster).status != Status.OK

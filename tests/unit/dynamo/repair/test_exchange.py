@@ -40,7 +40,7 @@ from tests.unit.small_cluster import SmallCluster
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("seed", range(6))
-def test_replicas_that_differ_in_every_way_end_identical_without_new_versions(seed: int) -> None:
+def test_an_exchange_makes_diverged_replicas_identical_and_creates_no_new_versions(seed: int) -> None:
     cluster = diverged_replicas(seed)
     before = [stored_bodies(cluster, number) for number in (1, 2)]
     expected = {
@@ -216,7 +216,9 @@ def test_an_unreadable_record_does_not_block_others() -> None:
 
 
 @pytest.mark.parametrize("after_messages", range(1, 12))
-def test_a_peer_that_vanishes_ends_the_exchange_and_the_next_one_continues(after_messages: int) -> None:
+def test_an_exchange_ends_if_the_peer_disconnects_and_the_next_exchange_completes_the_repair(
+    after_messages: int,
+) -> None:
     cluster = diverged_replicas(seed=4, count=120, partitions=2)
     under_way = start_exchange(cluster, 1, 2)
     while len(cluster.sent) < after_messages:
@@ -268,7 +270,7 @@ def test_a_tree_that_is_being_rebuilt_is_not_compared_on_either_side() -> None:
 
 
 @pytest.mark.slow
-def test_buckets_with_another_replica_count_are_compared_on_their_own_replicas() -> None:
+def test_a_bucket_with_a_non_default_n_is_compared_only_among_its_own_replicas() -> None:
     cluster = SmallCluster(size=4, partitions=8)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"two", {"n": "2", "r": "1", "w": "1"}, reply))
     cluster.world.run(3_000)

@@ -50,7 +50,7 @@ ALL_LEAVES = list(range(1_024))
 
 
 def keys_reply(cluster: SmallCluster, number: int, question: LeafKeys) -> LeafKeysReply:
-    """What node `number` answers to a question about keys."""
+    """Send a `LeafKeys` request to node `number`, and return its reply."""
     cluster.sent.clear()
     cluster.nodes[number].on_message(3 - number, question, 0.0)
     cluster.world.run(200)
@@ -59,7 +59,7 @@ def keys_reply(cluster: SmallCluster, number: int, question: LeafKeys) -> LeafKe
     return reply
 
 
-# --- what a peer asks ---
+# --- requests from the peer ---
 
 
 def test_invalid_requests_close_the_peers_connection() -> None:
@@ -112,7 +112,7 @@ def test_a_repair_answer_includes_records_written_in_the_same_loop_turn() -> Non
     assert reply.records == [(stored_key(cluster, b"k"), encode_record(record_of(b"v")))]
 
 
-def test_a_repair_answer_has_only_keys_with_the_requested_replica_count() -> None:
+def test_a_repair_answer_has_only_keys_of_buckets_with_the_requested_n() -> None:
     cluster = SmallCluster(size=2, partitions=2)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"one", {"n": "1", "r": "1", "w": "1"}, reply))
     cluster.world.run(3_000)
@@ -188,7 +188,7 @@ def test_records_are_in_the_senders_log_before_they_are_sent() -> None:
 
 
 @pytest.mark.sources
-def test_requests_above_the_limit_are_refused_immediately_and_the_others_answered() -> None:
+def test_repair_requests_above_the_concurrency_limit_are_refused_immediately_and_the_others_answered() -> None:
     cluster = SmallCluster(size=2, partitions=2)
     plant_record(cluster, 1, b"k", record_of(b"v"))
     background = cluster.nodes[1].load.background
@@ -237,7 +237,7 @@ def test_an_exchange_is_paced_by_the_budget_for_background_work(holder: int) -> 
     assert under_way.ended[0].sent + under_way.ended[0].received == 300
 
 
-def test_repair_bytes_in_flight_are_bounded_like_writes() -> None:
+def test_an_exchange_limits_the_bytes_that_it_has_in_flight() -> None:
     cluster = SmallCluster(size=2, partitions=2)
     for key in numbered_keys(12):
         plant_record(cluster, 1, key, record_of(b"v" * (EXCHANGE_BYTES_MAX // 3)))
@@ -260,7 +260,7 @@ def test_repair_bytes_in_flight_are_bounded_like_writes() -> None:
     assert EXCHANGE_BYTES_MAX <= most < 2 * EXCHANGE_BYTES_MAX
 
 
-# --- what a peer answers ---
+# --- replies from the peer ---
 
 
 def with_answers(
@@ -343,7 +343,7 @@ def test_repair_of_a_partition_is_postponed_if_one_of_its_writes_is_refused() ->
     assert (figures.complete, figures.failed, figures.sent) == (False, 2, 0)
 
 
-# --- what ends an exchange on this side ---
+# --- local events that end an exchange ---
 
 
 def interrupt_exchange(interrupt: Callable[[SmallCluster], None]) -> tuple[SmallCluster, str]:
@@ -370,7 +370,7 @@ def test_a_fenced_node_sends_no_more_repair_messages() -> None:
     assert reason == "this node is in read-only mode"
 
 
-def test_a_node_restarts_the_exchange_when_its_ring_changes() -> None:
+def test_a_node_ends_its_exchange_when_its_ring_changes() -> None:
     def change(cluster: SmallCluster) -> None:
         cluster.nodes[1].view.version += 1
 

@@ -67,7 +67,7 @@ def test_invalid_properties_are_refused(bucket: bytes, changes: dict[str, str], 
         table.changed(bucket, changes)
 
 
-def test_explicit_defaults_do_not_change_with_the_cluster() -> None:
+def test_explicitly_set_defaults_apply_to_every_bucket() -> None:
     wanted = BucketProperties(n=1, r=1, w=1, strict=True)
     assert bucket_table_with_defaults(wanted).properties(b"any") == wanted
 

@@ -93,7 +93,7 @@ def test_the_first_ring_has_version_1_and_is_balanced() -> None:
     assert sorted(ring.owners) == [1] * 4 + [2] * 4 + [3] * 4 + [4] * 4
 
 
-def test_three_replicas_on_three_hosts_differ_only_in_their_order() -> None:
+def test_with_three_members_any_three_consecutive_partitions_have_different_owners() -> None:
     owners = create_ring("c" * 32, [member(1), member(2), member(3)], 16).owners
     assert all(len(set(owners[place : place + 3])) == 3 for place in range(14))
 

@@ -41,7 +41,7 @@ def acknowledged_by_two(cluster: SmallCluster, first: int, second: int, third: i
 
 
 def reply_of(cluster: SmallCluster, number: int, message: Read | Scan) -> ReadReply | ScanReply:
-    """What node `number` answers to a peer."""
+    """Send `message` to node `number` as if from a peer, and return its reply."""
     sender = 1 if number != 1 else 2
     cluster.sent.clear()
     cluster.nodes[number].on_message(sender, message, 0.0)
@@ -63,7 +63,7 @@ def test_a_new_cluster_needs_no_bootstrap() -> None:
 
 @pytest.mark.extended
 def test_a_new_cluster_does_not_report_keys_as_absent_until_all_nodes_have_started() -> None:
-    """The cluster could also be an old one that has lost two disks."""
+    """Two empty nodes cannot tell a new cluster from an old one that has lost two disks."""
     cluster = SmallCluster(anti_entropy=True)
     for number in cluster.nodes:
         cluster.wipe(number)
@@ -81,7 +81,7 @@ def test_a_new_cluster_does_not_report_keys_as_absent_until_all_nodes_have_start
     assert cluster.values(1, b"other", r=3) == []
 
 
-def test_a_restarted_complete_node_serves_immediately() -> None:
+def test_a_node_that_restarts_with_all_its_data_needs_no_bootstrap() -> None:
     cluster = cluster_with_data()
     cluster.kill(2)
     cluster.join(2)
@@ -132,7 +132,7 @@ def test_a_bootstrapping_node_answers_not_ready_to_peers() -> None:
 
 
 @pytest.mark.parametrize("coordinator", [1, 3])
-def test_a_not_found_answer_from_a_bootstrapping_node_does_not_count(coordinator: int) -> None:
+def test_a_not_found_answer_from_a_bootstrapping_node_does_not_count_towards_the_read_quorum(coordinator: int) -> None:
     cluster = cluster_with_data()
     restart_with_empty_disk(cluster, 3)
     assert cluster.values(coordinator, KEYS[0], r=2) == [b"v-" + KEYS[0]]
@@ -145,7 +145,7 @@ def test_a_not_found_answer_from_a_bootstrapping_node_does_not_count(coordinator
 
 
 @pytest.mark.parametrize("coordinator", [1, 3])
-def test_a_record_from_a_bootstrapping_node_does_not_count_in_a_strict_bucket(coordinator: int) -> None:
+def test_a_record_from_a_bootstrapping_node_does_not_count_towards_a_strict_read_quorum(coordinator: int) -> None:
     cluster = cluster_with_data()
     set_bucket(cluster, b"b", strict="true")
     restart_with_empty_disk(cluster, 3)
@@ -225,7 +225,7 @@ def test_a_bootstrapping_node_forwards_puts_to_a_complete_replica() -> None:
     assert all(actor >> 48 != 3 for actor in actors), "it has coordinated none of them"
 
 
-def test_a_put_is_never_forwarded_back_to_its_sender() -> None:
+def test_a_bootstrapping_node_never_forwards_a_put_to_itself() -> None:
     cluster = cluster_with_data()
     restart_with_empty_disk(cluster, 3)
     cluster.sent.clear()
@@ -328,7 +328,7 @@ def test_a_wiped_node_reuses_no_version_number_from_before_the_wipe() -> None:
 # --- the end of a bootstrap ---
 
 
-def test_after_the_bootstrap_the_trees_are_equal_and_the_node_reports_it() -> None:
+def test_after_a_bootstrap_the_trees_are_equal_and_the_store_is_no_longer_marked_as_filling() -> None:
     cluster = cluster_with_data(size=4)
     restart_with_empty_disk(cluster, 2)
     assert not filled(cluster, 2) and is_marked_as_filling(cluster, 2)
@@ -383,7 +383,7 @@ def test_a_record_that_no_replica_can_read_does_not_block_the_bootstrap_of_its_p
 
 
 def test_a_local_read_failure_blocks_the_bootstrap_of_its_partition(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A later attempt may be able to store the record."""
+    """The partition stays incomplete because a later exchange may be able to store the record."""
     cluster = cluster_with_data()
     restart_with_empty_disk(cluster, 3)
     failing = stored_key(cluster, KEYS[0])

@@ -55,7 +55,7 @@ def _bucket_view(cluster: SmallCluster, number: int, bucket: bytes) -> BucketVie
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("n", ["2", "5"])
-def test_a_bootstrap_also_copies_buckets_with_another_replica_count(n: str) -> None:
+def test_a_bootstrap_also_copies_buckets_with_a_non_default_n(n: str) -> None:
     cluster = cluster_with_data(size=5)
     set_bucket(cluster, b"special", n=n, r="2", w="2")
     for key in KEYS:
@@ -72,8 +72,8 @@ def test_a_bootstrap_also_copies_buckets_with_another_replica_count(n: str) -> N
 
 
 @pytest.mark.extended
-def test_a_bootstrap_also_fills_buckets_that_the_new_disk_does_not_know_yet() -> None:
-    """The node has not yet learned of the bucket for which it holds these partitions."""
+def test_a_bootstrap_keeps_all_partitions_pending_while_the_node_may_not_know_all_buckets() -> None:
+    """The wiped node has not yet learned of the bucket with n=5, for which it must hold every partition."""
     cluster = cluster_with_data(size=5)
     set_bucket(cluster, b"wide", n="5", r="2", w="2")
     cluster.wipe(2)

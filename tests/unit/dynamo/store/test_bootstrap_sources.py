@@ -40,7 +40,7 @@ def test_a_bootstrap_waits_for_a_peer_that_is_down() -> None:
 
 
 @pytest.mark.extended
-def test_a_node_that_waits_for_a_peer_pauses_between_exchanges() -> None:
+def test_a_bootstrap_that_waits_for_a_peer_does_not_start_exchanges_in_a_busy_loop() -> None:
     cluster = cluster_with_data()
     cluster.kill(1)
     restart_with_empty_disk(cluster, 3)
@@ -112,7 +112,9 @@ def mute_node(cluster: SmallCluster, number: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("trouble", [fail_disk, mute_node])
-def test_a_bootstrap_names_a_connected_but_failing_peer(trouble: Callable[[SmallCluster, int], None]) -> None:
+def test_a_bootstrap_reports_that_it_waits_for_a_connected_but_failing_peer(
+    trouble: Callable[[SmallCluster, int], None],
+) -> None:
     cluster = cluster_with_data()
     trouble(cluster, 1)
     cluster.world.run(1_500)
@@ -173,8 +175,8 @@ def test_keys_that_a_power_loss_may_have_dropped_are_not_reported_as_absent() ->
     assert cluster.values(1, b"k", r=2) == [b"v"]
 
 
-def test_a_store_that_may_have_lost_writes_does_not_wait_for_peers_that_are_down() -> None:
-    """A power failure loses only a few seconds of writes."""
+def test_a_store_that_may_have_lost_writes_waits_only_briefly_for_peers_that_are_down() -> None:
+    """A power failure loses only a few seconds of writes, so staying available matters more than waiting."""
     cluster = after_a_power_cut()
     cluster.kill(2)
     cluster.join(1)

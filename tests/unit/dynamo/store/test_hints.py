@@ -48,7 +48,7 @@ class HintStoreFixture:
         return sum(len(key) + len(value) for (space, key), value in self.engine.data.items() if space == Space.HINTS)
 
 
-def test_a_hint_is_packed_with_its_key_and_every_flipped_bit_is_detected() -> None:
+def test_the_checksum_of_a_hint_detects_flipped_bits_truncation_and_a_wrong_key() -> None:
     stored_key = hint_key(3, KEY)
     assert split_hint_key(stored_key) == (3, KEY)
     hint = Hint(1, 9, b"body")

@@ -147,7 +147,7 @@ def test_trees_include_writes_made_during_a_rollback_to_release_0_11(stops_clean
     assert is_exact(cluster)
 
 
-def test_a_start_does_not_read_a_large_backlog_of_hints():
+def test_a_starting_node_knows_the_size_of_its_hint_backlog_without_reading_the_hints():
     cluster = cluster_with_keys(0)
     cluster.kill(2)
     hints = cluster.nodes[1].storage.hints

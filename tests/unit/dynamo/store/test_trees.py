@@ -115,7 +115,7 @@ def test_the_number_of_tree_leaves_has_a_lower_and_an_upper_bound() -> None:
     assert all((1 << power) * leaves_per_partition(1 << power) <= LEAVES_TOTAL for power in range(15))
 
 
-def test_a_set_of_hash_trees_keeps_them_separate_and_returns_copies() -> None:
+def test_a_forest_keeps_one_hash_tree_per_partition_and_returns_copies_of_them() -> None:
     forest = Forest(3, 16)
     forest.update(b"\x00\x01key", 6)
     before = forest.tree(1)
@@ -361,7 +361,7 @@ def test_hash_trees_stay_exact_if_more_keys_are_damaged_than_can_be_tracked(
 # Buckets with another n.
 
 
-def test_a_bucket_with_another_replica_count_has_its_own_hash_trees() -> None:
+def test_a_bucket_with_a_non_default_n_has_its_own_hash_trees() -> None:
     cluster = SmallCluster(3, PARTITIONS)
     for number in range(20):
         cluster.put(1, b"k%d" % number, b"v")

@@ -77,7 +77,7 @@ def test_a_failed_epoch_reservation_fences_the_node() -> None:
 
 
 def test_epochs_of_another_cluster_are_skipped_without_blocking_writes() -> None:
-    """Puts go on while the disk reserves the new epochs."""
+    """Epochs are still issued from the old block until the reservation of the new block is durable."""
     store = Store()
     epochs = store.open()
     store.world.run(1)

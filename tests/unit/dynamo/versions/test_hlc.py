@@ -73,7 +73,7 @@ def test_an_event_is_later_than_all_that_it_has_seen_whatever_the_wall_clocks_do
     """In each step, one of three clocks observes or follows a timestamp from any of them, and then ticks."""
     clocks = [HybridLogicalClock(SKEW_MAX_MS) for _ in range(3)]
     latest = [0, 0, 0]  # The time that each clock must exceed.
-    trusted_ms = [0, 0, 0]  # how far ahead its own wall clock alone could have brought it
+    trusted_ms = [0, 0, 0]  # The furthest that each clock may get: its wall time plus the allowed skew.
     times = [0]
     for which, wall_ms, choice, observes in steps:
         clock = clocks[which]

@@ -48,7 +48,7 @@ def test_a_voter_does_not_reply_before_its_state_is_handed_to_the_disk() -> None
     assert held.saved() == rc.Promise(one.id, Ballot(1, 1), None)
 
 
-def test_a_repeated_request_waits_for_the_same_disk_write() -> None:
+def test_a_repeated_prepare_waits_for_the_same_disk_write_as_the_first() -> None:
     one, question = ring(1), rc.Prepare(ring(1).id, Ballot(1, 1))
     voter = make_voter(2, one)
     first = voter.on_prepare(1, question)
@@ -244,7 +244,7 @@ OTHER_CLUSTERS_RING = msgspec.structs.replace(ring(9), cluster_id="d" * 32)
 
 
 @pytest.mark.parametrize("told", [None, ring(1), ring(9, ()), OTHER_CLUSTERS_RING])
-def test_a_proposer_treats_an_outdated_refusal_without_a_newer_ring_as_being_outbid(
+def test_a_proposer_counts_as_outbid_if_voters_call_its_ring_outdated_but_send_no_valid_newer_one(
     told: RingValue | None,
 ) -> None:
     proposer = start_proposer()
@@ -343,7 +343,7 @@ def test_rings_are_ordered_by_force_count_and_then_by_version() -> None:
     assert node.ring == ring(5, forced=1)
 
 
-def test_a_ring_fork_is_kept_and_reported_until_another_force() -> None:
+def test_a_node_reports_a_ring_fork_and_keeps_its_own_ring_until_a_newer_one_is_forced() -> None:
     ours, theirs = ring(5, (1,), b"ours", forced=1), ring(5, (2,), b"theirs", forced=1)
     node = make_voter(1, ours)
     assert save_and_get_reply(node.learn(theirs)) is LearnOutcome.FORKED

@@ -185,7 +185,7 @@ def test_a_wiped_voter_does_not_treat_the_cluster_as_new_if_a_peer_has_accepted_
     assert recovery.memory is None
 
 
-def test_a_wiped_voters_late_vote_cannot_help_decide_a_second_ring() -> None:
+def test_a_late_vote_that_a_voter_cast_before_its_wipe_cannot_help_decide_a_second_ring() -> None:
     """Voter 1 votes for 2's ring, loses its disk while the answer is in flight, and could then vote for 3's ring
     too."""
     chains = new_cluster_voters()
@@ -216,7 +216,7 @@ def test_starting_a_second_proposal_attempt_ends_the_first_one() -> None:
 
 
 def test_a_ballot_of_an_earlier_incarnation_is_not_used_again() -> None:
-    """Messages under that ballot may still be in flight."""
+    """Reusing the ballot would be unsafe, because messages that carry it may still be in flight."""
     chains = new_cluster_voters()
     save_and_get_reply(chains[3].on_prepare(1, rc.Prepare(ring(1).id, Ballot(7, 1))))
     wiped = make_voter(1, ring(1), Memory.LOST)
@@ -229,7 +229,7 @@ def test_a_ballot_of_an_earlier_incarnation_is_not_used_again() -> None:
     assert proposer.ballot == Ballot(8, 1)
 
 
-def test_a_wiped_sole_voter_may_vote_unless_a_later_ring_shows_that_it_had_peers() -> None:
+def test_a_wiped_sole_voter_may_vote_unless_it_learns_of_rings_that_it_may_have_voted_on() -> None:
     alone = ring(1, (1,))
     for version, memory in ((2, Memory.RECOVERED), (3, Memory.LOST), (40, Memory.LOST)):
         node = new_cluster_voters((1,))[1]
@@ -318,7 +318,7 @@ def test_a_ring_forced_from_an_older_version_invalidates_a_voters_recovery() -> 
         assert wiped.memory is memory
 
 
-def test_a_founder_keeps_its_vote_only_if_a_ring_is_forced_from_version_1_or_2() -> None:
+def test_a_founder_may_still_vote_after_a_force_only_if_the_ring_was_forced_from_version_1_or_2() -> None:
     for version, memory in ((1, Memory.RECOVERED), (2, Memory.RECOVERED), (3, Memory.LOST)):
         node = new_cluster_voters()[2]
         save_and_get_reply(node.learn(forced_ring_from(ring(version), (1, 2))))

@@ -88,8 +88,8 @@ def test_status_warns_until_a_lost_disk_is_filled() -> None:
     assert warnings() == []
 
 
-def test_an_explicitly_set_n_can_be_reset() -> None:
-    """Nodes on one machine count as one host here, but separately for the default n."""
+def test_the_remedy_for_an_explicit_n_of_1_is_to_reset_it_to_the_default() -> None:
+    """Two nodes on one machine are one host in the risk report, but they still make the default n 2."""
     table = BucketTable(2, defaults=BucketSettings(n=1))
     for hosts in ("aa", "ab"):
         assert risks_found(metadata_with_hosts(hosts, table)) == [

@@ -46,7 +46,7 @@ def test_a_join_advances_the_ring_by_three_versions() -> None:
     assert (third.last_number, third.departed) == (4, [])
 
 
-def test_a_staged_ring_is_sent_and_stored_completely() -> None:
+def test_a_staged_ring_survives_encoding_unchanged() -> None:
     ring = start(ring_of(4), plan_leave(ring_of(4), [2], [DEFAULT_QUORUM], stopped=True))
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(ring), type=StagedRing) == ring
 
@@ -155,7 +155,7 @@ def test_a_plan_is_valid_for_one_version_of_the_ring() -> None:
     assert len(ring_after_join(done, 5).members) == 5
 
 
-def test_a_newcomer_of_the_same_weight_takes_exactly_the_tokens_of_the_one_it_replaces() -> None:
+def test_a_replacement_node_of_equal_weight_takes_exactly_the_tokens_of_the_member_that_it_replaces() -> None:
     ring = ring_of(4)
     plan = plan_replace(ring, [2], [member(5)], [DEFAULT_QUORUM])
     assert plan.after.owners == [5 if owner == 2 else owner for owner in ring.owners]

@@ -39,7 +39,7 @@ def test_a_user_change_applies_on_all_nodes_by_the_time_it_is_answered() -> None
     assert [user_names(cluster, number) for number in (1, 2, 3)] == [[]] * 3
 
 
-def test_two_concurrent_changes_both_succeed() -> None:
+def test_two_users_that_are_created_concurrently_through_two_nodes_both_exist() -> None:
     cluster = MembershipCluster(3)
     replies: list[Admin | Failure] = []
     for node, name in ((1, "shop"), (2, "ops")):

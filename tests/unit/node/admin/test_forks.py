@@ -75,7 +75,9 @@ def test_the_length_of_a_rings_ancestor_list_is_limited() -> None:
     assert decode_ring_value(ring).past == [older.id.digest for older in rings[-PAST_DIGESTS_MAX - 1 : -1]]
 
 
-def test_ring_forks_with_different_voters_are_left_to_the_operator(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_ring_fork_with_different_voters_is_logged_for_the_operator_and_not_merged(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     """Two halves of a cluster were forced, and each would keep deciding separately."""
     cluster = SmallCluster()
     node = cluster.nodes[1]

@@ -1,4 +1,4 @@
-"""Buckets that get `conflicts=none`, or lose it, while they hold data and while writes are under way."""
+"""Buckets are converted to or from `conflicts=none` while they hold data and writes are under way."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def test_a_bucket_with_w_below_a_majority_is_filled_before_it_becomes_conflicts_
 
 @pytest.mark.parametrize("change", [{"value": b"old"}, {"changes": (Change(ADD, COUNTER, 1),)}])
 def test_a_write_delayed_past_a_conversion_to_conflicts_none_is_not_acknowledged(change: Any) -> None:
-    cluster = cluster_with_stalled_plan(3)  # So the empty bucket changes without a plan of its own.
+    cluster = cluster_with_stalled_plan(3)  # This makes the empty bucket convert without a plan of its own.
     first, second, _ = cluster.preference_list(b"k")[0]
     cluster.holds = messages_of(Write)
     answers: list[Any] = []
@@ -98,7 +98,7 @@ def test_a_write_delayed_past_a_conversion_to_conflicts_none_is_not_acknowledged
     assert [answer.kind for answer in answers] == ["unknown" if "value" in change else "unavailable"]
 
 
-def test_the_second_round_of_a_put_writes_nothing_if_it_arrives_after_a_bucket_conversion() -> None:
+def test_the_second_replication_round_of_a_put_writes_nothing_after_its_bucket_was_converted() -> None:
     cluster = SmallCluster(3)
     first = cluster.preference_list(b"k")[0][0]
     configure_bucket(cluster, first, conflicts="none")
@@ -115,7 +115,7 @@ def test_the_second_round_of_a_put_writes_nothing_if_it_arrives_after_a_bucket_c
     assert result.kind == "unknown"
 
 
-def test_waiting_conditional_writes_are_not_ignored_when_the_bucket_becomes_always_writable() -> None:
+def test_requests_queued_on_a_conflicts_none_key_fail_when_its_bucket_becomes_always_writable() -> None:
     cluster = register_cluster(3)
     first, second, third = cluster.preference_list(b"k")[0]
     cluster.drops = proposals_to(first, second, third)

@@ -20,7 +20,7 @@ from tests.unit.small_cluster import SmallCluster
 
 
 def detached_store_copy(cluster: SmallCluster, node: int) -> dict[Any, bytes]:
-    """A copy of a store that remembers no votes."""
+    """Return a copy of the node's store, changed so that it remembers no votes."""
     data = dict(cluster.engines[node].data)
     ledger = strip_checksum(data[Space.META, LEDGER_KEY])
     assert ledger is not None

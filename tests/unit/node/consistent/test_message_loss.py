@@ -41,7 +41,7 @@ def test_a_write_that_a_power_loss_may_undo_is_never_shown() -> None:
     assert isinstance(seen, Failure) or read_values(cluster, third) == seen, "what was read does not disappear"
 
 
-def test_a_shortened_version_vector_still_covers_the_proposers_own_write() -> None:
+def test_a_pruned_version_vector_still_covers_the_write_that_the_new_value_replaced() -> None:
     """A proposer checks whether its own write was applied, after other writes have built on it."""
     dot, latest = (make_actor(1, 5), 1), make_actor(3, 1_000)
     clock = {dot[0]: dot[1], **{make_actor(3, 100 + number): 1 for number in range(CLOCK_ENTRIES_MAX)}}

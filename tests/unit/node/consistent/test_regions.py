@@ -253,7 +253,7 @@ def test_a_second_region_gets_copies_of_conflicts_none_keys_and_serves_them_afte
 
 
 @pytest.mark.slow
-def test_the_deciding_region_leaves_cleanly_with_all_its_writes() -> None:
+def test_no_write_is_lost_when_the_deciding_region_leaves() -> None:
     cluster = cluster_with_values()
     cluster.in_haste = False
     cluster.begin(2, MembershipChange("leave", region="eu"))

@@ -51,7 +51,7 @@ def test_a_conflicts_none_put_and_get_each_take_one_round_trip() -> None:
     assert [type(message).__name__ for _, _, message in cluster.sent] == ["Read", "ReadReply"]
 
 
-def test_a_read_asks_a_majority_whatever_r_it_requests() -> None:
+def test_a_conflicts_none_read_asks_a_majority_even_if_it_requests_r_1() -> None:
     cluster = new_cluster()
     first, _, third = cluster.preference_list(b"k")[0]
     put(cluster, first, b"1")
@@ -200,7 +200,7 @@ def test_another_replica_takes_over_when_the_leader_fails(nodes: int) -> None:
 
 
 def put_on_two_replicas(cluster: SmallCluster) -> list[int]:
-    """Put a value that the last of the three replicas does not have. Returns them, in their order."""
+    """Put a value that the last of the three replicas does not get. Returns the replicas in preference order."""
     replicas = list(cluster.preference_list(b"k")[0])
     put(cluster, replicas[0], b"old")
     cluster.world.run(50)
@@ -216,9 +216,11 @@ def put_on_two_replicas(cluster: SmallCluster) -> list[int]:
     ("loss", "durability"),
     [("disk", "os"), ("power", "os"), ("snapshot", "os"), ("snapshot", "fsync"), ("damage", "os")],
 )
-def test_a_replica_that_has_forgotten_its_votes_votes_again_after_recovery(loss: str, durability: Any) -> None:
+def test_a_replica_that_has_lost_its_votes_abstains_until_it_has_recovered_from_its_peers(
+    loss: str, durability: Any
+) -> None:
     defaults = BucketProperties(conflicts="none", strict=True, durability=durability)
-    # From level 11, a majority goes on after a power failure, and a snapshot must be declared.
+    # The power case uses level 10: from level 11, a majority keeps voting after a power failure.
     cluster = SmallCluster(3, defaults=defaults, anti_entropy=True, level=10 if loss == "power" else 11)
     snapshot = dict(cluster.engines[cluster.preference_list(b"k")[0][0]].data)
     first, second, third = put_on_two_replicas(cluster)

@@ -70,7 +70,7 @@ def count_idle_reads(keys):
 
 
 @pytest.mark.extended
-def test_an_idle_node_reads_no_more_in_a_store_ten_times_as_large():
+def test_the_background_reads_of_an_idle_node_do_not_grow_with_the_size_of_its_store():
     small = count_idle_reads(20)
     assert small == count_idle_reads(200)
     assert small[Space.DATA] == 0 < small[Space.META]

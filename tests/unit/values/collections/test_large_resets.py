@@ -22,7 +22,7 @@ def with_counters_of_the_second_replica() -> MembershipCluster:
     second = cluster.replicas[1]
     for half in HALVES:
         request = PutRequest(b"b", KEY, changes=tuple([Change(ADD, field, 50) for field in half]))
-        # As if it were forwarded, so that the second replica coordinates it.
+        # Send it as a forwarded request, so that the second replica coordinates it.
         done = cluster.call(lambda reply, put=request: cluster.nodes[second].coordinator.put(put, reply, 1_000))
         assert isinstance(done, PutResult)
     cluster.world.run(100)

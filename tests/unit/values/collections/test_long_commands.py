@@ -246,7 +246,9 @@ def test_the_context_returned_by_a_retried_delete_does_not_cover_members_added_s
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_a_put_over_a_missed_collection_reads_its_counters_a_few_pages_per_loop_turn(pages_per_turn: PageCounter):
+def test_a_put_over_a_hash_that_its_coordinator_missed_reads_only_a_few_pages_per_loop_turn(
+    pages_per_turn: PageCounter,
+):
     cluster = cluster_of("siblings", fanout=4)
     cluster.kill(3)
     redis = client(cluster, 1)
@@ -265,7 +267,9 @@ def test_a_put_over_a_missed_collection_reads_its_counters_a_few_pages_per_loop_
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_the_second_round_of_a_write_reads_a_large_collection_a_few_pages_per_loop_turn(pages_per_turn: PageCounter):
+def test_the_second_replication_round_of_a_delete_reads_a_large_hash_a_few_pages_per_loop_turn(
+    pages_per_turn: PageCounter,
+):
     cluster = cluster_of("siblings", fanout=4)
     redis, coordinator = client(cluster, 1), cluster.nodes[1].coordinator
     assert isinstance(put_at_coordinator(cluster, 1, PutRequest(b"b", b"k", delete=True, operation=7)), PutResult)
@@ -281,7 +285,7 @@ def test_the_second_round_of_a_write_reads_a_large_collection_a_few_pages_per_lo
     assert redis.call("HKEYS", "b:k") == [b"later"]
 
 
-def test_a_busy_page_cache_frees_its_rows_a_few_at_a_time():
+def test_rows_in_a_busy_page_cache_do_not_stay_tracked_by_the_garbage_collector():
     store, threshold = cluster_of("siblings").nodes[1].storage.pages, gc.get_threshold()
     store.on_rows_cached = collect_young_objects
     gc.set_threshold(1 << 30)

@@ -183,7 +183,7 @@ def test_a_page_transfer_finishes_although_it_is_slow_and_the_collection_keeps_c
     assert cluster.world.now_ms - began_ms > 2 * PAGES_KEPT_MS and count_local_fields(cluster, slow) == 1_500
 
 
-def test_both_sides_of_a_partition_keep_their_changes():
+def test_changes_to_a_paged_hash_on_both_sides_of_a_partition_all_survive():
     cluster = cluster_of("siblings", 5)
     client(cluster, 1).call("HSET", "b:k", *field_arguments(range(50)))
     (first, second, third), (fallback, other_fallback) = cluster.preference_list(b"k")
@@ -241,7 +241,7 @@ def test_pages_are_transferred_and_removed_together_with_their_record(conflicts:
 @pytest.mark.sources
 @both_bucket_kinds
 def test_the_replaced_pages_of_a_collection_are_removed(conflicts: Conflicts, monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr("quorate.replica.pages.page_logs._BUSY_WRITES", 1_000)  # `test_page_logs` has logged writes.
+    monkeypatch.setattr("quorate.replica.pages.page_logs._BUSY_WRITES", 1_000)  # This turns page logs off.
     cluster = cluster_of(conflicts)
     redis = client(cluster, 1)
     redis.call("HSET", "b:k", *field_arguments(range(30), "v" * 200))

@@ -1,4 +1,4 @@
-"""Resets and lifetimes of many counters of another node take short steps, and every increment still counts once."""
+"""Resetting or expiring many counters of another node takes short steps, and every increment still counts once."""
 
 from __future__ import annotations
 
@@ -68,7 +68,9 @@ def test_increments_on_the_other_side_of_a_partition_do_not_revive_reset_counts(
 @pytest.mark.parametrize(
     "line", [line for line in RESET_COMMANDS if line.split()[0] not in ("RENAME", "ZREMRANGEBYRANK")]
 )
-def test_a_reset_and_later_writes_do_not_read_the_individual_counters(line: str, pages_per_turn: PageCounter):
+def test_resetting_a_large_collection_of_counters_and_writing_it_again_read_few_pages_per_loop_turn(
+    line: str, pages_per_turn: PageCounter
+):
     cluster, first, _ = cluster_with_leaderboard(3)
     if line.endswith("CTX"):
         line += " " + client(cluster, first).call("KV.GET", "b:k")[0].decode()

@@ -94,7 +94,7 @@ def test_resetting_a_collection_with_another_nodes_counters_does_not_block_the_e
     if words[-1] == "CTX":
         words = [*words, redis.call("KV.GET", "b:k")[0].decode()]
         redis.call("HSET", "b:k", "unseen", 1)
-    if words[0] in ("DEL", "EXPIRE"):  # The search then takes longer than a request may.
+    if words[0] in ("DEL", "EXPIRE"):  # Make the search for counters outlast the usual request timeout.
         slow_down(monkeypatch, "quorate.replica.pages.selections", 30)
     counts = watch(cluster)
     assert isinstance(redis.call(words[0], "b:k", *words[1:]), int | bytes)

@@ -1,4 +1,4 @@
-"""The replies of two coordinators that make the same change concurrently, and then learn of each other's."""
+"""Two coordinators make the same change concurrently. Once each sees the other's write, it may correct its reply."""
 
 from __future__ import annotations
 

@@ -63,7 +63,9 @@ def test_text_index_terms_sort_by_bytes_and_then_by_key(one: bytes, other: bytes
         (b"", None, None),
     ],
 )
-def test_the_field_of_a_json_value_is_extracted(value: bytes, text: bytes | None, number: bytes | None) -> None:
+def test_a_json_field_is_indexed_only_if_it_is_a_valid_scalar_of_the_index_type(
+    value: bytes, text: bytes | None, number: bytes | None
+) -> None:
     for index, expected in ((TEXT, text), (NUMBER, number)):
         terms = shown_terms(index, [Sibling(1, 1, 0, value)], Members())
         assert terms == (set() if expected is None else {term_of(index, expected)})

@@ -208,7 +208,7 @@ def test_a_conditional_bucket_delete_spares_contents_that_were_replaced_meanwhil
     assert len(read_all_values(cluster)) == len(KEYS)
 
 
-def test_a_context_from_before_a_bucket_delete_replaces_nothing_and_meets_no_condition() -> None:
+def test_a_context_from_before_a_bucket_delete_covers_no_later_value_and_fails_if_unchanged_puts() -> None:
     for conflicts in ("siblings", "none"):
         cluster = cluster_with_conflicts(conflicts)
         context = write(cluster, b"b", KEYS[0], b"old").context
@@ -259,7 +259,7 @@ def test_a_transaction_stays_atomic_when_the_bucket_of_its_primary_key_is_delete
     assert [cluster.client(1).call("GET", name) for name in ("a:k", "y:k", "z:k")] == [None, expected, expected]
 
 
-def test_watch_sees_a_delete_and_transactions_work_afterwards() -> None:
+def test_deleting_a_bucket_aborts_a_transaction_that_watches_it_and_later_transactions_work() -> None:
     cluster = TransactionCluster()
     client = cluster.client(2)
     client.call("SET", "a:k", "1")
@@ -313,7 +313,7 @@ def test_a_read_only_bucket_takes_loads_and_is_read_in_transactions_but_refuses_
     assert (read_all_values(cluster), client.call("GET", "a:k")) == ([b"1"] * len(KEYS), None)
 
 
-def test_a_user_sees_only_readable_buckets_also_in_cursors() -> None:
+def test_bucket_listings_and_their_cursors_reveal_only_buckets_that_the_user_may_read() -> None:
     cluster = MembershipCluster()
     for index in range(9):
         write(cluster, b"p%d" % index, b"k", b"v")

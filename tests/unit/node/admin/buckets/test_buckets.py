@@ -61,7 +61,7 @@ def test_properties_that_a_plan_does_not_depend_on_can_change_while_it_runs(stag
 
 
 @pytest.mark.extended
-def test_a_plan_also_moves_a_bucket_with_another_replica_count() -> None:
+def test_a_plan_also_moves_buckets_with_a_non_default_n() -> None:
     cluster = MembershipCluster(4)
     cluster.stock()
     set_bucket(cluster, 1, b"single", n="1", r="1", w="1")
@@ -80,7 +80,7 @@ def test_a_plan_also_moves_a_bucket_with_another_replica_count() -> None:
                 assert [sibling.value for sibling in read.siblings] == [b"x-" + key], (number, bucket, key)
 
 
-def test_a_previewed_plan_is_recomputed_after_a_bucket_has_changed() -> None:
+def test_a_previewed_plan_must_be_made_again_after_a_bucket_has_changed() -> None:
     """The plan was made for another ring, and perhaps for other numbers of replicas."""
     cluster = MembershipCluster(4)
     change = MembershipChange("leave", "n4")

@@ -48,7 +48,7 @@ def key_counts_by_node(cluster: MembershipCluster) -> dict[int, int]:
     return {number: len(cluster.held(number)) for number in cluster.running() if cluster.held(number)}
 
 
-def test_a_pinned_bucket_uses_slot_0_if_it_inherits_the_setting_and_else_a_slot_from_its_name() -> None:
+def test_a_bucket_is_pinned_to_slot_0_by_the_defaults_or_to_a_slot_from_its_name_by_its_own_setting() -> None:
     table = BucketTable().changed(DEFAULTS, TOGETHER_PLACEMENT).changed(b"brief", {"ttl": "5"})
     table = table.changed(b"wide", {"placement": "spread"})
     assert [table.properties(name).pin for name in (DEFAULTS, b"any", b"brief", b"wide")] == [0, 0, 0, None]
@@ -131,7 +131,7 @@ def test_the_trees_of_a_pinned_bucket_are_saved_and_loaded() -> None:
     assert any(roots) and cluster.nodes[1].trees.forests[scheme].roots == roots
 
 
-def test_clients_are_sent_to_the_replicas_and_any_node_finds_all_keys() -> None:
+def test_clients_are_routed_to_the_replicas_of_a_pinned_bucket_and_any_node_lists_all_its_keys() -> None:
     cluster = TransactionCluster(6)
     set_bucket(cluster, DEFAULTS, **TOGETHER_PLACEMENT)
     set_bucket(cluster, b"jobs", **TOGETHER_PLACEMENT)

@@ -24,7 +24,7 @@ def test_a_duplicate_answer_does_not_make_a_distant_member_seem_near() -> None:
     cluster.delay_ms = dict.fromkeys(cluster.nodes, ONE_WAY_MS)
     detector = cluster.nodes[3].peers.detector
     for peer in (1, 2):
-        detector.on_disconnected(peer, cluster.world.now_ms)  # After a reconnection, it has forgotten the distance.
+        detector.on_disconnected(peer, cluster.world.now_ms)  # Reconnecting resets the measured distance.
         detector.on_connected(peer, cluster.world.now_ms)
     assert cluster.values(3, b"k", r=3) == [b"v"]
     assert [detector.distance_ms(peer) for peer in (1, 2)] == [2 * ONE_WAY_MS] * 2

@@ -62,7 +62,7 @@ def test_a_store_that_has_forgotten_an_incarnation_is_detected_as_restored(met: 
 def test_a_store_is_detected_as_restored_if_a_peer_saw_its_incarnation_run_longer(
     met: list[int], lasted_ms: int, expected: Verdict
 ) -> None:
-    """The snapshot was taken while the store was in use, so that no incarnation is missing."""
+    """The snapshot was taken while the store was running, so no incarnation is missing, but the last looks shorter."""
     own = own_history_with(former_age_ms=HOUR_MS)
     assert verdict_on_greeting(Greeting(0, {}, met, lasted_ms), own) is expected
     assert verdict_on_greeting(Greeting(0, {}, met, lasted_ms)) is Verdict.CONSISTENT, (
@@ -92,7 +92,7 @@ def test_a_peer_that_knows_a_later_incarnation_indicates_a_clone_or_a_resumed_sn
 # --- copies of the cluster ---
 
 HISTORY_WITH_N3 = own_history_with(contacts={3: Contact(30, since_ms=HOUR_MS)})
-"""The same history, in which n3 has also been connected with this store for an hour."""
+"""Like `N2_HISTORY`, but n3 has also been connected to this store for an hour."""
 
 
 @pytest.mark.parametrize(
@@ -125,7 +125,7 @@ def test_a_clone_that_ran_while_its_original_was_connected_is_not_mistaken_for_a
     assert verdict_on_greeting(Greeting(HOUR_MS, {}), original) is Verdict.OTHER_CLUSTER
 
 
-def test_a_known_peer_stays_accepted_whichever_clones_have_connected_to_it() -> None:
+def test_a_known_peer_is_not_treated_as_a_cloned_cluster_even_if_clones_have_connected_to_it() -> None:
     polluted = Greeting(HOUR_MS, {3: Contact(31, since_ms=HOUR_MS), 2: Contact(299, since_ms=HOUR_MS)}, [299])
     assert verdict_on_greeting(polluted, HISTORY_WITH_N3) is Verdict.OTHER_CLUSTER
     acquainted = own_history_with(contacts={**HISTORY_WITH_N3.contacts, 1: Contact(10, since_ms=HOUR_MS)})

@@ -61,7 +61,7 @@ def test_all_partitions_stay_available_while_a_joining_node_and_one_member_are_d
 
 
 def test_writes_made_while_two_nodes_were_away_still_have_two_copies_after_they_return() -> None:
-    """The write counts as being on W nodes of both sides, so it must survive even if the plan is aborted."""
+    """Each write counted towards both the old and the new quorum, so it must survive an abort of the plan."""
     cluster, _ = cluster_with_dead_newcomer(3, Stage.READ_OLD)
     cluster.kill(3)
     for key in KEYS:

@@ -24,7 +24,7 @@ def plan_refusal(cluster: MembershipCluster, change: MembershipChange) -> str:
     return result.message
 
 
-def test_a_joining_node_is_recorded_and_receives_its_status() -> None:
+def test_a_node_that_asks_to_join_is_listed_as_a_candidate_and_receives_the_ring() -> None:
     cluster = MembershipCluster(3)
     reply = ask(cluster, candidacy())
     assert (reply.refused, reply.ring) == ("", without_secrets(cluster.founding))
@@ -56,7 +56,7 @@ def test_an_invalid_join_request_is_refused_with_the_reason(changes: dict[str, A
     assert candidate_names(cluster) == []
 
 
-def test_values_exactly_at_the_limits_are_accepted() -> None:
+def test_a_join_request_with_values_exactly_at_the_limits_is_accepted() -> None:
     cluster = MembershipCluster(3)
     address = "h" * 255 + ":7601"
     bounds: list[dict[str, Any]] = [
@@ -85,7 +85,7 @@ def test_a_member_whose_disk_was_lost_gets_its_identity_back() -> None:
     assert candidate_names(cluster) == [], "no operator has to accept it"
 
 
-def test_a_member_that_any_node_can_reach_keeps_its_identity() -> None:
+def test_an_empty_node_cannot_take_over_the_identity_of_a_member_that_any_node_can_reach() -> None:
     """Node n1 cannot reach n2, but n3 can."""
     cluster = MembershipCluster(3)
     cluster.cut(1, 2)
@@ -108,7 +108,7 @@ def test_a_minority_cannot_restore_a_members_identity() -> None:
 
 
 def test_a_members_identity_is_not_restored_during_a_network_partition() -> None:
-    """n4 and n5 may both be well, and acknowledge each other's writes. Their old stores would then meet new ones."""
+    """n4 and n5 may both be running and acknowledging writes. Their stores would later clash with the new ones."""
     cluster = MembershipCluster(5)
     cluster.kill(4)
     cluster.kill(5)
@@ -138,7 +138,7 @@ def test_a_node_that_was_removed_is_refused_forever() -> None:
     assert ask(cluster, candidacy(8, name="n4")).refused == "", "its name is free again"
 
 
-def test_a_joining_node_that_goes_silent_is_forgotten() -> None:
+def test_a_candidate_that_stops_asking_to_join_is_forgotten() -> None:
     cluster = MembershipCluster(3)
     ask(cluster, candidacy())
     cluster.world.run(CANDIDATE_EXPIRY_MS - 100)
@@ -148,7 +148,7 @@ def test_a_joining_node_that_goes_silent_is_forgotten() -> None:
     assert "waiting nodes: none" in plan_refusal(cluster, MembershipChange("join", "n7"))
 
 
-def test_the_joining_node_that_was_silent_longest_is_dropped_at_the_limit() -> None:
+def test_a_full_candidate_list_drops_the_candidate_that_was_silent_longest() -> None:
     """Anyone with the cluster secret can invent candidates. Those must not keep real ones out."""
     cluster = MembershipCluster(3)
     for index in range(10, 10 + CANDIDATES_MAX):
@@ -167,7 +167,7 @@ def test_two_candidates_with_one_name_are_distinguished_by_id() -> None:
     assert cluster.plan(1, MembershipChange("join", f"{8:032x}"))["kind"] == "join"
 
 
-def test_a_request_for_an_unknown_node_gives_advice() -> None:
+def test_a_join_or_leave_of_an_unknown_node_is_refused_with_advice() -> None:
     cluster = MembershipCluster(3)
     message = plan_refusal(cluster, MembershipChange("join", "n9"))
     assert "quorate start --name n9" in message and "127.0.0.1:7601" in message

@@ -1,4 +1,4 @@
-"""Members change while they are 1, 40 and 150 ms apart: candidates, votes on the ring, introductions, gossip."""
+"""Nodes join and leave a cluster whose members are 1, 40 and 150 ms apart."""
 
 from __future__ import annotations
 

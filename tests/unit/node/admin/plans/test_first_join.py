@@ -1,4 +1,4 @@
-"""A cluster of one node grows: its writes go on, also if the newcomer dies before it has connected."""
+"""A cluster of one node grows. Writes keep succeeding, even if the newcomer dies before it has connected."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def test_the_plan_is_aborted_if_the_newcomer_never_connects() -> None:
     cluster.check_all()
 
 
-def test_a_newcomer_that_dies_later_is_named_with_advice(caplog: pytest.LogCaptureFixture) -> None:
+def test_the_log_advises_an_abort_if_the_newcomer_dies_after_it_has_connected(caplog: pytest.LogCaptureFixture) -> None:
     """The joining node may already hold a write, so the plan is not aborted automatically."""
     cluster = begin_first_join()
     cluster.run_until(lambda: cluster.starting == 2, "it is told")

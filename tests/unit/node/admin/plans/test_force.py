@@ -23,7 +23,7 @@ def force_ring(cluster: MembershipCluster, node: int, lost: list[str]) -> Admin 
     return result
 
 
-def test_nothing_is_decided_without_a_majority_and_the_error_explains_that() -> None:
+def test_a_bucket_change_fails_without_a_majority_and_the_error_says_so() -> None:
     cluster = cluster_with_one_survivor()
     answers: list[Admin | Failure] = []
     cluster.nodes[1].set_bucket(b"b", {"ttl": "9"}, answers.append)

@@ -86,7 +86,7 @@ def test_a_leaving_member_does_not_wait_for_an_absent_replica() -> None:
 
 
 @pytest.mark.extended
-def test_a_leaving_member_that_is_killed_continues_after_a_restart() -> None:
+def test_a_leaving_member_that_is_killed_resumes_handing_over_its_hints_after_a_restart() -> None:
     cluster = with_hints()
     kept = cluster.hints()[LEAVING_NODE]
     cluster.wait_to_join(6)

@@ -1,4 +1,4 @@
-"""Late events must neither stall a plan nor lose a write: a sync, an announcement, an old answer, an absent leaver."""
+"""A plan neither stalls nor loses a write if a disk sync, an announcement, an answer or a leaving member is late."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def test_a_bucket_change_is_answered_when_all_reachable_members_have_it(late_ms:
     assert known == [[2, 2, 2]]
 
 
-def test_a_bucket_change_waits_only_briefly_for_any_member() -> None:
+def test_a_bucket_change_waits_only_briefly_for_a_member_that_never_gets_the_new_ring() -> None:
     cluster = MembershipCluster(3)
     transmit = cluster.transmit
 
@@ -177,7 +177,9 @@ def test_an_abstaining_member_votes_again_only_when_no_voter_has_a_vote_in_progr
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("heard", [True, False])
-def test_a_leaving_member_exits_even_if_its_handover_stalls_and_then_keeps_its_data(heard: bool) -> None:
+def test_a_leaving_member_exits_after_a_stalled_handover_and_keeps_its_data_unless_the_handover_ends(
+    heard: bool,
+) -> None:
     cluster = MembershipCluster(4)
     cluster.stock()
     transmit = cluster.transmit

@@ -61,7 +61,7 @@ def test_writes_succeed_without_the_newcomer_and_the_plan_finishes_when_it_retur
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("after_ms", [0, 2, 20])
-def test_a_plan_that_waits_for_a_dead_newcomer_is_aborted(after_ms: int) -> None:
+def test_a_plan_that_waits_for_a_dead_newcomer_can_be_aborted_without_losing_writes(after_ms: int) -> None:
     cluster = kill_newcomer_in_stage(Stage.READ_OLD, after_ms)
     cluster.world.run(10_000)
     assert cluster.stage(1) == Stage.READ_OLD, "it died before it was filled"

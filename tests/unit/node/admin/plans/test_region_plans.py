@@ -92,7 +92,7 @@ def test_a_removed_region_hands_over_its_data(region: list[int]) -> None:
 
 @pytest.mark.parametrize("staged", [False, True])
 @pytest.mark.slow
-def test_a_region_that_left_hands_over_its_last_writes_when_others_can_be_reached_again(staged: bool) -> None:
+def test_a_region_that_left_hands_over_its_last_writes_once_it_can_reach_the_other_regions_again(staged: bool) -> None:
     """With `staged`, the leaving region served the clients of a third region, so its plan has several stages. It is
     also the first region, so that plan copies its writes."""
     lost = (FarWrite, HoldsAsk, HoldsTreesAsk, Write)
@@ -143,7 +143,7 @@ def test_a_write_reaches_every_region_even_while_clients_move_to_another_region(
 
 
 @pytest.mark.slow
-def test_one_of_a_regions_three_nodes_cannot_leave_if_too_few_would_remain() -> None:
+def test_a_node_cannot_leave_if_its_region_would_have_fewer_than_n_nodes() -> None:
     cluster = with_second_region()
     ring = cluster.ring_now()
     with pytest.raises(CallerError, match="n=3 needs 3 nodes"):
@@ -250,7 +250,7 @@ def test_a_region_that_stops_storing_a_bucket_can_still_read_the_writes_that_it_
 def test_a_restarted_node_still_hands_over_partitions_that_it_no_longer_owns() -> None:
     cluster = MembershipCluster(9, regions=["eu", "us", "ap"])
     cluster.stock()
-    cluster.kill(EU[1])  # So the others cannot hand over yet.
+    cluster.kill(EU[1])  # This keeps the other regions from handing over their partitions yet.
     cluster.world.run(5_000)
     set_bucket(cluster, b"b", regions="eu")
     cluster.until_steady()

@@ -19,7 +19,7 @@ from tests.unit.membership_cluster import KEYS, MembershipCluster
 from tests.unit.tree_model import digests_in
 
 
-def test_gossip_spreads_a_ring_that_no_node_announced() -> None:
+def test_a_node_that_missed_the_announcement_of_a_ring_learns_of_it_through_gossip() -> None:
     cluster = MembershipCluster(5)
     transmit = cluster.transmit
     asked: list[int] = []
@@ -61,7 +61,7 @@ def test_a_leaving_member_promptly_receives_the_ring_that_removes_it() -> None:
 
 @pytest.mark.extended
 def test_sweeps_remove_no_data_during_a_plan() -> None:
-    """An old replica may serve reads until the plan has ended (rule D of `plans.advance`)."""
+    """An old replica must keep its data, as it may serve reads until the plan ends (rule D of `plans.advance`)."""
     cluster = MembershipCluster(3)
     cluster.stock()
     cluster.wait_to_join(4)
@@ -116,7 +116,7 @@ def test_leftover_copies_from_one_plan_are_kept_during_the_next_plan() -> None:
     assert any(len(cluster.held(number)) < len(before[number]) for number in (1, 2, 3)), "afterwards it goes"
 
 
-def test_a_node_answers_peers_only_from_complete_copies() -> None:
+def test_a_node_confirms_holding_a_record_only_if_its_copy_is_intact_and_has_the_same_digest() -> None:
     cluster = MembershipCluster(4)
     cluster.stock()
     node, engine = cluster.nodes[2], cluster.engines[2]

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.sources
 
 
 @pytest.mark.extended
-def test_each_tiny_bucket_costs_about_one_scan_in_the_whole_cluster(monkeypatch: pytest.MonkeyPatch):
+def test_counting_the_keys_of_many_tiny_buckets_takes_about_one_scan_per_bucket(monkeypatch: pytest.MonkeyPatch):
     cluster, names = MembershipCluster(3), [b"p%03d" % number for number in range(600)]
     for name in names:
         assert isinstance(cluster.put(1, b"k", b"v", bucket=name), PutResult)
@@ -26,7 +26,7 @@ def test_each_tiny_bucket_costs_about_one_scan_in_the_whole_cluster(monkeypatch:
     assert len(scans) < 1.5 * len(names)
 
 
-def test_small_buckets_are_counted_together_in_one_loop_turn(monkeypatch: pytest.MonkeyPatch):
+def test_counting_many_small_buckets_reads_a_bounded_number_of_records_per_loop_turn(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(bucket_census, "CHUNK_RECORDS", 32)
     cluster = MembershipCluster(1, partitions=1)
     for number in range(300):

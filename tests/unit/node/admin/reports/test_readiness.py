@@ -41,12 +41,12 @@ def test_the_loss_of_a_node_leaves_the_others_ready(size: int) -> None:
     assert ready_nodes(cluster) == others
 
 
-def test_two_of_three_nodes_stay_ready_when_they_repeat_their_introductions() -> None:
+def test_nodes_stay_ready_when_they_exchange_their_store_state_again_while_a_third_is_down() -> None:
     cluster = SmallCluster()
     cluster.kill(3)
     settle(cluster)
     for number in (1, 2):
-        cluster.nodes[number].introductions.reintroduce()  # As after delivering hints, or dropping a bucket.
+        cluster.nodes[number].introductions.reintroduce()  # Nodes also do this after a handoff or a bucket delete.
     cluster.world.run(100)
     assert ready_nodes(cluster) == [1, 2]
 
@@ -99,7 +99,7 @@ def test_all_nodes_stay_ready_when_the_cluster_splits_into_two_halves() -> None:
 
 
 def test_suspected_peers_do_not_make_a_node_unready() -> None:
-    """In an overloaded cluster, every node suspects every other."""
+    """In an overloaded cluster, every node suspects every other, so all of them would become unready together."""
     cluster = SmallCluster()
     for number, node in cluster.nodes.items():
         node.peers.detector.suspects.update(dict.fromkeys(set(cluster.nodes) - {number}, True))
@@ -217,7 +217,7 @@ def test_one_node_can_be_stopped_once_all_nodes_report_ready_after_a_full_restor
         cluster.kill(number)
         cluster.engines[number].data = dict(cluster.engines[number].data)
     cluster.come_back(1, 2, 3)
-    for node in cluster.nodes.values():  # The comparison takes a while, as with real data.
+    for node in cluster.nodes.values():  # Delay the comparison of replicas, as real amounts of data would.
         run(node.anti_entropy.hold())
         node.ports.scheduler.call_later(12_000, node.anti_entropy.release)
     until_ms = cluster.world.now_ms + STARTUP_WAIT_MS / 2

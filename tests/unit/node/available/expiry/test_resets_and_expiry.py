@@ -28,7 +28,9 @@ from tests.unit.redis_cluster import RedisCluster
         ("PEXPIRE b:k 5; wait 10; INCRBY b:k 20", b"21"),
     ],
 )
-def test_a_reset_removes_only_the_increments_that_it_has_seen(conflicts: str, reset: str, total: bytes) -> None:
+def test_overwriting_or_deleting_a_counter_removes_only_the_increments_that_the_write_has_seen(
+    conflicts: str, reset: str, total: bytes
+) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, "INCRBY b:k 5")
     cluster.on_both_sides(reset.replace("{context}", cluster.context()), "INCR b:k")
@@ -96,7 +98,7 @@ def test_the_ttl_of_a_bucket_counts_from_the_last_write_unless_the_key_has_its_o
     assert cluster.call(node, "PERSIST b:k; INCR b:k; wait 11000; GET b:k") == b"7"
 
 
-def test_watch_sees_that_a_key_has_expired() -> None:
+def test_exec_is_aborted_if_a_watched_key_has_expired() -> None:
     cluster = RedisCluster("conflicts=none")
     assert cluster.call(cluster.second, "SET b:k 1 PX 200; WATCH b:k; wait 300; MULTI; SET b:k 2; EXEC") is None
     assert cluster.call(cluster.second, "WATCH b:k; MULTI; SET b:k 2; EXEC") == [b"OK"]
@@ -136,10 +138,12 @@ def test_a_coordinator_that_has_missed_writes_gives_the_same_reply_as_an_up_to_d
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
 @pytest.mark.parametrize("edit", ["INCR b:k", "APPEND b:k 0", "SET b:k 2 KEEPTTL", "COPY b:k b:c; RENAME b:c b:k"])
-def test_a_string_that_the_second_release_stored_without_expiry_stays_permanent(conflicts: str, edit: str) -> None:
+def test_editing_a_string_that_an_old_release_stored_without_expiry_does_not_apply_the_bucket_ttl(
+    conflicts: str, edit: str
+) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")
     node = cluster.first
-    # The second release stored a value without expiry in this form, and `ttl=0` too.
+    # An old release wrote this form both for a value without a TTL and for one with `ttl=0`.
     for number in cluster.preference_list(b"k")[0]:
         plant_record(cluster, number, b"k", Record({1: 1}, [Sibling(1, 1, 1 << 16, b"1")]))
     cluster.call(node, "KV.BUCKET b ttl=10")
@@ -253,7 +257,7 @@ def test_a_del_that_replies_0_does_not_remove_a_concurrent_put(
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("own", ["SET b:k 5 EX 10", "SET b:k 5 EX 10; INCR b:k", "INCR b:k; EXPIRE b:k 10"])
 @pytest.mark.parametrize("ttl", [0, 100])
-def test_a_key_that_kept_the_bucket_ttl_in_a_race_follows_later_changes_of_that_ttl(own: str, ttl: int) -> None:
+def test_a_key_follows_later_bucket_ttl_changes_if_a_write_without_its_own_ttl_won_a_race(own: str, ttl: int) -> None:
     cluster = RedisCluster(f"ttl={ttl}")
     cluster.call(cluster.first, "SET b:k 1")
     cluster.on_both_sides(own, "SET b:k 7; INCR b:k")

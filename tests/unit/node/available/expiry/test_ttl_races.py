@@ -31,7 +31,7 @@ TTL_AFTER_CHANGE = {"EXPIRE @ 100": 100, "EXPIRE @ 900": 900, "EXPIRE @ 900; GET
 
 
 def read_value_and_ttl(cluster: RedisCluster, number: int) -> tuple[bytes | None, int]:
-    """The value, and its lifetime rounded to 100 s."""
+    """Return the key's value, and its TTL rounded to 100 s."""
     value, ttl_s = [cluster.call(cluster.second, on_numbered_key(number, read)) for read in ("GET @", "TTL @")]
     return value, round(ttl_s, -2) if ttl_s > 0 else ttl_s
 
@@ -68,7 +68,7 @@ def test_ttls_merge_correctly_after_several_changes_on_both_sides_of_a_partition
     assert {case: read_value_and_ttl(cluster, number) for number, case in enumerate(expected)} == expected
 
 
-def test_an_append_after_the_expiry_keeps_a_value_that_was_extended_elsewhere() -> None:
+def test_appending_to_an_expired_key_keeps_a_value_whose_ttl_was_removed_across_a_partition() -> None:
     cluster = tagged_cluster()
     late = "APPEND @ b; APPEND @ c; EXPIRE @ 100"
     write_on_both_sides(
@@ -80,7 +80,7 @@ def test_an_append_after_the_expiry_keeps_a_value_that_was_extended_elsewhere() 
     assert shown == [[b"a", b"bc"], [b"bc"]]
 
 
-def test_a_console_save_keeps_a_concurrent_ttl_change() -> None:
+def test_saving_a_value_in_the_console_keeps_a_concurrent_ttl_change() -> None:
     cluster = tagged_cluster()
     node, ports = cluster.nodes[cluster.first], cluster.ports[cluster.first]
     cluster.call(cluster.first, "SET b:{k} a EX 500")
@@ -106,7 +106,7 @@ def test_racing_edits_and_ttl_changes_both_survive_on_a_healthy_cluster() -> Non
         assert len(cluster.call(cluster.first, on_numbered_key(number, "KV.GET @"))[1]) == 1
 
 
-def test_pops_and_appends_stay_exact_while_one_node_considers_their_coordinator_slow() -> None:
+def test_concurrent_pops_and_appends_get_distinct_replies_while_one_node_considers_the_coordinator_slow() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, "SADD b:{k} a")
     for line, replies in (("SPOP b:{k}", {b"a", None}), ("APPEND b:{k} a", {1, 2})):
@@ -130,7 +130,7 @@ def test_no_append_is_lost_while_its_coordinator_stops_cleanly(stop_ms: int) -> 
 
 
 @pytest.mark.extended
-def test_racing_pops_and_range_removals_stay_exact_on_a_healthy_cluster() -> None:
+def test_racing_pops_and_range_removals_lose_and_duplicate_nothing_on_a_healthy_cluster() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, "SADD b:{k} a b c")
     popped = race(cluster, *[(0, node, "SPOP b:{k}") for node in cluster.nodes])
@@ -192,7 +192,9 @@ def test_a_peer_cannot_forward_a_malformed_edit() -> None:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("change", ["PERSIST @", "TTL @"])
-def test_a_pop_after_the_expiry_keeps_a_value_that_was_extended_elsewhere(conflicts: str, change: str) -> None:
+def test_popping_an_expired_key_keeps_a_value_whose_ttl_was_removed_across_a_partition(
+    conflicts: str, change: str
+) -> None:
     counter, members = "INCRBY @ 50; EXPIRE @ 2", " ".join(map(str, range(2_000)))
     expected = {
         ("SET @ a EX 2", "GETDEL @", "GET @"): b"a",

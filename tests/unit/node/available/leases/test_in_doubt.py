@@ -193,7 +193,9 @@ def test_an_unanswered_pop_gets_nothing_if_another_pop_took_its_element_after_re
     ("creation", "take", "state"), [("SADD @ a", "SPOP @", "SCARD @"), ("ZADD @ 1 a", "ZPOPMIN @", "ZCARD @")]
 )
 @pytest.mark.parametrize("is_taken", [False, True])
-def test_the_element_of_a_disconnected_client_is_put_back_with_its_ttl(creation, take, state, is_taken) -> None:
+def test_an_element_popped_for_a_client_that_has_disconnected_is_put_back_with_its_ttl(
+    creation, take, state, is_taken
+) -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key(f"{creation}; EXPIRE @ 1000; wait 10; PING"))
     client = start_pop_in_doubt(cluster, take)
@@ -260,7 +262,9 @@ def test_a_popped_value_is_not_lost_when_a_reply_between_nodes_is_lost() -> None
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize(("creation", "take", "wanted"), TAKES)
-def test_a_popped_value_that_only_its_coordinator_held_does_not_return_with_that_node(creation, take, wanted) -> None:
+def test_a_popped_value_that_only_its_coordinator_held_does_not_reappear_when_that_node_restarts(
+    creation, take, wanted
+) -> None:
     cluster = tagged_cluster("w=1")
     end = drop(cluster, lambda sender, target, message: isinstance(message, (Write, WriteBatch)))
     cluster.call(cluster.first, on_key(creation))
@@ -352,7 +356,7 @@ def test_a_getdel_is_not_batched_with_an_earlier_edit(edit: str, wanted: bytes) 
     assert (rival, reply_of(cluster, origin_node)) == (wanted, None) and isinstance(reply_of(cluster, editor), int)
 
 
-def test_a_getdel_does_not_return_a_value_that_a_late_removal_took() -> None:
+def test_a_getdel_does_not_return_a_value_that_the_delayed_removal_of_an_earlier_getdel_took() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("INCRBY @ 5; wait 10; PING"))
     late = []

@@ -1,4 +1,4 @@
-"""A pop or GETDEL stays in doubt while members or disks change."""
+"""Members or disks change while the outcome of a pop or GETDEL is still unknown."""
 
 from __future__ import annotations
 
@@ -157,7 +157,7 @@ def test_a_replica_restored_from_a_snapshot_does_not_cause_a_duplicate_pop(is_to
     assert (client.replies() or [reply_of(cluster, client)]) == [None]
 
 
-def test_a_pop_that_lost_a_majority_of_disks_returns_its_data_in_the_error() -> None:
+def test_an_unanswered_pop_returns_its_data_in_the_error_if_most_replicas_were_restored_from_snapshots() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
     client, others = start_pop_in_doubt(cluster, "GETDEL @"), current_replicas(cluster)[1:]

@@ -1,4 +1,4 @@
-"""Commands that build on a key's value, while nodes disagree on its coordinator."""
+"""Read-modify-write commands stay atomic while nodes disagree on which of them coordinates the key."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def assert_each_once(cluster: RedisCluster, replies: dict[str, Any]) -> None:
 
 
 def append_everywhere(cluster: RedisCluster, nodes: list[int], duration_ms: int) -> dict[str, Any]:
-    """One append through each node every other millisecond. Returns the reply for each token."""
+    """Append a unique token through each node every 2 ms. Returns the reply for each token."""
     sessions = {}
     for at_ms in range(0, duration_ms, 2):
         sessions |= {f"{node}-{at_ms}": send(cluster, node, f"APPEND b:{{k}} {node}-{at_ms},") for node in nodes}
@@ -50,7 +50,7 @@ def append_everywhere(cluster: RedisCluster, nodes: list[int], duration_ms: int)
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("properties", ["conflicts=lww", "conflicts=lww r=1 w=1", "conflicts=siblings"])
-def test_two_coordinators_append_in_turn_and_neither_starves(properties: str) -> None:
+def test_appends_through_two_coordinators_of_one_key_all_succeed_and_are_applied_once(properties: str) -> None:
     cluster = tagged_cluster(properties)
     cut_between_coordinators(cluster)
     replies = append_everywhere(cluster, [cluster.first, cluster.second], 100)
@@ -257,7 +257,7 @@ def test_a_rename_succeeds_while_its_coordinator_changes(cluster: RedisCluster, 
 
 
 def stored_in_one_of_two_regions() -> RedisCluster:
-    """Only the region of the odd nodes stores the keys."""
+    """Return a cluster with two regions, in which only eu (the odd-numbered nodes) stores the keys."""
     cluster = RedisCluster(size=6, anti_entropy=False, defaults=BucketProperties(regions="eu"), regions=("eu", "us"))
     node = cluster.nodes[1]
     cluster.first = node.coordinator.place(node.view.bucket(b"b"), b"b", b"{k}")[1].read_replicas[0]

@@ -61,7 +61,7 @@ def test_a_refused_pop_gives_advice_and_blocks_no_other_write() -> None:
 
 
 @pytest.mark.parametrize("take", ["GETDEL @", "RENAME @ @other"])
-def test_a_rename_with_w_1_is_acknowledged_only_with_a_majority(take: str) -> None:
+def test_a_rename_is_acknowledged_only_once_a_majority_has_stored_it_even_with_w_1(take: str) -> None:
     cluster = tagged_cluster("r=1 w=1")
     cluster.call(cluster.first, on_key("SET @ a; wait 10; PING"))
     let_go = hold_back(cluster, cluster.first, Write)
@@ -242,7 +242,9 @@ def test_a_popped_value_does_not_reappear_beside_concurrent_increments(conflicts
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("missed", ["INCRBY @ 5", "SET @ old"])
 @pytest.mark.parametrize("take", ["GETDEL @", "GETSET @ 7", "RENAME @ @to", "GETDEL @; SET @ 7", "GETSET @ 7; INCR @"])
-def test_the_second_round_of_a_put_does_not_bring_back_a_popped_value(conflicts: str, missed: str, take: str) -> None:
+def test_a_put_that_needs_a_second_replication_round_does_not_bring_back_a_popped_value(
+    conflicts: str, missed: str, take: str
+) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}", "strict=true")
     first, _, then = take.partition("; ")
     outcomes = set()

@@ -32,7 +32,7 @@ def test_another_replica_coordinates_increments_when_the_first_one_fails(nodes: 
     assert_equal_copies(cluster)
 
 
-def test_an_isolated_node_keeps_serving_its_clients() -> None:
+def test_both_sides_of_a_partition_accept_element_writes_when_the_first_replica_is_cut_off() -> None:
     cluster = SmallCluster()
     first, *others = cluster.preference_list(b"k")[0]
     for other in others:

@@ -44,7 +44,7 @@ def test_a_forwarding_replica_replies_as_soon_as_two_replicas_have_the_write():
 
 
 @pytest.mark.parametrize("how", [{"w": 3}, {"durability": "fsync"}])
-def test_a_forwarded_write_gets_no_early_reply_if_it_needs_more_than_two_replicas(how: dict):
+def test_a_forwarded_write_gets_no_early_reply_if_it_needs_three_replicas_or_an_fsync(how: dict):
     cluster, (_, second, _) = cluster_with_hash(**how)
     assert client(cluster, second).call("HSET", "b:k", "new", 1) == 1
     assert (count_messages(cluster, EarlyResult), count_messages(cluster, ForwardReply)) == (0, 1)

@@ -35,7 +35,7 @@ def write_concurrently(cluster: SmallCluster, node: int, *requests: tuple[Change
     return results
 
 
-def test_an_increment_that_needs_a_second_round_keeps_its_coordinators_earlier_increments() -> None:
+def test_an_increment_that_is_redone_after_a_conflict_keeps_the_earlier_increments_of_its_coordinator() -> None:
     """The first round has already replaced the coordinator's partial sum on all nodes, so the second round must keep
     it."""
     cluster = SmallCluster()
@@ -47,7 +47,7 @@ def test_an_increment_that_needs_a_second_round_keeps_its_coordinators_earlier_i
     assert_equal_copies(cluster)
 
 
-def test_a_conditional_write_that_fails_in_its_second_round_keeps_the_old_value() -> None:
+def test_a_conditional_write_keeps_the_old_value_if_a_missed_write_makes_its_condition_fail() -> None:
     cluster = SmallCluster()
     change_elements(cluster, 1, Change(ADD, SORTED_SET + b"m", encode_score(3.0)))
     write_while_cut_off(cluster, 1, Change(ADD, SORTED_SET + b"m", encode_score(10.0)))
@@ -68,7 +68,7 @@ def test_a_set_keeps_its_ttl_if_a_removal_seemed_to_empty_it_but_missed_a_member
     assert_equal_copies(cluster)
 
 
-def test_a_refused_write_in_a_batch_does_not_clear_the_collection() -> None:
+def test_a_refused_request_to_replace_a_collection_does_not_clear_it_when_batched_with_other_writes() -> None:
     cluster = SmallCluster(options=NodeOptions(page_fanout=0))
     change_elements(cluster, 1, *[add_member(b"%d" % number) for number in range(10)])
     too_large = (Change(CLEAR, SET), *[add_member(b"%060000d" % number) for number in range(200)])

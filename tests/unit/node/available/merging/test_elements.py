@@ -186,7 +186,7 @@ def test_a_collection_expires_as_a_whole_and_can_then_be_recreated() -> None:
 
 @pytest.mark.parametrize("behind", [1, 2, 3])
 def test_a_coordinator_that_missed_a_write_still_replies_from_the_current_value(behind: int) -> None:
-    """Each of the three replicas coordinates in its turn; one of them was cut off before."""
+    """The replica `behind` misses some writes while it is cut off, and then coordinates the next ones."""
     cluster = SmallCluster()
     change_elements(cluster, 1, add_member(b"old"), add_member(b"kept"))
     change_elements(cluster, 1, set_field(b"f", b"old"), key=b"h")
@@ -244,7 +244,7 @@ def test_many_writes_to_one_key_are_batched() -> None:
     assert len(cluster.sent) - sent < 20, "two writes, and their acknowledgements"
 
 
-def test_a_large_unpaged_set_is_decoded_once() -> None:
+def test_repeated_reads_of_a_large_unpaged_set_decode_it_only_once() -> None:
     cluster = SmallCluster(options=NodeOptions(page_fanout=0))
     members = [b"%d" % number for number in range(1_000)]
     change_elements(cluster, 1, *[add_member(member) for member in members])
@@ -270,10 +270,10 @@ def test_a_large_unpaged_set_is_decoded_once() -> None:
     ],
     ids=["remove", "remove the last", "add", "assign if absent"],
 )
-def test_only_one_of_two_concurrent_writers_is_told_that_it_made_the_change(
+def test_at_least_one_of_two_concurrent_writers_is_told_that_it_made_the_change(
     before: list[Change], written: Change, told: int, slow_ms: int, gap_ms: int
 ) -> None:
-    """Otherwise neither worker would run a job that both have removed from a set."""
+    """If neither were told, no worker would run a job that both have removed from a set."""
     cluster = SmallCluster()
     if before:
         change_elements(cluster, 3, *before)

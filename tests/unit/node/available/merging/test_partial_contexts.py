@@ -29,7 +29,7 @@ def test_a_write_with_a_partial_context_is_refused_if_a_counter_has_grown_since_
     assert cluster.call(cluster.first, f"KV.DEL b:k CTX {cluster.context()}; EXISTS b:k") == 0
 
 
-def test_a_write_with_a_partial_context_is_refused_if_the_collection_has_shrunk() -> None:
+def test_a_write_with_a_partial_context_is_refused_after_an_increment_even_if_the_hash_has_since_shrunk() -> None:
     cluster = RedisCluster()
     context = read_context(cluster, HASH_SETUP_COMMANDS["large"])
     cluster.call(cluster.first, "HDEL b:k " + " ".join(f"f{number}" for number in range(50)))
@@ -49,7 +49,9 @@ def test_an_increment_on_the_other_side_of_a_partition_does_not_revive_reset_cou
 
 @pytest.mark.extended
 @each_hash
-def test_a_coordinator_that_has_missed_increments_fetches_their_total(commands: str) -> None:
+def test_a_coordinator_that_has_missed_increments_fetches_their_total_before_it_resets_the_counter(
+    commands: str,
+) -> None:
     cluster = RedisCluster()
     cluster.muted.add(cluster.second)
     context = read_context(cluster, commands)

@@ -1,4 +1,4 @@
-"""Replicas of a large collection get what has changed, and the whole record if they hold another one."""
+"""Replicas of a large collection get only the edits, or the whole record if their copy differs."""
 
 from __future__ import annotations
 

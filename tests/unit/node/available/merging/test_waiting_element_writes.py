@@ -115,7 +115,7 @@ def test_a_write_that_changes_nothing_is_acknowledged_only_once_w_nodes_hold_the
     assert bodies.count(bodies[0]) >= w
 
 
-def test_a_write_from_a_fast_clock_still_blocks_a_later_write_if_absent() -> None:
+def test_a_write_with_if_absent_fails_if_the_field_exists_even_if_a_fast_clock_wrote_it() -> None:
     cluster = SmallCluster()
     change_elements(cluster, 1, set_field(b"other", b""))
     cluster.ports[2].skew_ms = 500

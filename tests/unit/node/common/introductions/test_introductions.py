@@ -12,7 +12,7 @@ from tests.unit.small_cluster import SmallCluster
 
 
 def usability_by_peer(cluster: SmallCluster, number: int) -> dict[int, bool]:
-    """Return the nodes that use `number`, and those that it uses."""
+    """Map each other node to whether it can use node `number`, and `number` to whether it can use the others."""
     others = [other for other in cluster.nodes if other != number]
     used = {other: cluster.nodes[other].peers.usable(number) for other in others}
     uses = [cluster.nodes[number].peers.usable(other) for other in others]

@@ -153,13 +153,15 @@ def test_peers_are_ranked_by_latency_whether_they_are_slow_or_distant() -> None:
         ([2, 4, 5, 6, 7, 8, 9], [2, 4, 5, 6, 7, 8, 9]),
     ],
 )
-def test_a_node_detects_its_own_isolation_from_its_near_peers(silent: list[int], judged: list[int]) -> None:
+def test_a_node_marks_no_peer_as_silent_if_all_its_near_peers_stop_responding(
+    silent: list[int], judged: list[int]
+) -> None:
     detector = detector_with_latencies(LATENCY_MS_BY_PEER)
     quiet_ms = {peer: 1.25 * LATENCY_MS_BY_PEER[peer] + SILENCE_MS_MIN for peer in silent}
     assert detector.update_silent_peers(quiet_ms, 1_000.0) == judged
 
 
-def test_a_single_near_peer_is_not_enough_to_detect_this_nodes_isolation() -> None:
+def test_a_node_with_a_single_near_peer_marks_it_as_silent_when_it_stops_responding() -> None:
     detector = detector_with_latencies({2: 0.3, 3: 80.0, 4: 300.0})
     assert detector.update_silent_peers({2: 30.0}, 1_000.0) == [2]
 
@@ -248,7 +250,7 @@ def test_status_includes_the_reports_of_distant_members() -> None:
 
 
 def test_all_nodes_forward_a_put_to_the_same_replica_wherever_they_are() -> None:
-    """Two nodes that write one `conflicts=none` key at the same time would hinder each other."""
+    """Otherwise two nodes would propose writes of one `conflicts=none` key, and keep outbidding each other."""
     together = BucketProperties(conflicts="none", strict=True, regions="eu,us")
     cluster = SmallCluster(6, defaults=together, regions=("eu", "us"))
     cluster.delay_ms = {2: 100, 4: 100, 6: 100}
@@ -269,7 +271,7 @@ def test_increments_of_a_key_all_go_through_its_first_replica_even_if_it_is_dist
 
 @pytest.mark.slow
 def test_a_near_peer_that_waits_for_other_regions_is_not_mistaken_for_slow() -> None:
-    """With `w=each`, a put that is handed to a replica nearby comes back when the farthest region has it."""
+    """With `w=each`, a nearby replica answers a forwarded put only once the farthest region has stored it."""
     places = {number: "ap" if number % 2 else "eu" for number in range(1, 11)}
     cluster = SmallCluster(10, defaults=BucketProperties(every_region=True), regions=("ap", "eu"), places=places)
     for index in range(100):
@@ -355,7 +357,7 @@ def late_read(places: dict[int, str], late: int) -> tuple[SmallCluster, float]:
     ],
 )
 def test_a_read_asks_another_replica_once_the_first_is_overdue(places: dict[int, str], after_ms: float) -> None:
-    """The extra read is sent after the expected times of both replicas have passed, or when the first is overdue."""
+    """The delay before the extra read depends on the round-trip times of both replicas."""
     cluster, began_ms = late_read(places, late=2)
     first = nodes_sent_reads(cluster, 1)
     if first != [2]:  # The read went to the other replica, which is equally near.

@@ -120,7 +120,7 @@ def test_w_each_counts_both_old_and_new_replicas_in_other_regions_during_a_plan(
 
 
 @pytest.mark.extended
-def test_a_silent_region_gives_a_write_with_w_each_an_unknown_outcome() -> None:
+def test_a_write_with_w_each_has_an_unknown_outcome_if_one_region_does_not_answer() -> None:
     nodes = three_region_cluster(defaults=BucketProperties(every_region=True))
     nodes.muted = set(US)
     result = nodes.put(EU[0], b"key", b"value")
@@ -167,7 +167,7 @@ def test_a_deleted_key_stays_deleted_in_a_region_that_was_away() -> None:
 
 
 @pytest.mark.slow
-def test_a_region_that_has_lost_all_disks_answers_nothing_until_it_is_refilled() -> None:
+def test_a_region_that_has_lost_all_disks_reports_no_key_as_absent_until_it_is_refilled() -> None:
     nodes = three_region_cluster(anti_entropy=True)
     nodes.put(EU[0], b"key", b"value")
     nodes.world.run(20)
@@ -206,7 +206,7 @@ def test_a_conflicts_none_bucket_that_names_several_regions_decides_by_their_maj
 
 
 @pytest.mark.extended
-def test_a_region_with_a_single_node_left_receives_all_data_again() -> None:
+def test_a_region_with_one_node_left_receives_writes_and_its_other_nodes_catch_up_when_they_return() -> None:
     nodes = three_region_cluster()
     nodes.kill(US[0])
     nodes.kill(US[1])

@@ -82,7 +82,7 @@ def test_a_lost_connection_clears_a_peers_silent_state() -> None:
         assert detector.update_silent_peers({}, 1_002.0) == []
 
 
-def test_status_gives_the_reason_for_silence_and_probes_are_sent() -> None:
+def test_a_silent_peer_is_probed_and_its_status_says_that_it_has_stopped_responding() -> None:
     detector = FailureDetector()
     for peer in (2, 3):
         detector.on_connected(peer, 0.0)
@@ -145,7 +145,7 @@ def test_reads_avoid_a_peer_that_fell_silent_and_those_in_flight_ask_another() -
 
 
 def test_reads_in_flight_to_a_silent_peer_wait_if_the_retry_budget_is_empty() -> None:
-    """Extra reads count against the hedging budget, even when silence causes them."""
+    """Extra reads count against the retry budget, even when silence causes them."""
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v")
     cluster.world.run(1_000)

@@ -11,7 +11,7 @@ from tests.unit.node.consistent.groups.group_cluster import GROUP, group_cluster
 
 
 def stored_batches(cluster, node):
-    """A list that gets the keys of the records in each batch that `node` writes from now on."""
+    """Return a list that collects the record keys of each batch that `node` writes from now on."""
     engine, batches = cluster.nodes[node].ports.engine, []
     write = engine.write
 
@@ -43,7 +43,7 @@ def test_a_steady_stream_of_writes_is_stored_in_small_batches():
         assert (len(counts), set(counts.values())) == (200, {1})
 
 
-def test_a_busy_key_is_stored_once_for_each_checkpoint():
+def test_a_frequently_written_key_is_stored_only_once_per_checkpoint():
     cluster = group_cluster()
     batches = stored_batches(cluster, 2)
     write_steadily(cluster, ["x"] * 100)

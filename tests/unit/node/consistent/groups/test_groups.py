@@ -146,7 +146,7 @@ def fill_disks(cluster, *numbers):
         cluster.nodes[number].read_only_mode.enter(Cause.RESERVE_USED, "the disk is full")
 
 
-def test_a_voter_that_has_lost_power_recovers_without_any_request():
+def test_a_voter_that_has_lost_power_regains_its_vote_without_any_client_traffic():
     cluster = group_cluster()
     cluster.kill(2)
     cluster.engines[2].lose_power()
@@ -156,7 +156,7 @@ def test_a_voter_that_has_lost_power_recovers_without_any_request():
     assert cluster.client(2).call("INCR", "b:x") == 1
 
 
-def test_a_voter_that_has_lost_power_and_missed_a_takeover_recovers_without_any_request():
+def test_a_voter_that_has_lost_power_and_missed_a_takeover_regains_its_vote_without_any_client_traffic():
     cluster = group_cluster()
     cluster.kill(2)
     cluster.engines[2].lose_power()
@@ -179,7 +179,7 @@ def test_a_group_with_full_disks_serves_the_last_writes_and_refuses_new_ones():
     assert cluster.client(2).call("GET", "b:new") == b"1" and b"b:new" in cluster.client(2).call("KEYS", "b:*")
 
 
-def test_a_node_can_join_voters_whose_disks_are_full():
+def test_a_node_can_join_while_most_voters_of_a_group_have_full_disks():
     cluster = group_cluster()
     fill_disks(cluster, 1, 2)
     cluster.begin(1, MembershipChange("join", cluster.wait_to_join(4).name))
@@ -380,7 +380,7 @@ def a_wiped_voter_hides_no_entry():
     cluster.drops = lambda sender, target, message: (sender, target) == (1, 3) and isinstance(message, Accept)
     assert cluster.client(1).call("INCR", "b:x") == 1
     cluster.drops = lambda sender, target, message: 1 in (sender, target) and hasattr(message, "voters")
-    cluster.nodes[1].groups.groups[GROUP].step_down()  # Before it has applied the entry.
+    cluster.nodes[1].groups.groups[GROUP].step_down()  # The leader has not applied the entry yet.
     cluster.wipe(2)
     cluster.come_back(2)
     cluster.world.run(10_000)
@@ -574,7 +574,7 @@ def test_each_group_scenario_catches_its_planted_bug():
 
 
 @pytest.mark.parametrize("after_ms", range(12))
-def test_writes_in_flight_survive_the_upgrade(after_ms):
+def test_writes_in_flight_succeed_while_the_feature_level_is_raised_to_11(after_ms):
     cluster = group_cluster(level=10)
     cluster.nodes[1].raise_feature_level(lambda reply: None)
     cluster.world.run(after_ms)

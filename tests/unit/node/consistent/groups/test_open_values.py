@@ -15,7 +15,7 @@ from tests.unit.node.consistent.groups.group_cluster import group_cluster
 pytestmark = pytest.mark.sources
 
 FAILING = "redis.call('RPUSH', KEYS[1], 'a') redis.call('LPOP', KEYS[1]) return redis.call('DBSIZE') * 0"
-"""The leader declines this script after two writes, and must undo them."""
+"""A script that the leader declines after two writes, which it must then undo."""
 COMMANDS = [
     *["LPUSH b:L #", "RPUSH b:L # #", "LPOP b:L", "RPOP b:L", "LPOP b:L 3", "LMOVE b:L b:M RIGHT LEFT"] * 4,
     *["LMOVE b:M b:L LEFT LEFT", "LMOVE b:L b:L LEFT RIGHT", "LINDEX b:L ~", "LLEN b:L", "LSET b:L ~ #"] * 2,

@@ -72,6 +72,7 @@ def test_a_rebooted_voter_waits_for_the_answer_of_a_connected_voter():
 
 
 def test_a_lost_write_does_not_return_with_the_third_node():
+    """Once a majority has served without the write, it must not reappear when its last holder restarts."""
     cluster = with_a_write_that_only_node_1_keeps(applies_ms=250)
     cut_power(cluster, 1)
     cluster.drops = lambda sender, target, message: False
@@ -84,11 +85,12 @@ def test_a_lost_write_does_not_return_with_the_third_node():
 
 
 def test_a_voter_that_has_lost_its_disk_keeps_waiting_after_a_reboot():
+    """The reboot must not hide the lost disk: the voter still may not vote, so reads fail."""
     cluster = group_cluster()
     cluster.drops = lambda sender, target, message: target == 3 and isinstance(message, Accept)
     assert cluster.client(1).call("MSET", "b:x", 7, "c:y", 3) == b"OK"
     cluster.drops = lambda sender, target, message: 1 in (sender, target) and isinstance(message, GroupMessage)
-    cluster.nodes[1].groups.groups[GROUP].step_down()  # Before it has applied the entry.
+    cluster.nodes[1].groups.groups[GROUP].step_down()  # The leader has not applied the entry yet.
     cluster.wipe(2)
     cluster.come_back(2)
     cluster.world.run(10_000)
@@ -148,7 +150,7 @@ def test_failing_ring_renewals_do_not_delay_the_advice_to_use_force():
     assert "`quorate force --lost n3`" in result.message
 
 
-def test_the_force_command_that_level_10_nodes_advise_after_power_failures_restores_voting():
+def test_after_power_failures_at_feature_level_10_the_advised_force_command_restores_voting():
     cluster = group_cluster(level=10)
     cut_power(cluster, 3)
     cluster.world.run(20_000)

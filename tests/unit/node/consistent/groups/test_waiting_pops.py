@@ -66,7 +66,7 @@ def test_a_blocked_pop_from_a_silent_node_gets_no_element_after_its_wait_has_exp
     assert cluster.client(3).call("LPOP", "b:jobs") == b"job"
 
 
-def test_a_node_that_has_crashed_is_given_no_element():
+def test_a_blocked_pop_from_a_crashed_node_takes_no_element():
     cluster, _ = cluster_with_workers(2)
     cluster.kill(2)
     cluster.world.run(2)

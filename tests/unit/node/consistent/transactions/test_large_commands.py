@@ -81,7 +81,7 @@ def test_a_slow_mset_and_the_writer_of_a_busy_key_both_succeed(cluster: Transact
     put, scheduler = cluster.nodes[1].put, cluster.ports[1]
 
     def send(request: PutRequest, reply: Any) -> None:
-        """The first group of intents takes longer than a put may wait."""
+        """Delay the reply to the first group of intents by more than a put may wait."""
         is_slow = request.step is not None and request.step.action == PREPARE and request.key == b"30"
         put(request, (lambda answer: scheduler.call_later(1_200, lambda: reply(answer))) if is_slow else reply)
 
@@ -141,7 +141,9 @@ def reserve_key(cluster: TransactionCluster, node: int, key: str, ticket: int) -
 
 
 @pytest.mark.parametrize("dies", [True, False])
-def test_a_long_held_key_reservation_ends_when_its_node_dies(cluster: TransactionCluster, dies: bool) -> None:
+def test_a_long_held_key_reservation_is_released_when_its_holders_node_dies(
+    cluster: TransactionCluster, dies: bool
+) -> None:
     for key in KEYS:
         reserve_key(cluster, 1, key, 1)
     cluster.world.run(50)
@@ -155,7 +157,7 @@ def test_a_long_held_key_reservation_ends_when_its_node_dies(cluster: Transactio
 
 @pytest.mark.parametrize("node", [1, 2, 3])
 @pytest.mark.parametrize("command", [("SET", 1), ("INCR",), ("HSET", "f", 1), ("RPUSH", 1)])
-def test_a_long_held_reservation_yields_to_a_waiting_write(
+def test_a_long_held_key_reservation_is_preempted_by_a_waiting_write(
     cluster: TransactionCluster, node: int, command: Any
 ) -> None:
     reserve_key(cluster, 1, KEYS[0], 2)

@@ -174,7 +174,7 @@ def test_a_scripts_reply_may_be_as_large_as_the_setting_allows():
 
 
 def slow_down(cluster, node, monkeypatch):
-    """Each run of a script, and each round of its commit, takes longer than another write may wait."""
+    """Make each run of a script, and each round of its commit, take longer than another write may wait."""
     pause, put = ScriptCalls.pause, cluster.nodes[node].put
     monkeypatch.setattr(sandbox, "SCRIPT_INSTRUCTIONS_MAX", 0)
     monkeypatch.setattr(sandbox, "_STEP_S", 10)

@@ -86,7 +86,9 @@ def test_a_read_does_not_abort_a_stalled_commit(cluster: TransactionCluster) -> 
 
 
 @pytest.mark.parametrize("arrives", [False, True])
-def test_a_commit_without_an_answer_is_applied_once(cluster: TransactionCluster, arrives: bool) -> None:
+def test_a_transaction_is_applied_once_if_its_commit_step_gets_no_answer(
+    cluster: TransactionCluster, arrives: bool
+) -> None:
     put, lost, unknown = cluster.nodes[1].put, list[PutRequest](), Failure("unknown", "no answer")
 
     def lose_first_commit(request: PutRequest, reply: Any) -> None:

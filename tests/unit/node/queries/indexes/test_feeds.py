@@ -27,7 +27,7 @@ def enable_feed(cluster: MembershipCluster) -> None:
 
 
 class FeedReader:
-    """Keeps a copy of bucket b."""
+    """Reads the change feed of bucket `b`, and rebuilds a copy of the bucket from it."""
 
     def __init__(self, cluster: MembershipCluster, cursor: str = "") -> None:
         self.cluster, self.cursor = cluster, cursor
@@ -154,7 +154,7 @@ def test_the_expiry_of_each_sibling_appears_in_the_feed() -> None:
         cluster.world.run(1_300)
 
 
-def test_a_committed_transaction_is_listed_although_its_coordinator_died() -> None:
+def test_a_committed_transaction_appears_in_the_feed_although_its_coordinator_died() -> None:
     cluster = TransactionCluster()
     enable_feed(cluster)
     reader = FeedReader(cluster)
@@ -214,7 +214,7 @@ def test_each_change_and_expiry_is_notified_once(conflicts: Any) -> None:
     assert not server.subscriptions.keyspace_count
 
 
-def test_a_user_learns_nothing_of_a_bucket_that_it_may_not_read() -> None:
+def test_queries_feeds_and_notifications_reveal_nothing_of_a_bucket_that_the_user_may_not_read() -> None:
     cluster = MembershipCluster(1)
     create_index(cluster)
     enable_feed(cluster)

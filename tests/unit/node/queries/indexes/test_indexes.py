@@ -48,7 +48,7 @@ def query_all_pages(cluster: MembershipCluster, *options: Any, node: int = 1) ->
 
 
 def expected_index_entries(cluster: MembershipCluster) -> list[tuple[int, str]]:
-    """What the index should hold, from a read of every key."""
+    """Read every key, and return the entries that the index should hold."""
     found = set()
     for key in KEYS:
         if call(cluster, "TYPE", f"b:{key}") == b"hash":
@@ -279,7 +279,7 @@ def test_an_index_follows_loads_and_rollbacks_and_refuses_older_cursors() -> Non
 
 
 @pytest.mark.parametrize("command", [("KV.INDEX", "DROP", "b", "n"), ("KV.DROP", "b")])
-def test_no_index_rows_are_left_behind(command: tuple[str, ...]) -> None:
+def test_dropping_an_index_or_its_bucket_removes_all_index_rows(command: tuple[str, ...]) -> None:
     cluster = MembershipCluster()
     create_index(cluster)
     fill_bucket(cluster)

@@ -37,7 +37,7 @@ def test_a_listing_skips_partitions_without_live_keys_until_they_are_written(con
 
 
 @pytest.mark.parametrize("level", [10, 11])
-def test_a_listing_with_another_prefix_or_page_size_hides_no_key(level):
+def test_a_listing_misses_no_key_after_an_earlier_listing_with_another_prefix_or_page_size(level):
     cluster, keys = SmallCluster(size=5, partitions=128, level=level), [b"a", b"b", b"c{t}1", b"c{t}2", b"d"]
     for key in keys:
         cluster.put(1, key, b"v")

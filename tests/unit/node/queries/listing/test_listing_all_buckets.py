@@ -65,7 +65,7 @@ def test_a_listing_succeeds_although_a_replica_of_a_bucket_that_it_excludes_is_d
     assert sorted(page.keys) == [name for name in KEY_NAMES if not name.startswith(b"single:")]
 
 
-def test_a_key_whose_only_replica_is_down_is_not_silently_omitted(cluster: SmallCluster) -> None:
+def test_a_listing_fails_instead_of_omitting_a_key_whose_only_replica_is_down(cluster: SmallCluster) -> None:
     home = next(number for number in (2, 3, 4, 5) if any(b"single" in key for _, key in cluster.engines[number].data))
     cluster.kill(home)
     results = []

@@ -70,7 +70,7 @@ def test_a_restored_record_from_before_a_conversion_keeps_its_live_sibling(confl
 
 
 @pytest.mark.extended
-def test_a_backup_keeps_a_hinted_write_beside_a_record_that_is_not_converted_yet() -> None:
+def test_a_backup_merges_a_hinted_write_with_a_record_that_is_still_in_conflicts_none_format() -> None:
     cluster = converted_cluster(5, "none")
     replicas, fallbacks = cluster.preference_list(b"k")
     cluster.put(replicas[0], b"k", changes=add(1))
@@ -134,7 +134,7 @@ def test_writes_that_only_hints_hold_are_converted() -> None:
     assert not cluster.hints()
 
 
-def test_a_write_that_lost_by_timestamp_does_not_return_as_a_sibling() -> None:
+def test_a_write_that_lost_under_last_write_wins_does_not_reappear_after_a_conversion_to_siblings() -> None:
     cluster = converted_cluster(3, "lww")
     cluster.isolate(1)
     cluster.put(1, b"k", b"lost", w=1)
@@ -381,7 +381,9 @@ def test_the_first_write_to_an_empty_bucket_survives_a_concurrent_conversion(aft
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("by_fallbacks", [False, True])
 @pytest.mark.parametrize("after_ms", [3, 5, 7, 9, 12, 15])
-def test_a_first_write_is_kept_if_the_conversion_plan_cannot_begin(after_ms: int, by_fallbacks: bool) -> None:
+def test_the_first_write_to_an_empty_bucket_survives_a_conversion_during_another_plan(
+    after_ms: int, by_fallbacks: bool
+) -> None:
     cluster = cluster_with_stalled_plan()
     replicas, fallbacks = cluster.preference_list(b"k")
     side = fallbacks if by_fallbacks else replicas[2:]
@@ -508,7 +510,7 @@ def test_a_conversion_keeps_a_sibling_whose_ttl_was_removed_elsewhere() -> None:
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("away_ms", [1_000, 10_000])
-def test_conflicts_none_is_reported_only_when_every_member_uses_it(away_ms: int) -> None:
+def test_a_conversion_to_conflicts_none_is_reported_as_done_only_when_every_member_uses_it(away_ms: int) -> None:
     cluster = converted_cluster(5)
     cluster.put(1, b"k", b"v")
     replies = begin_conversion(cluster, 1, "none")

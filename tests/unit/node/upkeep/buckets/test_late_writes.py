@@ -59,7 +59,7 @@ def add_members(cluster: MembershipCluster, members: list[str], **more: Any) -> 
         (7, ("eu", "us"), {"conflicts": "none"}, (2, 4, 6), False),
     ],
 )
-def test_a_conversion_is_refused_while_unreachable_members_could_acknowledge_a_write(
+def test_a_bucket_rollback_or_delete_is_refused_while_unreachable_members_could_acknowledge_a_write(
     size: int, regions: tuple[str, ...], settings: dict[str, str], away: tuple[int, ...], is_refused: bool
 ) -> None:
     cluster = MembershipCluster(size, regions=regions or ("",))
@@ -134,7 +134,7 @@ def increment(cluster: MembershipCluster, key: bytes, amount: int, node: int = 3
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("away", ["cut off", "paused", "restarted"])
-def test_additions_after_a_bucket_delete_stay_and_deleted_members_do_not_return(away: str) -> None:
+def test_counters_and_hyperloglogs_of_a_node_that_missed_a_bucket_delete_keep_only_later_additions(away: str) -> None:
     cluster = MembershipCluster()
     admin_document(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"w": "1"})))
     cluster.until_steady()
@@ -161,7 +161,7 @@ def test_additions_after_a_bucket_delete_stay_and_deleted_members_do_not_return(
     assert (call(cluster, "GET", "b:count"), call(cluster, "PFCOUNT", "b:visitors")) == (b"13", 1)
 
 
-def test_a_write_survives_if_its_node_is_killed_before_it_detects_the_partition() -> None:
+def test_a_write_after_a_missed_bucket_delete_survives_if_its_node_dies_before_noticing_the_partition() -> None:
     cluster = MembershipCluster()
     write(cluster, b"b", b"earlier", b"v", 3, w=1)
     cluster.muted.add(3)

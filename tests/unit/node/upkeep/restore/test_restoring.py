@@ -37,7 +37,7 @@ def put(cluster: SmallCluster, value: bytes, node: int = 1, **more: object) -> P
 
 
 def restore_into_new_cluster(old: SmallCluster, records: list[RestoredRecord], size: int = 3) -> SmallCluster:
-    """A new cluster, which was created in the same millisecond as the old one, with these records."""
+    """Create a cluster in the same millisecond as the old one, restore these records into it, and return it."""
     new = SmallCluster(size)
     assert (
         begin_restore_everywhere(new, max(node.storage.epochs.reserved for node in old.nodes.values())) == [True] * size

@@ -156,7 +156,7 @@ def test_fallbacks_take_the_writes_of_a_partition_that_a_restored_node_withholds
 
 
 @pytest.mark.extended
-def test_recovery_from_missed_collections_restarts_after_a_crash() -> None:
+def test_a_restored_node_resumes_catching_up_on_missed_tombstone_collections_after_a_crash() -> None:
     cluster = cluster_with_data()
     disks = copy_disks(cluster)
     delete_and_collect(cluster, DELETED)
@@ -184,7 +184,7 @@ def test_recovery_from_missed_collections_restarts_after_a_crash() -> None:
     assert [values_everywhere(cluster, key) for key in KEYS] == [[]] * 10 + [[b"v"]] * 30
 
 
-# --- no peer knows more ---
+# --- several nodes are restored at the same time ---
 
 
 def test_restoring_all_nodes_to_the_same_snapshot_keeps_all_of_its_keys() -> None:
@@ -217,7 +217,7 @@ def test_stores_restored_to_different_days_converge_on_the_latest_snapshot() -> 
 
 
 @pytest.mark.slow
-def test_replicas_of_a_key_that_are_all_restored_keep_their_data() -> None:
+def test_a_deleted_key_has_its_old_value_again_if_all_its_replicas_are_restored_from_snapshots() -> None:
     """A rack is restored from its backups. The other nodes know that keys were deleted, and hold none of them."""
     cluster = cluster_with_data(6)
     key = DELETED[0]
@@ -283,7 +283,7 @@ def test_keys_with_a_single_replica_survive_the_restore_of_an_old_disk() -> None
 
 @pytest.mark.slow
 def test_a_restored_store_waits_while_no_peer_can_confirm_its_state() -> None:
-    """The only connected peer was restored too, to a later state. The third replica may know more."""
+    """The only connected peer was restored too, to a later state. The third replica may have seen more deletes."""
     cluster = cluster_with_data()
     disks = copy_disks(cluster)
     delete_and_collect(cluster, DELETED)
@@ -331,7 +331,7 @@ def test_two_restored_nodes_that_meet_first_do_not_spread_deleted_values() -> No
 @pytest.mark.slow
 @pytest.mark.parametrize("late_ms", [0, 4_500])
 @pytest.mark.parametrize("order", [(1, 2), (2, 1)])
-def test_a_restored_peer_learns_of_a_collection_even_from_a_peer_without_the_key(
+def test_a_restored_node_learns_of_a_missed_tombstone_collection_even_from_a_peer_without_the_key(
     order: tuple[int, int], late_ms: int
 ) -> None:
     """n1 is restored to a time before the key was written, so it never asks about the key. n2 still has the value."""
@@ -364,7 +364,7 @@ def test_a_restored_peer_learns_of_a_collection_even_from_a_peer_without_the_key
 
 
 @pytest.mark.extended
-def test_a_node_with_a_new_disk_can_tell_a_restored_peer_which_collections_it_missed() -> None:
+def test_a_node_with_a_new_disk_can_tell_a_restored_peer_which_tombstone_collections_it_missed() -> None:
     cluster = cluster_with_data()
     disks = copy_disks(cluster)
     delete_and_collect(cluster, DELETED[:5])
@@ -383,7 +383,7 @@ def test_a_node_with_a_new_disk_can_tell_a_restored_peer_which_collections_it_mi
 
 
 @pytest.mark.extended
-def test_a_hint_from_before_a_missed_collection_is_not_delivered() -> None:
+def test_a_hint_from_before_a_missed_tombstone_collection_is_not_delivered() -> None:
     cluster = cluster_with_data(4)
     key = DELETED[0]
     write_replicas, (fallback,) = cluster.preference_list(key)
@@ -402,14 +402,14 @@ def test_a_hint_from_before_a_missed_collection_is_not_delivered() -> None:
     assert values_everywhere(cluster, key) == []
 
 
-def test_collection_timestamps_from_a_peer_are_validated() -> None:
+def test_a_tombstone_collection_timestamp_for_an_unknown_partition_is_refused() -> None:
     cluster = SmallCluster(options=OPTIONS)
     with pytest.raises(PeerError, match="named partition 16"):
         cluster.nodes[1].on_message(2, Introduction(1, StoreState(False, {16: (1, 1)})), 0.0)
 
 
-def test_a_node_that_learns_of_a_missed_collection_from_a_request_answers_not_ready() -> None:
-    """The node learns of a collection that it has missed from a peer's question about it."""
+def test_a_node_answers_not_ready_to_a_request_that_reveals_a_missed_tombstone_collection() -> None:
+    """The peer's request carries the timestamp of a tombstone collection that the node has missed."""
     cluster = cluster_with_data()
     place = next(key for space, key in cluster.engines[2].data if space == Space.DATA)
     cluster.sent.clear()

@@ -1,4 +1,4 @@
-"""The sweep on whole nodes checks records, hands over leftover copies, and survives any damage."""
+"""The scrub on whole nodes checks records, hands over leftover copies, and survives any damage."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def storage_key_of(cluster: SmallCluster, number: int, key: bytes) -> tuple[Spac
     return next(place for place in cluster.engines[number].data if place[1].endswith(b"\x01b" + key))
 
 
-def test_the_sweep_finds_a_damaged_record_on_disk_although_the_cached_copy_is_intact() -> None:
+def test_the_scrub_finds_a_damaged_record_on_disk_although_the_cached_copy_is_intact() -> None:
     cluster = SmallCluster(options=OPTIONS)
     for index in range(10):
         cluster.put(1, b"k%d" % index, b"v")
@@ -57,8 +57,8 @@ def test_the_sweep_finds_a_damaged_record_on_disk_although_the_cached_copy_is_in
     assert node.ports.counters["records_damaged"] == found
 
 
-def test_the_background_sweep_continues_past_a_damaged_record() -> None:
-    """The objects are damaged, empty, truncated, intact but not a record, or in a partition that does not exist."""
+def test_the_scrub_continues_past_damaged_records() -> None:
+    """The stored rows are empty, truncated, intact but not a record, or in a partition that does not exist."""
     cluster = SmallCluster(options=OPTIONS)
     assert isinstance(cluster.put(1, b"k", b"v"), PutResult)
     read = cluster.get(1, b"k", r=3)
@@ -87,7 +87,7 @@ def test_the_background_sweep_continues_past_a_damaged_record() -> None:
     assert cluster.bodies(b"k") == [None, None, None], "and what comes after them is collected"
 
 
-def test_a_disk_failure_ends_only_the_current_sweep_and_the_next_one_continues() -> None:
+def test_a_disk_failure_ends_only_the_current_scrub_and_the_next_one_completes() -> None:
     cluster = SmallCluster(options=OPTIONS)
     cluster.put(1, b"k", b"v")
     engine = cluster.engines[1]
@@ -106,7 +106,7 @@ def test_a_disk_failure_ends_only_the_current_sweep_and_the_next_one_continues()
 
 
 @pytest.mark.sources
-def test_the_sweep_does_not_evict_cached_records() -> None:
+def test_the_scrub_reads_in_bounded_chunks_and_is_paced_by_the_background_budget() -> None:
     cluster = SmallCluster(size=1, options=OPTIONS)
     for index in range(3 * SWEEP_CHUNK_RECORDS):
         cluster.put(1, b"%04d" % index, b"v")
@@ -132,7 +132,7 @@ def test_the_sweep_does_not_evict_cached_records() -> None:
     assert sum(taken) >= 3
 
 
-def test_the_sweep_adds_no_records_to_the_cache() -> None:
+def test_the_scrub_adds_no_records_to_the_cache() -> None:
     cluster = SmallCluster(options=OPTIONS)
     for index in range(20):
         cluster.put(1, b"k%d" % index, b"v")

@@ -30,7 +30,7 @@ from tests.unit.small_cluster import SmallCluster
 
 
 def stored_sibling_values(cluster: SmallCluster, key: bytes = b"k") -> list[list[bytes]]:
-    """The values that each node stores, tombstones as empty ones."""
+    """Return the values that each node stores. A tombstone appears as an empty value."""
     return [[s.value for s in decode_record(body).siblings] if body else [] for body in cluster.bodies(key)]
 
 
@@ -87,7 +87,9 @@ def test_no_tombstone_is_collected_while_a_replica_is_down_however_long_that_las
 
 
 @pytest.mark.parametrize("silent", [CollectAsk, CollectReply])
-def test_a_lost_request_or_answer_does_not_count_as_a_confirmation(silent: type[PeerMessage]) -> None:
+def test_a_tombstone_is_not_collected_if_the_confirmation_request_or_its_answer_is_lost(
+    silent: type[PeerMessage],
+) -> None:
     cluster = SmallCluster(options=OPTIONS)
     write_replicas = put_and_delete(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
@@ -103,7 +105,7 @@ def test_a_lost_request_or_answer_does_not_count_as_a_confirmation(silent: type[
     assert None not in cluster.bodies(b"k")
 
 
-def test_a_replica_with_a_different_record_prevents_the_collection() -> None:
+def test_a_tombstone_is_not_collected_while_one_replica_holds_a_different_record() -> None:
     """A replica that has missed the delete still holds the value, which is why every replica must confirm."""
     cluster = SmallCluster(options=OPTIONS)
     first, _, third = cluster.preference_list(b"k")[0]
@@ -278,7 +280,7 @@ def test_a_replica_that_missed_a_tombstone_removal_does_not_revive_the_value() -
     assert cluster.counter("collections_missed") == 1
 
 
-def test_a_collection_request_that_is_late_or_from_another_ring_version_removes_nothing() -> None:
+def test_a_tombstone_removal_request_that_is_late_or_from_another_ring_version_removes_nothing() -> None:
     cluster = SmallCluster(options=OPTIONS)
     write_replicas = put_and_delete(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
