@@ -1,6 +1,6 @@
 """Clients that keep working while a test injects faults: they write new keys, read them back, and note every failure.
 
-They run in a thread with a loop of their own, so a test lists only what happens to the nodes. Their replies are
+They run in a thread with their own event loop, so a test's body only has to inject the faults. Their replies are
 recorded, and the test checks them at the end.
 """
 

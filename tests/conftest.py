@@ -1,7 +1,7 @@
 """Clusters of real processes for the tests that need them, which are always stopped afterwards.
 
-A node is started as `quorate up` starts it, and waited for by its events, never by sleeping. What the nodes logged is
-shown when a test fails.
+Each node is started as `quorate up` would start it. Tests wait for its events, and never sleep. If a test fails, the
+nodes' logs are shown.
 """
 
 from __future__ import annotations
@@ -37,24 +37,26 @@ from tests.steady_clock import steady_time
 
 hypothesis.settings.register_profile("fixed", derandomize=True, deadline=None)
 hypothesis.settings.register_profile("explore", max_examples=2_000, deadline=None)
-# Examples are fixed, so that a rare failure cannot fail an unrelated change. To search for new failures, run
-# `make test ARGS="tests/property --hypothesis-profile=explore"`.
+# Hypothesis draws the same examples in every run, so that a rare failure cannot fail an unrelated change. To search for
+# new failures, run `make test ARGS="tests/property --hypothesis-profile=explore"`.
 hypothesis.settings.load_profile("fixed")
-# Hypothesis also draws the constants of all imported modules. Its examples would then depend on the tests that ran
-# earlier in the same worker.
+# Keep Hypothesis from drawing the constants of imported modules. Otherwise its examples would depend on the tests that
+# ran earlier in the same worker.
 providers._get_local_constants = lambda: providers._local_constants
 
-# A shell makes background jobs ignore SIGINT, and every process under test would inherit that.
+# Restore the handler of SIGINT. A shell makes background jobs ignore that signal, and every process under test would
+# inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
-# Workers of a parallel run are given the width of its terminal, and the output of commands would be as narrow.
+# A parallel run passes its terminal's width to the workers. Drop it, so that it does not affect commands' output.
 os.environ.pop("COLUMNS", None)
 # AWS clients would otherwise look for credentials and a region on the network.
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
 
 EXTENDED_FOLDERS = {Path(__file__).with_name(name) for name in ("integration", "browser")}
-"""Tests in these folders are `extended` without a marker. `make test` has its real-process tests in tests/smoke."""
+"""Tests in these folders get the marker `extended` automatically. The real-process tests that `make test` runs are in
+tests/smoke."""
 EVENT_TIMEOUT_S = 60.0
 PATIENT_TIMEOUT_MS = 10_000
 QUORATE = [sys.executable, "-m", "quorate.cli.main"]
@@ -65,7 +67,7 @@ ENVIRONMENT = {
 
 
 def pytest_configure() -> None:
-    pin_sample_seed()  # Before the workers start: all must select the same cases, even if a source is edited now.
+    pin_sample_seed()  # Pin it before the workers start, so that all select the same cases even if a file changes.
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
@@ -73,7 +75,8 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 
 
 def pytest_sessionstart() -> None:
-    """Collecting creates millions of objects that stay. The garbage collector would scan them again and again."""
+    """Tune the garbage collector, which would otherwise keep rescanning the millions of long-lived objects that pytest
+    creates while it collects tests."""
     settle_garbage_collector()
 
 
@@ -82,11 +85,11 @@ def pytest_itemcollected(item: pytest.Item) -> None:
         item.add_marker("extended")
 
 
-@pytest.hookimpl(tryfirst=True)  # Before `-m` selects by the markers.
+@pytest.hookimpl(tryfirst=True)  # Add the markers before `-m` selects tests by them.
 def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
     for item in unsampled_cases(items, pin_sample_seed()):
         item.add_marker("slow")
-    if COMPILED:  # An extension module cannot be patched.
+    if COMPILED:  # Skip the tests that patch sources, because a compiled module cannot be patched.
         skip = pytest.mark.skip(reason="replaces what is compiled; run with QUORATE_PURE=1")
         for item in items:
             if item.get_closest_marker("sources"):
@@ -141,7 +144,7 @@ class NodeProcess:
         self._reader.start()
 
     def wait_for(self, name: str, check: Callable[[dict[str, Any]], bool] = lambda event: True) -> dict[str, Any]:
-        """The next event of this name that passes `check`; fails if the process ends first."""
+        """Wait for the next event of this name that passes `check`, and return it. Fails if the process ends first."""
         while True:
             event = self._events.get(timeout=EVENT_TIMEOUT_S)
             assert event is not None, f"the node ended before it was {name}:\n{self.log()}"
@@ -184,7 +187,7 @@ class NodeProcess:
         return self.log_path.read_text(errors="replace") if self.log_path.exists() else ""
 
     def memory_bytes(self) -> int:
-        """Resident set size."""
+        """Return the resident set size of the process."""
         pages = int(Path(f"/proc/{self.pid}/statm").read_text().split()[1])
         return pages * os.sysconf("SC_PAGE_SIZE")
 
@@ -266,14 +269,14 @@ class Cluster:
             self.node(number).wait_connected({f"n{other}" for other in numbers if other != number})
 
     def restart(self, number: int) -> None:
-        """Start a node that has ended, and wait until it is connected with all that run."""
+        """Start a node that has ended, and wait until it is connected to all running nodes."""
         running = {member.name for member in self.members if self._runs(member.number)}
         self.node(number).start()
         self.node(number).wait_for("ready")
         self.node(number).wait_connected(running)
 
     def kill_all(self) -> None:
-        """`kill -9` all nodes at once, as if the machine's power were cut without its disk losing anything."""
+        """Kill all nodes at once with SIGKILL. Unlike a power cut, this loses no unsynced write."""
         for number in self._nodes:
             os.kill(self.node(number).pid, signal.SIGKILL)
         for node in self._nodes.values():

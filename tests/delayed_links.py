@@ -1,7 +1,7 @@
 """Links with a delay on loopback: data that enters one end leaves the other later, in both directions.
 
-The connection itself is made without delay, because the kernel does that. So a client learns the distance from the
-replies only, as behind any proxy. `quorate_testing.trials.switch` delays every packet, and needs root.
+Connecting is not delayed, because the kernel accepts the connection. So a client notices the distance only in the
+replies, as it would behind any proxy. `quorate_testing.trials.switch` delays every packet, and needs root.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ class _LinkEnd(asyncio.Protocol):
 
 
 class DelayedLinks:
-    """`with DelayedLinks() as links: address = links.to("127.0.0.1:7401", 150)`. They end with the block."""
+    """A context manager that opens delayed links with `to`, and closes all of them on exit."""
 
     def __enter__(self) -> Self:
         self._loop = asyncio.new_event_loop()

@@ -24,7 +24,7 @@ class Faults(Protocol):
 
 
 class FaultyTransport:
-    """The `Transport` port over `inner`; everything else (start, stop) is done on `inner` itself."""
+    """A `Transport` that drops or delays the messages sent through `inner`. Start and stop `inner` directly."""
 
     def __init__(self, inner: Transport, scheduler: Scheduler, faults: Faults) -> None:
         self._inner = inner

@@ -1,6 +1,6 @@
 """Starts `quorate` as a fork of a process that has imported it already.
 
-The tests start some thousand nodes and commands, and importing the same modules took most of their processor time.
+The tests start thousands of nodes and commands, and importing the same modules would take most of their time.
 `Forked` has those methods of `subprocess.Popen` that the tests use. How users start the program is tested with
 `subprocess`, for example in `tests/smoke/test_up.py`.
 """
@@ -26,7 +26,8 @@ _FORK_SERVER.set_forkserver_preload(["tests.forked_modules"])
 
 
 class Forked:
-    """`quorate` with these arguments. `files`: the descriptors of its stdin, stdout and stderr.
+    """A forked process that runs `quorate` with these arguments. `files` are the descriptors of its stdin, stdout and
+    stderr.
 
     A `daemon` is ended with the process that started it, and cannot use multiprocessing.
     """
@@ -34,7 +35,7 @@ class Forked:
     def __init__(
         self, arguments: Sequence[str], environment: Mapping[str, str], files: tuple[int, int, int], daemon: bool
     ) -> None:
-        theirs = [Connection(os.dup(file)) for file in files]  # multiprocessing can send a `Connection`.
+        theirs = [Connection(os.dup(file)) for file in files]  # multiprocessing can pass these to a child.
         self._process = _FORK_SERVER.Process(
             target=_run_in_child, args=(list(arguments), dict(environment), theirs), daemon=daemon
         )

@@ -1,4 +1,4 @@
-"""Imports what a node and the commands use, for the process from which `tests/forked.py` forks them."""
+"""Preloads the modules that nodes and commands use, in the process from which `tests/forked.py` forks them."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 """Loopback ports for tests, which nothing else takes between the moment they are chosen and the moment they are bound.
 
-A port that the kernel gives (by binding port 0) lies in the range of outgoing connections: once it is let go, any
-process may get it before the test has bound it, or while a node is down. So tests take theirs from below that range,
-in blocks of `PORTS_PER_BLOCK`, and hold a lock on each block for as long as they use it. A server within the test's own
+A port that the kernel assigns (by binding port 0) lies in the range for outgoing connections. Once it is released, any
+process may get it before the test has bound it, or while a node is down. So tests take theirs from below that range, in
+blocks of `PORTS_PER_BLOCK`, and hold a lock on each block for as long as they use it. A server within the test's own
 process may use `held_port` instead.
 """
 
@@ -40,9 +40,9 @@ def locked_blocks() -> Iterator[tuple[int, BinaryIO]]:
 
 
 def _cycle_own_ports() -> Iterator[int]:
-    """Ports of this process's own blocks, which are held until it ends.
+    """Yield the ports of this process's blocks, which stay locked until the process ends.
 
-    After `BLOCKS_MAX` of them it begins again with the first: the tests that had those ports have long ended.
+    After `BLOCKS_MAX` blocks, it starts again with the first, because the tests that used those ports have ended.
     """
     mine: deque[int] = deque()
     others = locked_blocks()
@@ -75,7 +75,7 @@ def held_port() -> Iterator[int]:
     """
     with socket.socket() as holder:
         holder.bind(("127.0.0.1", 0))
-        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)  # Set after the bind, so that the port is unused.
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)  # Set after the bind, to get an unshared port.
         yield holder.getsockname()[1]
 
 

@@ -1,4 +1,4 @@
-"""Copies of a store that is open."""
+"""Copies the files of a store while it is open."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ ATTEMPTS_MAX = 200
 
 
 def copy_at_rest(source: Path, target: Path) -> Path:
-    """Copy `source` as it is at one moment. RocksDB's threads write and remove files even while the store is idle."""
+    """Make a consistent copy of `source`. A plain copy may not be one, because RocksDB's threads write and remove files
+    even while the store is idle."""
     for _ in range(ATTEMPTS_MAX):
         try:
             before = _files_in(source)
@@ -23,5 +24,5 @@ def copy_at_rest(source: Path, target: Path) -> Path:
 
 
 def _files_in(folder: Path) -> dict[Path, int]:
-    """List the files with their sizes. The engine only appends to a file."""
+    """List the files with their sizes. The engine only appends to files, so every change shows in a size."""
     return {path: path.stat().st_size for path in folder.rglob("*") if path.is_file()}

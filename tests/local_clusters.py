@@ -1,4 +1,5 @@
-"""`quorate.local()`, for tests that need only what an application's tests have: addresses, kills and partitions."""
+"""Starts `quorate.local()` clusters, for tests that need only what an application's tests can use: addresses, kills and
+partitions."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
 """Repeats a request that timed out because the machine was busy. A wrong answer is never retried.
 
-A node waits one second for the others, and any process may stall for longer. Only for requests that are safe to repeat.
+A node waits one second for the others, and any process may stall for longer. Use this only for requests that are safe
+to repeat.
 """
 
 from __future__ import annotations
@@ -27,23 +28,24 @@ for module in (quorate, quorate.aio):
     module.connect = functools.partial(module.connect, timeout_ms={PATIENT_TIMEOUT_MS})
 del functools, module, quorate
 """
-"""Put this before a program whose text the test cannot change, such as an example of the manual."""
+"""Code that gives the Python clients a longer time limit. Prepend it to a program that the test cannot change, such as
+an example from the manual."""
 
 
 def make_patient(ports: Iterable[int], password: str | None = None) -> None:
-    """Give the nodes of `quorate up` at these client ports the time limit of a patient `Cluster`."""
+    """Give the nodes of `quorate up` at these client ports the longer time limit `PATIENT_TIMEOUT_MS`."""
     for port in ports:
         with Link(f"127.0.0.1:{port}", password) as link:
             link.command("CONFIG", "SET", "request_timeout_ms", PATIENT_TIMEOUT_MS)
 
 
 def run_patiently(*arguments: str) -> subprocess.CompletedProcess[bytes]:
-    """Run `quorate get` or `put` with that time limit, for nodes that the test does not start itself."""
+    """Run `quorate get` or `put` with a longer time limit, for nodes that the test does not start itself."""
     return run_cli(*arguments, "--timeout-ms", str(PATIENT_TIMEOUT_MS))
 
 
 def retry_until_answered(request: Callable[[], T]) -> T:
-    """The result of a request through a `Link`, redis-py or urllib."""
+    """Return the result of `request`, and retry it after temporary errors. It may use a `Link`, redis-py or urllib."""
     ends_s = time.monotonic() + EVENT_TIMEOUT_S
     while True:
         try:
@@ -62,7 +64,7 @@ def _is_temporary(error: Exception) -> bool:
 
 
 def retry_until_success(cluster: Cluster, *arguments: str) -> subprocess.CompletedProcess[bytes]:
-    """Run a command of the CLI, which must succeed."""
+    """Run a command of the CLI until it succeeds."""
 
     def attempt() -> subprocess.CompletedProcess[bytes]:
         done = cluster.cli(*arguments)

@@ -1,4 +1,4 @@
-"""What tests of the peer wire share: a manual clock and scheduler, a handler that records, members of one cluster."""
+"""Helpers for tests of the peer protocol: a manual clock and scheduler, a recording handler, and sample members."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ class ManualTime:
             self._ready_callbacks.popleft()()
 
     def advance(self, duration_ms: float) -> None:
-        """Let time pass, timer by timer."""
+        """Advance the clock by `duration_ms`, and run each timer when it becomes due."""
         end_ms = self.now_ms + duration_ms
         self.turn()
         while self._timer_heap and self._timer_heap[0][0] <= end_ms:

@@ -1,7 +1,7 @@
 """Programs outside Python that some tests need.
 
-A test whose program is missing is skipped. With `CI=true` it fails if `.ci/run` installs that program: a run that
-silently leaves out the dashboard or the comparison with Redis must not count as green.
+A test whose program is missing is skipped. With `CI=true` it fails instead, if `.ci/run` should have installed that
+program: a run that silently leaves out the dashboard or the comparison with Redis must not count as green.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ CONDA_PACKAGES: Final = {
     "redis-server-8": "redis-server",
     "weed": "seaweedfs",
 }
-"""Those that it installs from conda-forge."""
+"""The programs that `.ci/run` installs from conda-forge."""
 _OTHER_NAMES: Final = {
     "chromium": ("chromium-browser", "google-chrome"),
     "redis-server": ("redis-check-rdb",),  # The same program under another name, from a package without a service.

@@ -1,4 +1,4 @@
-"""Divides a test's cases and examples between its own tier and `make test-slow`."""
+"""Chooses which of a test's cases and examples run with the test's own tier, and which only in `make test-slow`."""
 
 from __future__ import annotations
 
@@ -23,12 +23,14 @@ _GUARANTEES_FOLDER = Path(__file__).with_name("guarantees")
 
 
 def examples(count: int, **more: Any) -> settings:
-    """Settings for `count` examples. `--hypothesis-profile=explore` multiplies that as it does the default."""
+    """Return Hypothesis settings for `count` examples. `--hypothesis-profile=explore` multiplies `count` by the same
+    factor as the default number."""
     return settings(max_examples=count * settings().max_examples // _DEFAULT_EXAMPLES, **more)
 
 
 def first_of(cases: Iterable[Any], count: int = 1, rest: pytest.MarkDecorator = pytest.mark.slow) -> list[Any]:
-    """Values of one parameter, such as seeds. Only the first `count` run in `make test`."""
+    """Return `cases` as pytest parameters. All but the first `count` get the marker `rest`, so `make test` skips
+    them."""
     return [case if place < count else pytest.param(case, marks=rest) for place, case in enumerate(cases)]
 
 
@@ -43,7 +45,7 @@ def unsampled_cases(items: list[pytest.Function], seed: str) -> Iterator[pytest.
     """Yield the parametrized cases that are not in this run's sample, and so run only in the slow tier.
 
     The marker `sample(n)` keeps n cases of a test. In tests/guarantees nearly every case builds its own cluster, so a
-    test there keeps one, unless it is marked `every_case`.
+    test there keeps only one case, unless it is marked `every_case`.
     """
     tables = defaultdict(list)
     for item in items:
@@ -75,7 +77,8 @@ def _pick_varied_cases(cases: list[pytest.Function], count: int, seed: str) -> l
 
 @cache
 def seed_of_the_sources() -> int:
-    """A seed below 2³² that changes with the code. Each change explores new cases, and each run of it the same ones."""
+    """A seed below 2³² that changes with the code. So each change explores new cases, but reruns of the same code
+    repeat them."""
     digest = sha256()
     for package in (quorate, quorate_testing):
         folder = Path(package.__file__).parent

@@ -37,12 +37,12 @@ def wait_until_all_connected(link: Link, *, names: Iterable[str]) -> None:
 
 
 def wait_until_hints_are_delivered(link: Link) -> None:
-    """Wait until all hints are delivered, and no replica reports any more that it is being filled."""
+    """Wait until all hints are delivered, and no replica still reports that it is waiting for hints."""
 
     def home() -> bool:
         status = link.document("KV.STATUS")
         hints = hints_document(status)
-        if hints["hints"] or None in hints["nodes"].values():  # A silent node may keep hints.
+        if hints["hints"] or None in hints["nodes"].values():  # A node that did not answer may hold hints.
             return False
         return not any(member["report"].get("awaits_hints_from") for member in status["members"])
 
@@ -50,7 +50,7 @@ def wait_until_hints_are_delivered(link: Link) -> None:
 
 
 def replicas_of(link: Link, key: str) -> list[dict[str, Any]]:
-    """What each replica holds of `key`. KV.WHERE waits only half a second for a replica, and repairs nothing."""
+    """Return each replica's state of `key`. KV.WHERE waits only half a second for a replica, and repairs nothing."""
     replicas: list[dict[str, Any]] = []
 
     def all_answer() -> bool:
@@ -62,7 +62,7 @@ def replicas_of(link: Link, key: str) -> list[dict[str, Any]]:
 
 
 def differing_keys(link: Link, keys: Sequence[str]) -> list[str]:
-    """Those of `keys` ("bucket:key") that are not the same on all their replicas."""
+    """Return the `keys` ("bucket:key") whose replicas differ."""
     found = []
     for key in keys:
         replicas = replicas_of(link, key)

@@ -15,7 +15,7 @@ PRINT_BUILD_SCRIPT = (
     "from quorate import _compiled; print(_compiled.BUILD); import quorate.one; print(quorate.one.__file__)"
 )
 EXTENSION_FILE = f"entry_points_0{EXTENSION_SUFFIXES[0]}"
-"""The file of a build that starts `quorate.one`."""
+"""The name of the extension file through which a compiled build loads `quorate.one`."""
 
 
 def clean_environment() -> dict[str, str]:
@@ -23,7 +23,8 @@ def clean_environment() -> dict[str, str]:
 
 
 def place_build(sources: Path) -> Path:
-    """Put a build of the package in `sources` into place. Returns its only file, which fails to load."""
+    """Create a fake compiled build of the package in `sources`. Returns its only file, which is not a valid
+    extension."""
     program = "from quorate import _compiled; print(_compiled.build_path())"
     environment = {**clean_environment(), "PYTHONPATH": str(sources)}
     folder = Path(subprocess.check_output([sys.executable, "-c", program], env=environment, text=True).strip())
@@ -54,7 +55,7 @@ class Package:
         )
 
     def ask(self, **environment: str) -> subprocess.CompletedProcess[str]:
-        """Prints which build runs, and the file of the hot module."""
+        """Run a program that prints which build is in use, and from which file `quorate.one` was loaded."""
         return self.run(PRINT_BUILD_SCRIPT, **environment)
 
     def build(self) -> Path:

@@ -1,7 +1,7 @@
 """A clock that pauses while this process is stalled, for tests of the clients against servers in the same process.
 
-Timeouts expire as usual, so a test can use the default ones. But a stall of the machine uses up at most `STEP_MAX_S` of
-them. The clients read this clock, and their sockets, queues and pauses wait by it, as do all event loops.
+Timeouts expire as usual, so a test can use the default ones. But a stall of the machine advances the clock by at most
+`STEP_MAX_S`. The clients, their sockets, queues and pauses, and all event loops use this clock.
 
 Rejected: replacing `time.monotonic`. A module that is imported during the test would keep the replacement.
 """
@@ -31,7 +31,7 @@ STEP_MAX_S = 0.02
 
 class SteadyClock:
     def __init__(self) -> None:
-        self._lock = threading.RLock()  # A finaliser may read the clock.
+        self._lock = threading.RLock()  # Reentrant, because a finaliser may read the clock.
         self._last_read_s = time.monotonic()
         self._stalled_s = 0.0
         self._pid = os.getpid()

@@ -64,7 +64,7 @@ class Peer:
 
 
 class LogLines(logging.Handler):
-    """What the peer port logs, and an event for each line."""
+    """Collects the lines that the peer port logs, and sets an event for each."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -110,7 +110,7 @@ async def running_peers(*peers: Peer) -> AsyncIterator[LogLines]:
 
 
 class RawPeer:
-    """Member `number`, scripted directly on a socket."""
+    """A fake member `number`, for which the test reads and writes frames directly on a socket."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, number: int) -> None:
         self.reader, self.writer = reader, writer

@@ -1,8 +1,8 @@
 """A memory engine with the failures of real machines, for tests.
 
-It keeps what was synced apart from what was not. Each batch that is not yet synced has an undo entry; power loss undoes
-a suffix of them, which is exactly what a torn log leaves behind: a prefix of the batches, never a part of one. A killed
-process loses nothing, because its batches had reached the operating system.
+Each batch that is not yet synced has an undo entry. A power loss undoes the newest of these batches. Like a torn log,
+that leaves a prefix of the batches, and never part of one. A killed process loses nothing, because its batches had
+reached the operating system.
 
 Invariants:
 - a crash or a restart gives a new engine and ends the old one: it answers nothing any more, and syncs that it had
@@ -10,8 +10,8 @@ Invariants:
 - what a sync reported as done is never undone;
 - after a failed write or sync the engine refuses both for the rest of its life, even if the disk has healed: the stored
   state is unknown. The next incarnation starts unclean;
-- `report` says what RocksDB's adapter would say, and as there, the finding that writes may be missing is repeated at
-  each start until an incarnation's first sync is done: a node that dies before it could act on it is told again.
+- `report` matches that of RocksDB's adapter. A warning that writes may be missing is repeated at each start, until a
+  sync has completed. So a node that dies before it can act on the warning gets it again.
 
 Rejected: two copies of the data, synced and current, which would double the cost of every write.
 """
@@ -26,7 +26,7 @@ from quorate.base.errors import StorageError
 from quorate.base.ports import OpenReport, Rng, Scheduler, Space, Witness, WriteOperation
 
 Operation = Literal["get", "write", "sync"]
-"""What can be made to fail; `get` includes scans."""
+"""The operations that a test can make fail. `get` includes scans."""
 
 NO_SPACE: Final = "ENOSPC: no space left on device"
 INPUT_OUTPUT_ERROR: Final = "EIO: input/output error"
@@ -59,10 +59,11 @@ class UnreliableEngine(MemoryEngine):
         return len(self._undo_batches)
 
     def crash(self, lose_unsynced: bool, rng: Rng | None = None) -> UnreliableEngine:
-        """End this engine as a crash would, and return the one that finds what is left.
+        """End this engine as a crash would, and return a new engine with the data that survived.
 
-        `lose_unsynced` false: the process was killed, every batch is there. True: the power failed. Then all unsynced
-        batches are gone, or with `rng` a suffix of random length. An engine that was closed before loses nothing.
+        If `lose_unsynced` is false, the process was killed, and every batch survives. If it is true, the power failed,
+        and all unsynced batches are lost. With `rng`, only a random number of the newest ones are lost. An engine that
+        was closed before loses nothing.
         """
         if not self._open:
             return self.restart()
@@ -89,7 +90,8 @@ class UnreliableEngine(MemoryEngine):
         *,
         apply_failed_writes: bool = False,
     ) -> None:
-        """Make `operations` fail with `error` from now on. None ends the failures (but see the module's invariants).
+        """Make `operations` fail with `error` from now on. None ends the failures, but after a failed write or sync,
+        this engine keeps refusing both.
 
         With `apply_failed_writes`, a write that fails is stored anyway. The port allows both outcomes, so callers must
         handle both.

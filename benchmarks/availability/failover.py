@@ -2,10 +2,10 @@
 
     python -m benchmarks.availability.failover [--kills 10] [--keys 10]
 
-Five nodes and a bucket with `conflicts=none`. One Python client writes keys that have the same leader, each again as
-soon as its last write was acknowledged. Then that node is killed. The outage of a key is the longest time between two
-of its acknowledged writes, from the kill until two seconds later. The node is started again, and the next one is
-killed.
+It runs five nodes and a bucket with `conflicts=none`. One Python client writes keys that have the same leader, and
+rewrites each key as soon as its last write is acknowledged. Then the leader is killed. The outage of a key is the
+longest time between two of its acknowledged writes, from the kill until two seconds later. The node is started again,
+and the next one is killed.
 """
 
 from __future__ import annotations

@@ -5,9 +5,9 @@ Real nodes with n=3 and r=w=2 serve half puts and half gets at a fixed rate (`qu
     python -m benchmarks.availability.membership [--rate OPS] [--keys 20000] [--healthy 10]
 
 Under that load 3 nodes become 5 (two joins requested together through two nodes), then 4 (one leaves), one is replaced,
-one moves to another address, and every node is restarted in turn. Printed for each step: how long it took, failed
-requests, and the p99 of the seconds during the step beside that of the healthy ones. In the end: lost acknowledged
-puts, stale reads, hints left, keys whose replicas differ, and how evenly the nodes own the ring.
+one moves to another address, and every node is restarted in turn. For each step, it prints the duration, the failed
+requests, and the p99 latency beside that of the healthy cluster. At the end, it prints lost acknowledged puts, stale
+reads, hints left, keys whose replicas differ, and how evenly the nodes own the ring.
 
 Without --rate, saturation is measured first (closed loop, 64 requests in flight), and half of it is offered. The load
 generator and all nodes share the machine: ratios carry over to another machine, absolute figures do not.
@@ -67,7 +67,7 @@ class ChangingCluster:
         raise SystemExit(f"{name} did not start; see {self.plan.path}/{name}.log")
 
     def start_candidate(self, number: int, join: str) -> str:
-        """Start a node that asks the member `join` to join the cluster, and return its name."""
+        """Start a node that applies for membership through the member `join`, and return its name."""
         name = f"n{number}"
         self._commands[name] = [
             *QUORATE_COMMAND, "start", "--name", name, "--data", str(self.plan.path / name), "--attached",

@@ -3,9 +3,9 @@
     python -m benchmarks.availability.overload [--seconds 60]
 
 Three nodes serve one replica group. The benchmark measures how many writes they can take, and offers twice as many.
-It then offers a quarter, and looks for the second from which they all succeed promptly.
+It then offers a quarter, and finds the first second after which all writes succeed promptly.
 
-It checks the rule of docs/internals/consensus.md that no replica takes over from a leader that is only late.
+It checks the rule of docs/internals/consensus.md that no replica takes over from a leader that is merely slow.
 """
 
 from __future__ import annotations

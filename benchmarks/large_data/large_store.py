@@ -7,8 +7,8 @@ turn with this installation and the `--other` one. Every read of a table file is
 
     requests   64 clients get, and then overwrite, random keys. Then they get at half of the rate that they reached.
     ranges     16 clients list five keys each from random places.
-    crash      A node starts after `kill -9`, until it has its hash trees.
-    repair     A node returns without its last 100 writes, until it has them.
+    crash      A node starts after `kill -9`. The scenario lasts until it has its hash trees.
+    repair     A node returns without its last 100 writes. The scenario lasts until it has them.
     join       A fourth node joins. The clean-up lasts until the others have removed what they handed over.
     backup, export, idle
 
@@ -100,7 +100,7 @@ class RangeClients(Clients):
 
 
 class Scenarios:
-    """Each public method is a scenario."""
+    """The benchmark's scenarios, one in each public method."""
 
     def __init__(self, side: str, cluster: LargeCluster, options: argparse.Namespace) -> None:
         self._release_label, self._cluster, self._options = side, cluster, options

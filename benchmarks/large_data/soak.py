@@ -4,7 +4,7 @@
 
 Three real nodes (rocksdb) with a short `grace`. Each put writes a new key. Puts are sent on a fixed schedule, and
 latency counts from the scheduled time. The other figures are those of node 1. No key is removed in the first six
-minutes, so a run needs about fifteen to show a level. The plot needs matplotlib.
+minutes, so the figures need about fifteen minutes to level off. The plot needs matplotlib.
 
 The default rate is half of the rate that saturates two cores once compactions and the removal of expired keys have
 started. A short burst on an empty store is about eight times as fast, so it says little about the sustainable rate.
@@ -87,7 +87,7 @@ def main() -> None:
     parser.add_argument("--json", type=Path, help="a file for the samples")
     options = parser.parse_args()
     figures = importlib.import_module("matplotlib.figure") if options.plot else None
-    gc.disable()  # With many puts in flight, collections would slow the generator so much that it never caught up.
+    gc.disable()  # With many puts in flight, garbage collection would keep the generator from catching up.
     with (
         tempfile.TemporaryDirectory(prefix="quorate-removal-") as folder,
         running_cluster(Path(folder, "data"), options.nodes, grace_s=GRACE_S) as nodes,

@@ -4,8 +4,8 @@
         [--dynalite node_modules/dynalite/cli.js]
 
 Three nodes (rocksdb), and clients that send one request at a time. The workloads take turns. Prints the median rate of
-each, the time of a Query in a table and in one ten times as large, and how soon a change is in the stream. "HTTP put"
-and "HTTP get" use a `conflicts=none` bucket, as a table does.
+each, the time of a Query in two tables whose sizes differ tenfold, and how soon a change appears in the stream. "HTTP
+put" and "HTTP get" use a `conflicts=none` bucket, as a table does.
 """
 
 from __future__ import annotations
@@ -97,7 +97,7 @@ async def open_http_connection(address: str) -> AsyncIterator[Callable[[bytes], 
 
 
 async def send_all(addresses: Sequence[str], requests: Sequence[bytes], seconds: float = 0) -> int:
-    """Send each request once, and then again until the time is over. Returns how many were answered."""
+    """Send each request once, and then repeat them until `seconds` have passed. Returns how many were answered."""
     ends_s = time.monotonic() + seconds
 
     async def client(number: int) -> int:

@@ -5,8 +5,8 @@
 The first run installs the other stores in ~/.cache/quorate-peers. It needs Go 1.26 and micromamba, and for
 Cassandra Java 17 and Maven.
 
-All clusters start first, one after the other, and stay up. Cassandra is warmed until its rate is level. Each store then
-runs with each node pinned to one core if that makes its puts faster. In each round, one load generator
+All clusters start first, one after the other, and stay up. Cassandra is warmed up until its rate stops rising. Each
+store then runs with each node pinned to one core if that makes its puts faster. In each round, one load generator
 (`generator/load.go`) sends puts and then gets to each store, while the others are idle. Before each phase, the script
 waits until no store works in the background. The table has the medians of the rounds.
 """

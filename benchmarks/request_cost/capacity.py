@@ -172,7 +172,8 @@ async def measure_all(nodes: Nodes, rounds: int, seconds: float) -> Points:
             peak_rate = await take_turn(mix, "peak", 0)
             for load, share in reversed(SHARES_OF_PEAK.items()):
                 await take_turn(mix, load, share * peak_rate)
-    # Large values come last, and their gets first, because their compactions would disturb later turns.
+    # Measure large values last, and their gets before their puts, because the compactions that large puts cause would
+    # disturb later measurements.
     for bucket in BUCKETS:
         await write_keys(nodes, Workload(bucket, 1, LARGE_BYTES), KEYS)
     for column in sorted(PURE_WORKLOADS * rounds, key=lambda one: one.writes):
@@ -181,7 +182,7 @@ async def measure_all(nodes: Nodes, rounds: int, seconds: float) -> Points:
 
 
 async def measure(nodes: Nodes, workload: Workload, rate: float, seconds: float) -> Point:
-    """Send `rate` requests a second, or with 0 as many as possible."""
+    """Send `rate` requests a second. A rate of 0 sends as many as possible."""
     value, done = os.urandom(workload.value_bytes), 0
 
     async def client(number: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -5,7 +5,7 @@
 
 Every node gets the same load: requests for `--depth` keys at a time on one connection, with values of 100 bytes. An
 MGET has 16 keys. A *routed* client knows the ring, and sends each key to its first replica, as Redis Cluster clients
-do. An *unrouted* client sends it to any node, which forwards it if it is no replica.
+do. An *unrouted* client sends it to any node, which forwards the request unless it is a replica of the key.
 
 The first form counts the instructions of real nodes, with the method of `instructions.py`. Only one node runs under
 callgrind. The keys are spread evenly over the partitions, so that node does an average share of the work.

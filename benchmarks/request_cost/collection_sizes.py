@@ -2,11 +2,11 @@
 
     python -m benchmarks.request_cost.collection_sizes [--members 1000000] [--jobs 500000] [--seconds 1] [--profile]
 
-Three nodes (rocksdb), one command at a time, each on a random member. Small and large take turns. It prints the median
-latency and the nodes' processor time for each command, then the p99 of GET on other keys while the large collections
-change, then a push and a pop of a 1 KB job in an empty queue and in a long one, and the time from a push at one node
-until a worker that is blocked at another has the job. `--profile` shows where the processor time of the queues goes,
-and needs `perf`.
+Three nodes (rocksdb), one command at a time, each on a random member. Small and large collections take turns. It prints
+the median latency and the nodes' processor time for each command, then the p99 of GET on other keys while the large
+collections change, then a push and a pop of a 1 KB job in an empty queue and in a long one, and the time from a push at
+one node until a worker that is blocked at another has the job. `--profile` shows where the processor time of the queues
+goes, and needs `perf`.
 
 It checks the claim of docs/internals/pages.md that a command costs only what it touches.
 """

@@ -51,8 +51,8 @@ VALUE = "v" * 100
 FIELDS = [part for field in range(10) for part in (f"f{field}", VALUE)]
 START_CLOCK_RATE = 0.05
 COUNT_CLOCK_RATE = 0.000001
-"""The speed of the nodes' clocks, relative to real time: `START_CLOCK_RATE` during their start, and this while
-counting."""
+"""The speed of the nodes' clocks while instructions are counted, relative to real time. While the nodes start, their
+clocks run at `START_CLOCK_RATE`."""
 WAIT_S = 300
 
 Case = Callable[[int, Any], tuple[Any, ...]]

@@ -13,7 +13,7 @@ With `--syncs`, a second cluster with `sync_transactions=false` takes turns with
 With `--release`, it compares commands on single keys of a `conflicts=none` bucket with those of another release, which
 is installed for that Python. These clients send 16 commands at a time, so that the nodes limit the rate.
 
-It backs the default of `sync_transactions`, and the design in docs/internals/transactions.md.
+Its results justify the default of `sync_transactions`, and the design in docs/internals/transactions.md.
 """
 
 from __future__ import annotations

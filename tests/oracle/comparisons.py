@@ -8,27 +8,28 @@ from typing import Any
 from tests.oracle.replies import Error, TypedReply
 
 Comparison = Callable[[Any, Any], bool]
-"""(Redis's reply, Quorate's reply)"""
+"""A function that takes Redis's reply and Quorate's reply, and returns True if they count as equal."""
 TTL_TOLERANCE = 1000
-"""TTLs in tests are multiples of ten times this many seconds, so the time that passes does not matter."""
+"""Two TTLs count as equal if they differ by less than this many seconds. The tests' TTLs are multiples of 10,000
+seconds, so the time that a test takes does not matter."""
 LIFETIME_MIN = 1_000
-"""Greater numbers in the reply of a transaction or script are TTLs."""
+"""In the reply of a transaction or script, an integer above this is compared as a TTL."""
 
 
 def is_equal_reply(redis: Any, quorate: Any) -> bool:
-    """Compare two replies. If a command is wrong in two ways, each server may report either."""
+    """True if the replies are equal. ERR also matches WRONGTYPE, since a command with both faults may get either."""
     if isinstance(redis, Error) and isinstance(quorate, Error) and {redis.word, quorate.word} == {"ERR", "WRONGTYPE"}:
         return True
     return bool(redis == quorate)
 
 
 def same_error(redis: Error, quorate: Error) -> bool:
-    """Compare two errors. If a command is wrong in two ways, each server may report either."""
+    """True if the errors match. ERR also matches WRONGTYPE, since a command with both faults may get either."""
     return redis == quorate or {redis.word, quorate.word} == {"ERR", "WRONGTYPE"}
 
 
 def in_any_order(redis: Any, quorate: Any) -> bool:
-    """Arrays, sets and maps with the same elements."""
+    """True if two arrays, sets or maps have the same elements, in any order."""
     if isinstance(redis, TypedReply) and isinstance(quorate, TypedReply) and redis.type == quorate.type == "%":
         return _sorted_pairs(redis.content) == _sorted_pairs(quorate.content)
     if isinstance(redis, TypedReply) and isinstance(quorate, TypedReply) and redis.type == quorate.type:
@@ -39,7 +40,7 @@ def in_any_order(redis: Any, quorate: Any) -> bool:
 
 
 def pairs_in_any_order(redis: Any, quorate: Any) -> bool:
-    """Flat arrays of names and values, as RESP2 has them, or maps."""
+    """True if two maps, or two flat RESP2 arrays of names and values, have the same pairs in any order."""
     if isinstance(redis, list) and isinstance(quorate, list):
         return _sorted_pairs(redis) == _sorted_pairs(quorate)
     return in_any_order(redis, quorate)
@@ -73,7 +74,7 @@ def similar_ttl_ms(redis: Any, quorate: Any) -> bool:
 
 
 def elementwise(comparison: Comparison) -> Comparison:
-    """Compare two arrays element by element."""
+    """Return a comparison that applies `comparison` to two arrays, element by element."""
 
     def compare(redis: Any, quorate: Any) -> bool:
         if isinstance(redis, list) and isinstance(quorate, list):

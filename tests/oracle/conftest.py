@@ -1,4 +1,4 @@
-"""Redis, and connections to both servers."""
+"""Fixtures that run Redis, and connect to both Redis and Quorate."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.oracle.sides import QuorateSide, RedisProcess, RedisSide, Side
 
 @pytest.fixture(scope="module")
 def redis(tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequest) -> Iterator[RedisProcess]:
-    """A module that needs another version names its program in `REDIS`."""
+    """Run one Redis server for the test module. A module that needs another version names its program in `REDIS`."""
     running = RedisProcess(tmp_path_factory.mktemp("redis"), getattr(request.module, "REDIS", "redis-server"))
     yield running
     running.close()

@@ -10,7 +10,7 @@ class Difference:
     commands: str
     """A description of the difference."""
     refused: str = ""
-    """Lines as in `families/`: commands that Quorate refuses, which change nothing."""
+    """The commands that Quorate refuses without changing anything, as template lines like those in `families/`."""
     conditional: bool = False
     """True if the commands are refused only in always-writable buckets."""
 

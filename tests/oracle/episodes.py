@@ -84,7 +84,7 @@ Connect = Callable[[int], tuple[Side, Side]]
 
 
 def first_mismatch(episode: Episode, connect: Connect, compared: dict[bytes, Comparison]) -> Mismatch | None:
-    """Run an episode on both servers."""
+    """Run an episode on both servers, and return the first difference in their replies, or None."""
     redis, quorate = connect(episode.protocol)
     for begin in range(0, len(episode.steps), episode.pipeline):
         steps = episode.steps[begin : begin + episode.pipeline]
@@ -110,8 +110,8 @@ def _replies_agree(step: Step, redis: Any, quorate: Any, compared: dict[bytes, C
 
 
 def shrink_episode(mismatch: Mismatch, look: Callable[[Episode], Mismatch | None]) -> Mismatch:
-    """Remove commands, and the pipeline, as long as some reply still differs. Tries halves first, then smaller
-    parts."""
+    """Shorten a failing episode: turn off pipelining and remove commands, as long as some reply still differs. It tries
+    to remove half of the commands first, and then smaller runs."""
     attempts = 0
     mismatch = look(replace(mismatch.episode, pipeline=1)) or mismatch
     size = len(mismatch.episode.steps) // 2

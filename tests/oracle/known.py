@@ -1,4 +1,4 @@
-"""All lines of all families."""
+"""Collects the command templates (*lines*) from all files in `families/`."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ class Error:
 
 @dataclass(frozen=True)
 class TypedReply:
-    """Any reply but a bulk string, an integer or an array, by the first byte of its type."""
+    """A reply other than a bulk string, an integer or an array. `type` is its RESP type byte."""
 
     type: str
     content: Any
@@ -62,7 +62,7 @@ class ReplyParser:
         self._unparsed_bytes = b""
 
     def feed(self, data: bytes) -> list[Any]:
-        """The replies that are complete now."""
+        """Add `data` to the stream, and return the replies that it completes."""
         data = self._unparsed_bytes + data
         at, found = 0, []
         try:

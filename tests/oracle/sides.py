@@ -1,4 +1,4 @@
-"""The two servers: Redis as a process on a socket in a file, and a Quorate node in this process, without a network."""
+"""The two servers: a Redis process on a Unix socket, and a Quorate node in this process, without a network."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ class QuorateSide:
     """One connection to an empty node, which is a cluster of its own."""
 
     def __init__(self, protocol: int, serialised: bool = False, as_redis: bool = False) -> None:
-        """`serialised`: its buckets have no conflicts."""
+        """With `serialised`, the node's buckets have `conflicts=none`."""
         defaults = BucketProperties(1, 1, 1, "none", strict=True) if serialised else None
         self._cluster = SmallCluster(size=1, partitions=PARTITIONS, defaults=defaults)
         ports = self._cluster.ports[1]

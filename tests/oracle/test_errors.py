@@ -1,4 +1,4 @@
-"""Errors begin with the words of Redis, which libraries match. Advice may follow."""
+"""Error messages begin with Redis's wording, because client libraries match on it. Quorate may append advice."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ pytestmark = [pytest.mark.extended, pytest.mark.foreign, pytest.mark.needs("redi
 
 COMMANDS_PER_LINE = 6
 DIFFERING_MESSAGES = {
-    # HyperLogLogs are a type of their own here, so a string is refused like any other type.
+    # HyperLogLogs are a separate type in Quorate, so a string is refused like any other type.
     "WRONGTYPE Key is not a valid HyperLogLog string value.": "WRONGTYPE Operation against a key",
-    # INCRBYFLOAT of an infinity to a value that is no number: arguments are checked before the key is read.
+    # INCRBYFLOAT adds an infinity to a non-numeric value. Quorate checks the argument before it reads the key.
     "ERR value is not a valid float": "ERR increment would produce NaN or Infinity",
 }
 

@@ -1,4 +1,4 @@
-"""The families cover what Quorate supports, and the command table agrees with them."""
+"""The templates in `families/` cover every supported data command, and agree with the reference's command table."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _ALSO_ALWAYS_WRITABLE = {"DELEX", "DIGEST", "HTTL", "HPTTL", "HEXPIRETIME", "HPE
 """Commands of Redis 8 that work in every bucket."""
 
 
-def test_every_command_on_data_is_compared_with_redis() -> None:
+def test_every_data_command_has_a_template_for_the_comparison_with_redis() -> None:
     supported = {command.name.upper() for command in ALL_COMMANDS.values() if command.group not in GROUPS_WITHOUT_DATA}
     compared = {line.text.split()[0] for line in (*SUPPORTED_LINES, *CONDITIONAL_LINES, *REDIS_8)}
     missing = supported - compared - {"HTTP"}
@@ -23,7 +23,7 @@ def test_every_command_on_data_is_compared_with_redis() -> None:
 
 
 def test_the_command_table_shows_which_commands_need_consensus() -> None:
-    """These are the commands that the oracle can compare only in `conflicts=none` buckets."""
+    """The table must mark exactly the commands that the oracle can compare only in `conflicts=none` buckets."""
     only_there = {line.text.split()[0] for line in (*CONDITIONAL_LINES, *REDIS_8)} - _ALSO_ALWAYS_WRITABLE
     only_there -= {line.text.split()[0] for line in SUPPORTED_LINES}
     on_data = [command for command in ALL_COMMANDS.values() if command.group not in GROUPS_WITHOUT_DATA]

@@ -19,7 +19,8 @@ pytestmark = [pytest.mark.foreign, pytest.mark.extended, pytest.mark.needs(REDIS
 
 COMMANDS = 2_000
 MAY_PUBLISH_UNCHANGED = {b"LTRIM", b"PFMERGE", b"SETBIT", b"BITFIELD", b"BITOP"}
-"""If one of these changes nothing, only one of the two servers may publish an event."""
+"""If one of these commands changes nothing, it is acceptable that one server publishes an event and the other does
+not."""
 
 Sides = Callable[..., tuple[Side, tuple[Side, Side]]]
 
@@ -46,7 +47,7 @@ def events_match(command: list[bytes], expected: list[Any], seen: list[Any]) -> 
 
 @pytest.fixture
 def sides(redis: RedisProcess, caplog: pytest.LogCaptureFixture) -> Iterator[Sides]:
-    """Returns a subscribed connection to Quorate, and a writer and a subscriber of Redis."""
+    """Yield a function that returns a subscribed connection to Quorate, and a writer and a subscriber on Redis."""
     caplog.set_level("WARNING", "quorate.audit")
     theirs = (redis.connect(3), redis.connect(3))
 

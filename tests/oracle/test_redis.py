@@ -1,4 +1,4 @@
-"""100,000 random commands, half of them new with every change, get the same replies from Quorate and from Redis 7.
+"""100,000 random commands get the same replies from Quorate and from Redis 7. Half change whenever the code does.
 
 Half of the commands run on `conflicts=none` buckets, and include conditional commands.
 `make test` runs 4,000 other commands, and `make test-extended` 6,000 more.

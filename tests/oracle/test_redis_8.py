@@ -1,4 +1,5 @@
-"""The commands that Redis 7 lacks reply as in Redis 8, among those that create, change and copy their keys."""
+"""Commands that Redis 7 lacks reply as in Redis 8. They are mixed with commands that create, change and copy their
+keys."""
 
 from __future__ import annotations
 
@@ -17,7 +18,7 @@ _RELATED_COMMANDS = {"HSET", "HSETNX", "HINCRBY", "HDEL", "HGETALL", "HLEN", "CO
 
 @pytest.mark.parametrize("connect", ["none", "as_redis"], indirect=True)
 @pytest.mark.parametrize("seeds", [range(2), pytest.param(range(2, 12), marks=pytest.mark.slow)], ids=["few", "many"])
-def test_newer_commands_reply_as_in_redis(connect: Connect, seeds: range) -> None:
+def test_commands_that_redis_7_lacks_reply_as_in_redis_8(connect: Connect, seeds: range) -> None:
     known = [
         *REDIS_8,
         *[line for line in (*SUPPORTED_LINES, *CONDITIONAL_LINES) if line.text.split()[0] in _RELATED_COMMANDS],

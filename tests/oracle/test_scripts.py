@@ -181,20 +181,20 @@ FUNCTION_COMMANDS = [
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_functions_behave_as_in_redis(connect: Connect, protocol: int) -> None:
+def test_function_and_fcall_commands_behave_as_in_redis(connect: Connect, protocol: int) -> None:
     check_episode(
         Episode([Step([word.encode() for word in command]) for command in FUNCTION_COMMANDS], protocol, 1), connect
     )
 
 
 def as_script(command: list[bytes]) -> list[bytes]:
-    """The same command through a script."""
+    """Return an EVAL that runs `command` from a script."""
     known = ALL_COMMANDS[command[0].upper()]
     keys = known.keys(command) if known.arguments_min <= len(command) <= known.arguments_max else []
     return [b"EVAL", CALL_COMMAND_SCRIPT, b"%d" % len(keys), *keys, *command]
 
 
-def test_each_command_replies_the_same_in_a_script(connect: Connect) -> None:
+def test_commands_called_from_a_script_reply_as_in_redis(connect: Connect) -> None:
     fit = [line for line in [*SUPPORTED_LINES, *CONDITIONAL_LINES] if _is_comparable_in_script(line)]
     for seed in range(EPISODE_COUNT):
         random = Random(seed)

@@ -32,7 +32,7 @@ _DETERMINISTIC_LINES = [
 ]
 """The commands, except those whose replies are random."""
 _COMMANDS_ON_ALL_KEYS = (b"SCAN", b"KEYS", b"DBSIZE", b"FLUSHDB", b"FLUSHALL")
-"""A `conflicts=none` bucket refuses them in the middle of a transaction."""
+"""Commands on the whole keyspace, which a `conflicts=none` bucket refuses in the middle of a transaction."""
 
 
 def is_same_batch(redis: Any, quorate: Any) -> bool:

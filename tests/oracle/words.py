@@ -10,7 +10,7 @@ REPEATED_MAX = 3
 
 
 def one_of(*texts: bytes | str | int) -> Word:
-    """Choose any of these with equal probability."""
+    """Return a placeholder that draws one of `texts`, each with equal probability."""
     encoded = [text if isinstance(text, bytes) else str(text).encode() for text in texts]
     return lambda random: encoded[int(random.random() * len(encoded))]
 
@@ -31,7 +31,7 @@ WORDS: dict[str, Word] = {
 
 
 class Line:
-    """One line of a family."""
+    """A command template from `families/`, whose lower-case words are placeholders."""
 
     def __init__(self, text: str, words: dict[str, Word]) -> None:
         self.text = text

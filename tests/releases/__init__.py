@@ -1,4 +1,4 @@
-"""Tests the two promises to users against the real releases: their programs keep working, and their data opens.
+"""Tests two promises against the real releases: users' programs keep working, and their data stays readable.
 
 `make releases` runs these tests. They need the repository's history, and the package registry for the first run.
 """

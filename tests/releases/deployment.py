@@ -22,8 +22,7 @@ ENVIRONMENT = {name: value for name, value in conftest.ENVIRONMENT.items() if na
 
 
 def patient_variables(release: Release) -> dict[str, str]:
-    """Environment variables that give requests the time limit of a patient `Cluster`, for nodes without that
-    setting."""
+    """Return the environment variables that lengthen the request timeout, for a release that has no setting for it."""
     if release.has_timeout_setting:
         return {}
     return {"PYTHONPATH": str(Path(__file__).with_name("patient")), "PATIENT_TIMEOUT_MS": str(PATIENT_TIMEOUT_MS)}
@@ -59,12 +58,13 @@ class Deployment:
         }
 
     def up(self, release: Release, processes: int, *options: object) -> None:
-        """Run `quorate up`, as node 0."""
+        """Run `quorate up`, and wait for its nodes. Its own process is tracked under the number 0."""
         self._spawn(0, release, "up", *options, "--port", self.port, "--partitions", 16, "--data", "data")
         self.wait_ready(*range(1, processes + 1))
 
     def found(self, release: Release, nodes: int, founder: Release | None = None) -> None:
-        """Create a cluster with `founder` (None: `release`), and then run its nodes one by one with `release`."""
+        """Create a cluster with `founder` (None: `release`), and then run each node as a separate process of
+        `release`."""
         if nodes > 1:
             self.up(founder or release, nodes, "--nodes", nodes)
         else:
@@ -86,7 +86,7 @@ class Deployment:
         return self.launch(release, node, "--join", member, settings=f'secret = "{secret}"\n{settings}')
 
     def end_of(self, release: Release, node: int) -> int:
-        """The exit code of a node that is not expected to start."""
+        """Launch a node whose start is expected to fail, and return its exit code."""
         code = self.launch(release, node).wait(COMMAND_TIMEOUT_S)
         del self._process_by_node[node]
         return code
@@ -125,7 +125,7 @@ class Deployment:
             process.wait(COMMAND_TIMEOUT_S)
 
     def close(self) -> None:
-        self.stop(kill=0 not in self._process_by_node)  # `quorate up` has to stop its nodes.
+        self.stop(kill=0 not in self._process_by_node)  # Never kill `quorate up`: it must stop its nodes.
 
     def attempt(self, release: Release, *arguments: object, node: int = 1, **variables: str):
         """Run a command of `release` against `node`."""
@@ -136,7 +136,7 @@ class Deployment:
         )  # fmt: skip
 
     def run(self, release: Release, *arguments: object, node: int = 1, **variables: str) -> str:
-        """Like `attempt`, for a command that must succeed. Returns its output."""
+        """Run a command of `release` that must succeed, and return its output."""
         done = self.attempt(release, *arguments, node=node, **variables)
         assert done.returncode == 0, f"quorate {arguments} of {release}: {done.stderr}{done.stdout}"
         return done.stdout
@@ -147,7 +147,7 @@ class Deployment:
         return json.loads(done.stdout)
 
     def ask(self, *command: object, node: int = 1):
-        """The document that a node replies with. This costs far less than a command line."""
+        """Send `command` to a node, and return its JSON reply. This is far cheaper than running the CLI."""
         with self.redis(node) as db:
             return json.loads(db.execute_command(*command))
 

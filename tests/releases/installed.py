@@ -103,7 +103,7 @@ def _missing_dependencies(folder: Path, project) -> list[str]:
 
 
 def _link_sources(release: Release, project, shared: str) -> None:
-    """Write what an editable installation consists of: the path, the metadata and the command."""
+    """Make an editable installation of `release` by hand: write its source path, its metadata and its command."""
     (packages,) = release.source.glob(".venv/lib/*/site-packages")
     (packages / "quorate.pth").write_text(f"{release.source / 'src'}\n{shared}\n")
     (version,) = re.findall(r'^__version__ = "(.+)"', (release.source / "src/quorate/__init__.py").read_text(), re.M)

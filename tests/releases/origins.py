@@ -9,7 +9,7 @@ from tests.releases.installed import FIRST, PREVIOUS, SECOND, THIRD, Release
 
 
 class Origin(NamedTuple):
-    """A cluster that `release` runs at `level`, after `founder` has created it."""
+    """A cluster that the release `founder` created, and that now runs `release` at the feature level `level`."""
 
     release: Release
     level: int

@@ -36,14 +36,14 @@ EMPTY_SHAPE = "empty"
 """The shape of a null, or of an empty list or object, which reveals no type."""
 
 MANY_ARGUMENTS = 5
-"""Stands for any number of arguments."""
+"""The count that stands for an unlimited number of arguments."""
 PROTOCOLS = re.compile(r"__(init|a?enter|a?exit|a?iter|await|len|bool|getitem|contains)__")
 BUILT_BY_USERS = re.compile(r"Got|Sibling|.*(Error|Unknown|Unavailable|Overloaded|NotMet)")
 """Classes whose constructors programs call, in their own tests for example."""
 CLIENT_MODULES = re.compile(r"quorate\.client\.a?synchronous(?!_calls)\w*")
 """Modules whose classes programs use: what `Bucket.map`, `Bucket.lock` and the like return."""
 KEYED_BY_DATA = re.compile(r"n\d+|[\d.@:]+|n\d+\W.*|probe.*")
-"""Members of JSON objects that are named after a node, a number or a bucket."""
+"""Matches the keys of JSON objects that are data, not field names: a node's name, a number or a bucket."""
 VARYING_OBJECTS = ("counters", "comparisons")
 """JSON objects whose members depend on what has happened so far."""
 
@@ -298,7 +298,7 @@ NOT_OFFERED_ERRORS = re.compile(
 """Errors of a release that lacks a command, a flag or a form of value."""
 SHORT_BENCH_OPTIONS = "--seconds 0.1 --warm-up 0 --keys 8 --concurrency 2 --timeout-ms 20000"
 OPERATIONS_BY_WORKLOAD = {"mixed": ("put", "get"), "a,e,f": ("read", "update", "read_modify_write")}
-"""The kinds that these workloads report."""
+"""The kinds of operation that `quorate bench` reports for each workload."""
 COMMAND_LINES = (
     *("put B k v --ttl 900", "get B k", "get B k --node NODE,NODE --timeout-ms 20000", "get B absent", "get"),
     *("put B twice 1", "put B twice 2", "get B twice", "put B k v --w 9", "put B k v --context wrong"),
@@ -315,7 +315,7 @@ CLIENT_CALLS = (
     "bool(bucket := client.bucket(name))",
     "type(context := bucket.put('k', {'a': 1}))",
     "bucket.get('k').value, bucket.get('k', r=3).siblings[0].content_type",
-    "[(bucket.put(key, key), bucket.get(key).value)[1] for key in 'abcdefgh']",  # They reach every node.
+    "[(bucket.put(key, key), bucket.get(key).value)[1] for key in 'abcdefgh']",  # These keys reach every node.
     "len(bucket.get('absent')), bucket.get('absent').value",
     "[bucket.put('k', 1, context), bucket.put('k', 2, context), len(bucket.get('k'))][2]",
     "bucket.get('k').value",

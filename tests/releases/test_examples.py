@@ -24,7 +24,7 @@ def run_example(name, *arguments, given="", release=PREVIOUS, **variables):
     return done.stdout
 
 
-def test_the_tests_cover_every_released_example():
+def test_this_file_covers_every_example_of_the_previous_release():
     assert {path.stem for path in EXAMPLES_FOLDER.glob("*.py")} == {
         "cart_partition",
         "cart_story",
@@ -36,11 +36,11 @@ def test_the_tests_cover_every_released_example():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("release", [THIRD, PREVIOUS], ids=str)
-def test_the_simulator_example_runs_unchanged(release):
+def test_the_released_simulator_example_runs_unchanged_on_this_version(release):
     assert run_example("cart_story", release=release).endswith("Nothing was lost, and nothing came back.\n")
 
 
-def test_the_cluster_examples_run_unchanged(nodes):
+def test_the_released_cluster_examples_run_unchanged_on_this_version(nodes):
     del nodes.environment["QUORATE_PASSWORD"]
     nodes.up(CURRENT, 3, "--nodes", 3)
     make_patient(nodes.port + node for node in (1, 2, 3))

@@ -1,4 +1,4 @@
-"""Clusters of a lower level are migrated in whatever state they were stopped. `test_stored_data` checks their data."""
+"""Clusters at a lower feature level can be migrated from any state. `test_stored_data` checks their data."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def check_keys(nodes, node):
 def test_overwrites_and_locks_survive_the_migration_from_feature_level_9(nodes):
     nodes.found(PREVIOUS, 3, founder=THIRD)
     write_keys(nodes)
-    nodes.stop(3, kill=True)  # Its keys get other proposers, and so higher ballots.
+    nodes.stop(3, kill=True)  # Other nodes now propose the writes to n3's keys, with higher ballots.
     with nodes.redis(1) as db:
         assert all(db.set(key, "old") for key in KEYS) and db.set("locks:lock", "first", nx=True)
     nodes.stop(kill=True)
@@ -46,7 +46,8 @@ def test_overwrites_and_locks_survive_the_migration_from_feature_level_9(nodes):
 
 
 def test_a_plan_that_adds_a_region_finishes_after_the_migration(nodes):
-    """The plan waits for a newcomer that is stopped. Afterwards, the previous release can join and return."""
+    """The plan waits for a newcomer that is stopped. Afterwards, a node of the previous release can join, and can
+    return after losing its disk."""
     region, change = 'region = "west"', json.dumps({"kind": "join", "node": "n2"})
     nodes.launch(SECOND, 1, settings='region = "east"\npartitions = 16')
     nodes.wait_ready(1)
@@ -73,15 +74,15 @@ def test_a_plan_that_adds_a_region_finishes_after_the_migration(nodes):
 
 
 @pytest.mark.parametrize("release", [FIRST, SECOND, THIRD, PREVIOUS], ids=str)
-def test_no_new_node_joins_a_cluster_of_a_lower_level(nodes, release):
+def test_a_node_of_this_version_refuses_to_join_a_cluster_at_too_low_a_feature_level(nodes, release):
     nodes.found(release, 1, founder=THIRD if release == PREVIOUS else release)
     assert nodes.launch_candidate(CURRENT, 2).wait(60) == 1
     assert UPGRADE_ADVICE in nodes.log(2) and not nodes.files(2)
     assert not nodes.ask("KV.MEMBERS")["candidates"]
 
 
-def test_old_cluster_files_still_work_after_the_previous_release_has_raised_the_level(nodes):
-    """`quorate up` has left a file of level 1. A member that has lost its disk begins with that ring."""
+def test_nodes_start_from_an_old_cluster_file_after_the_previous_release_has_raised_the_feature_level(nodes):
+    """The cluster file of `quorate up` is still at level 1. Members that lose their disks start from its ring."""
     nodes.found(PREVIOUS, 3, founder=SECOND)
     write_keys(nodes)
     assert nodes.ask("KV.LEVEL", "RAISE")["feature_level"] == FEATURE_LEVEL_MIN

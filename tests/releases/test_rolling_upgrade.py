@@ -1,4 +1,5 @@
-"""The previous release is upgraded node by node under load, and its nodes can go back until the level is raised."""
+"""The previous release is upgraded node by node under load, and nodes can be rolled back until the feature level is
+raised."""
 
 from __future__ import annotations
 
@@ -73,7 +74,7 @@ class Writers:
                         increments[key, "done"] += 1
                     db.pipeline().incr(TRANSACTION_KEYS[0]).incr(TRANSACTION_KEYS[1]).execute()
                 except redis.RedisError:
-                    continue  # Its node is restarting.
+                    continue  # This client's node is restarting.
                 self._writes_by_node[node].append(name.encode())
 
 
@@ -141,7 +142,7 @@ def test_celery_loses_no_job_in_a_rolling_upgrade(nodes, tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
-def test_the_previous_release_reads_all_that_this_version_stores_until_the_level_is_raised(nodes):
+def test_the_previous_release_reads_the_data_of_this_version_before_the_feature_level_is_raised(nodes):
     nodes.found(CURRENT, 1, founder=PREVIOUS)
     contents = Contents(nodes, CURRENT)
     nodes.stop()

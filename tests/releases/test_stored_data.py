@@ -33,7 +33,8 @@ main()
 
 
 CLUSTER_IN_CI = Origin(PREVIOUS, 9, THIRD)
-"""The case for CI. Its old nodes are the hardest to keep out, because they support the migrated nodes' level."""
+"""The case that CI runs. Its old nodes are the hardest to keep out of the migrated cluster, because they support the
+migrated nodes' level."""
 
 
 @pytest.mark.parametrize(
@@ -41,7 +42,7 @@ CLUSTER_IN_CI = Origin(PREVIOUS, 9, THIRD)
     [pytest.param(one, marks=() if one == CLUSTER_IN_CI else pytest.mark.slow) for one in CLUSTER_ORIGINS],
     ids=str,
 )
-def test_data_of_each_release_opens_after_a_full_cluster_stop(nodes, origin):
+def test_a_cluster_of_each_release_keeps_its_data_when_it_is_stopped_and_upgraded(nodes, origin):
     """n4 is stopped first and misses writes, and n3 is killed."""
     release = origin.release
     nodes.found(release, 3, origin.founder)
@@ -92,8 +93,8 @@ def check_start_is_refused(nodes, node):
 
 
 def interrupt_migration(nodes, node, release):
-    """Kill the migration after more and more file replacements. The old release must refuse to start after each
-    kill."""
+    """Kill the migration repeatedly, one file rename later each time. Then check that the old release refuses to
+    start."""
     identity = nodes.data(node) / "identity.json"
     for renames in range(2, 20):
         arguments = [str(renames), "start", "--config", nodes.path / f"n{node}.toml"]
@@ -122,7 +123,7 @@ def check_old_node_is_kept_out(nodes, node, release):
     [pytest.param(one, marks=() if one.release == one.founder else pytest.mark.slow) for one in CLUSTER_ORIGINS],
     ids=str,
 )
-def test_data_directories_exports_and_backups_of_each_release_open(nodes, origin):
+def test_this_version_reads_the_data_directories_exports_and_backups_of_each_release(nodes, origin):
     """The old node is killed, and so are the first attempts to migrate its directory."""
     release = origin.release
 
@@ -164,7 +165,7 @@ def test_data_directories_exports_and_backups_of_each_release_open(nodes, origin
 
 
 @pytest.mark.slow
-def test_the_command_line_distinguishes_keys_that_begin_with_the_default_buckets_name(nodes):
+def test_export_and_import_keep_a_key_apart_from_the_same_key_with_the_prefix_default(nodes):
     nodes.found(CURRENT, 1, founder=FIRST)
     values = {"x": "plain", "default:x": "prefixed"}
     for key, value in values.items():

@@ -1,7 +1,7 @@
 """A program written against a release keeps working, because every public interface of that release still exists.
 
-`surface_probe.py` lists the facts of a release, and of this checkout. Additions are fine. If one of these tests fails,
-keep the old form beside the new one.
+`surface_probe.py` lists the *facts* (names, signatures and reply shapes) of a release, and of this checkout. New facts
+are allowed. If one of these tests fails, keep the old form beside the new one.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class Contradiction(NamedTuple):
 
     release: str
     facts: str
-    """A regular expression for the whole name."""
+    """A regular expression that matches the whole name of each affected fact."""
     reason: str
 
 
@@ -87,7 +87,7 @@ class Nodes(NamedTuple):
     port: int
     """The base port of `quorate up`."""
     ready: dict[str, Any]
-    """The event with which it started."""
+    """The `ready` event that `quorate up` printed."""
 
 
 @contextmanager
@@ -113,7 +113,8 @@ def running_cluster(release: Release, folder: Path, password: str | None = None)
 
 
 def run_probe(release: Release, *arguments: object, **environment: str) -> Facts:
-    # Compiled functions have no signatures. -P keeps the tests' own modules out of the path.
+    # Run the pure Python sources, because compiled functions have no signatures. -P keeps the tests' own modules out of
+    # the path.
     command = [release.bin / "python", "-P", surface_probe.__file__, *map(str, arguments)]
     environment = {**ENVIRONMENT, "QUORATE_PURE": "1", **environment}
     return json.loads(subprocess.run(command, env=environment, stdout=subprocess.PIPE, check=True).stdout)
@@ -129,7 +130,7 @@ def packaging_facts(release: Release) -> Facts:
 
 
 def all_release_facts(release: Release, nodes: Nodes) -> Facts:
-    """All facts of a release that runs against its own nodes."""
+    """Return all facts of `release`. `nodes` must run that same release."""
     return {
         **packaging_facts(release),
         **run_probe(release, "declared"),
@@ -183,7 +184,7 @@ def surface_of(tmp_path_factory: pytest.TempPathFactory) -> Callable[[Release], 
     return of
 
 
-def test_the_public_interfaces_of_a_release_are_kept(release: Release, surface_of: Callable[[Release], Facts]) -> None:
+def test_this_version_keeps_every_public_interface(release: Release, surface_of: Callable[[Release], Facts]) -> None:
     old = surface_of(release)
     kinds = {name.partition(" / ")[0] for name in old}
     assert kinds >= {"python", "command", "setting", "extra", "resp", "http", "openapi", "metric", "run", "await"}
@@ -206,7 +207,7 @@ def test_old_programs_work_against_new_nodes(
     assert not problems, problems
 
 
-def test_a_setting_lets_the_first_releases_cli_read_from_a_new_cluster(tmp_path: Path) -> None:
+def test_kv_get_elements_lets_the_cli_of_the_first_release_read_from_a_new_cluster(tmp_path: Path) -> None:
     with closing(Deployment(tmp_path / "cluster")) as new:
         new.launch(CURRENT, 1, settings="kv_get_elements = 3\npartitions = 16")
         new.wait_ready(1)

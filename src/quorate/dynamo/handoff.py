@@ -70,8 +70,8 @@ class Handoff:
         self._next_redirect_ms: dict[int, float] = {}
         """Maps each unreachable replica to the monotonic time at which its hints next go to the other replicas."""
         self.on_all_hints_tried: Callable[[int], None] = lambda replica: None
-        """Called when this node has tried to deliver all hints for a replica. The replica must be notified, because it
-        answers no reads while it expects hints."""
+        """Called when this node has tried to deliver all hints for a replica. The callback must notify that replica,
+        which answers no reads while it expects hints."""
         self._task = parts.ports.tasks.add("hinted-handoff", self._wake_all, PASS_INTERVAL_MS, self._describe_progress)
 
     def _wake_all(self) -> float:
@@ -217,7 +217,8 @@ class Handoff:
     def _message(self, number: int, member: int, key: bytes, hint: Hint, timeout_ms: int) -> PeerMessage:
         """Build the `Write` that delivers a hint.
 
-        It uses the bucket's current flags, because the flags stored with the hint may be outdated and drop siblings.
+        It uses the bucket's current flags, because outdated flags stored with the hint could make the replica drop
+        siblings.
         """
         return Write(number, timeout_ms, self._view.version, key, hint.body, self._view.bucket_of(key).flags)
 

@@ -21,7 +21,7 @@ RETRY_FRACTION: Final = 0.05
 """Hedges (second reads sent when a replica is slow) and retries each add at most 5% to the requests."""
 
 ROUND_TRIPS_MAX: Final = 2
-"""The most round trips between nodes that an ordinary request makes, one after the other."""
+"""The maximum number of consecutive round trips between nodes that an ordinary request needs."""
 BUSY_SAMPLING_PERIOD: Final = 8
 BUSY_REQUESTS_PER_TICK: Final = 100
 """If more requests than this arrive between two calls of `Load.tick`, the node is busy. It then measures the latency of
@@ -80,7 +80,7 @@ class Load:
         self.concurrency.on_done(latency_ms, now_ms, self.in_flight + 1)
 
     def tick(self) -> None:
-        """Choose what fraction of requests is timed until the next tick. `dynamo.health` calls this."""
+        """Choose the fraction of requests whose latency is measured until the next tick. `dynamo.health` calls this."""
         busy = self.requests_made - self._requests_at_last_tick > BUSY_REQUESTS_PER_TICK
         self.transfers.share.has_clients = self.requests_made > self._requests_at_last_tick
         self._requests_at_last_tick = self.requests_made

@@ -95,7 +95,7 @@ class GetResult(msgspec.Struct, array_like=True, frozen=True, tag=1, gc=False):
 
     @property
     def own_expiry_ms(self) -> int:
-        """The expiry time that a client has set, or 0 for never. -1 if the key is absent or follows its bucket's
+        """The expiry time that a client has set, or 0 for never. It is -1 if the key is absent or follows its bucket's
         TTL."""
         if not self.found:
             return -1

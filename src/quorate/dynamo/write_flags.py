@@ -11,8 +11,8 @@ FLAG_REPLACES_ALL: Final = 8
 FLAG_CHANGES_ELEMENTS: Final = 16
 """The write changes a counter or collection. If the replica has changes that the write lacks, it returns its record."""
 FLAG_KEEPS_ELEMENTS: Final = 32
-"""With `FLAG_REPLACES_ALL`: do not replace the elements that the client has not read. Set for a put with a context in a
-last-write-wins bucket."""
+"""With `FLAG_REPLACES_ALL`: do not replace the elements that the client has not read. This flag is set for a put with a
+context in a last-write-wins bucket."""
 FLAG_REGISTER: Final = 64
 """The bucket has `conflicts=none`, so the record with the greater Paxos ballot wins (`values.registers`)."""
 FLAG_MAJORITY: Final = 128

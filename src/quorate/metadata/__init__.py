@@ -1,6 +1,6 @@
 """The cluster's metadata: the ring, bucket properties, users and indexes, and the rules for changing them.
 
-Read `contents` first: it is the one value on which all nodes agree. Each row may use the rows below it:
+Read `contents` first: it is the one value on which all nodes agree. Each module below may import those listed after it:
 
     current_ring       stores the version that this node uses
     view               turns that version into lookup tables

@@ -13,8 +13,8 @@ An `EpochEntry` holds a bucket's ids. Buckets without their own entry use a shar
 buckets takes constant work. Likewise, a *wildcard* has an entry for all buckets with a prefix, and the longest prefix
 applies. The entry of a bucket that stays empty is eventually removed (`node.upkeep.buckets.vacant_buckets`).
 
-Deleting a bucket's key range would not work: buckets share Merkle trees, and a node that was down would bring the
-records back.
+Epochs are needed because simply deleting a bucket's key range would not work: buckets share Merkle trees, and a node
+that was down would bring the records back.
 """
 
 from __future__ import annotations
@@ -114,7 +114,7 @@ class BucketEpochs(msgspec.Struct, frozen=True):
     as dropped, unless its bucket's entry still lists it."""
     prefix_lengths: Annotated[list[Count], Meta(max_length=BUCKET_NAME_BYTES_MAX)] | UnsetType = UNSET
     """The lengths of the wildcards' prefixes, longest first, so that a request need not search `buckets` for wildcards.
-    Unset if there are none."""
+    Unset if there are no wildcards."""
 
     def entry(self, name: bytes) -> EpochEntry:
         if self.prefix_lengths is UNSET or name in self.buckets:
@@ -156,7 +156,8 @@ class BucketEpochs(msgspec.Struct, frozen=True):
         return any(entry.previous is not None or entry.staged is not None for entry in entries)
 
     def deleted(self, names: Sequence[bytes], version: int, spared: Collection[bytes] = ()) -> BucketEpochs:
-        """Give these buckets an empty live epoch, and drop all their others. `spared` buckets stay as they are."""
+        """Give these buckets an empty live epoch, and drop all their other epochs. `spared` buckets stay as they
+        are."""
         empty = EpochEntry(version, changed=version)
         if ALL_BUCKETS in names:
             return self._with_entries(empty, {name: self.entry(name) for name in spared}, version)

@@ -55,7 +55,7 @@ class Migration(msgspec.Struct, frozen=True):
 
     untraced: Traces
     """The buckets that may hold records written by transactions before the upgrade. Older releases did not mark such
-    records, so they cannot be told from others."""
+    records, so they look like any other record."""
 
 
 class ClusterMetadata(msgspec.Struct, frozen=True):
@@ -78,20 +78,22 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
     used_bucket_epochs: BucketEpochs | msgspec.UnsetType = msgspec.field(
         default=msgspec.UNSET, name="used_bucket_generations"
     )
-    """Backs the property `bucket_epochs`. It stays unset until a bucket is deleted or replaced."""
+    """The buckets' epochs, which the property `bucket_epochs` returns. It stays unset until a bucket is deleted or
+    replaced."""
     used_indexes: IndexTable | msgspec.UnsetType = msgspec.UNSET
-    """Backs the property `indexes`. It stays unset until an index is created."""
+    """The secondary indexes, which the property `indexes` returns. It stays unset until an index is created."""
     used_switching: Annotated[dict[BucketOrAll, Count], msgspec.Meta(max_length=BUCKETS_MAX)] | msgspec.UnsetType = (
         msgspec.UNSET
     )
-    """Backs the property `switching`. It is unset while that mapping is empty."""
+    """The empty buckets whose `conflicts` mode is changing, which the property `switching` returns. Unset if there are
+    none."""
     last_conversion: Count | msgspec.UnsetType = msgspec.UNSET
     """The ring version that began the last completed change of a bucket's `conflicts` mode. Such a change waits for
-    every member, so all have reached this version."""
+    every member, so every member has reached this version."""
     migration: Migration | msgspec.UnsetType = msgspec.UNSET
     """Set only in a cluster that was migrated from below feature level 9."""
     used_redis: RedisSettings | msgspec.UnsetType = msgspec.UNSET
-    """Backs the property `redis`, which holds the cluster-wide settings of the Redis front ends."""
+    """The cluster-wide settings of the Redis front ends, which the property `redis` returns."""
 
     @property
     def redis(self) -> RedisSettings:

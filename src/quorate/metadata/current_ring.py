@@ -111,7 +111,7 @@ class CurrentRing(LocalRing):
         super().__init__(NodeView(ports.number, decode_ring_value(saved.ring)))
         self.left_consensus_mode_ms = ports.clock.wall_ms() if saved.ring.version > 1 or saved.wiped else 0
         """When (Unix ms) a bucket last changed from `conflicts=none` to another mode, or 0 if none has. The time is not
-        stored, so a restart counts as such a change."""
+        stored, so after a restart the node assumes that such a change has just happened."""
         self.view.awaits_members = is_suspected and count_hosts(self.view.ring.members) == 1
         if self.chain.memory is not Memory.LOST and not self.may_be_restored:
             self.view.start_serving()
@@ -306,7 +306,7 @@ class CurrentRing(LocalRing):
         self.on_connection(member)
         self.ask(member)
 
-    # --- fencing ---
+    # --- requests under another ring version ---
 
     def admits(self, member: int, message: VersionedRequest, age_ms: float) -> bool | None:
         """Handle a request whose ring version differs from this node's. Returns False to reject an older version. A
@@ -367,7 +367,7 @@ class CurrentRing(LocalRing):
 def _with_suspect_votes(saved: LedgerState, witness: Witness) -> LedgerState:
     """Return the ledger `saved` with its votes marked as lost or as unverified.
 
-    They are lost if `witness` shows that the store was restored from a backup, and unverified if it cannot tell.
+    They are lost if `witness` shows that the store was restored from a backup, and unverified if that is unclear.
     """
     if witness == Witness.DISAGREES:
         return with_votes_lost(saved)

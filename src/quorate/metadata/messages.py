@@ -23,16 +23,16 @@ from quorate.net.messages import PeerMessage
 class StandingReply(PeerMessage, frozen=True, tag=43):
     """The sender's progress in the running ring change (a *plan*).
 
-    `confirmed` is the newest ring that the sender has stored. `bootstrapped` is the first ring of the last plan for
-    which it has finished copying data, or (0, 0). Both are given as (number of forced changes, ring version). `id` is 0
-    if the report answers no `StandingAsk`.
+    `confirmed` is the newest ring that the sender has stored. `bootstrapped` identifies the last plan for which it has
+    finished copying data, by the ring that began that plan, or is (0, 0). Both are given as (number of forced changes,
+    ring version). `id` is 0 if the report answers no `StandingAsk`.
     """
 
     id: Count
     confirmed: tuple[Count, Count]
     """The rank of the newest ring that the sender has stored."""
     bootstrapped: tuple[Count, Count]
-    """The rank of the first ring of the last plan for which the sender has copied all data, or (0, 0)."""
+    """The last plan for which the sender has copied all data, as the rank of the ring that began it, or (0, 0)."""
 
 
 class StandingAsk(PeerMessage, frozen=True, tag=42):
@@ -99,7 +99,7 @@ class CandidacyReply(PeerMessage, frozen=True, tag=45):
 
     ring: RingValue
     refused: Reason
-    """Why the candidate can never join. Empty if it may."""
+    """Why the candidate can never join. Empty if it may join."""
     grace_s: Count
     """How long the cluster keeps tombstones."""
     returns_as: Text = ""

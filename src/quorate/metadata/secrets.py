@@ -23,7 +23,7 @@ from quorate.base.ranges import Reason, Text
 from quorate.net.handshake import MACS_MAX
 
 ACCEPTED_SECRETS_MAX: Final = MACS_MAX
-"""How many `ClusterSecret`s a cluster accepts at once, which is needed during a rotation."""
+"""The most `ClusterSecret`s that a cluster accepts at the same time. It needs more than one during a rotation."""
 KEY_BYTES: Final = 32
 _NODE_ID_DIGITS: Final = 32
 
@@ -36,7 +36,7 @@ class ClusterSecret(msgspec.Struct, frozen=True):
     """The membership key, in hexadecimal digits."""
 
     def __repr__(self) -> str:
-        """Hide the secrets, because faulty rings are logged."""
+        """Omit the secrets, which would otherwise reach the log when an invalid ring is logged."""
         return "ClusterSecret(…)"
 
     def derived(self, purpose: str) -> ClusterSecret:

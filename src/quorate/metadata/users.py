@@ -97,7 +97,7 @@ def find_generated_password_match(password: bytes, hashes: Sequence[PasswordHash
 def find_scrypt_match(password: bytes, hashes: Sequence[PasswordHash]) -> PasswordHash | None:
     """Return the scrypt hash in `hashes` that matches `password`, or None.
 
-    If there is no scrypt hash, a dummy is checked, so that the time taken does not reveal this.
+    If there is no scrypt hash, a dummy is checked, so that the response time does not reveal that there is none.
     """
     nothing = PasswordHash("scrypt", bytes(SALT_BYTES), b"")
     return _matching_hash(

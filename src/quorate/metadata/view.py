@@ -219,7 +219,7 @@ def member_placement(joint: JointPlacement, self_number: int, regions: Mapping[i
     read_regions = {regions.get(number) for number in joint.read_replicas}
     placement.spans_regions = len(read_regions) > 1
     placement.is_changing_region = joint.changing and len({regions.get(number) for number in joint.write_replicas}) > 1
-    # Coordinate as a fallback only if this region has replicas that serve reads. Until then, no node here has the
+    # Coordinate as a fallback only if this region has replicas that serve reads. Otherwise no node here has the
     # versions that a write must replace.
     placement.may_act_as_fallback &= own in read_regions
     placement.neighbours = tuple([number for number in placement.other_write_replicas if regions[number] == own])

@@ -306,7 +306,8 @@ def _read_toml(path: Path) -> dict[str, Any]:
 
 
 def _toml_advice(text: str, error: tomllib.TOMLDecodeError) -> str:
-    """Name mistakes that are hard to see in an editor. The line itself is not shown: it may hold a password."""
+    """Describe TOML mistakes that are hard to see in an editor. The faulty line itself is not shown: it may hold a
+    password."""
     place = re.search(r"line (\d+), column (\d+)", str(error))
     rest = text.split("\n")[int(place[1]) - 1][int(place[2]) - 1 :] if place else ""
     if rest and not rest[0].isascii():
@@ -325,7 +326,7 @@ def _describe_unknown_keys(unknown: list[str]) -> str:
 
 
 def check_configuration(configuration: NodeConfiguration) -> None:
-    """Raise `StartupError` if a setting has a value that it cannot have."""
+    """Raise `StartupError` if a setting has an invalid value."""
     names = [f"{what}_{kind}" for what in ("client", "http", "peer") for kind in ("listen", "advertise")]
     for name in names:
         if text := getattr(configuration, name):
@@ -426,7 +427,8 @@ class CacheBytes(NamedTuple):
 
 
 def cache_bytes(wanted: int, memory: int, workers: int = 1) -> CacheBytes:
-    """Divide `wanted` bytes among a node's caches. If `wanted` is 0, the host's `workers` share a part of `memory`."""
+    """Divide `wanted` bytes among a node's caches. If `wanted` is 0, the total is a fraction of `memory`, divided among
+    the host's `workers`."""
     host_total = min(CACHE_BYTES_DEFAULT_MAX, max(CACHE_BYTES_DEFAULT_MIN, memory // CACHE_MEMORY_SHARE))
     total = wanted or max(CACHE_BYTES_MIN, host_total // workers)
     return CacheBytes(records=total // 3, blocks=total - total // 3)

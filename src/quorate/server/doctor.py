@@ -323,7 +323,7 @@ def check_names(
 
 
 def ask_peers(others: Sequence[str], found: Mapping[str, str], tls: PeerTls) -> list[PeerProbe]:
-    """The reports of the nodes at `others`, except those whose names are not in `found`."""
+    """Probe the nodes at `others`. Addresses that did not resolve, and so are missing from `found`, are skipped."""
 
     async def ask_all() -> list[PeerProbe]:
         return await asyncio.gather(
@@ -383,6 +383,6 @@ async def _probe_peer(address: str, numeric: str, tls: PeerTls) -> PeerProbe:
 
 
 def _format_names(names: Sequence[str]) -> str:
-    """Format the first few of `names`, followed by the number of the others."""
+    """Format the first few of `names`, followed by how many more there are."""
     more = len(names) - NAMES_SHOWN_MAX
     return ", ".join(names[:NAMES_SHOWN_MAX]) + (f" and {more} more" if more > 0 else "")

@@ -101,7 +101,8 @@ OPEN_FILES_WANTED = CLIENT_CONNECTIONS_MAX + HTTP_CONNECTIONS_MAX + PEER_CONNECT
 log = logging.getLogger("quorate.server")
 
 _HUGE_PAGES_AFTER_MS = 2_000
-"""The delay before the node moves its memory to huge pages. That blocks, so it must not happen during the start."""
+"""The delay before the node moves its memory to huge pages. The move blocks the event loop, so it must not happen
+during the start."""
 
 
 def run_node(
@@ -180,7 +181,8 @@ class NodeProcess:
         tls = self._tls = ClientTls.from_configuration(configuration)
         if others and not joins:
             check_membership(others, standing.identity, standing.cluster, peer_tls(configuration), configuration.secret)
-        # Only check that the peer port is free. If it stayed open until the transport starts, peers would hang on it.
+        # Only check that the peer port is free. If it stayed open before the transport starts, peers would connect and
+        # get no answer.
         bind(standing.listen["peer"], "peer").close()
         with bind(standing.listen["client"], "client") as clients, bind(standing.listen["http"], "HTTP client") as web:
             for warning in standing.warnings:

@@ -24,7 +24,7 @@ def explain_type_error(error: msgspec.ValidationError, settings: type[msgspec.St
 def _describe_type(kind: inspect.Type) -> str:
     match kind:
         case inspect.UnionType():
-            return _describe_type(kind.types[0])  # The other type only means that the setting is not set.
+            return _describe_type(kind.types[0])  # The union's second type only stands for "not set".
         case inspect.LiteralType():
             return "one of " + ", ".join(repr(value) for value in kind.values if value != "")
         case inspect.BoolType():

@@ -1,11 +1,11 @@
-"""The bits of strings."""
+"""Commands on the bits of strings."""
 
 from __future__ import annotations
 
 from tests.oracle.words import one_of
 
 WORDS = {
-    # Keys of their own: changed bits could spell numbers that only Redis parses, such as "0x1".
+    # Bitmaps use separate keys, because changed bits could spell numbers that only Redis parses, such as "0x1".
     "bits": one_of("{bits}2", "{bits}3", "{bits}4"),
     "bit": one_of(0, 1),
     "offset": one_of(0, 1, 7, 8, 13, 31, 64, 100),

@@ -1,4 +1,4 @@
-"""Commands with a condition. Quorate has them in buckets without conflicts.
+"""Commands with a condition. Quorate supports them in `conflicts=none` buckets.
 
 GT and LT compare with times that do not depend on when the command arrives.
 """

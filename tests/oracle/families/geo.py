@@ -1,4 +1,4 @@
-"""Geospatial indexes. They have keys of their own, because other scores are not positions."""
+"""Geospatial indexes. They use separate keys, because the scores of other sorted sets are not valid positions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""HyperLogLogs have keys of their own: in Redis they are strings, which GET shows and SET replaces."""
+"""HyperLogLogs. They use separate keys, because in Redis they are strings, which GET shows and SET replaces."""
 
 from __future__ import annotations
 

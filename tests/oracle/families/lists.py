@@ -1,4 +1,4 @@
-"""Lists, which only buckets without conflicts have."""
+"""Lists, which only `conflicts=none` buckets have."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Sorted sets. Ranges of names are only defined where all scores are the same, so they have keys of their own.
+"""Sorted sets. Lexicographic ranges are defined only if all scores are equal, so those commands use separate keys.
 
-Scores are such that sums of them are exact, and that Redis 7.0 writes them as later versions do. There is no -0, which
-is 0 in Quorate.
+The scores are chosen so that their sums are exact, and Redis 7.0 formats them as later versions do. -0 is left out,
+because Quorate stores it as 0.
 """
 
 from __future__ import annotations

@@ -1,4 +1,5 @@
-"""Streams, which only `conflicts=none` buckets have. Ids are given, since those from the clock differ."""
+"""Streams, which only `conflicts=none` buckets have. Entry ids are explicit, because generated ids would differ between
+the servers."""
 
 from __future__ import annotations
 
@@ -77,7 +78,8 @@ WORDS = {
 }
 _SERVER_SPECIFIC_FIELDS = (b"radix-tree-keys", b"radix-tree-nodes", b"idle", b"inactive", b"seen-time", b"active-time")
 _PROGRESS_FIELDS = (b"entries-read", b"lag")
-"""Redis 7.0 miscounts these after unread entries were removed. `test_streams.py` compares them in other histories."""
+"""Redis 7.0 miscounts these fields after unread entries were removed. So `test_streams.py` compares them only in runs
+that remove no entry."""
 
 
 def without_fields(names: tuple[bytes, ...], reply: Any) -> Any:
@@ -86,7 +88,7 @@ def without_fields(names: tuple[bytes, ...], reply: Any) -> Any:
     if not isinstance(reply, list):
         return reply
     if reply and isinstance(reply[0], bytes) and len(reply) in (3, 4) and isinstance(reply[-2], int):
-        return [*reply[:-2], reply[-1]]  # A pending entry.
+        return [*reply[:-2], reply[-1]]  # Drop the idle time of a pending entry.
     dropped = {at + step for at, part in enumerate(reply) if part in _SERVER_SPECIFIC_FIELDS + names for step in (0, 1)}
     return [without_fields(names, part) for at, part in enumerate(reply) if at not in dropped]
 

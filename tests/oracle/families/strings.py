@@ -1,4 +1,4 @@
-"""Strings, whole and in part."""
+"""Commands on whole strings, and on ranges within them."""
 
 from __future__ import annotations
 

@@ -31,12 +31,12 @@ STORED_FEATURES = (
     PageLogs,
     PinnedBucket,
 )
-"""The parts, in the order in which they are stored."""
+"""The features, in the order in which their sample data is stored."""
 SESSION_BUCKET_PROPERTIES = {"conflicts": "lww", "ttl": DAY_S, "durability": "fsync", "strict": True}
 USER_PASSWORD = "the-password-of-the-shop"
 
 SAMPLES_FOR_BOTH_BUCKETS = [
-    # (writes, read, its reply)
+    # Each sample is (write commands, a read command, the expected reply).
     (["HSET {} a 1 b 2 c 3", "HDEL {} b", "HINCRBY {} c 4"], "HMGET {} a b c", [b"1", None, b"7"]),
     (["SADD {} a b", "SREM {} b"], "SMEMBERS {}", {b"a"}),
     (["ZADD {} 1.5 a 2 b", "ZINCRBY {} 3 a"], "ZSCORE {} a", 4.5),
@@ -54,12 +54,12 @@ CONFLICTS_NONE_SAMPLES = [
 
 
 class Contents:
-    """Stores the contents with `release` when it is created."""
+    """Sample data of every feature. The constructor stores it with `release`, and the `check` methods verify it."""
 
     def __init__(self, nodes: Deployment, release: Release) -> None:
         self.configure(nodes, release)
         self.has_types = nodes.attempt(release, "bucket", "set", "locks", "conflicts=none").returncode == 0
-        """The first release had only plain values: no types, no users and no backups."""
+        """False for the first release, which had only plain values: no types, no users and no backups."""
         self._contexts = run_application(nodes, release, "store")
         self._expected_values = run_application(nodes, release, "read")
         assert len(self._expected_values) == 59 and len(self._expected_values["carts/'siblings'"]) == 2
@@ -94,7 +94,8 @@ class Contents:
     def check_plain_values(
         self, nodes: Deployment, client: Release = CURRENT, node: int = 1, own_lifetimes: bool = True
     ) -> None:
-        """`own_lifetimes` is false after importing an export of the first release, which has none."""
+        """Check the plain values. Pass `own_lifetimes=False` after importing an export of the first release, whose
+        exports have no per-key TTLs."""
         assert run_application(nodes, client, "read", node=node) == self._expected_values
         with nodes.redis(node) as db:
             assert_expires_in_a_day(db, "sessions:alice")
@@ -105,7 +106,8 @@ class Contents:
             assert db.ttl("carts:text") == -1 and db.get("carts:deleted") is None
 
     def check_data(self, nodes: Deployment, client: Release = CURRENT, node: int = 1, prefix: str = "default:") -> None:
-        """`prefix` is empty after moving from a cluster of the first release, where it was not part of the key."""
+        """Check all sample data. Pass an empty `prefix` if the data comes from a cluster of the first release, where
+        `default:` was not part of the key."""
         self.check_plain_values(nodes, client, node)
         with nodes.redis(node) as db:
             assert db.get(f"{prefix}prefixed") == b"named with its bucket"

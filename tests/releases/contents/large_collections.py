@@ -13,7 +13,7 @@ from tests.releases.installed import Release
 SCORES = {f"member {number}".encode(): number for number in range(1_100)}
 """Enough members for several pages, and for a copy to build its tree in steps."""
 COUNTER_FIELDS = [f"counter {number}" for number in range(300)]
-"""Enough counters for their observed resets to go into a tree."""
+"""Enough counters that, when they are reset, their reset markers are stored in a tree."""
 RESET_HASH_KEYS = DELETED, THINNED, RENEWED = ("types:{m}deleted", "types:{m}thinned", "types:{m}renewed")
 """One hash for each kind of tree: resets, removals and checkpoints. They have the same replicas."""
 BUSY_MEMBERS, CHANGED = 200, 20

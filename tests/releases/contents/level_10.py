@@ -1,4 +1,5 @@
-"""The forms that feature level 10 added: pinned buckets, TTLs of fields, inserted list elements and long members."""
+"""The data formats that feature level 10 added: pinned buckets, TTLs of fields, inserted list elements and long
+members."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the parts of `Contents` have in common."""
+"""The base class of the features whose sample data `Contents` stores and checks."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ BUCKET_OF_EACH_KIND = ("types", "locks")
 
 
 class StoredFeature:
-    """The stored forms of one feature."""
+    """Stores sample data for one feature, and checks it later."""
 
     level: int
-    """The lowest feature level at which a release stores them."""
+    """The lowest feature level at which a release can store this feature's data."""
 
     def store(self, nodes: Deployment, release: Release) -> None:
         raise NotImplementedError

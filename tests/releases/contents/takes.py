@@ -6,7 +6,7 @@ from tests.releases.application import DAY_S
 from tests.releases.contents.subject import StoredFeature
 
 KEYS = 12
-"""Enough keys for n1 to grant some of their leases."""
+"""The number of keys. It is large enough that n1 grants the leases of some of them."""
 
 
 class Edits(StoredFeature):
@@ -37,7 +37,7 @@ class Pops(StoredFeature):
 
     def store(self, nodes, release):
         nodes.stop(1)
-        nodes.start(release, 1)  # For six minutes after a restart, its leases leave completion records.
+        nodes.start(release, 1)  # For six minutes after a restart, n1's leases leave completion records.
         with nodes.redis(1) as db:
             for number in range(KEYS):
                 db.zadd(f"types:jobs{number}", {"first": 1, "second": 2})

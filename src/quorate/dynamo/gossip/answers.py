@@ -64,7 +64,7 @@ class GatherOperation:
             self._finish_if_complete()
 
     def owed(self) -> Iterable[tuple[int, float]]:
-        """Return no outstanding requests, so that a slow answer never marks its peer as unresponsive."""
+        """Report no requests as unanswered, so that a slow answer never marks its peer as unresponsive."""
         return ()
 
     def on_silent(self, member: int) -> None:
@@ -121,7 +121,7 @@ def answers(
 async def answers_with_own(
     peers: Peers, members: Sequence[int], question: Callable[[int], PeerMessage], timeout_ms: float, answerer: Answerer
 ) -> Answers:
-    """Like `answers`, but also include this node's own answer, which is computed while the others are awaited."""
+    """Ask `members` as `answers` does, and add this node's own answer, which is computed while it waits for them."""
     waits: list[Wait[Any]] = [Wait(partial(run, answerer(question(0)))), answers(peers, members, question, timeout_ms)]
     own, others = await together(waits)
     return {peers.own_number: own, **others}

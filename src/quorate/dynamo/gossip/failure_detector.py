@@ -118,7 +118,7 @@ class FailureDetector:
     def on_connected(self, peer: int, now_ms: float) -> None:
         """Note a connection to `peer`. If it is a new one, discard all earlier observations of the peer."""
         if self._get_or_create_peer(peer, now_ms).connected:
-            return  # Keep the measured round trips. Without them, a slow peer would be mistaken for a distant one.
+            return  # Keep the measured round trips, or a slow peer would be mistaken for a distant one.
         state = self._health_by_peer[peer] = _PeerHealth(now_ms)
         state.connected = True
         state.reason = ""
@@ -273,7 +273,7 @@ class FailureDetector:
         others = len(self._health_by_peer)
         far = {peer for peer in self.distant if peer in self.farther}
         if others - len(far) < 2:
-            far.clear()  # A single near peer cannot show whose network has failed, so count the far peers too.
+            far.clear()  # With only one near peer, the fault could be at either end, so count far peers too.
         return self._silence.update(judged_ms, usual_ms, others - len(far), now_ms, far)
 
     def on_own_stall(self, now_ms: float) -> None:

@@ -60,7 +60,7 @@ assert STATE_BYTES_MAX <= STATES_BYTES_MAX
 assert _WALL_CLOCK_MS_MAX < GENERATION_MAX
 
 RingRank = tuple[Count, Count]
-"""A ring's *rank*, by which rings are ordered: (how many rings `quorate force` has imposed, the ring's version)."""
+"""A ring's *rank*, by which rings are ordered: (the number of uses of `quorate force`, the ring's version)."""
 
 
 class MemberFacts(msgspec.Struct, array_like=True, frozen=True):
@@ -90,7 +90,8 @@ class MemberState(msgspec.Struct, array_like=True, frozen=True):
 
     number: Number
     id: Annotated[str, msgspec.Meta(min_length=32, max_length=32)]
-    """The member's UUID. The number alone is not enough, because a node of another ring may have the same one."""
+    """The member's UUID. The member number alone is not enough, because a node of another ring may have the same
+    number."""
     generation: Annotated[int, msgspec.Meta(ge=0, le=GENERATION_MAX)]
     """Increases each time the member starts (`next_generation`)."""
     sequence: Annotated[int, msgspec.Meta(ge=0, le=SEQUENCE_MAX)]
@@ -404,7 +405,8 @@ class Gossip:
         return GossipResult(answer, ring_newer, tuple(changed), refuted, ignored)
 
     def _refute_own_state(self, encoded: bytes, state: MemberState) -> bool:
-        """Handle a peer's copy of this node's own state. If the copy is newer, raise the generation and return True."""
+        """Handle a peer's copy of this node's own state. If the copy is newer, supersede it by moving to a higher
+        generation, and return True."""
         own = self.own
         if (state.generation, state.sequence, encoded) <= (own.generation, own.sequence, self._own_encoded):
             return False

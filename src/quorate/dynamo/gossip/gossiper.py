@@ -61,7 +61,7 @@ class GossipRounds:
         self._own_member = own
         self._software_version = software
         self.bootstrapped: RingRank = NOT_BOOTSTRAPPED
-        """The ring that began the last membership change for which this node has copied all data."""
+        """The last membership change for which this node has copied all data, as the rank of the ring that began it."""
         self._gossip = Gossip(ports.number, own.id, self._next_generation(), self._build_own_facts())
         self.on_ring()
         ports.tasks.add("gossip", self._run_round, ROUND_INTERVAL_MS * ports.rng.random())

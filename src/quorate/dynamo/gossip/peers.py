@@ -82,7 +82,8 @@ class Peers:
         return self._sort_by_health(members, self.detector.slow)
 
     def _sort_by_health(self, members: tuple[int, ...], later: Mapping[int, int]) -> list[int]:
-        """Sort the connected `members` by health. Among equally healthy ones, a higher value in `later` sorts later."""
+        """Sort the connected `members` by health. Among equally healthy ones, those with a higher value in `later` come
+        last."""
         detector = self.detector
         suspects, silent, bootstrapping = detector.suspects, detector.silent, detector.bootstrapping
         if not self.disconnected:
@@ -134,8 +135,8 @@ class Peers:
     ) -> Failure:
         """Return the failure for a request that the replicas in `missing` have not answered.
 
-        The request can do without `spare` replicas. The replicas in `lagging` are up, but still catching up. If the
-        request would succeed once they have caught up, the failure asks the caller to retry.
+        `spare` is how many replicas the request can do without. The replicas in `lagging` are up, but still catching
+        up. If the request would succeed once they have caught up, the failure asks the caller to retry.
         """
         away, behind = [one for one in missing if one not in lagging], [one for one in missing if one in lagging]
         if behind:

@@ -5,8 +5,8 @@ would wait for the stopped peer. A peer is *silent* sooner: when a request to it
 all. Reads then go to other replicas. Writes still go to the peer and no fallback replaces it, so it misses no write in
 a short pause.
 
-- The silence must last `SILENCE_MS_MIN`, and `SILENCE_LATENCY_FACTOR` times the peer's usual latency. The network round
-  trip to a distant peer is subtracted first.
+- The silence must last at least `SILENCE_MS_MIN`, and at least `SILENCE_LATENCY_FACTOR` times the peer's usual latency.
+  The network round trip to a distant peer is subtracted first.
 - If more than half of the near peers are silent, none is treated as silent: the fault is probably this node's.
 - A peer that responds again is avoided for as long as its silence lasted, up to `AVOIDED_MS_MAX`. Otherwise a peer that
   runs only in brief bursts would be trusted again after each one.

@@ -6,9 +6,9 @@ preference list, because there are many more lists than peers.
 Batches handle only the usual case, in which the replicas confirm a request in time. In any other case the request is
 *separated*: it continues as its own `GetOperation` or `PutOperation`, from the state that it has reached, and its
 batches pass their replies on to that operation. So hedges, fallbacks, hints and repair stay in those classes.
-Restarting the request would not work: on a busy key, later puts would overtake each restarted one.
+The request continues instead of restarting, because on a busy key later puts would overtake a restarted put.
 
-Request i of a batch has the id `id + 1 + i`. The peer uses that id for any answer but a plain confirmation.
+Request i of a batch has the id `id + 1 + i`. The peer uses that id if the request needs a reply of its own.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class BatchedRequest:
         raise NotImplementedError
 
     def as_reply(self, status: int) -> ReadReply | WriteReply:
-        """Convert a status for a whole batch into the reply that this request's own operation expects."""
+        """Convert the status of a whole batch into the reply that this request's own operation expects."""
         raise NotImplementedError
 
     def answer(self, operations: Operations, now_ms: int) -> None:
@@ -82,8 +82,8 @@ class Batch(IdBlock):
         """True until `member` has answered the batch, or has disconnected."""
         self.requests: list[BatchedRequest] = []
         self.admitted_count = 0
-        """The requests that this batch counts in the metrics. A put joins several batches, but only its first one
-        counts it."""
+        """The number of requests that this batch adds to the metrics. A put joins several batches, but counts only in
+        the first."""
         self.outcomes = RequestOutcomes(parts, read, 0)
         self.id = 0
         self._timer_slot: list[int] = []

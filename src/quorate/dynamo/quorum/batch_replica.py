@@ -59,8 +59,8 @@ class BatchReplica:
         self._send(member, ReadBatchReply(number, _OK, apart))
 
     def _has_digest(self, key: bytes, digest: int) -> bool:
-        """True if the local record of `key` has this digest. False if this replica may lack writes to the key, or is
-        still syncing the record to disk."""
+        """True if the local record of `key` has this digest. Always False if this replica may lack writes to the key,
+        or is still syncing the record to disk."""
         if self._bootstrap.may_lack_writes(key) or self._replica.awaits_sync(key):
             return False
         try:

@@ -1,12 +1,12 @@
 """The coordinator of clients' gets and puts (SOSP 2007, §4.5).
 
-A replica of the key coordinates. Other nodes forward to one, and so does a replica that is read-only or bootstrapping
-and cannot serve a put. If no replica is reachable, a healthy member coordinates as a fallback (§4.6), so w=1 needs only
-that node. A *strict* request fails instead: only replicas count towards its quorum.
+A replica of the key coordinates. Any other node forwards the request to a replica. A replica forwards a put too, if it
+cannot serve it because it is read-only or bootstrapping. If no replica is reachable, a healthy member coordinates as a
+fallback (§4.6), so w=1 needs only that node. A *strict* request fails instead: only replicas count towards its quorum.
 
 Bad arguments, overload and too few reachable nodes are detected before any write, so those failures mean "not done".
 
-Terms: a record's *marker* shows which of its ids in version vectors this node may use for the next write
+Terms: this node has several ids in version vectors, and a record's *marker* shows which of them the next write may use
 (`dynamo.versions.actor`). *Sides* are a partition's old and new replicas during a ring change. A partition is *held
 back* while this node's copy, restored from an old state, may contain deleted values.
 """
@@ -194,7 +194,7 @@ class Coordinator:
             return Failure("unavailable", OUTDATED_DATA_ERROR)
         return None
 
-    # --- Puts: what their coordinator does ---
+    # --- Puts: coordinating ---
 
     def coordinate_put(self, put: Put) -> None:
         """Choose the nodes that get the put, add its version to the local record, and replicate that record."""

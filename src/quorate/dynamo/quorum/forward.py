@@ -24,7 +24,7 @@ from quorate.dynamo.quorum.messages import ForwardGet, ForwardReply
 from quorate.dynamo.quorum.repeat_policy import GIVE_UP, HANDLE_AS_USUAL, RESTART, RepeatPolicy
 
 FORWARDS_SEEN_MAX: Final = 65_536
-"""How many forwarded writes are remembered to detect duplicates. This is more than can arrive within one request's time
+"""How many forwarded writes are remembered to detect duplicates. Fewer than this can arrive within one request's time
 limit."""
 
 
@@ -127,7 +127,7 @@ class ForwardOperation:
         elif self.candidates and (kind == "unavailable" or (kind == "overloaded" and self.parts.load.retries.take())):
             self._send_to_next_target()
         elif kind == "overloaded" and self.is_only_attempt and self.policy.measures_load:
-            self._finish(failure)  # Even a late refusal proves that nothing was done.
+            self._finish(failure)  # Even a late refusal proves that the request was not served.
         elif self.may_have_arrived and self.is_put:
             self._stop_forwarding()  # An earlier target may have stored the put, so the outcome is unknown.
         elif not self.is_put and failure.is_worth_retrying_within(self._remaining_ms()):

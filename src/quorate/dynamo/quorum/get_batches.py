@@ -35,7 +35,7 @@ class BatchedGet(BatchedRequest):
         self.body = b""
         self.record: Record | None = None
         self.is_one_value = False
-        """True if the record has one sibling and nothing else."""
+        """True if the record has exactly one sibling, and holds no collection or counter."""
 
     def separate(self, batch: Batch, outcomes: RequestOutcomes) -> int:
         job = self.job
@@ -117,8 +117,8 @@ class GetBatches:
         return True
 
     def _read_local_record(self, get: BatchedGet) -> bool:
-        """Load the local record into `get`. Returns False if it is large or unreadable, or its siblings need
-        resolving."""
+        """Load the local record into `get`. Returns False if it is large or unreadable, or if the get must choose among
+        its siblings."""
         records = self._parts.storage.records
         try:
             stored = records.read_written(get.job.key)

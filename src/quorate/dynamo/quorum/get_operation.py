@@ -177,7 +177,7 @@ class GetOperation:
         if member == ports.number:  # This node is bootstrapping, so it asks itself only as a last resort.
             self._apply_verdict(self._read_local_record())
             return
-        remaining_ms = max(1, self.timeout_ms)  # Digests are requested only at the start, so all time is left.
+        remaining_ms = max(1, self.timeout_ms)  # Digests are requested only at the start, so no time has passed.
         if full:
             self.outcomes.note_asked_late(member)
             remaining_ms = max(1, int(self._remaining_ms()))
@@ -367,7 +367,8 @@ class GetOperation:
         return self._answer(live_result(self.key, record, self.parts.ports.clock.wall_ms()))
 
     def _answer(self, result: GetResult) -> int:
-        """Reply to the client, and repair outdated replicas. An unproved "not found" waits for more answers."""
+        """Reply to the client, and repair outdated replicas. If too few replicas have confirmed a "not found", wait for
+        more answers instead."""
         if self.tally.incomplete and not result.found and not self.tally.proves_absence():
             return self.tally.await_more_answers()
         self.answered = True

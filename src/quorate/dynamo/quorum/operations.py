@@ -54,5 +54,6 @@ class Operations:
         return bucket.reads_latest_only
 
     def batched_result(self, key: bytes, record: Record | None, is_one_value: bool, now_ms: int) -> GetResult:
-        """The result of a batched get. `is_one_value` is True if `record` has one sibling and nothing else."""
+        """The result of a batched get. `is_one_value` is True if `record` has exactly one sibling, and holds no
+        collection or counter."""
         return live_result(key, record, now_ms)

@@ -1,4 +1,4 @@
-"""Batches puts: all puts that share a *commit* (one write to the local disk) go to each peer in one message.
+"""Batches of puts: all puts that share a *commit* (one write to the local disk) go to each peer in one message.
 
 Like a single put, a batch is sent once its commit is written. A second put of a key in the same commit is not batched,
 so that the replicas get the two in order.
@@ -107,7 +107,8 @@ class PutBatches:
         self._timeout_min_ms = int(parts.ports.options.retry_ms)
 
     def takes(self, put: Put, plan: PutPlan, body: bytes) -> bool:
-        """True if `put` should join a batch. Only call this for a put that needs nothing but w acknowledgements."""
+        """True if `put` should join a batch. Call this only for a put that is complete once w nodes have acknowledged
+        it."""
         placement = put.placement
         if put.bucket.synced or len(body) > BATCHED_RECORD_BYTES_MAX:
             return False

@@ -146,7 +146,7 @@ class PutOperation:
     def on_written(self, written: bool) -> None:
         """Send the record to the other nodes, now that the local write has reached the operating system.
 
-        If it were sent earlier, this node could crash, forget the version, and give it to another write.
+        If the record were sent earlier, this node could crash, forget the version, and reuse it for another write.
         """
         if not written:
             for member in self.tally.awaited.copy():
@@ -178,7 +178,8 @@ class PutOperation:
     # --- Replication ---
 
     def _send(self) -> None:
-        """Send the record to the replicas and fallbacks of the plan, and keep hints for replicas with neither."""
+        """Send the record to the replicas and fallbacks of the plan, and keep a hint here for each unreachable replica
+        that has no fallback."""
         send, message = self.parts.ports.transport.send, self._build_first_message()
         planned = list(self.hinted.items()) if self.hinted else []
         for member in self.plan.direct:
@@ -313,7 +314,7 @@ class PutOperation:
         except (Overloaded, StorageError):
             parts.ports.count("hints_lost")
 
-    # --- The end ---
+    # --- Replying to the client ---
 
     def _apply_verdict(self, verdict: int, timed_out: list[int] | None = None) -> None:
         """Reply if the tally has decided, and close the operation when no node is awaited any more."""

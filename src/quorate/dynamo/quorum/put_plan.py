@@ -32,7 +32,7 @@ class PutPlan:
         """The replica for which the coordinator's own copy counts: the coordinator itself or, if it is a fallback, the
         replica that it replaces. 0 if its copy does not count."""
         self.direct = direct
-        """The other replicas that get the put themselves, and not through a fallback."""
+        """The other replicas that get the put directly, not through a fallback."""
         self.hinted = hinted
         """Maps each fallback to the replica that it replaces."""
         self.targets = (*direct, *hinted)
@@ -83,7 +83,8 @@ def _build_plan(
         return PutPlan(placement, peers.hosts, own_replica, connected, {}, unreachable, unusable, True)
     to_replace = unusable.copy()
     if as_fallback:
-        # If a replica runs on this node's host, be the fallback for that one, so that the host counts only once.
+        # If a replica runs on this node's host, act as the fallback for that replica, so that the host counts only once
+        # towards W.
         host = peers.hosts.get(peers.own_number)
         beside = (
             [one for one in others if peers.hosts.get(one) == host]

@@ -127,7 +127,7 @@ class JointPutTally:
         self.hosts = hosts or {}
 
     def suffice(self, awaited: Sequence[int]) -> bool:
-        """True if both the old and the new replicas would have W copies, were the nodes in `awaited` to acknowledge."""
+        """True if both the old and the new replicas would have W copies if the nodes in `awaited` acknowledged too."""
         covered = self.covered + [self.replica_of[member] for member in awaited]
         return all(
             count_copies_on_side(side, covered, self.gone, self.hosts) >= w

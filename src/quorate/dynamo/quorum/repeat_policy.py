@@ -45,7 +45,7 @@ class RepeatPolicy:
         return ForwardGet(number, remaining_ms, ring_version, request)
 
     def as_repeat(self, request: Any) -> Any:
-        """Return the request to send again, when an earlier attempt may already have been served."""
+        """Return the form of `request` to resend if an earlier attempt may already have been served."""
         return request
 
     def to_restart(self, request: Any, left_ms: int, waited_ms: int) -> Any:
@@ -53,7 +53,7 @@ class RepeatPolicy:
         return replace(request, timeout_ms=left_ms)
 
     def step_after(self, failure: Failure) -> int:
-        """The next step after a target has reported `failure`: USUAL, REPEAT, RESTART or GIVE_UP."""
+        """The next step after a target has reported `failure`: HANDLE_AS_USUAL, REPEAT, RESTART or GIVE_UP."""
         return HANDLE_AS_USUAL
 
     def may_retry(self, load: Load, has_target_stopped: bool) -> bool:

@@ -63,7 +63,7 @@ class Replica:
         }
 
     def on_write(self, member: int, message: Write, age_ms: float, is_checked: bool = False) -> None:
-        """Merge and acknowledge a write. `is_checked` skips validation, for a record that this node has built
+        """Merge and acknowledge a write. Pass `is_checked` to skip validation if this node has built the record
         itself."""
         parts, number, key, flags = self._parts, message.id, message.key, message.flags
         if not is_current(parts, member, message, age_ms, WriteReply):

@@ -32,8 +32,8 @@ class AntiEntropy:
     """Begins this node's exchanges, counts their results, and answers those of peers."""
 
     def __init__(self, parts: Parts, delivers_to: Callable[[int], bool]) -> None:
-        """`delivers_to(peer)` is true while hints are being sent to `peer`. Exchanges with it wait: hints are
-        cheaper."""
+        """`delivers_to(peer)` is true while hints are being sent to `peer`. Exchanges with that peer are postponed,
+        because hints repair it more cheaply."""
         self._parts = parts
         self._ports = parts.ports
         self._view = parts.view
@@ -129,7 +129,7 @@ class AntiEntropy:
         return self._bootstrap.urgent
 
     def _exchange_on_next_tick(self) -> None:
-        """Begin an exchange on the next tick."""
+        """Make the next exchange due now, without waiting for its interval."""
         self._due_ms = 0.0
 
     def _begin_exchange_now(self) -> None:
@@ -185,8 +185,8 @@ class DamagedRecordRemover:
 
     An exchange normally replaces a damaged record with a peer's copy. If the other replicas have since removed the key,
     the damaged bytes would stay, and this replica would refuse reads of the key forever. Removing them immediately is
-    unsafe: this replica would answer "not found" while the only good copy may be unreachable. So they are removed after
-    a comparison with *every* other replica.
+    unsafe: this replica would answer "not found" while the only good copy may be unreachable. So the bytes are removed
+    only after a comparison with *every* other replica.
 
     Only exchanges that began after the damage was found count. Before that, this node's Merkle tree still included the
     record, so no peer would have sent it.

@@ -1,8 +1,8 @@
 """Stores a block of records from another node, with one look-up, one batch and one fsync.
 
 A record is stored unchanged if its key is absent here, and it is neither a collection nor a counter. The cache needs no
-update, because it holds no absent keys. All other records go through `Storage.merge`, a few in each step. If any bucket
-has a secondary index, every record takes that slower path.
+update, because it never records that a key is absent. All other records go through `Storage.merge`, a few in each step.
+If any bucket has a secondary index, every record takes that slower path.
 
 Invariant: nothing else runs between the look-up and the writes that rely on it, so no client's write is overwritten.
 """

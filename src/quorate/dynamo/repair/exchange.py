@@ -73,7 +73,7 @@ REMOTE_WORKERS: Final = 32
 BOOTSTRAP_WORKERS: Final = 4
 """The number of partitions that a bootstrap copies concurrently, so that the sender reads while the receiver writes."""
 LISTED_KEYS_MIN: Final = 16
-"""When key lists are shortened to fit the peer's replies, they may still have this many keys."""
+"""Key lists are shortened to fit the peer's replies, but their limit never falls below this many keys."""
 REMOTE_RECHECKS: Final = 4
 """How many times differing roots are rechecked with a peer in another region, because writes arrive there later."""
 EXCHANGE_TIMEOUT_MS: Final = 10_000
@@ -87,7 +87,7 @@ Reply = TypeVar("Reply", TreeRootsReply, TreeSumsReply, LeafKeysReply, RecentKey
 
 @dataclass(slots=True)
 class PartitionProgress:
-    """The progress of an exchange in one Merkle tree: that of `partition` for the group of buckets `n`."""
+    """The progress of an exchange in one Merkle tree, which `partition` and the scheme `n` identify."""
 
     n: int
     """The scheme of the tree: the group of buckets that it covers (`dynamo.ring.schemes`)."""
@@ -114,7 +114,7 @@ class ExchangeStats:
     compared: int = 0
     """The number of partitions that were found or made equal."""
     differed: int = 0
-    """The number of partitions whose roots still differed when they were compared again after `SETTLE_MS`."""
+    """The number of partitions whose roots still differed in the second comparison, after `SETTLE_MS`."""
     unhashed: int = 0
     """The number of partitions that were skipped because a tree is being rebuilt on either node."""
     failed: int = 0

@@ -186,8 +186,8 @@ class ExchangeResponder:
                 records.append((key, body))
                 size_bytes += len(key) + len(body)
                 if len(records) >= EXCHANGE_RECORDS_MAX and self._storage.values.may_have_pages(body):
-                    # End the reply early. The peer must fetch each large collection's contents separately, and has
-                    # limited time for that.
+                    # End the reply early, because the peer must fetch each large collection's contents separately, and
+                    # has limited time for that.
                     return False
             return size_bytes < bytes_max and len(records) < count_max
 

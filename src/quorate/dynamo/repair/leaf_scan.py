@@ -87,7 +87,7 @@ class LeafScan:
                 return rows[-1][0]
 
     async def _look_up_keys(self, keys: list[bytes], see: Visitor) -> bytes:
-        """Like `_scan_range`, but read only the given `keys` instead of a range."""
+        """Read only the given `keys`. Returns the key at which the reading ended early, or b""."""
         for first in range(0, len(keys), _LOOKUPS_PER_STEP):
             if first:
                 await pause(self._ports, 0)

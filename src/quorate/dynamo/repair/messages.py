@@ -113,7 +113,8 @@ class LeafKeys(PeerRequest, frozen=True, tag=22):
 
 
 class FillKeys(PeerRequest, frozen=True, tag=170):
-    """Like `LeafKeys`, for a partition that the sender is bootstrapping. Empty `leaves` mean all leaves."""
+    """Asks for the records that the sender lacks in a partition that it is bootstrapping. The fields are those of
+    `LeafKeys`, but an empty `leaves` means all leaves."""
 
     n: Count
     """The scheme of the tree: the group of buckets that it covers."""
@@ -133,7 +134,7 @@ class FillKeys(PeerRequest, frozen=True, tag=170):
 
 
 class ChosenKeys(PeerRequest, frozen=True, tag=236):
-    """Like `LeafKeys`, but only `keys` are compared, so the peer need not scan the range."""
+    """Asks a peer to compare only the records of `keys`. Unlike `LeafKeys`, this needs no scan of the range."""
 
     n: Count
     """The scheme of the tree: the group of buckets that it covers."""

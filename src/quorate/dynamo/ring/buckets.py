@@ -67,7 +67,7 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     strict: bool = False
     """True if only the N replicas count towards a quorum, and fallbacks do not."""
     every_region: bool | UnsetType = UNSET
-    """True for `w=each`: a write is acknowledged when every region has stored it."""
+    """True for `w=each`: a write is acknowledged only when every region has stored it."""
     regions: str | UnsetType = UNSET
     """The names of the regions that store the bucket, separated by commas. Unset means all regions."""
     read_only: bool | UnsetType = UNSET

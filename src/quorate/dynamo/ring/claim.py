@@ -56,7 +56,8 @@ def claim(previous: Sequence[int] | None, members: Sequence[Member], partitions:
 def compute_token_quotas(members: Sequence[Member], partitions: int, held: Mapping[int, int]) -> dict[int, int]:
     """Return how many tokens each member should own: its share by weight, rounded so that all sum to `partitions`.
 
-    `held` counts each member's current tokens. To move less data, members that would lose a token are rounded up first.
+    `held` counts each member's current tokens. To move less data, shares are rounded up first for the members that
+    would otherwise lose a token.
     """
     weight = sum(member.weight for member in members)
     quota = {member.number: partitions * member.weight // weight for member in members}

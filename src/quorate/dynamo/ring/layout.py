@@ -100,8 +100,8 @@ class Layout:
         return [self._host_by_member[number] for number in owned], [self._zone_by_member[number] for number in owned]
 
     def _score_crowding(self, place: int) -> int:
-        """Score how many tokens near `place` share its host or zone. Cached, because sequences of owners often
-        recur."""
+        """Score how many tokens near `place` share its host or zone. Scores are cached, because the same sequences of
+        owners often recur."""
         owners, reach = self.owners, self._neighbour_distance
         if reach <= place < len(owners) - reach:
             around = tuple(owners[place - reach : place + reach + 1])

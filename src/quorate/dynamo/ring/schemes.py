@@ -129,7 +129,7 @@ class Quorum(msgspec.Struct, frozen=True):
 
     def bootstrapped_min(self, after: int) -> int:
         """Return how many replicas must have finished their bootstrap before reads may switch to this quorum. `after`
-        is the number of replicas after the change."""
+        is the number of replicas after the ring change."""
         return min(after, max(after - self.r + 1, self.w))
 
 
@@ -148,7 +148,8 @@ def sources_awaited(
     data. Those in `down` cannot be reached now, and come last in the result.
 
     To see every acknowledged write, the node needs at least one replica from every possible write quorum of `quorums`.
-    It also waits for all other reachable replicas, unless it `stays`: it was already a replica before the plan.
+    It also waits for all other reachable replicas, unless `stays` is true, which means that the node was already a
+    replica before the plan.
     """
     living = [number for number in replicas if number not in lost]
     left = [number for number in living if number not in compared]

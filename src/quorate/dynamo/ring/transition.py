@@ -60,9 +60,9 @@ class Transition(msgspec.Struct, frozen=True):
     stopped: Numbers = []
     """The members that the operator has declared lost. The plan waits neither for them nor for their data."""
     fills_next_first: bool | msgspec.UnsetType = msgspec.UNSET
-    """True if the plan moves the granting of a bucket's leases, which order commands such as LPOP, to another region
-    (`node.available.leases.first_region`). That region must first copy the old one's data, because only the old one has
-    seen all those commands."""
+    """True if the plan makes another region grant a bucket's leases, which order commands such as LPOP
+    (`node.available.leases.first_region`). The new region must first copy the old region's data, because only the old
+    region has seen all those commands."""
 
     @property
     def reads_before(self) -> bool:
@@ -100,7 +100,7 @@ class StagedRing(Ring, frozen=True):
 
 
 def staged(ring: Ring) -> StagedRing:
-    """Return `ring` as a `StagedRing`, without a plan unless it has one already."""
+    """Return `ring` as a `StagedRing`. A plain `Ring` becomes one without a plan."""
     if isinstance(ring, StagedRing):
         return ring
     last = max(member.number for member in ring.members)

@@ -232,8 +232,8 @@ class ClusterView:
         return False
 
     def peers_keep_journals(self) -> bool:
-        """True if all peers' releases list their recently changed keys, so that anti-entropy may ask for those
-        lists."""
+        """True if every peer runs a release that keeps lists of its recently changed keys, so that anti-entropy may ask
+        for them."""
         return False
 
     def discards(self, key: bytes) -> bool:

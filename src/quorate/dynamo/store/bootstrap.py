@@ -10,7 +10,7 @@ After a power failure, a store may lack its last writes, unless all buckets have
 *suspect*: they bootstrap too, but do not wait for replicas that are down.
 
 A replica that was unreachable also answers `NOT_READY` while a reachable peer still has hints for it. The peer
-reports when it has delivered them. Requests that lack replicas until then are repeated
+reports when it has delivered them. Until then, a request that fails for lack of replicas is retried
 (`Failure.is_worth_retrying_within`).
 
 A *scheme* `n` is a group of buckets that have the same replicas. Usually `n` is their N (`dynamo.ring.schemes`).
@@ -46,7 +46,8 @@ ALL_PARTITIONS = b"1"
 HINT_POLL_INTERVAL_MS = 500.0
 """How often peers are asked whether they still have hints for this node."""
 SERVING_INTERVAL_MS = 50.0
-"""After a power failure, how often the bootstrap checks whether the node serves requests yet. It cannot end earlier."""
+"""After a power failure, how often the bootstrap checks whether the node serves requests yet. The bootstrap cannot end
+until it does."""
 
 
 class Bootstrap:
@@ -62,7 +63,7 @@ class Bootstrap:
         """For each bootstrapping partition, the Merkle trees that have been compared so far. It maps (peer, scheme of
         the tree) to whether the peer's own copy was complete."""
         self._power_failure_partitions: dict[int, bool] = {}
-        """The bootstrapping partitions that lack at most the last writes before a power failure."""
+        """The partitions that bootstrap only because of a power failure, and so lack at most the last writes."""
         self.without_source = False
         """True if some partition's bootstrap has ended without finding a replica that had a complete copy."""
         self.bootstrapped_ms = float("-inf")
@@ -194,8 +195,8 @@ class Bootstrap:
             self.finish_all()
 
     def _poll_peers_with_hints(self) -> float | None:
-        """Ask the peers in `peers_with_hints` whether they still have hints. Disconnected ones are dropped until they
-        reconnect."""
+        """Ask the peers in `peers_with_hints` whether they still have hints. A disconnected peer is removed from that
+        list until it reconnects."""
         self.peers_with_hints = {
             peer: True
             for peer in self.peers_with_hints
@@ -206,7 +207,7 @@ class Bootstrap:
         return HINT_POLL_INTERVAL_MS if self.peers_with_hints else None
 
     def on_compared(self, peer: int, partition: int, n: int, whole: bool) -> None:
-        """Record that this node has copied all that it can of a partition of scheme `n` from `peer`.
+        """Record that this node has copied all that `peer` can supply of a partition, for the buckets of scheme `n`.
 
         `whole` is false if the peer is bootstrapping that partition too.
         """

@@ -20,7 +20,8 @@ class Hint(msgspec.Struct, array_like=True, frozen=True, gc=False):
     flags: Small
     """The flags of the write that created the hint. They are not used: delivery takes the bucket's current flags."""
     actor: Hash
-    """If this node coordinated the write, its id in the record's version vector (`dynamo.versions.actor`). Else 0."""
+    """If this node coordinated the write, its id in the record's version vector (`dynamo.versions.actor`). Otherwise
+    0."""
     body: bytes
     """The encoded record."""
 
@@ -55,7 +56,8 @@ def unpack_hint(stored_key: bytes, stored: bytes) -> Hint:
 
 
 def record_of(stored_key: bytes, hint: Hint) -> Record:
-    """Decode the record in `hint`. Raises `DamagedRecord` if it is invalid, which early releases did not check."""
+    """Decode the record in `hint`. Raises `DamagedRecord` if it is invalid: early releases stored hints without
+    checking them."""
     try:
         return decode_record(hint.body)
     except msgspec.DecodeError as error:

@@ -150,7 +150,7 @@ class HintStore:
         return found
 
     def holds(self, key: bytes) -> bool:
-        """True if this node has a hint with `key` for any replica. Raises `StorageError`."""
+        """True if this node has a hint of `key` for any replica. Raises `StorageError`."""
         if key in self.keys_resent_from_memory:
             return True
         return any(self._commits.get_hint(hint_key(replica, key)) is not None for replica in self.backlog_by_replica)

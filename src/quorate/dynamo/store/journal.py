@@ -29,8 +29,8 @@ PREFIX: Final = b"tree:"
 """The prefix of the keys of all journal rows, segments and checkpoints."""
 JOURNAL_ROW_PREFIX: Final = b"tree:j"
 _ROW_OVERHEAD_BYTES: Final = 128
-"""Added to the size of each journal row, so that the limit on the journal's size also covers the fixed cost of
-replaying a row."""
+"""Each journal row counts as this much larger than it is, so that the limit on the journal's size also covers the fixed
+cost of replaying a row."""
 _META: Final = Space.META
 _encode: Final[Callable[[Any], bytes]] = msgspec.msgpack.Encoder().encode
 
@@ -48,7 +48,8 @@ def _segment_key(partition: int, number: int) -> bytes:
 
 
 def has_whole_batches(engine: Engine) -> bool:
-    """False if the store may have been salvaged after damage. Unlike a crash, that can lose part of a batch."""
+    """False if the store may have been salvaged after damage. Salvaging can lose part of a commit batch, which a crash
+    cannot."""
     return engine.report.clean or engine.report.witness != Witness.DISAGREES
 
 

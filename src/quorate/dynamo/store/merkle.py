@@ -69,7 +69,7 @@ class Forest:
         self._leaf_mask = leaf_count - 1
 
     def update(self, key: bytes, delta: Any) -> None:
-        """Apply the change of one record, as `HashTree.toggle` does. Every write of a replica calls this."""
+        """Apply the change of one record. `delta` is its old digest XOR its new one. Every write calls this."""
         partition = key[0] << 8 | key[1]
         self._leaves[partition << self._leaf_bits | _crc32(key) & self._leaf_mask] ^= delta
         self.roots[partition] ^= delta

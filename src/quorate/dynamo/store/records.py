@@ -148,8 +148,8 @@ class RecordStore:
         self._commits.wait(synced, callback, argument)
 
     def queue(self, key: bytes, body: bytes, marker: int, replaced: int) -> None:
-        """Like `write`, but without a callback. The caller can queue many records, and then call `CommitQueue.wait`
-        once."""
+        """Queue the write of an encoded record, without a callback. The caller can queue many records, and then call
+        `CommitQueue.wait` once."""
         digest = digest_of(key, body)
         self._trees.update(key, digest ^ replaced if replaced != NO_PREVIOUS else digest)
         self._cache.put(key, (digest, marker, body))

@@ -46,8 +46,8 @@ class Storage:
         self.hybrid_clock = HybridLogicalClock(options.clock_skew_max_ms)
         self.versions = self._open_versions(ports)
         self.first_actor = 0
-        """While this node is cut off from all peers, it writes under this actor id or a higher one. That identifies the
-        writes that it accepted alone (`replica.lone_spans`). Otherwise 0."""
+        """The lowest actor id under which this node writes while it is cut off from all peers, or 0 if it is not cut
+        off. It identifies the writes that the node accepted alone (`replica.lone_spans`)."""
         self.began_empty = next(iter(engine.scan(Space.DATA, b"", b"\xff\xff\xff")), None) is None
         self.values = self._open_values(ports)
         self.records = RecordStore(ports, self.commits, self.cache, self.trees, self.hybrid_clock, self.values)

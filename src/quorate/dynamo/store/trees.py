@@ -1,8 +1,9 @@
 """Keeps this node's Merkle trees exact on every write, and rebuilds them when they may not be.
 
-A partition is not *ready* after damage to it or its saved trees. Its trees are then emptied, and a *walk* over its
-records fills them again. A concurrent write updates a tree only if the walk has passed its key. A damaged record counts
-as absent, but its digest is unknown and cannot be taken out of the tree, so finding one causes a rebuild.
+If a partition's records or saved trees are damaged, the partition is not *ready*. Its trees are then emptied, and a
+*walk* over its records fills them again. During the walk, a write updates a tree only if the walk has already passed
+the write's key. A damaged record counts as absent, but its digest is unknown and cannot be taken out of the tree, so
+finding one causes a rebuild.
 
 Buckets with the same replicas form a *scheme* `n` (`dynamo.ring.schemes`), and share a *forest*: one tree for each
 partition. When a scheme changes, whole forests are renamed or combined, which reads nothing. If only some of its
@@ -144,8 +145,8 @@ class Trees:
     # --- starting and rebuilding ---
 
     def start(self, unhashed: list[int] | None = None) -> None:
-        """Rebuild the trees in the background. A caller that has loaded saved trees lists the missing ones in
-        `unhashed`."""
+        """Rebuild the trees in the background. If the caller has loaded saved trees, `unhashed` lists the partitions
+        that still need a rebuild."""
         if unhashed is None and not self._ports.engine.report.fresh:
             self.rebuild_all()
             return

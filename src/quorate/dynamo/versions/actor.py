@@ -13,7 +13,7 @@ write to the key by that actor and by the node's later ones, so a put may reuse 
 - the marker's epoch is below the *floor*, the first epoch since a crash that may have lost writes;
 - a peer's record or a context covers writes by those actors that the local record lacks (`includes_own_writes`).
 
-The last rule also separates several records of one key on one store, such as hints for different replicas.
+The last rule also keeps dots unique if one store has several records of a key, such as hints for different replicas.
 
 A put does not reuse an actor that has a sibling which the writer has not seen: the context in the reply would cover
 that sibling. It takes another actor (`reusable_actor`). So each sibling is its actor's latest write, and a store adds
@@ -37,7 +37,8 @@ EPOCH_MASK: Final = (1 << EPOCH_BITS) - 1
 ACTOR_MAX: Final = (1 << (MEMBER_BITS + EPOCH_BITS)) - 1
 
 EPOCH_GIVEN_MAX: Final = EPOCH_MASK - (1 << 44)
-"""The highest epoch to which a wall clock or a peer's report can advance a store. So it never runs out of epochs."""
+"""The highest epoch to which a wall clock or a peer's report can advance a store. The limit ensures that the store
+never runs out of epochs."""
 
 FIRST_EPOCH_RANDOM_BITS: Final = 7
 """The number of random low bits in a new store's first epoch (`first_epoch`)."""
@@ -76,9 +77,10 @@ def may_reuse_marker(local_actor: Actor, floor_epoch: int, member: int) -> bool:
 
 
 def includes_own_writes(marker: Actor, known: VersionVector, told: VersionVector) -> bool:
-    """True if the local clock `known` includes this node's writes in `told`, a peer's or a client's clock.
+    """True if the local clock `known` covers all of this node's writes that `told`, a peer's or a client's clock,
+    covers.
 
-    Only `marker` and this node's later actors are compared. If False, reusing them could repeat a dot.
+    Only `marker` and this node's later actors are compared. If the result is False, reusing them could repeat a dot.
     """
     end = (marker >> EPOCH_BITS) + 1 << EPOCH_BITS
     for actor, counter in told.items():  # noqa: SIM110 - as in `version_vectors`

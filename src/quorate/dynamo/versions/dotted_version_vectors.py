@@ -3,7 +3,7 @@
 They take the place of the paper's vector clocks (§4.4). Every write has a unique *dot*: its actor and a counter. A
 record has a *clock*, a version vector of all writes that it knows, and *siblings*, the writes that are still current. A
 write that the clock covers and that is not a sibling has been overwritten. So a merge needs no history: a sibling
-survives if the other record holds it too, or does not know it.
+survives if the other record holds it too, or has never seen it.
 
 Invariants (Preguiça et al., "Dotted Version Vectors", 2010; Almeida et al., "Scalable and Accurate Causality Tracking
 for Eventually Consistent Stores", DAIS 2014):

@@ -6,8 +6,8 @@ old copy cannot know what was reserved since, so the counter also starts no lowe
 If the stored counter is damaged, the node refuses to start.
 
 The *floor* is the oldest epoch under which the node may still write. It rises when the store opens and may have lost
-writes: after a power failure, or if it is an old copy. If only the peers can tell whether it is an old copy, the floor
-stays raised until they have confirmed that it is not.
+writes: after a power failure, or if it is an old copy. If the store cannot tell whether it is an old copy, the floor
+stays raised until the peers have confirmed that it is not.
 """
 
 from __future__ import annotations
@@ -24,7 +24,8 @@ from quorate.storage.documents import add_checksum, load
 EPOCH_KEY = b"epochs"
 EPOCHS_PER_BLOCK = 65_536
 EPOCHS_SKIPPED_MAX = 131_072
-"""A store that may be a copy skips a random number of epochs up to this, so that two copies use different ones."""
+"""The most epochs that a store skips if it may be a copy. It skips a random number, so that two copies use different
+epochs."""
 EPOCHS_MARGIN = 32_768
 """The next block of epochs is reserved once fewer than this many are left."""
 
@@ -139,8 +140,8 @@ class Epochs:
         return self._ceiling
 
     def _unused_epoch_above(self, ceiling: int, certain: bool) -> int:
-        """Return an unused epoch, at least `ceiling`. Pass `certain=False` if a copy of this store may have gone
-        higher."""
+        """Return an unused epoch, at least `ceiling`. Pass `certain=False` if another copy of this store may have used
+        higher epochs."""
         if not certain:
             # Skip a random number of epochs, so that two copies of one store differ even if the wall clock is behind.
             ceiling += self._rng.below(EPOCHS_SKIPPED_MAX)

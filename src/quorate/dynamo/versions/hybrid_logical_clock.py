@@ -5,8 +5,8 @@ counter keeps rising, and carries into the milliseconds.
 
 Invariants (Kulkarni et al., "Logical Physical Clocks", OPODIS 2014):
 
-- A write is later than all that its writer has seen, whatever the wall clocks show. The exception is a forged time of
-  `TIME_MAX` (the year 6429), where the writes' ids break the tie.
+- A write is later than all that its writer has seen, whatever the wall clocks show. The exception is a forged
+  time of `TIME_MAX` (the year 6429), which no write can exceed. The writes' ids then break the tie.
 - The times of one clock only grow, except for a write that must follow a time more than `skew_max_ms` ahead.
 - No peer or context can move the clock more than `skew_max_ms` ahead of the local wall clock.
 

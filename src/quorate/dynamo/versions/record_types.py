@@ -54,7 +54,8 @@ shortens the expiry, so that the shortened copy wins a merge."""
 EXPIRY_CHANGED: Final = 1 << 8
 """Added to `Sibling.kind` each time a client changes the expiry. Of two copies of a value, the higher `kind` wins."""
 HIDES_OLDER: Final = (0,)
-"""Stored in the field `Sibling.deleted` of a value to make its property `hides_older` true."""
+"""Marks a value whose expiry also expires its older siblings (`Sibling.hides_older`). It is stored in
+`Sibling.deleted`."""
 KIND_MAX: Final = 1 << 62
 """The upper bound of `Sibling.kind`. No real value reaches it."""
 
@@ -111,8 +112,8 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
         return self.kind != TOMBSTONE and self.deleted == HIDES_OLDER
 
     def with_origin(self, origin: tuple[int, ...], stamp: tuple[int, ...]) -> Sibling:
-        """Return a copy of this value with new TTL bookkeeping. The properties `origin` and `stamp` explain the
-        arguments."""
+        """Return a copy of this value with a new `origin` (the write that set its TTL) and `stamp` (the timestamps that
+        order changes of that TTL)."""
         return msgspec.structs.replace(self, deleted=(*origin, *stamp))
 
     @property
@@ -150,7 +151,7 @@ class Context(msgspec.Struct, array_like=True, frozen=True, gc=False):
     key_hash: Hash = 0
     """The hash of the key that the context belongs to, or 0 if that is unknown."""
     ended: Ended = ()
-    """The ids of earlier writes, copied from `Sibling.ended` of the siblings that the client read. A put with this
+    """The operation ids that the siblings which the client read have ended (`Sibling.ended`). A put with this
     context inherits them."""
     marks: Annotated[tuple[ObservedReset, ...], Meta(max_length=CONTEXT_MARKS_MAX)] = ()
     """For a counter: the amount that the client read from each node's share. A put with this context subtracts it."""

@@ -46,7 +46,7 @@ class Values:
     # Large values are stored in pages outside their record. A replica must have the pages before it stores the record.
 
     def may_have_pages(self, body: bytes) -> bool:
-        """False if the encoded record certainly refers to no pages."""
+        """True if the encoded record may refer to pages, and False if it certainly does not."""
         return False
 
     def require(self, key: bytes, record: Record) -> None:

@@ -73,7 +73,7 @@ class Acceptor:
             )
         known = state.ring.id
         if base.position < known.position:
-            # Send this node's ring only once it is on disk. A ring set by `quorate force` may not be there yet.
+            # Send this node's ring only once it is on disk. A ring from `quorate force` may not be synced yet.
             return self._ledger.hold(Refusal(base, ballot, Reason.OUTDATED, ring=state.ring))
         if base.position > known.position:
             return self._ledger.free(Refusal(base, ballot, Reason.BEHIND))

@@ -67,8 +67,8 @@ def with_votes_lost(state: LedgerState) -> LedgerState:
     """Return `state` for a store that was restored from a backup: it keeps its ring and its promise, but drops its
     vote.
 
-    Recovery waits until no other voter holds a vote. So if all members were restored and kept their votes, they would
-    wait for each other forever.
+    Recovery waits until no other voter holds a vote. The vote is dropped because otherwise, if all members were
+    restored, they would wait for each other forever.
     """
     return replace(state, memory=Memory.LOST, accepted=None, younger_from=0, doubted=False)
 
@@ -97,7 +97,7 @@ class Ledger:
         return HeldReply(self, reply, self.serial)
 
     def free(self, reply: T) -> HeldReply[T]:
-        """Wrap a `reply` that need not wait, because it promises nothing that a crash could undo."""
+        """Wrap a `reply` that may be sent without a sync, because it promises nothing that a crash could undo."""
         return HeldReply(self, reply, 0)
 
 

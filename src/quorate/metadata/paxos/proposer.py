@@ -7,8 +7,8 @@ decided, the caller must compute its change again on top of that ring.
 An attempt that fails may still be completed by a later one that finds its votes. Its outcome is unknown until some ring
 of that version is decided.
 
-Refusals end an attempt only when a majority has become impossible. Otherwise one voter's promise to a crashed proposer
-would waste a whole attempt. Lost messages are not resent; the caller starts a new attempt instead.
+Refusals end an attempt only when a majority has become impossible. If one refusal ended it, one voter's promise to a
+crashed proposer would waste a whole attempt. Lost messages are not resent; the caller starts a new attempt instead.
 """
 
 from __future__ import annotations

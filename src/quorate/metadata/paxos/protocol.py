@@ -35,7 +35,8 @@ from quorate.net.messages import PeerMessage
 RING_BYTES_MAX: Final = 4 * MIB
 """The largest encoded ring. One with 1,024 members and 16,384 partitions is well under 1 MiB, even during a change."""
 ROUND_MAX: Final = 2**40
-"""The highest valid round of a ballot. Only a faulty peer gets this far, so proposers do not try to outbid it."""
+"""The highest valid round of a ballot. Only a faulty peer reaches it, so proposers do not try to outbid such a
+ballot."""
 
 assert 3 * RING_BYTES_MAX < FRAME_BYTES_MAX
 
@@ -192,7 +193,8 @@ class RecoveryAnswer(PeerMessage, frozen=True, tag=37):
     quiet: bool = False
     """True if the sender's ring is `base`, it has accepted no successor, and it is not collecting votes for one."""
     lost: bool = False
-    """True if the sender has no record of earlier votes either: it is `Memory.LOST` or `Memory.FOUNDING`."""
+    """True if the sender, like the asker, has no record of earlier votes: its memory is `Memory.LOST` or
+    `Memory.FOUNDING`."""
     promised: Ballot = NO_BALLOT
     """The highest ballot that the sender has promised on `base`. The recovering voter must not use it again."""
 

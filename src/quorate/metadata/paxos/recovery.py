@@ -7,7 +7,7 @@ repeatedly asks all other voters of its current ring B. Of the n voters, one tha
 - *blank* if it is at B, remembers its votes, and has accepted no successor of B;
 - *quiet* if it is at B, has accepted no successor, and is not collecting votes as a proposer.
 
-A round of questions has four outcomes:
+A round of questions has four possible outcomes:
 
 - A voter has a newer ring, and sends it. A new round starts from that ring.
 - ABSTAINING: ⌈n/2⌉ others are blank. Had B's successor been decided before the loss, at least ⌊n/2⌋ others would have
@@ -93,7 +93,7 @@ class RecoveryRound:
 
     @property
     def memory(self) -> Memory | None:
-        """The outcome that the answers justify (see the module docstring), or None if they do not suffice yet."""
+        """The outcome that the answers justify (RECOVERED, ABSTAINING or FOUNDING), or None if more are needed."""
         if self.done:
             return Memory.RECOVERED if self.all_are_quiet else Memory.ABSTAINING
         nothing_to_remember = self.all_are_quiet and len(self._lost_voters) == len(self._other_voters)
@@ -116,6 +116,6 @@ class RecoveryRound:
 
     @property
     def all_are_quiet(self) -> bool:
-        """True if all other voters have answered that their ring is `base`, and that they know of no vote on the
-        next."""
+        """True if all other voters have answered that their ring is `base`, and that they know of no vote on its
+        successor."""
         return len(self._quiet_voters) == len(self._other_voters)

@@ -1,8 +1,8 @@
 """Decides whether a member that once lost the record of its Paxos votes may vote after it adopts a newer ring.
 
-The member may vote on a ring's successor only if that ring was made after the loss. Otherwise it may have voted there
-already. Say that it recovered at ring B. No ring after B was decided before the loss (`recovery`), so every later
-*decided* ring is safe.
+The member may vote on a ring's successor only if that ring was made after the loss. Otherwise it may have voted on that
+successor already. Say that it recovered at ring B. No ring after B was decided before the loss (`recovery`), so every
+later *decided* ring is safe.
 
 A *forced* ring F, which `quorate force` makes on one member without a vote, may predate the loss. But the member cannot
 distrust all forced rings. The founders of a cluster start empty too, and could then never vote after a force.
@@ -78,7 +78,7 @@ def state_after_recovery(state: LedgerState, recovery: RecoveryRound) -> LedgerS
 
 
 def _younger_from(state: LedgerState) -> int:
-    """Return the lowest ring version from which `quorate force` can only have started after this member lost its votes.
+    """Return the lowest base version that proves that a forced ring was made after this member lost its votes.
 
     If `state.younger_from` is not set (the member abstains, or an older release stored the state), that is the version
     after the member's current ring. For the founder of a new cluster it is the current version, because all voters have
@@ -94,6 +94,7 @@ def _was_forced_after_loss(state: LedgerState, ring: RingValue) -> bool:
     if state.memory == Memory.LOST:
         return base_version == known.version == state.younger_from
     if state.memory == Memory.FOUNDING and base_version > known.version + 1:
-        # This member assumed that the cluster was new, but the ring was forced from too high a version for that.
+        # This member assumed that the cluster was new, but the forced ring's base version is too high for a new
+        # cluster. So the member may have voted before.
         return False
     return base_version >= _younger_from(state)

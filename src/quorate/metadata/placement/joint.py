@@ -114,8 +114,8 @@ class JointPlacements:
         self._lists_before = self._lists_after = RegionalLists(
             ring if transition is None else transition.before, self._regions
         )
-        """The preference lists before and after the plan. Each uses only its own side's members. Otherwise members of
-        the other side would be added to a list with fewer than N replicas."""
+        """The preference lists before and after the plan. Each uses only its own side's members. Otherwise a side with
+        fewer than N members would fill its lists with members of the other side."""
         if transition is not None and self.moves:
             self._lists_after = RegionalLists(transition.after, self._regions)
             self._last_resort_fallbacks = (*transition.joining, *transition.leaving)
@@ -247,9 +247,9 @@ class JointPlacements:
         return [] if first in self._dropping_regions(scheme) else [first]
 
     def moves_only_leases(self, scheme: Scheme, pair: Change) -> bool:
-        """True if `pair` is (replicas in the old first region, replicas in the new one).
+        """True if the change `pair` only moves a bucket's leases, from its old first region to its new one.
 
-        The new ones already store the partition, and only take over granting leases
+        The new replicas already store the partition, and only take over granting leases
         (`node.available.leases.first_region`).
         """
         regions = self._former_first_region(scheme)
@@ -274,7 +274,7 @@ class JointPlacements:
         return self._lists_after.storing_regions(n_after, after)[0] in others and not has_stopped
 
     def changes(self, scheme: Scheme) -> dict[Change, int]:
-        """Like `pairs`, but only for the partitions whose replicas change."""
+        """Count the partitions whose replicas change, for each pair (old replicas, new replicas)."""
         if not self.moves and is_scheme_unchanged(scheme):
             return {}
         return {pair: count for pair, count in self.pairs(scheme).items() if pair[0] != pair[1]}

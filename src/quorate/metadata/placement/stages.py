@@ -22,7 +22,8 @@ FORCED_VERSION_JUMP = 1 << 20
 """`quorate force` raises the ring version by this much, so that it exceeds any version that the lost members may have
 reached on their own. At one change a minute, they would need two years to catch up."""
 LONG_AGO_MS = 1
-"""A Unix time in the distant past, for departures that no waiting period should apply to. 0 would mean "not set"."""
+"""A Unix time in the distant past. It is recorded for departed members that nothing should wait for. It is not 0, which
+means "not set"."""
 
 
 def check_no_plan_running(ring: StagedRing) -> None:

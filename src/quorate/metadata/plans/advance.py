@@ -255,6 +255,6 @@ def _missing_confirmations(
 def _outdated_replicas_max(quorums: Sequence[Quorum]) -> int:
     """Return how many old replicas may still use an older ring: R − 1, too few to answer a read by themselves.
 
-    R is the smallest among the `quorums` with R + W > N. The others promise no fresh reads, and set no limit.
+    R is the smallest r among the `quorums` with R + W > N. The other quorums promise no fresh reads, and set no limit.
     """
     return min((quorum.before.r for quorum in quorums if quorum.before.overlaps), default=REPLICAS_MAX + 1) - 1

@@ -70,7 +70,7 @@ class Plan(msgspec.Struct, frozen=True):
     stopped: list[int]
     moves: list[Move]
     fewest_moves: int
-    """The fewest partitions that must change owner to balance the ring. `moves` may be slightly longer."""
+    """The fewest partitions that must change owner to balance the ring. The list `moves` may have a few more."""
     copied: dict[Scheme, int]
     """For each group of buckets with the same n and regions, how many partition copies the plan must make."""
     shares: list[Share]
@@ -261,7 +261,7 @@ def _build_plan(
 
 
 def _find_moves(before: list[int], after: list[int], members: Sequence[Member]) -> tuple[list[Move], int]:
-    """Return the partitions that change owner within one region, and the fewest that would have to."""
+    """Return the partitions that change owner within one region, and the minimum number that must change owner."""
     if not before:
         return [], 0  # The region is new, so its partitions have no previous owners.
     both = enumerate(zip(before, after, strict=True))

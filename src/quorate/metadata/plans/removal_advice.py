@@ -1,8 +1,8 @@
 """Chooses the command that errors, `quorate status` and the dashboard recommend for removing permanently lost members.
 
 - `leave --stopped` is refused if too few nodes or hosts for n would remain.
-- `leave --stopped` and `replace --stopped` give up one member or host, and need a majority. With a second lost member,
-  they would wait forever.
+- `leave --stopped` and `replace --stopped` remove only one member or host, and need a majority. With a second lost
+  member, they would wait forever.
 - `force` always works if it names all lost members.
 - Lowering n does not help, because that change waits for the lost member.
 """

@@ -42,7 +42,7 @@ def permanently_refused(metadata: ClusterMetadata) -> list[Risk]:
     ring, quorums = metadata.ring, metadata.quorums()
     left = largest_region_size(ring.members if ring.transition is None else ring.transition.after.members)
     found = []
-    # Order the suggested commands so that each is valid after those before it. Buckets that inherit the default n come
+    # Order the suggested commands so that they work when run in that order. Buckets that inherit the default n come
     # first, then the defaults, then buckets with their own n.
     order = sorted(
         quorums, key=lambda name: 1 if name == DEFAULTS else 2 * (metadata.buckets.settings(name).n is not None)

@@ -32,7 +32,7 @@ from quorate.metadata.plans.region_changes import is_renaming, with_deciding_reg
 from quorate.metadata.workers import by_host
 
 PLAN_RUNNING_TEXT = "n, r and w cannot be changed while plan"
-"""The first words of the error message for a change that must wait until the running plan has ended."""
+"""The start of the error message for a change that must wait until the running plan has ended."""
 
 
 MemberPlanner = Callable[[Sequence[Quorum]], Plan]

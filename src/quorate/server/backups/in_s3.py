@@ -4,7 +4,8 @@
              files / n1 / 20261223T161500Z / 000042.sst   a file, under the backup that first uploaded it
              cluster / ID / n1                            the cluster that the prefix belongs to
 
-S3 has no hard links, so a part refers to the unchanged files of earlier backups. Two rules keep those safe:
+S3 has no hard links, so a part refers to the unchanged files of earlier backups. Two rules keep those files from being
+deleted while they are needed:
 
 - A part exists only once its list of files does, and `prune` deletes lists before files.
 - While a node is a member, only that node deletes its files, and never while it is writing a part.
@@ -193,7 +194,8 @@ class S3PartWriter(Writer[ObjectStore]):
 
 
 def drop_redundant_parts(backup: Backup, room_bytes: int) -> None:
-    """Leave out parts, largest first, until `backup` fits. The others must still have every acknowledged write."""
+    """Leave out parts, largest first, until `backup` fits in `room_bytes`. A part is left out only if the others still
+    have every acknowledged write."""
     for node in sorted(backup.parts, key=lambda node: -backup.parts[node].size_bytes):
         if backup.size_bytes <= room_bytes or backup.uncovered()[0]:
             return
@@ -211,6 +213,6 @@ def _file_object_name(node: str, file: StoredFile) -> str:
 
 
 def _is_backup_file(name: str) -> bool:
-    """False for other objects that happen to be under the prefix, which must never be deleted."""
+    """True if `name` is a file of a backup. Unrelated objects under the prefix must never be deleted."""
     words = name.split("/")
     return len(words) == 4 and is_backup_id(words[2])

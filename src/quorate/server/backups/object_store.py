@@ -32,7 +32,7 @@ _UPLOAD_PIECES_MAX: Final = 10_000
 _UPLOADS_IN_FLIGHT: Final = 2
 _DELETES_IN_FLIGHT: Final = 16
 _RETRIES_MAX: Final = 8
-"""Retries have pauses of up to 5 seconds, so with this many a backup outlasts a short restart of the server."""
+"""The most retries of one request. With pauses of up to 5 seconds, they outlast a short restart of the S3 server."""
 _URL_PATTERN: Final = re.compile(
     r"s3://([A-Za-z0-9][\w.-]{1,254})((?:/(?!\.\.?(?:/|$))[^/?#\x00-\x1f\x7f]+)*)/?", re.ASCII
 )

@@ -83,7 +83,8 @@ class Part(msgspec.Struct, frozen=True):
     users: dict[str, User] | None = None
     """The users, with their password hashes. None in backups of Quorate 0.1, whose `metadata` has only their rights."""
     traces: str = ""
-    """The node's list of buckets that have had transactions (`Traces`), as hex-encoded msgpack. Empty before 0.3."""
+    """The node's list of buckets that have had transactions (`Traces`), as hex-encoded msgpack. Empty in backups from
+    before Quorate 0.3."""
 
     @property
     def size_bytes(self) -> int:
@@ -194,7 +195,7 @@ class Backup(msgspec.Struct):
 def _gaps_by_nodes(gaps: dict[str, list[Gap]], partitions: int) -> dict[frozenset[str], set[int]]:
     """Group the partitions that have unreadable keys by the set of nodes whose parts all lack the same key.
 
-    A gap in only some parts may do no harm, because another part can have the key.
+    A gap (an unreadable key range) in only some parts may do no harm, because another part can have the key.
     """
     ranges = [(node, *_storage_keys(gap)) for node, found in gaps.items() for gap in found]
     lacking: dict[frozenset[str], set[int]] = {}
@@ -256,7 +257,7 @@ class Archive(Protocol):
 
 @dataclass
 class BackupFolder:
-    """The backups in a folder. Implements `Archive`."""
+    """Lists and reads the backups in a folder. Implements `Archive`."""
 
     path: Path
 

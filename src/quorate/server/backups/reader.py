@@ -155,7 +155,7 @@ class BackupReader:
     def _deduplication_entries(self, key: bytes, operation: int) -> list[DeduplicationEntry]:
         found: list[DeduplicationEntry] = []
         for snapshot in self._deduplicating_snapshots:
-            # Skip a damaged part, because other parts have the same deduplication entries.
+            # Skip a damaged part, because the other parts have the same entries for detecting retries.
             with suppress(StorageError):
                 found += read_entries(partial(snapshot.get, Space.META), key, operation)
         return found
@@ -291,7 +291,8 @@ class BackupPages:
 
 
 def _make_trace_lookup(backup: Backup) -> Callable[[bytes], int]:
-    """Return a function that gives `ANY` for a bucket that may have had unflagged transactions, and otherwise 0."""
+    """Return a function that maps a bucket's name to `ANY` if transactions may have written its records without
+    flagging them, and otherwise to 0."""
     notes = [part.noted_traces() for part in backup.readable.values()]
     epochs = backup.newest.cluster().bucket_epochs
     all_before = max(one.all_before for one in notes)

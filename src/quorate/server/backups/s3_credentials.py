@@ -17,11 +17,12 @@ _VARIABLES_BY_SOURCE: Final = (
     ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",),
     ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"),
 )
-"""The variables of each source, in the library's order of preference."""
+"""The environment variables of each source of credentials, in the S3 library's order of preference."""
 
 
 def require_credentials(environment: Mapping[str, str]) -> None:
-    """Raise `CallerError` unless the first source that is set is complete, or the instance role is asked for."""
+    """Raise `CallerError` if the first source of credentials that has any variable set is incomplete, or if there is no
+    source and the instance role is not enabled."""
     for names in _VARIABLES_BY_SOURCE:
         if all(map(environment.get, names)):
             return

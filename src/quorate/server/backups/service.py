@@ -75,7 +75,7 @@ class _PartState:
 
 
 class BackupService:
-    """Implements `Backups` for the store that `copy_store` copies."""
+    """Writes this node's parts of backups, and reports their progress. Implements `Backups`."""
 
     def __init__(
         self,
@@ -103,7 +103,7 @@ class BackupService:
         except StartupError as error:
             log.warning("%s", error)
         else:
-            if last is not None and last.cluster_id == identity.cluster_id:  # A detached copy has no backup yet.
+            if last is not None and last.cluster_id == identity.cluster_id:  # Ignore the original cluster's backup.
                 node.inspection.last_backup_s = last.began_s
 
     def start(
@@ -120,7 +120,8 @@ class BackupService:
             reply(Failure("caller", "a backup needs an absolute path or an S3 URL, and an id such as 20261223T161500Z"))
             return
         if self._node.storage.stamps.missed:
-            # A node restored from a snapshot may hold keys that were deleted since, and its backup would revive them.
+            # Refuse, because a node restored from a snapshot may hold keys that were deleted since, and its backup
+            # would bring them back.
             reply(
                 Failure(
                     "unavailable",
@@ -199,7 +200,7 @@ class BackupService:
         if not is_backup_id(backup_id):
             reply(Failure("caller", "invalid backup id. An id is the backup's start time, such as 20261223T161500Z"))
             return
-        # A time in the future, from a wrong clock, would silence the alert for overdue backups.
+        # Cap the time at now. A time in the future, from a wrong clock, would silence the alert for overdue backups.
         began_s = min(calendar.timegm(time.strptime(backup_id, ID_FORMAT)), int(time.time()))
         written = self._current_part
 
@@ -274,7 +275,7 @@ class BackupService:
             metadata=written.metadata,
             unfilled=written.unfilled,
             receives_hints=written.receives_hints,
-            # Read the epoch bound after copying the store, so that it covers every record in the copy.
+            # Read the bound on this node's epochs after copying, so that it covers every record in the copy.
             epochs=node.storage.epochs.reserved,
             files=files,
             feature_level=max(node.view.level, FEATURE_LEVEL_MIN),

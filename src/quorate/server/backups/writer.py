@@ -126,7 +126,7 @@ class Writer(ABC, Generic[Target]):
         """Clean up after a failure."""
 
     def _check_archive_order(self, archive: Archive) -> None:
-        """Refuse a target that has another cluster's backups, or a later backup.
+        """Refuse a target that has another cluster's backups, or a backup newer than this one.
 
         Otherwise pruning could remove the wrong backups, such as the last ones of a lost cluster.
         """
@@ -283,7 +283,7 @@ def prune(folder: Path, node: str, keep: int, good_id: str | None = None) -> lis
     """
     own = {one: part for one, part in _own_parts(folder, node).items() if (part / PART_FILE_NAME).exists()}
     good = good_backups(BackupFolder(folder), node, keep)
-    if good_id is None and not good:  # The command line of 0.10 sends no id, but prunes only after a good backup.
+    if good_id is None and not good:  # Quorate 0.10's CLI sends no id, but prunes only after a good backup.
         good_id = max(own, default=None)
     if good_id is not None and good_id not in good:
         record_good(folder, good_id, node)

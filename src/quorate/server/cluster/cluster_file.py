@@ -79,7 +79,7 @@ class ClusterFile(msgspec.Struct, frozen=True):
     feature_level: int = FIRST_LEVEL
     """The feature level of `ring`. Programs that do not support it refuse the file."""
     conflicts: Conflicts | msgspec.UnsetType = msgspec.UNSET
-    """The default kind of bucket in the ring of a new cluster. Later rings carry it in `decided`."""
+    """The default `conflicts` mode in a new cluster's first ring. For later rings, it is stored in `decided`."""
     placement: PlacementMode | msgspec.UnsetType = msgspec.UNSET
     """The default placement in the ring of a new cluster."""
     as_redis: bool | msgspec.UnsetType = msgspec.UNSET
@@ -91,7 +91,7 @@ class ClusterFile(msgspec.Struct, frozen=True):
 
     @property
     def has_format_1(self) -> bool:
-        """True if the first release wrote this file. `read_cluster_file` migrates such a file, so it is rarely seen."""
+        """True if the first release wrote this file. `read_cluster_file` migrates such a file in memory."""
         return not self.membership_key
 
     def founding(self) -> RingValue:

@@ -39,7 +39,7 @@ _ID_DIGITS = 32
 def detach(path: Path, name: str, peers: Mapping[str, str]) -> Identity:
     """Make the copied node in `path` a member of the cluster `name`; returns its new identity.
 
-    `peers`: member → its peer address (host:port), where that differs in the new cluster. Raises `StartupError` if the
+    `peers` maps member names to their new peer addresses (host:port), where those change. Raises `StartupError` if the
     directory holds no node or is in use, and `CallerError` if `peers` names an unknown member.
     """
     if not (path / "identity.json").exists():
@@ -81,8 +81,8 @@ def _convert_store(path: Path, cluster_id: str, peers: Mapping[str, str]) -> Non
             return
         ring = migrated_ring(msgspec.msgpack.decode(raw, type=LedgerState).ring)
         if ring.cluster_id != cluster_id:
-            # The copies may be from different moments and have different rings. So each must ask all others before it
-            # votes.
+            # Mark the Paxos votes as lost, so that each copy asks all others before it votes. The copies may be from
+            # different moments, and have different rings.
             state = LedgerState(as_detached_cluster(ring, cluster_id, peers), Memory.LOST)
             document = add_checksum(msgspec.msgpack.encode(state))
             engine.write([(Space.META, LEDGER_KEY, document), (Space.META, INCARNATIONS_KEY, None)])

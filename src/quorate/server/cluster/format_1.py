@@ -63,7 +63,8 @@ def holds_format_1(directory: DataDirectory) -> bool:
 
 
 def convert(directory: DataDirectory, upgrade: Conversion) -> None:
-    """Convert `directory` as `plan` has prepared it. Raises `StartupError`."""
+    """Convert the store and the cluster file in `directory` from data format 1. `upgrade` is the result of the function
+    `plan`. Raises `StartupError`."""
     try:
         if _has_old_store(directory):
             _convert_store(directory.store_path, upgrade)
@@ -84,7 +85,8 @@ def convert(directory: DataDirectory, upgrade: Conversion) -> None:
 def plan(configuration: NodeConfiguration, directory: DataDirectory, standing: StartupIdentity) -> Conversion:
     """Plan the conversion without writing anything. Raises `StartupError` if it is not possible."""
     identity, cluster = standing.identity, standing.cluster
-    # Prefer the configured secret to the stored one, as format 1 did. It never stored a configured secret.
+    # Prefer the configured secret to the stored one, as the first release did. That release never stored a configured
+    # secret.
     named = given_cluster(configuration) or read_cluster_file(directory.cluster_path) or cluster
     secret = configuration.secret or named.secret
     own = read_cluster_file(directory.cluster_path, secret)
@@ -135,7 +137,7 @@ def _has_upgrade_key(cluster: ClusterFile) -> bool:
 
 
 def _intended_secret(configuration: NodeConfiguration) -> str:
-    """The configured secret, else that of another upgraded member's cluster file; empty if there is neither."""
+    """Return the configured secret, or else the one in another upgraded member's cluster file, or else ""."""
     if configuration.secret:
         return configuration.secret
     given = given_cluster(configuration)
@@ -212,8 +214,8 @@ def _convert_store(path: Path, upgrade: Conversion) -> None:
         convert_store(
             engine, upgrade.identity.number, upgrade.secret, upgrade.cluster.grace_s * 1000, _make_progress_logger()
         )
-    # A missing high-water mark normally means that the store is a copy, which keeps the node from voting. But format 1
-    # never wrote one, so let the node vote immediately.
+    # A store without a high-water mark is normally suspected of being a restored copy, and its node may not vote. But
+    # format 1 never wrote that mark, so let the node vote immediately.
     marker = read_marker(path)
     if marker is not None and marker.witness == Witness.SILENT:
         write_marker(path, replace(marker, witness=Witness.AGREES))

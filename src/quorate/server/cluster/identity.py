@@ -90,7 +90,7 @@ def determine_identity(
 ) -> StartupIdentity:
     """This node's identity, or the one that a new directory would get. Writes nothing; raises `StartupError`.
 
-    `joined`: the membership that the node has just received, if any.
+    `joined` is the membership that the node has just received, if any.
     """
     refuse_retired_directory(directory.path)
     given = given_cluster(configuration)
@@ -157,7 +157,7 @@ def given_cluster(configuration: NodeConfiguration) -> ClusterFile | None:
 
 
 def empty_directory_error(path: Path) -> StartupError:
-    """Return the error for an empty data directory that was started without an option that explains it."""
+    """Return the error for a start on an empty data directory without an option such as `--new-cluster` or `--join`."""
     return StartupError(
         f"{path} holds no node. If it should, check that its volume is mounted. Otherwise add --new-cluster to start a "
         "new cluster, or --join HOST:PORT to join a running one. A member that has lost its disk joins as well, under "
@@ -167,7 +167,7 @@ def empty_directory_error(path: Path) -> StartupError:
 
 def refuse_new_cluster_if_used(directory: DataDirectory, used: bool) -> None:
     """Raise `StartupError` if `--new-cluster` is given for a directory whose cluster has served clients. If the
-    directory has no cluster file, `used` decides."""
+    directory has no cluster file, raise it if `used` is true."""
     kept = read_cluster_file(directory.cluster_path)
     if used if kept is None else not kept.new:
         raise StartupError(
@@ -223,7 +223,7 @@ def _cluster_file_for_restart(
 def _identify_new_directory(
     configuration: NodeConfiguration, directory: DataDirectory, given: ClusterFile | None
 ) -> tuple[Identity, ClusterFile, bool]:
-    """Determine the identity for a new directory, and whether it founds a new cluster."""
+    """Return the identity and cluster file for a new directory, and whether the node founds a new cluster."""
     nodes = sorted(found.parent.name for found in directory.path.glob("*/identity.json"))
     if nodes:
         raise StartupError(

@@ -153,8 +153,8 @@ def _refuse_unsafe_plan(path: Path) -> None:
 def levels_at(addresses: Sequence[str], cluster_id: str, tls: PeerTls) -> dict[str, int]:
     """Return the feature level of each member of `cluster_id` (any cluster if empty) at `addresses`. This blocks.
 
-    The answers are not authenticated. They only decide whether a start is refused with advice: the handshake keeps old
-    and new nodes apart in any case.
+    The answers are not authenticated. That is safe, because they only decide whether to refuse a start with advice. The
+    handshake keeps old and new nodes apart in any case.
     """
     asked = addresses[:PEERS_ASKED_MAX]
 

@@ -28,7 +28,7 @@ CONNECTIONS_MAX: Final = 64
 
 
 class _NoStore:
-    """A placeholder for the node that the HTTP server needs, while there is no node yet."""
+    """Takes the place of the node in the HTTP server, until the node exists."""
 
     def __init__(self, doing: Callable[[], str]) -> None:
         self._activity = doing

@@ -91,14 +91,14 @@ def new_id() -> str:
 
 
 def erase_node(path: Path) -> None:
-    """Remove the directory of a node that has ended, and its store's high-water mark."""
+    """Remove a stopped node's directory, and its store's high-water mark, which is kept in a separate file."""
     remove_memory_file(high_water_mark_file(path / "store"))
     shutil.rmtree(path, ignore_errors=True)
 
 
 _CREATED_MARK = b"made this directory\n"
-"""Written into the lock file if a node created the directory. If that start fails, the next one can then tell the empty
-directory from a missing volume."""
+"""Written into the lock file if a node created the directory. If that start fails, the mark shows the next start that
+the empty directory is not the mount point of a missing volume."""
 
 
 class DataDirectory:
@@ -153,7 +153,8 @@ class DataDirectory:
 
     @classmethod
     def open_read_only(cls, path: Path) -> tuple[DataDirectory, str]:
-        """Open the directory for reading, without locking or creating it. Also return the process that uses it, or "".
+        """Open the directory for reading, without locking or creating it. Also return a description of the process that
+        uses it, or "".
 
         Raises `StartupError` if it cannot be read.
         """
@@ -191,8 +192,8 @@ class DataDirectory:
         self.candidate_path.unlink(missing_ok=True)
 
     def reassign(self, identity: Identity) -> None:
-        """Store `identity`. During a migration it gets the newest format, so that no earlier release opens the
-        directory. Raises `StartupError`."""
+        """Overwrite the directory's identity. During a migration the file gets the newest format, so that no earlier
+        release opens the directory. Raises `StartupError`."""
         level = identity.feature_level
         self._write_document(self.identity_path, identity, level if level >= FEATURE_LEVEL_MIN else FEATURE_LEVEL_MAX)
 
@@ -336,7 +337,7 @@ def _remove_others_access(path: Path) -> bool:
 def refuse_newer(path: Path) -> None:
     """Raise `NewerFormat` if a newer version wrote the data directory `path`, or that of a node in it. Only reads.
 
-    Damage is left to the code that opens the directory, which knows the remedy.
+    Damaged files are ignored here. The code that opens the directory reports them, with the remedy.
     """
     with contextlib.suppress(OSError):
         for directory in (path, *sorted(found.parent for found in path.glob("*/identity.json"))):

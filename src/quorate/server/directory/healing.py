@@ -1,11 +1,11 @@
 """Heals a damaged store: the node stops, its store is salvaged, and it starts again in the same process.
 
-The node then refills its partitions from the other replicas. The damaged files are kept until those have repaired the
-loss. If no replica can, the files stay until an operator deletes them, and until then reading a key that may have been
-lost is an error, never "not found". A damaged log may have held any key, so a node with unreplicated keys does not
-start until an operator accepts the loss.
+The node then refills its partitions from the other replicas. The damaged files are kept until the replicas have
+repaired the loss. If no replica can, the files stay until an operator deletes them, and until then reading a key that
+may have been lost is an error, never "not found". A damaged log may have held any key, so a node with unreplicated keys
+does not start until an operator accepts the loss.
 
-The store is not swapped under a running node, whose caches, hash trees and votes all depend on its content.
+The node must stop first, because its caches, hash trees and votes all depend on its content.
 """
 
 from __future__ import annotations

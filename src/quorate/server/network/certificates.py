@@ -283,7 +283,7 @@ class WatchedFiles:
         self._versions_when_read = self._stat_file_versions()
 
     async def changed(self) -> bool:
-        """Return True if the files have changed since they were read, but not since the previous call."""
+        """Return True if the files have changed since they were read, and have been stable since the previous call."""
         # Use a thread, because a network file system may hang.
         before, self._versions_at_last_poll = self._versions_at_last_poll, await in_thread(self._stat_file_versions)
         return self._versions_at_last_poll == before != self._versions_when_read

@@ -1,4 +1,5 @@
-"""Compacts the store in a thread, automatically or for `quorate compact`, and slows writers while RocksDB is behind.
+"""Compacts the store in a thread, automatically or for `quorate compact`, and throttles writes while RocksDB's own
+compactions lag.
 
 The event loop and the thread share only attributes that one side assigns and the other reads, so neither takes a lock.
 """

@@ -15,7 +15,7 @@ from collections.abc import Callable
 
 STDIN = 0
 LINE_BYTES_MAX = 64 * 1024
-"""Limit for input from the parent on stdin, which is only short commands."""
+"""The longest line that the node reads from its parent on stdin. The parent sends only short commands."""
 
 log = logging.getLogger("quorate.server")
 

@@ -38,7 +38,7 @@ class SupervisorLine(msgspec.Struct, frozen=True):
 
 @dataclass
 class Supervision:
-    """Implements `LocalControl` for the node `name`.
+    """Exchanges requests and orders between the node `name` and its supervisor. Implements `LocalControl`.
 
     `emit` sends an event to the supervisor. `cut_off(True)` cuts the node's peer connections, and `cut_off(False)`
     restores them. `cut_from` cuts only the connections to the given members.

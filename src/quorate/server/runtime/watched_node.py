@@ -45,8 +45,8 @@ class WatchedNode(Node):
 
 
 def awaited_peers(node: Store) -> list[int]:
-    """Return the peers that a starting node should wait for: the other members of its region. The list is empty if
-    every member there stores every key and no bucket has `conflicts=none`."""
+    """Return the peers that a starting node should wait for: the other members of its region. There is no need to wait,
+    so the list is empty, if every member of the region stores every key and no bucket has `conflicts=none`."""
     members = node.ring().members
     regions = [one.region for one in members if one.number == node.self_number()]
     near = [one.number for one in members if one.region in regions]

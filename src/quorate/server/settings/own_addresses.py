@@ -30,8 +30,8 @@ PEER_PORT = 7601
 def with_derived_addresses(configuration: NodeConfiguration, is_new: bool) -> NodeConfiguration:
     """Return `configuration` with the addresses that follow from this machine's entry in `peers`, or from `join`.
 
-    Raises `StartupError` unless exactly one entry is this machine. A node that is not new keeps its last addresses
-    instead, because it may have joined later, or names may not resolve yet.
+    Raises `StartupError` unless exactly one entry is this machine. An existing member keeps its last addresses instead
+    of failing: it may have joined after the list was written, or names may not resolve yet.
     """
     if not configuration.peers:
         return _with_interface_to_members(configuration) if is_new and configuration.join else configuration
@@ -54,7 +54,8 @@ def _with_interface_to_members(configuration: NodeConfiguration) -> NodeConfigur
 def _with_default_listen(
     configuration: NodeConfiguration, interface: str, peer_port: int, host: str
 ) -> NodeConfiguration:
-    """Return `configuration` with `interface` as its default listen address. A wildcard is advertised as `host`."""
+    """Return `configuration` with `interface` as its default listen address. If the node listens on all interfaces, it
+    advertises `host`."""
     listen = {
         "peer": configuration.peer_listen or join_address(interface, peer_port),
         "client": configuration.client_listen or join_address(interface, CLIENT_PORT),

@@ -1,10 +1,10 @@
 """Reloads the configuration file of a running node on SIGHUP.
 
-The `RELOADABLE_SETTINGS` settings change immediately. Other settings are fixed at the start or stored in the ring; the
-log reports such changes and the next step. An invalid file changes nothing.
+The settings in `RELOADABLE_SETTINGS` change immediately. Other settings are fixed at the start or stored in the ring;
+the log reports such changes and the next step. An invalid file changes nothing.
 
 Changing a member's host, zone or weight moves data, so the node leaves that to the operator, who can review each plan.
-The log names the command, also at every start.
+The node logs the command to run, on a reload and at every start.
 """
 
 from __future__ import annotations
@@ -148,7 +148,7 @@ def _as_text(value: object) -> str:
 
 def label_changes(configuration: NodeConfiguration, member: Member) -> list[tuple[str, str]]:
     """Return a (description, command) pair for each configured host, zone, region or weight that differs from the ring.
-    The command would apply it.
+    The command applies the configured value.
 
     Settings that the configuration leaves out are ignored.
     """
