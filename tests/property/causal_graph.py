@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 Event = int
 History = frozenset[Event]
-"""Events, together with the whole past of each of them."""
+"""A set of events that includes the whole causal past of each of them."""
 
 EMPTY_HISTORY: History = frozenset()
 
@@ -30,6 +30,6 @@ class CausalGraph:
         return self._pasts[event]
 
     def standing(self, known: Iterable[Event]) -> set[Event]:
-        """The events of `known` that none of `known` has overwritten."""
+        """Return the events in `known` that no other event in `known` has overwritten."""
         events = set(known)
         return {event for event in events if not any(event in self._pasts[other] for other in events)}

@@ -92,7 +92,8 @@ class Endpoint:
             self.connection.data_received(data)
 
     def check(self) -> None:
-        """Check the invariants of every state."""
+        """Check that the connection ends at most once, closes its socket when it does, and fails only with
+        `PeerError`."""
         assert len(self.owner.ends) <= 1
         assert self.socket.closed == self.connection.ended == bool(self.owner.ends)
         for cause in self.owner.ends:

@@ -107,7 +107,8 @@ ActorChoice = Callable[[PureStore, VersionVector], Actor]
 
 
 def production_actor_rule(store: PureStore, seen: VersionVector) -> Actor:
-    """The production rule: continue under an actor that the store vouches for, and mint a new one otherwise."""
+    """The production rule: reuse an actor if the store is sure to have all its events, and otherwise create a new
+    one."""
     disk = store.disk
     if (
         disk.record is not None
@@ -169,7 +170,7 @@ class PureReplicas:
         return event
 
     def change_expiry(self, at: PureStore, source: PureStore, expiry_ms: int) -> None:
-        """`at` changes the lifetime of what it has just read from `source`, and merges that into what it holds."""
+        """Let the store `at` read the record of `source`, change its TTL, and merge the result into its own record."""
         read = source.disk
         if read.record is None:
             return
@@ -225,7 +226,8 @@ class PureReplicas:
                         self.send(source, target)
 
     def standing(self, store: PureStore) -> set[Event]:
-        """The events that the store's record holds as siblings (by the operation id that each of them carries)."""
+        """Return the events that the store's record holds as siblings. A sibling's operation id identifies its
+        event."""
         record = store.disk.record
         return set() if record is None else {sibling.operation - 1 for sibling in without_losers(record.siblings)}
 

@@ -1,8 +1,8 @@
 """A small network of ring chains with every kind of fault, determined by one seed.
 
 Messages are lost, doubled, late and out of order; partitions come and go; nodes crash before a write, between a write
-and the reply that waited for it, and after; disks are wiped. Operators order changes (a tag, a join, a leave) at any
-node, several at once. Every vote and every adopted ring is checked:
+and the reply that waited for it, and after; disks are wiped. Operators request changes at any node, several at once: a
+join, a leave, or a *tag*, which only creates a new ring version. Every vote and every adopted ring is checked:
 
 - for each base ring, more than half of its voters vote for one value at most;
 - every ring that a node adopts was voted for, and each version has one ring;
@@ -228,7 +228,7 @@ class Node:
             self.once_durable(self.chain.recover(recovery), lambda _: None)
 
     def propose_next_command(self) -> None:
-        """Continue with the operator's commands."""
+        """Propose the first of the operator's commands that is not yet in the ring, and is possible now."""
         done = commands_in_ring(self.chain.ring)
         self.commands = [command for command in self.commands if command not in done]
         # With only two voters, one wipe would lose the majority. So a member leaves only if three voters remain.
@@ -407,7 +407,8 @@ def run_schedule(
 ) -> Network:
     """Run faults with commands in between, and then a calm period in which all commands must finish.
 
-    `founding` is what the first voters remember: LOST in a cluster that cannot tell whether it is new.
+    `founding` is the initial `Memory` of the first voters. It is `LOST` if they cannot tell whether their cluster is
+    new.
     """
     network = Network(seed, voters=3 + seed % 3, joiners=2, founding=founding)
     spoil(network)

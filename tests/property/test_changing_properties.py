@@ -1,5 +1,5 @@
 """No write is lost or missed while a bucket's n, r and w change. The tests try every order of events in small models,
-and many in larger ones. The planted bug is one confirmation too few."""
+and many in larger ones. Planted bugs, such as one confirmation too few, show that the search finds violations."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ PROPERTY_CHANGE_CASES: list[tuple[list[tuple[int, ...]], list[Quorum], tuple[int
     ([(1, 2), THREE_MEMBERS], [Quorum(2, 2, 2), DEFAULT_QUORUM], ()),
     ([(1, 2), (3, 1)], [Quorum(2, 2, 1), Quorum(1, 1, 1)], ()),
 ]
-"""Members from plan to plan, the quorum of each, and which plan is aborted. In some, members change as well."""
+"""Each case has the members and the quorums, at the start and after each plan, and the indices of aborted plans."""
 
 
 @pytest.mark.extended

@@ -51,7 +51,7 @@ def test_edits_computed_between_arbitrary_records_reproduce_the_target_record(be
 
 
 @pytest.mark.parametrize("without", [0, 1, 7_000, 9_999])
-def test_only_the_added_or_removed_member_is_sent(without: int) -> None:
+def test_the_edits_for_one_added_or_removed_member_of_a_large_set_are_small(without: int) -> None:
     whole, less = collection(10_000), collection(10_000, without)
     for before, after in ((whole, less), (less, whole)):
         edits = edits_between(before, after)
@@ -59,7 +59,7 @@ def test_only_the_added_or_removed_member_is_sent(without: int) -> None:
         assert sum(len(replacement) for _, _, replacement in edits) < 200
 
 
-def test_a_change_too_large_for_one_message_is_not_sent_as_edits() -> None:
+def test_the_number_of_edits_never_exceeds_the_limit_of_one_message() -> None:
     rows = [b"row %05d is %d long;" % (row, row * row * row) for row in range(9_000)]
     before = b"".join(rows)
     after = b"".join(row.upper() if number % 30 == 0 else row for number, row in enumerate(rows))

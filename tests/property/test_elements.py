@@ -1,6 +1,6 @@
 """Whatever three replicas do, typed values read the same as in a model that keeps the whole history.
 
-Each increment adds its own power of 4, so a total shows how often each one is in it.
+Each increment adds its own power of 4, so a total shows how many times it includes each increment.
 """
 
 from __future__ import annotations
@@ -293,7 +293,7 @@ def test_a_single_replica_keeps_the_same_values_and_ttls_as_a_dictionary(seed: i
             check(replica.record)
 
 
-def test_a_counter_that_is_reset_elsewhere_and_keeps_expiring_stays_small() -> None:
+def test_a_counter_that_keeps_expiring_while_another_replica_resets_it_keeps_a_small_record() -> None:
     here, there = Replica(1, WriteRules()), Replica(2, WriteRules())
     for now_ms in range(1_000, 30_000, 50):
         here.write(now_ms, Change(ADD, COUNTER, 1), Change(ASSIGN, EXPIRY, now_ms + 5))
@@ -347,7 +347,7 @@ def test_expired_elements_are_retained_until_any_ttl_extension_must_have_arrived
         under_way.append((now_ms, number, there.record))
 
 
-def test_a_key_that_keeps_expiring_in_a_partition_stays_small_and_keeps_a_value_made_permanent() -> None:
+def test_a_key_that_keeps_expiring_in_a_partition_stays_small_and_honours_a_persist_on_the_other_side() -> None:
     here, there = Replica(1, WriteRules()), Replica(2, WriteRules())
     here.write(1_000, Change(ADD, FIELDS[0], 1), Change(ASSIGN, EXPIRY, 1_010))
     there.record, here.rules.apart_since_ms = here.record, 1_001
@@ -402,7 +402,7 @@ def test_a_write_whose_reset_markers_do_not_fit_is_refused(change: Change, apart
     assert there.write(1_001, change), "an actor needs no marks for its own sums"
 
 
-def test_counters_beyond_the_record_limit_are_removed_exactly_in_batches() -> None:
+def test_counters_too_many_to_reset_at_once_can_be_removed_in_batches_without_losing_later_increments() -> None:
     there, here, fields = with_too_many_counters()
     half = len(fields) // 2
     here.write(1_001, *[Change(REMOVE, field) for field in fields[:half]])

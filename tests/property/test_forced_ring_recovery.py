@@ -1,12 +1,12 @@
 """Members are wiped, vote and are forced in thousands of random orders, and none votes on a ring that it has forgotten.
 
 The checker records what a member forgets: every ring that it adopted in a former incarnation, where it may have voted.
-A member that comes to a forced ring with a vote, and was there in a former incarnation, could give a second one.
-Operators follow the rules in `metadata.paxos.voting_rights`: a member that is given up never returns, and no other ring
-is decided or forced while a force spreads. They may force without a lost majority, and may force at a member that lags,
-or that was wiped just now.
+If a member may vote on a forced ring that it had already adopted before a wipe, it could vote twice.
+Operators follow the rules in `metadata.paxos.voting_rights`: a member that was declared lost never returns, and no
+other ring is decided or forced while a force spreads. They may force without a lost majority, and may force at a member
+that lags, or that was wiped just now.
 
-Rings have no other content than their position and voters, so that a forced ring may be created again identically.
+Rings contain only their position and voters, so forcing twice can produce the same ring.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ MonkeyPatch = pytest.MonkeyPatch
 
 
 class RecoveryModel:
-    """The members of one cluster. Everything that a member sends is durable immediately."""
+    """The members of one cluster. Their disks sync immediately, so every reply reports a durable state."""
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
@@ -50,7 +50,7 @@ class RecoveryModel:
         self.kept: dict[Memory, int] = dict.fromkeys(Memory, 0)
         """The number of members that reached a forced ring, by the state of their memory."""
         self.told = 0
-        """How many of those members may vote although they learned of several forced rings at once."""
+        """The number of members that could vote on a forced ring although they had skipped an earlier forced ring."""
 
     def random_member(self) -> int:
         return self.random.choice(list(self.chains))
@@ -81,7 +81,7 @@ class RecoveryModel:
             del self.chains[self.random_member()]
 
     def ask(self) -> None:
-        """One member asks some reachable members, and acts on the answers so far."""
+        """Let a recovering member send its recovery question to some voters, and act on the answers so far."""
         number = self.random_member()
         chain = self.chains[number]
         if not chain.is_recovering:

@@ -69,7 +69,7 @@ def merge(into: StateTable, other: StateTable) -> None:
 
 @examples(40)
 @given(st.lists(states, max_size=12), st.lists(states, max_size=12), st.randoms(use_true_random=False))
-def test_merging_gossip_states_keeps_the_newest_of_each(
+def test_merging_gossip_states_keeps_the_newest_state_of_each_member(
     left: list[MemberState], right: list[MemberState], random: object
 ) -> None:
     """The merge is commutative, associative and idempotent, because it equals the maximum of all announced states."""
@@ -132,7 +132,8 @@ actions = st.one_of(
 def test_gossip_converges_on_all_nodes_and_versions_never_decrease(
     seed: int, history: list[tuple[str, int, int]]
 ) -> None:
-    """Restarts and wiped disks with clocks that jump both ways, removals, changes, and a third of all messages lost."""
+    """Nodes restart or lose their disks while their clocks jump both ways. Members are removed or announce changes, and
+    a third of all messages are lost."""
     cluster = GossipCluster(5, seed, loss=0.3)
     seen: dict[tuple[int, int], tuple[Key, object]] = {}
 
@@ -196,7 +197,7 @@ invalid_messages = st.one_of(
 
 @examples(25)
 @given(st.lists(invalid_messages, max_size=20))
-def test_invalid_gossip_is_not_stored_and_breaks_nothing(
+def test_invalid_gossip_is_not_stored_and_nodes_still_converge_afterwards(
     messages: list[GossipSyn | GossipDigest | GossipStates],
 ) -> None:
     gossip, peer = make_gossip(1, ALL_MEMBERS), make_gossip(2, ALL_MEMBERS)

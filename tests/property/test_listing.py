@@ -1,4 +1,4 @@
-"""A listing of any records, with any bounds, ends and misses no key that the replicas hold."""
+"""A listing terminates and misses no key that the replicas hold, whatever the records and page limits are."""
 
 from __future__ import annotations
 

@@ -71,7 +71,7 @@ def make_register_value(record, pages, now_ms, ttl_ms):
 
 @examples(60)
 @given(kinds, steps, st.sampled_from([0, 0, 3, 1_000]))
-def test_the_fast_path_writes_what_the_general_code_does(kind, steps, ttl_ms):
+def test_the_in_memory_fast_path_writes_the_same_record_as_the_general_write_path(kind, steps, ttl_ms):
     record, pages = None, PageSet()
     for now_ms, step in enumerate(steps, 1_000):
         request = request_of(kind, *step, now_ms)

@@ -138,7 +138,7 @@ def test_a_retried_put_has_the_same_result_with_and_without_pages(
 
 @examples(20)
 @given(histories, st.integers(0, 8), st.integers(0, 8), st.sampled_from(["alone", "changed", "replaced"]), writes)
-def test_a_contested_put_has_the_same_result_with_and_without_pages(
+def test_a_put_that_needs_a_second_round_has_the_same_result_with_and_without_pages(
     history: list, missed: int, arrived: int, meanwhile: str, later: tuple
 ):
     key = Key([(1 + writer % 2, changes) for writer, changes in history], False)

@@ -56,7 +56,9 @@ def row(key: bytes, item: bytes) -> Row:
 
 @examples(30)
 @given(batches, st.sampled_from([2, 3, 32]))
-def test_a_tree_depends_only_on_its_rows(edits: list[dict[bytes, bytes | None]], fanout: int):
+def test_a_page_tree_depends_only_on_its_rows_and_not_on_the_order_of_edits(
+    edits: list[dict[bytes, bytes | None]], fanout: int
+):
     pages, root, model = PageSet(), tree.EMPTY, dict[bytes, Row]()
     for batch in edits:
         rows = {key: None if item is None else row(key, item) for key, item in batch.items()}
@@ -86,7 +88,7 @@ def test_edits_of_a_stored_tree_make_the_same_pages_as_a_new_tree(fanout: int, t
     for step in range(400):
         edits = {}
         for _ in range(rng.choice([1, 1, 2, 3, 12])):
-            # The ends of a tree are special, and queues use them.
+            # Often edit the first or last key: the tree handles its ends specially, and queues write there.
             ends = min(model, default=b"0"), max(model, default=b"0")
             key, time = rng.choice([b"%03d" % rng.randrange(step + 1), b"%03d" % step, *ends]), rng.randrange(times)
             edits[key] = None if rng.random() < 0.25 else (key, bytes(rng.choice([0, 9, 300])), 1, time, time * 2)
@@ -232,7 +234,9 @@ def test_paged_collections_write_and_merge_like_inline_collections(history: list
 
 @examples(10)
 @given(st.lists(st.tuples(replicas, writes), min_size=2, max_size=8), st.integers(1, 8))
-def test_elements_selected_incrementally_equal_those_selected_from_scratch(history: list[tuple], time_ms: int):
+def test_filtering_a_paged_collection_incrementally_gives_the_same_tree_as_filtering_it_from_scratch(
+    history: list[tuple], time_ms: int
+):
     time = time_ms << LOGICAL_BITS
     for selection in (Selection(time), Selection(before=time), Selection(sums_beside=make_actor(1, 1))):
         pages, record, source = PageSet(), Record({}, []), None

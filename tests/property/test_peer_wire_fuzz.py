@@ -55,12 +55,14 @@ def authenticated() -> Endpoint:
     return endpoint
 
 
-# Framing alone, handshake alone.
+# The frame reader and the handshake, each without a connection.
 
 
 @examples(40)
 @given(chunks, st.sampled_from([16, HANDSHAKE_FRAME_BYTES_MAX, FRAME_BYTES_MAX]))
-def test_the_reader_yields_frames_or_raises_a_peer_error(pieces: list[bytes], limit_bytes: int) -> None:
+def test_the_frame_reader_yields_frames_or_raises_a_peer_error_for_any_bytes(
+    pieces: list[bytes], limit_bytes: int
+) -> None:
     reader, fed = FrameReader(limit_bytes), 0
     try:
         for piece in pieces:
@@ -74,7 +76,7 @@ def test_the_reader_yields_frames_or_raises_a_peer_error(pieces: list[bytes], li
 
 @examples(40)
 @given(st.one_of(st.binary(max_size=300), mutations(dialing_peer().start() or b"")), st.sampled_from(Role))
-def test_a_handshake_ends_in_an_answer_or_a_refusal(body: bytes, role: Role) -> None:
+def test_a_handshake_answers_or_refuses_any_first_message(body: bytes, role: Role) -> None:
     expected = 2 if role is Role.DIALER else None
     side = Handshake(role, make_identity(1), credentials(), MEMBERS, b"m" * 32, expected)
     try:
@@ -151,7 +153,7 @@ def test_messages_may_come_in_one_chunk_with_the_last_frame_of_the_handshake() -
     assert endpoint.handler.messages == [(2, large)]
 
 
-def test_frames_that_arrive_with_the_close_are_not_delivered() -> None:
+def test_frames_in_the_same_chunk_are_not_delivered_after_the_handler_closes_the_connection() -> None:
     """The handler ends the connection at the first of three frames, which the loop has read as one chunk."""
     endpoint = authenticated()
     endpoint.handler.react = lambda member, message: endpoint.connection.end(None)
@@ -161,7 +163,7 @@ def test_frames_that_arrive_with_the_close_are_not_delivered() -> None:
 
 @pytest.mark.parametrize("make", [Endpoint, authenticated])
 @pytest.mark.parametrize("declared", [FRAME_BYTES_MAX + 1, 2**31, 2**32 - 1])
-def test_a_huge_length_is_refused_immediately_and_allocates_nothing(
+def test_a_huge_frame_length_is_refused_immediately_and_allocates_nothing(
     make: Callable[[], Endpoint], declared: int
 ) -> None:
     endpoint = make()
@@ -210,13 +212,13 @@ def test_a_slow_handshake_is_disconnected() -> None:
     endpoint.check()
 
 
-def test_a_known_peer_has_no_handshake_deadline() -> None:
+def test_the_handshake_deadline_no_longer_applies_once_a_peer_is_authenticated() -> None:
     endpoint = authenticated()
     endpoint.time.advance(10 * HANDSHAKE_TIMEOUT_MS)
     assert not endpoint.connection.ended
 
 
-# Silence, in the connection's own ticks.
+# Silent peers. A connection measures silence by counting its own ticks.
 
 
 def test_a_silent_peer_is_pinged_and_then_disconnected() -> None:
@@ -231,7 +233,7 @@ def test_a_silent_peer_is_pinged_and_then_disconnected() -> None:
 
 
 def test_any_received_byte_resets_the_silence_timer() -> None:
-    """This includes bytes of a frame of several megabytes on a slow link."""
+    """A partial frame counts too, so a frame of several megabytes on a slow link does not time out."""
     endpoint, data = authenticated(), frame(encode_messages(MESSAGES))
     for at in range(len(data)):
         for _ in range(PEER_SILENCE_TIMEOUT_MS // PEER_PING_INTERVAL_MS):
@@ -251,7 +253,7 @@ def test_a_connection_that_is_sending_needs_no_pings() -> None:
     assert endpoint.socket.take() == [encode_messages([WriteReply(1, 0)])] * 3
 
 
-def test_our_own_stall_does_not_disconnect_a_peer() -> None:
+def test_a_stall_of_the_local_process_does_not_disconnect_a_peer() -> None:
     """This process was stopped for an hour. One tick runs late, and then the data that had arrived is read."""
     endpoint = authenticated()
     for _ in range(5):

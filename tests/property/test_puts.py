@@ -1,8 +1,8 @@
 """The dots and contexts that a node issues agree with exact causal histories.
 
-Three nodes' real record stores, one key for each example, no messages: the test moves records about, loses them, and
-sets a store back to an older state after an unclean stop. The reference model (`causal_graph`) knows each event's whole
-past.
+The test uses the real record stores of three nodes, with one key for each example and no messages. It copies records
+between stores, loses them, and rolls a store back to an older state after an unclean stop. The reference model
+(`causal_graph`) knows each event's whole past.
 """
 
 from __future__ import annotations
@@ -118,14 +118,14 @@ class KeyHistory:
         copy.known, copy.incarnations = known, copy.incarnations + 1
 
     def stop_uncleanly(self, place: int, steps_back: int) -> None:
-        """Trust no earlier epoch marker, like a start after a machine failure."""
+        """Simulate a machine failure: roll the store back, and make it distrust all earlier epoch markers."""
         self.set_back(place, steps_back)
         epochs = self.stores[place].epochs
         epochs.floor = epochs._counter.next_epoch
 
     def restore_unnoticed(self, place: int, peer: int, steps_back: int) -> None:
-        """Restore an older disk under a running node. The node first notices when a record has more of its events than
-        it remembers, and maybe fewer than it has issued."""
+        """Restore an older disk under a running node. The node notices only when a peer's record has more of its events
+        than it remembers. Even that record may lack some events that the node has issued."""
         stored = self.copies[place].earlier[-1 - steps_back % len(self.copies[place].earlier)][0]
         theirs = self.record(self.copies[peer])
         if stored is None or theirs is None or place == peer:

@@ -68,7 +68,8 @@ def test_a_range_returns_exactly_the_written_keys(
     records_max: int,
     page_bytes: int,
 ) -> None:
-    """One replica is down during half of the writes. It may be back without them when they are read."""
+    """One replica is down during half of the writes. It may return before the range is read, still lacking those
+    writes."""
     cluster = SmallCluster(partitions=4)
     cluster.put(1, b"{bob}a", b"of another tag")
     cluster.put(1, b"a{alice}", b"not at the beginning")

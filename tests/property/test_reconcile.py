@@ -17,7 +17,7 @@ holdings = st.dictionaries(st.sampled_from(KEYS), st.integers(1, 3))
 
 @examples(30)
 @given(asker=holdings, answerer=holdings, covered=st.sampled_from([b"", *KEYS]))
-def test_a_comparison_transfers_exactly_the_differing_records(
+def test_comparing_the_key_lists_of_two_replicas_finds_exactly_the_differing_records(
     asker: dict[bytes, int], answerer: dict[bytes, int], covered: bytes
 ) -> None:
     comparison = KeyListComparison(sorted(asker.items()))

@@ -31,7 +31,7 @@ PARTITIONS = 16
 STEPS = 60
 
 Sides = list[frozenset[int]]
-"""The replicas of one partition: first the side that is read."""
+"""The sets of replicas of one partition: two during a plan that moves it. The set that serves reads comes first."""
 
 
 def newcomers(first: int, region: str, count: int) -> list[Member]:

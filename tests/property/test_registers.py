@@ -54,7 +54,7 @@ def operations(draw: st.DrawFn, kinds: tuple[Kind, ...], value: int) -> Operatio
 
 @st.composite
 def register_histories(draw: st.DrawFn) -> list[Operation]:
-    """Reads and writes, each write of a value of its own."""
+    """Draw a history of reads and writes in which each write has a unique value."""
     writes = [draw(operations((WRITE,), value)) for value in range(1, draw(st.integers(1, 3)) + 1)]
     reads = draw(st.lists(operations((READ,), 0), max_size=4))
     return writes + reads

@@ -143,7 +143,7 @@ def test_a_slow_merge_of_reset_trees_includes_a_ttl_change_made_while_it_ran():
         copies.run_step(HASH, *step)
 
 
-def test_reset_trees_are_kept_while_a_replica_is_away_and_stay_dropped_after_merges():
+def test_reset_trees_are_kept_while_a_replica_is_away_and_a_merge_does_not_restore_dropped_ones():
     pages, late_ms = PageSet(), RESETS_KEPT_MS + 10
     deleted = apply_changes(pages, increment_fields(pages, Record({}, []), 1), DELETE, 2, 2, WriteRules())
     assign = changes_of(HASH, "assign", [0], 1)

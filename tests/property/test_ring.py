@@ -27,7 +27,8 @@ def make_member(number: int, host: int, zone: int, weight: int) -> Member:
 
 @st.composite
 def member_lists(draw: st.DrawFn, size_max: int = 50) -> list[Member]:
-    """Members whose hosts and zones may coincide; now and then a host reaches over two zones, by mistake."""
+    """Members whose hosts and zones may coincide; sometimes one host is in two zones, as after an operator's
+    mistake."""
     size = draw(st.integers(1, size_max))
     hosts = draw(st.integers(1, size))
     zones = draw(st.integers(1, 4))
@@ -39,7 +40,7 @@ def member_lists(draw: st.DrawFn, size_max: int = 50) -> list[Member]:
 
 @st.composite
 def changes(draw: st.DrawFn) -> tuple[list[Member], list[Member]]:
-    """Members before, and after some left, some joined and some changed their weight."""
+    """Draw the members before and after a change in which some leave and some join."""
     pool = draw(member_lists())
     before = [member for member in pool if draw(st.integers(0, 3))] or pool[:1]
     after = [member for member in pool if draw(st.integers(0, 3))] or pool[-1:]
@@ -135,7 +136,7 @@ def test_partition_assignment_depends_only_on_the_set_of_members(change: tuple[l
 
 
 def load_range(owners: list[int], members: list[Member]) -> tuple[float, float]:
-    """The least and the most replicas that a member holds, in units of the mean."""
+    """Return the smallest and largest number of replicas that any member holds, as multiples of the mean."""
     lists = PreferenceLists(Ring(CLUSTER_ID, 1, members, owners))
     held = Counter(number for partition in range(len(owners)) for number in lists.of(partition, 3).replicas)
     mean = 3 * len(owners) / len(members)
@@ -143,7 +144,7 @@ def load_range(owners: list[int], members: list[Member]) -> tuple[float, float]:
 
 
 @pytest.mark.parametrize("sizes", [range(3, 17), range(16, 2, -1)], ids=["growing", "shrinking"])
-def test_replicas_are_balanced_as_evenly_as_tokens(sizes: range) -> None:
+def test_equal_members_hold_equal_numbers_of_replicas_as_a_cluster_grows_and_shrinks(sizes: range) -> None:
     """Equal members on hosts of their own hold as many replicas as each other, within 5%, through every change."""
     owners: list[int] | None = None
     for size in sizes:
@@ -153,7 +154,7 @@ def test_replicas_are_balanced_as_evenly_as_tokens(sizes: range) -> None:
         assert 0.95 <= least <= most <= 1.05, f"{size} members: {least:.3f} to {most:.3f}"
 
 
-def test_members_of_an_uneven_zone_share_its_load_evenly() -> None:
+def test_the_load_of_a_zone_is_spread_evenly_over_its_members_when_zones_differ_in_size() -> None:
     """Three zones have 3, 2 and 2 members. Each zone holds one replica of everything, which its members share."""
     members = [make_member(number, number, number % 3, 1) for number in range(1, 8)]
     least, most = load_range(create_ring(CLUSTER_ID, members, 1024).owners, members)
@@ -186,7 +187,8 @@ def reference_member_order(ring: Ring, walk: list[int]) -> list[int]:
 def test_cached_preference_lists_equal_those_from_walking_the_ring(
     members: list[Member], partitions: int, apart: bool, data: st.DataObject
 ) -> None:
-    """This includes members with few, distant tokens or none, queried in any order and in both ways."""
+    """This includes members with few, distant tokens or none, queried in any order, through both `replicas` and
+    `of`."""
     if apart:
         members = [make_member(member.number, member.number, 1, 1) for member in members]
     numbers = [member.number for member in members]

@@ -1,7 +1,7 @@
 """Ring consensus is safe in every order of events in the smallest case, and in thousands of random fault schedules.
 
 The smallest case is searched exhaustively: three voters, two proposers, and a set of messages from which any may arrive
-at any time, again, or never; so all losses, duplicates and orders are in it. The larger ones are drawn from seeds
+at any time, again, or never; so it covers every loss, duplicate and order. Larger cases are drawn from seeds
 (`ring_network`). Planted bugs show that both searches find violations.
 """
 
@@ -83,7 +83,7 @@ def state_after(world: ModelState, event: tuple[int, int, Any], lasting: bool) -
         state = held.state_to_sync()
         states = world.states if state is None or not lasting else {**world.states, to: state}
         if isinstance(held.saved(), rc.Refusal):
-            return None  # a refused attempt only ends earlier
+            return None  # A refusal only ends the attempt sooner, so it is not explored.
         return ModelState(states, world.proposers, world.messages | {(to, sender, held.saved())})
     if world.proposers[to].outcome is not None:
         return None

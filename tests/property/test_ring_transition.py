@@ -55,7 +55,7 @@ SMALL_CASES = [
     ([(1, 2, 3), (4, 1, 2)], DEFAULT_QUORUM, ()),
     ([(1, 2, 3), (4, 1, 2)], Quorum(3, 3, 1), ()),
 ]
-"""Replicas from plan to plan, and which plan is aborted."""
+"""Each case has the replicas at the start and after each plan, the quorum, and the indices of aborted plans."""
 
 
 @pytest.mark.parametrize(("sets", "quorum", "aborted"), SMALL_CASES)
@@ -106,7 +106,7 @@ def test_no_order_of_events_loses_a_write_when_joining_nodes_connect_first(
     ids=planted_bugs_id,
 )
 def test_the_exhaustive_search_finds_each_planted_bug_in_ring_transitions(mistakes: PlantedBugs) -> None:
-    """Every part of the rule is needed, down to the last confirmation and the last source."""
+    """Every rule of a transition is needed: even one confirmation or one source too few lets a read miss a write."""
     model = Model(ring_chain((1, 2, 3), (4, 1, 2)), DEFAULT_QUORUM, mistakes)
     assert any(explore(model, (version,), STATES_MAX)[0] for version in range(4))
 
@@ -140,14 +140,14 @@ def test_no_random_schedule_of_a_larger_cluster_loses_a_write() -> None:
 @pytest.mark.parametrize(
     "mistakes", [PlantedBugs(one_source=True), PlantedBugs(confirmations_short=1)], ids=planted_bugs_id
 )
-def test_random_schedules_also_find_the_planted_bugs(mistakes: PlantedBugs) -> None:
+def test_random_schedules_also_find_planted_bugs_in_ring_transitions(mistakes: PlantedBugs) -> None:
     rng = Random(6)
     model = Model(ring_chain((1, 2, 3), (4, 1, 2), (4, 1, 5)), DEFAULT_QUORUM, mistakes)
     assert any(run_random_schedule(model, (rng.randrange(7),), rng, 200)[0] for _ in range(3_000))
 
 
 @pytest.mark.parametrize("quorum", [DEFAULT_QUORUM, Quorum(3, 1, 3), Quorum(3, 3, 1)], ids=str)
-def test_a_member_that_stopped_for_good_does_not_block_the_plan(quorum: Quorum) -> None:
+def test_a_member_that_is_declared_permanently_stopped_does_not_block_the_plan(quorum: Quorum) -> None:
     """Node 3 acknowledged a write and never returned. With W = 1, the operator accepts that the write may be lost."""
     model = Model(ring_chain((1, 2, 3), (4, 1, 2), stopped=(3,)), quorum, dead=3)
     for version in range(4):
@@ -278,7 +278,7 @@ def newcomer(ring: StagedRing, host: int, weight: int, place: int = 1) -> Member
 
 
 def random_plan(ring: StagedRing, rng: Random, quorums: list[Quorum]) -> Plan:
-    """Any change that is not refused, of one member or of several at once."""
+    """Return a random plan that the planner accepts. It changes one member or several."""
     while True:
         several = rng.randrange(1, 3)
         numbers = [one.number for one in rng.sample(ring.members, min(several, len(ring.members)))]
@@ -308,7 +308,7 @@ def random_ring_versions(rng: Random, plans: int, quorums: list[Quorum]) -> list
 
 @examples(25)
 @given(st.integers(0, 10**9))
-def test_placements_are_correct_in_every_stage(seed: int) -> None:
+def test_each_stage_of_a_plan_has_the_expected_replicas_on_separate_hosts(seed: int) -> None:
     """In every stage, no preference list is empty or short, and replicas share no host."""
     rings = random_ring_versions(Random(seed), 4, [DEFAULT_QUORUM, Quorum(2, 1, 2)])
     for ring in rings:
@@ -351,7 +351,7 @@ def test_plans_from_the_real_planner_lose_no_write(seed: int, quorum: Quorum) ->
 
 @examples(40)
 @given(st.integers(0, 10**9))
-def test_plans_predict_their_effects_correctly(seed: int) -> None:
+def test_a_plan_predicts_its_moves_copies_and_shares_correctly(seed: int) -> None:
     rng = Random(seed)
     rings = random_ring_versions(rng, 1, [DEFAULT_QUORUM])
     ring = rings[-1]
@@ -446,7 +446,7 @@ def begin_random_change(
 
 @examples(25)
 @given(st.integers(0, 10**9), st.integers(1, 50), st.sampled_from([1, 3, 100]), st.sampled_from([1, 2, 3, 5]))
-def test_any_sequence_of_changes_keeps_rings_balanced_and_moves_little(
+def test_any_sequence_of_membership_changes_keeps_rings_balanced_and_moves_few_partitions(
     seed: int, size: int, heavy: int, n: int
 ) -> None:
     rng = Random(seed)

@@ -1,10 +1,10 @@
-"""A voter loses its disk in the middle of two attempts, and later votes again. The tests try every order of events.
+"""A voter loses its disk during two competing proposals, and later votes again. The tests try every order of events.
 
-Three voters, of which 1 and 2 each try to have a ring decided, and 3 is wiped once. Messages stay deliverable forever
-and may arrive at any time, again, or never: also those of 3's former incarnation. 1 and 2 do not hear each other's
-first question, so both want 3's promise, which is where it matters what 3 forgot. (If they may, there are 247,052
-states, in which no second ring is decided either.) Planted bugs show that each part of what lets 3 vote again is
-needed.
+There are three voters. Voters 1 and 2 each propose a ring, and voter 3 is wiped once. Messages stay deliverable forever
+and may arrive at any time, again, or never: that includes messages that voter 3 sent before its wipe. Voters 1 and 2
+never receive each other's `Prepare`, so both depend on a promise of voter 3, which it may forget. (Without this
+restriction there are 247,052 states, and none decides two rings either.) Planted bugs show that each condition for
+voter 3 to vote again is needed.
 """
 
 from __future__ import annotations
@@ -141,7 +141,7 @@ def deliver(world: ModelState, sender: int, to: int, message: Any) -> ModelState
         )
         following = world.saved(to, held)
         if isinstance(held.saved(), rc.Refusal):
-            return None  # A refused attempt only ends earlier.
+            return None  # A refusal only ends the attempt sooner, so it is not explored.
         return replace(following, messages=world.sent([(to, sender, held.saved())]))
     if world.proposers[to - 1].outcome is not None:
         return None
@@ -210,7 +210,7 @@ def plant_hidden_attempts(monkeypatch: MonkeyPatch) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("plant", [plant_early_vote_after_wipe, plant_forgotten_promises, plant_hidden_attempts])
-def test_the_model_catches_each_planted_bug_in_a_wiped_voters_recovery(
+def test_the_model_catches_each_planted_bug_in_the_recovery_of_a_wiped_voter(
     monkeypatch: MonkeyPatch, plant: Callable[[MonkeyPatch], None]
 ) -> None:
     plant(monkeypatch)

@@ -27,7 +27,7 @@ pytestmark = pytest.mark.slow
 
 TRIALS = 20_000
 TOLERANCE = 4.5
-"""Standard deviations by which a share may differ from the truth: one run in some hundred thousand exceeds it."""
+"""The allowed error of a sampled share, in standard deviations. Chance exceeds it about once in 100,000 samples."""
 
 times = st.integers(0, 40)
 
@@ -121,7 +121,7 @@ LATENCIES = [
 
 
 @pytest.mark.parametrize("others", [1, 2, 3])
-def test_sampled_trials_agree_with_a_brute_force_count(others: int) -> None:
+def test_sampled_shares_of_fresh_reads_agree_with_a_brute_force_count(others: int) -> None:
     commits, latencies = (0.3, 2.5), LATENCIES[:others]
     truth = exact_shares(commits, latencies)
     links = [Link(one_of(*away), one_of(*back), one_of(*read), one_of(1.0)) for away, back, read in latencies]
@@ -151,7 +151,7 @@ def test_the_estimate_matches_the_closed_form_for_two_replicas_with_exponential_
     assert within == pytest.approx(-mean * math.log(0.02), rel=0.15), "one read in two sees it for certain"
 
 
-def test_identical_replicas_get_identical_estimates() -> None:
+def test_constant_delays_give_the_exact_expected_freshness_and_waits() -> None:
     """Every message takes 3 ms, so a write is visible everywhere at 3 ms, and acknowledged at 0 ms (w = 1) or 6 ms."""
     three = one_of(3.0)
     trials = Trials(one_of(0.0), [[Link(three, three, three, three)] * 4], random.Random(3).random)
@@ -222,7 +222,7 @@ def test_both_one_way_delays_add_up_to_the_round_trip(delays: list[tuple[float, 
         assert home(chance) == pytest.approx(1.0 + backs[place], rel=0.13, abs=0.02)
 
 
-def test_latency_measurements_are_forgotten_after_two_periods() -> None:
+def test_latency_measurements_are_forgotten_after_two_measuring_periods() -> None:
     book = OneWayLatencies(0.0)
     age = STALENESS_GENERATION_MS
     book.observe(2, False, 1.0, 0.0, 10.0)
@@ -249,7 +249,7 @@ def test_a_peer_with_few_latency_samples_gets_the_estimate_of_the_other_peers() 
     assert links[2].read_away is None
 
 
-def test_without_reads_no_read_wait_is_reported() -> None:
+def test_the_wait_of_a_remote_read_is_unknown_until_reads_have_been_measured() -> None:
     trials = Trials(one_of(0.0), [[Link(one_of(5.0), one_of(5.0))] * 2], random.Random(1).random)
     trials.run(100)
     found = {(element["r"], element["w"]): element for element in configurations(trials, 1, 1)}

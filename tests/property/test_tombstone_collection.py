@@ -1,5 +1,5 @@
 """Collecting tombstones commutes with merging, and revives no deleted value, whatever messages and hints are in flight,
-as long as a removal waits for its confirmations and for those messages.
+provided that a removal waits until all replicas have confirmed it, and until those messages have arrived.
 """
 
 from __future__ import annotations
@@ -103,7 +103,7 @@ def test_collecting_tombstones_revives_no_value(records: list[Record], horizon_m
 
 @examples(30)
 @given(records=replica_records())
-def test_every_replaced_version_is_older_than_the_latest_sibling(records: list[Record]) -> None:
+def test_no_replaced_version_is_newer_than_the_latest_sibling_of_its_record(records: list[Record]) -> None:
     """The horizon relies on this: if all siblings of a record predate it, so does everything that the clock covers."""
     for record in records:
         latest = max(sibling.time for sibling in record.siblings)
@@ -113,7 +113,7 @@ def test_every_replaced_version_is_older_than_the_latest_sibling(records: list[R
                     assert sibling.time <= latest
 
 
-def test_an_expiry_time_from_a_slow_clock_counts_as_no_earlier_than_the_write() -> None:
+def test_a_value_counts_as_dead_no_earlier_than_its_write_even_if_its_expiry_time_is_earlier() -> None:
     assert dead_since_ms(Sibling(1, 1, 100 << 16, b"v", expiry_ms=7)) == 100
     assert dead_since_ms(Sibling(1, 1, 100 << 16, b"v", expiry_ms=700)) == 700
     assert dead_since_ms(Sibling(1, 1, 100 << 16, b"v")) == NEVER_MS
@@ -146,7 +146,7 @@ class RecordInFlight:
 
 
 class CollectionModel:
-    """Three replicas, messages, hints, and a collector that is a few lines long."""
+    """A model of three replicas, their messages and hints, and a minimal tombstone collector."""
 
     def __init__(self, quiet_ms: int, replicas_asked: int = 3, fallbacks_asked: bool = True) -> None:
         self.replicas = PureReplicas(3)
@@ -240,7 +240,9 @@ steps = st.lists(
 
 @examples(75)
 @given(steps=steps)
-def test_no_deleted_value_returns(steps: list[tuple[int, int, int, int]]) -> None:
+def test_collecting_tombstones_never_revives_a_deleted_value_in_any_order_of_events(
+    steps: list[tuple[int, int, int, int]],
+) -> None:
     world = CollectionModel(quiet_ms=IN_FLIGHT_MS_MAX + 1)
     for step in steps:
         world.step(*step)

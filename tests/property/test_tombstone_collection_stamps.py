@@ -1,4 +1,5 @@
-"""A store that missed a tombstone collection detects that, and no other does. The reference model keeps every proof."""
+"""A store that missed a tombstone collection detects it, and no other store raises a false alarm. The reference model
+remembers every collection."""
 
 from __future__ import annotations
 
@@ -10,7 +11,7 @@ from tests.sampling import examples
 
 MEMBERS = (1, 2, 3)
 FOUNDER = 1
-"""The founder's number. The others joined later, so in its oldest ring the founder is the whole cluster."""
+"""The founder's number. The others joined later, so the founder is the only member of the first ring."""
 PARTITIONS = (0, 1)
 
 member = st.sampled_from(MEMBERS)

@@ -53,7 +53,7 @@ def ignore_commit(argument: Any, durable: bool) -> None:
 
 
 class TreesMachine(RuleBasedStateMachine):
-    """`digests` holds what was last written under each key, whatever has become of it on the disk since."""
+    """`digests` has the digest that was last written for each key, even if the disk has damaged the record since."""
 
     @initialize(cached=st.booleans(), damaged_max=st.sampled_from([1, 100]))
     def begin(self, cached: bool, damaged_max: int) -> None:
@@ -210,7 +210,7 @@ class TreesMachine(RuleBasedStateMachine):
             held = {key: digest for key, digest in self.digests.items() if not absent(key)}
             found = mismatched_trees(self.node, held)
             if found and self.forgetful:
-                # The node does not record which damaged records it has found and forgotten again.
+                # The node remembers only one damaged key, so it may have noticed any subset of them. Try each subset.
                 for absent_keys in subsets(sorted(self.whole)):
                     found = mismatched_trees(self.node, {key: held[key] for key in held if key not in absent_keys})
                     if not found:

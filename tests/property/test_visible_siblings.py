@@ -1,4 +1,4 @@
-"""`representatives` chooses which of any set of siblings readers see."""
+"""Readers always see at least one sibling, and miss only those that were retried or replaced."""
 
 from __future__ import annotations
 
@@ -32,7 +32,9 @@ def test_at_least_one_sibling_is_always_visible(drawn: list[tuple[int, set[int],
 
 @examples(30)
 @given(st.lists(events, min_size=1, max_size=6))
-def test_every_hidden_sibling_has_been_replaced(drawn: list[tuple[int, set[int], int, bool]]) -> None:
+def test_a_sibling_is_hidden_only_if_it_was_replaced_or_another_attempt_of_its_write_exists(
+    drawn: list[tuple[int, set[int], int, bool]],
+) -> None:
     siblings = siblings_of(drawn)
     shown = live_siblings(Record({}, siblings), 0)
     for sibling in siblings:

@@ -1,14 +1,15 @@
 """A small model of a cluster that changes its ring: one partition, few nodes, every order of events.
 
-The rules come from the code under test: who is read and written, what an acknowledgement counts for, when a copy is
-filled and when a stage may follow. The model adds what a cluster does around them, and nothing that would help: nodes
-adopt versions at any time and skip some; a coordinator uses any version, however old; messages arrive late or never; a
-node drops its copy, without handing anything over, the moment that it may.
+The rules come from the code under test: which replicas are read and written, which quorum an acknowledgement counts
+towards, when a copy is complete, and when the next stage may begin. The model adds the worst behaviour that a cluster
+allows: nodes adopt versions at any time and skip some; a coordinator uses any version, however old; messages arrive
+late or never; a node drops its copy, without handing anything over, the moment that it may.
 
-A read is not an event. Whether one *could* miss a write is asked of every state: is there a decided version by which R
-replicas would answer, of which none has the write? Replies that come later can only know more, and refuse more.
+A read is not an event. Instead, every state is checked for a read that *could* miss a write: is there a decided ring
+version under which R replicas would answer, none of which has the write? Later replies need no check, because a replica
+only gains writes, and refuses more old versions.
 
-`PlantedBugs` are planted to see that the model finds them.
+`PlantedBugs` lists the mistakes that tests can plant, to show that the model finds them.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ LARGE_CASES: list[list[tuple[int, ...]]] = [
     [(1, 2), (1, 2, 3), (2, 3, 4)],
     [(1, 2, 3), (4, 2, 3), (1, 2, 3)],
 ]
-"""Replicas from plan to plan, for random schedules."""
+"""The cases for random schedules. Each lists the replicas at the start, and after each plan."""
 
 
 @dataclass(frozen=True)
@@ -78,7 +79,7 @@ def planted_bugs_id(mistakes: object) -> str:
 
 
 Action = tuple[str, int, int]
-"""(action, node or write, node)."""
+"""An event of the model, as (its name, the acting node or the write's index, a second argument such as a node)."""
 
 
 def member(number: int) -> Member:
@@ -153,7 +154,7 @@ class State:
 
 
 class OnePartition(JointPlacements):
-    """The placements of a ring as if no other partition changed: what those wait for is not modelled."""
+    """The placements of a ring as if no other partition changed, so a plan waits only for this partition."""
 
     def __init__(self, ring: StagedRing, partition: int) -> None:
         super().__init__(ring)
@@ -224,7 +225,7 @@ class Model:
         return self._deliver(state, first, second)
 
     def missed(self, state: State) -> str:
-        """Return the violations in this state, if any."""
+        """Describe a write that is lost in this state, or that a read could miss. Returns "" if there is none."""
         for version, accepted, held in state.writes:
             if not self.acknowledged(version, accepted):
                 continue
@@ -296,8 +297,8 @@ class Model:
         return State(state.decided, state.versions, tuple(compared), tuple(filled), writes)
 
     def _is_filled(self, version: int, node: int, compared: int) -> bool:
-        """Return whether the node would report itself as filled if all others were down, which is the weakest
-        condition."""
+        """Return whether the node would report its copy as complete if all other nodes were down, when it needs the
+        fewest sources."""
         placed, transition = self.joint_placements[version], self.rings[version].transition
         assert transition is not None
         before = placed.sides[0]
@@ -353,7 +354,7 @@ class Model:
 
 
 def explore(model: Model, writes: tuple[int, ...], states_max: int) -> tuple[str, int]:
-    """Return a violation in any reachable state, and the last version reached. Bounded by `states_max`."""
+    """Search up to `states_max` states. Returns the first violation or "", and the index of the last ring reached."""
     first = model.start(writes)
     actions = model.actions(len(writes))
     seen = {first: True}

@@ -28,7 +28,7 @@ from quorate_testing.sim.run import SimOptions, Simulation
 HOUR_MS = 3_600_000
 ABSENT_NODE = 3
 HINT_MS = 600_000
-"""How long a hint waits for its replica before the other replicas get it: minutes here, hours by default."""
+"""How long a hint waits for its replica before it goes to the other replicas. The default is several hours."""
 
 
 class CartStory:

@@ -1,7 +1,7 @@
 """Seeds that once failed, each with the bug that it exposed. `make test-slow` runs them.
 
-Any change to the code gives a seed another schedule, so a pinned seed does not prove that its bug stays away. A
-scenario in `test_scenarios.py` or `tests/guarantees/` does. To pin a seed, copy it and its options from the replay
+Any change to the code gives a seed another schedule, so a pinned seed does not prove that its bug stays fixed. That
+takes a scenario in `test_scenarios.py` or `tests/guarantees/`. To pin a seed, copy it and its options from the replay
 command.
 """
 

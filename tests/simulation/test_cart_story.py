@@ -19,8 +19,8 @@ def run_story() -> str:
 
 @pytest.mark.slow
 def test_a_shopping_cart_keeps_all_changes_through_the_scripted_faults() -> None:
-    """An article is removed, and then the whole cart is deleted, each while a replica is away. The replica returns, and
-    once more from an old copy of its disk, after the tombstone was collected everywhere; nothing comes back."""
+    """An article is removed, and then the whole cart is deleted, each while a replica is away. After the tombstone is
+    collected everywhere, that replica is restored from an old copy of its disk. No removed article may reappear."""
     output = run_story()
     told = {line.split("  ")[0]: line for line in output.splitlines()}
     both = told["Her phone adds 2 eggs, and her laptop 4, at the same moment."]

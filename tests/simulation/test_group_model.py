@@ -158,7 +158,7 @@ def test_every_planted_bug_has_a_test():
 
 
 @pytest.mark.parametrize("bug", SEEDS, ids=bug_name)
-def test_the_model_search_catches_each_planted_bug(bug):
+def test_the_group_model_search_catches_each_planted_bug(bug):
     with pytest.raises(Violation):
         search(SEEDS[bug], bug)
 
@@ -195,7 +195,7 @@ def test_a_group_keeps_committing_after_applying_entries_never_reported_as_durab
     scene.settle()
 
 
-def test_a_majority_serves_after_a_power_failure_and_a_lost_write_stays_lost():
+def test_a_majority_serves_again_after_a_power_failure_and_never_revives_the_write_that_it_lost():
     scene = ScriptedRun(Node)
     scene.write()
     for node in scene.nodes:
@@ -225,6 +225,6 @@ def test_the_correct_protocol_passes_the_seeds_that_catch_the_planted_bugs():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("first", range(0, 5_000, 250))
-def test_the_protocol_passes_many_seeds(first):
+def test_the_replica_group_protocol_keeps_its_invariants_for_many_seeds(first):
     for seed in range(first, first + 250):
         search(seed)

@@ -63,7 +63,7 @@ def test_a_multi_that_its_bucket_refuses_counts_as_not_done() -> None:
 
 @pytest.mark.slow
 def test_every_read_between_rounds_of_the_mixed_workload_is_answered_and_checked() -> None:
-    simulation = MixedSimulation(36_500_966, MIXED)  # Here, nodes still expect hints after replicas converge.
+    simulation = MixedSimulation(36_500_966, MIXED)  # With this seed, nodes still expect hints after replicas converge.
     assert simulation.run().violations == []
     for subject in simulation._keys_under_test:
         assert [one.round // 5 for one in subject.history if one.round % 5 == 2] == [1, 2, 3, 4, 5, 6]

@@ -253,7 +253,7 @@ def test_the_model_accepts_allowed_replies_and_rejects_forbidden_ones(name: str)
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww", "none"])
-def test_a_buckets_ttl_counts_from_the_last_write_unless_the_key_has_its_own(conflicts: str) -> None:
+def test_the_model_counts_a_bucket_ttl_from_the_last_write_unless_the_key_has_its_own_ttl(conflicts: str) -> None:
     written = ["1 1-1: SET 100 → 'OK'", "1 50-50: INCRBY 1 → 101"]
     assert is_history_allowed(conflicts, [*written, "1 60-60: PEXPIRETIME → 150"], ttl_ms=100)
     assert not is_history_allowed(conflicts, [*written, "1 60-60: PEXPIRETIME → 101"], ttl_ms=100)
@@ -263,25 +263,25 @@ def test_a_buckets_ttl_counts_from_the_last_write_unless_the_key_has_its_own(con
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
-def test_an_unanswered_rename_of_conflicts_none_keys_is_all_or_nothing(conflicts: str) -> None:
+def test_the_model_requires_an_unanswered_rename_of_conflicts_none_keys_to_be_all_or_nothing(conflicts: str) -> None:
     moved = ["1 1-2: SET a → 'OK'", "2 3-4: RENAME twin → ?", "3 5-6: twin GET → 'a'"]
     assert is_history_allowed(conflicts, [*moved, "3 7-8: GET → None"])
     assert is_history_allowed(conflicts, [*moved, "3 7-8: GET → 'a'"]) == (conflicts != "none")
 
 
-def test_an_increment_of_one_sibling_keeps_the_other_siblings() -> None:
+def test_the_model_requires_an_increment_of_one_sibling_to_keep_the_other_siblings() -> None:
     before = ["1 0-1: KV.GET @1 → []", "1 1-2: SET 1 → 'OK'", "1 3-4: KV.PUT 5 CTX @1 → 'OK'", "2 5-6: INCRBY 1 → 6"]
     assert is_history_allowed("siblings", [*before, "3 7-8: KV.GET → [('1', '', 0), ('6', 'application/json', 0)]"])
     assert not is_history_allowed("siblings", [*before, "3 7-8: KV.GET → [('6', 'application/json', 0)]"])
 
 
-def test_a_getdel_that_finds_nothing_removes_nothing() -> None:
+def test_the_model_forbids_a_getdel_that_finds_nothing_to_remove_a_value() -> None:
     before = ["1 1-1: SET a PX 100 → 'OK'", "2 50-51 eu: PERSIST → 1", "2 150-151 us: GETDEL → None"]
     assert is_history_allowed("siblings", [*before, "3 200-201: GET → 'a'"])
     assert not is_history_allowed("siblings", [*before, "3 200-201: GET → None"])
 
 
-def test_the_model_lets_a_rename_restart_the_bucket_ttl_but_not_the_keys_own_ttl() -> None:
+def test_the_model_lets_a_rename_restart_the_bucket_ttl_but_not_a_ttl_set_on_the_key() -> None:
     collided = ["1 1-1 eu: INCRBY 5 → 5", "1 2-2 us: SADD a → 1"]
     renamed = "3 50-50: RENAME twin → 'OK'"
     counter = "3 60-60: KV.GET → [('5', 'application/json', {})]"
@@ -291,20 +291,20 @@ def test_the_model_lets_a_rename_restart_the_bucket_ttl_but_not_the_keys_own_ttl
     assert not is_history_allowed("lww", [*own, counter.format(150)], ttl_ms=100)
 
 
-def test_a_delete_that_only_fallbacks_acknowledged_still_takes_effect() -> None:
+def test_the_model_requires_a_delete_to_take_effect_even_if_only_fallbacks_acknowledged_it() -> None:
     deleted = ["1 1-2: SET a → 'OK'", "2 3-4: KV.DEL → 'OK'"]
     assert is_history_allowed("siblings", [*deleted, "3 5-6: GET → None"], overlaps=False)
     assert not is_history_allowed("siblings", [*deleted, "3 5-6: GET → 'a'"], overlaps=False)
 
 
-def test_fallbacks_remove_only_the_members_that_they_hold() -> None:
+def test_the_model_lets_fallbacks_remove_only_the_members_that_they_hold() -> None:
     old, added = "1 1-2: HSET a 1 → 1", "2 3-4: HSET a 2 → 1"
     assert is_history_allowed("siblings", [old, added, "2 5-6: HDEL a → 1", "3 7-8: HGET a → '1'"], overlaps=False)
     assert not is_history_allowed("siblings", [old, "2 5-6: HDEL a → 0"], overlaps=False)
     assert not is_history_allowed("siblings", [old, "2 5-6: HDEL a → 1", "3 7-8: HGET a → '1'"], overlaps=False)
 
 
-def test_the_model_allows_a_put_beside_the_value_it_replaces_only_until_it_is_answered() -> None:
+def test_the_model_lets_a_read_show_both_the_old_and_the_new_value_only_until_the_put_is_answered() -> None:
     both = "KV.GET → [('a', '', 0), ('b', '', 0)]"
     puts = ["1 1-2: SET a → 'OK'", "1 3-8: SET b → 'OK'"]
     assert is_history_allowed("siblings", [*puts, f"1 4-5: {both}"])
@@ -323,7 +323,9 @@ def test_the_model_allows_a_put_beside_the_value_it_replaces_only_until_it_is_an
         ("lww", "KV.DEL", "[('a', '', 0)]"),
     ],
 )
-def test_a_value_must_not_survive_a_write_whose_context_covers_it(conflicts: str, write: str, rows: str) -> None:
+def test_the_model_forbids_a_value_to_survive_a_write_whose_context_covers_it(
+    conflicts: str, write: str, rows: str
+) -> None:
     rest = ["1 2-3: KV.GET @1 → [('a', '', 0)]", f"1 5-8: {write} CTX @1 → 'OK'", f"2 20-21: KV.GET → {rows}"]
     assert not is_history_allowed(conflicts, ["1 1-6: SET a → 'OK'", *rest])
     assert not is_history_allowed("none", ["1 1-6: SET a → 'OK'", *rest])
@@ -334,7 +336,7 @@ def test_a_value_must_not_survive_a_write_whose_context_covers_it(conflicts: str
 @pytest.mark.parametrize(
     "write", ["DEL → 1", "PEXPIREAT 1 → 1", "PEXPIRE 900 → 1", "GETEX PX 900 → 'a'", "APPEND b → 2"]
 )
-def test_the_model_lets_a_put_undo_a_write_that_read_it_only_while_the_put_is_in_flight(
+def test_the_model_lets_a_put_undo_a_delete_or_ttl_change_of_its_value_only_while_the_put_is_in_flight(
     conflicts: str, put: str, write: str
 ) -> None:
     def undone(put_ended: int) -> list[str]:
@@ -355,21 +357,23 @@ def test_the_model_forbids_a_copied_collection_to_return_after_a_delete(copy: st
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("write", ["GETDEL → '100'", "GETSET 7 → '100'", "RENAME twin → 'OK'"])
-def test_the_model_forbids_a_value_popped_during_its_put_to_reappear(conflicts: str, write: str) -> None:
+def test_the_model_forbids_a_value_to_reappear_if_getdel_getset_or_rename_took_it_during_its_put(
+    conflicts: str, write: str
+) -> None:
     raced = ["1 1-8: SET 100 → 'OK'", f"1 6-7: {write}"]
     assert is_history_allowed(conflicts, raced)
     assert not is_history_allowed(conflicts, [*raced, "2 20-21: GET → '100'"])
 
 
 @pytest.mark.parametrize("take", ["GETDEL", "GETSET b"])
-def test_the_model_lets_a_put_in_flight_undo_a_ttl_change_but_not_a_pop(take: str) -> None:
+def test_the_model_lets_a_put_in_flight_undo_a_ttl_change_but_not_a_getdel_or_getset(take: str) -> None:
     raced = ["1 1-9: SET a → 'OK'", "1 2-3: PEXPIRE 900 → 1", "1 4-5: PEXPIRETIME → 902"]
     assert is_history_allowed("siblings", [*raced, "2 20-21: PEXPIRETIME → -1"])
     assert not is_history_allowed("siblings", [*raced, f"1 6-7: {take} → 'a'", "2 20-21: GET → 'a'"])
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-def test_the_model_lets_only_one_region_pop_a_value(conflicts: str) -> None:
+def test_the_model_lets_getdel_return_a_value_in_only_one_region(conflicts: str) -> None:
     taken = ["1 1-2 eu: SET a → 'OK'", "2 3-4 eu: GETDEL → 'a'"]
     assert is_history_allowed(conflicts, [*taken, "2 3-4 us: GETDEL → None"])
     assert is_history_allowed(conflicts, [*taken, "2 3-4 us: GETSET b → 'a'"])
@@ -378,7 +382,7 @@ def test_the_model_lets_only_one_region_pop_a_value(conflicts: str) -> None:
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("take", ["GETSET 0", "GETDEL"])
-def test_the_model_lets_only_one_regions_getdel_return_an_increment(conflicts: str, take: str) -> None:
+def test_the_model_lets_getset_or_getdel_return_an_increment_in_only_one_region(conflicts: str, take: str) -> None:
     drained = ["1 1-2 eu: INCRBY 50 → 50", "2 3-4 eu: GETSET 0 → '50'"]
     assert is_history_allowed(conflicts, [*drained, f"2 3-4 us: {take} → '0'"])
     assert not is_history_allowed(conflicts, [*drained, f"2 3-4 us: {take} → '50'"])
@@ -403,7 +407,7 @@ def test_the_model_allows_a_partly_applied_delete_only_until_it_is_answered(dele
         ("HSET a 5 → 1", "HSET a 2 → 1", "[({{'a': '{}'}}, 'hash', {})]"),
     ],
 )
-def test_the_model_lets_an_add_show_a_deleted_keys_ttl_only_until_it_is_answered(
+def test_the_model_lets_a_recreated_key_show_its_old_ttl_only_until_the_recreating_write_is_answered(
     conflicts: str, delete: str, old: str, new: str, rows: str
 ) -> None:
     def shows(end: int, read: str = "14-15", value: int = 2) -> bool:
@@ -417,7 +421,7 @@ def test_the_model_lets_an_add_show_a_deleted_keys_ttl_only_until_it_is_answered
     assert not shows(903, value=7), "the deleted increment does not return"
 
 
-def test_the_model_allows_refusing_a_context_only_if_counter_totals_may_be_missing() -> None:
+def test_the_model_allows_refusing_a_write_only_if_its_context_may_lack_counter_totals() -> None:
     read = ["1 1-2 eu: HINCRBY a 5 → 5", "1 3-4 eu: KV.GET @1 → [({'a': '5'}, 'hash', 0)]"]
     here, elsewhere = (f"1 7-8 {region}: KV.DEL CTX @1 → no totals" for region in ("eu", "us"))
     grown = [*read, "1 5-6 eu: HINCRBY a 1 → 6", here]
@@ -443,11 +447,11 @@ def test_the_model_applies_an_increment_after_a_watch_exactly_once() -> None:
     assert not is_history_allowed("siblings", [*before, "2 5-6: INCRBY 1 → 7"], overlaps=False)
 
 
-def test_fallbacks_never_report_a_key_as_missing() -> None:
+def test_the_model_forbids_fallbacks_to_report_a_written_key_as_missing() -> None:
     assert not is_history_allowed("siblings", ["1 1-2: SET a → 'OK'", "2 3-4: GET → None"], overlaps=False)
 
 
-def test_a_bucket_conversion_keeps_one_of_the_siblings() -> None:
+def test_the_model_requires_a_bucket_conversion_to_keep_one_of_the_siblings() -> None:
     before = [
         "1 1-2: KV.GET @1 → []",
         "1 3-4: SET a → 'OK'",
@@ -458,7 +462,7 @@ def test_a_bucket_conversion_keeps_one_of_the_siblings() -> None:
     assert not is_history_allowed("siblings", [*before, "3 8-9: KV.GET → []"])
 
 
-def test_getex_sets_the_ttl_only_on_the_value_that_it_returns() -> None:
+def test_the_model_lets_getex_set_the_ttl_only_on_the_value_that_it_returns() -> None:
     def ends(put: str, reply: str) -> list[int]:
         raced = ["1 1-2: INCRBY 5 → 5", f"2 3-8: GETEX PX 1000 → '{reply}'", f"2 4-5: {put} → 'OK'"]
         return [end for end in (-1, 1005) if is_history_allowed("lww", [*raced, f"3 20-21: PEXPIRETIME → {end}"])]

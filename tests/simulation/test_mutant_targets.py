@@ -17,7 +17,7 @@ pytestmark = pytest.mark.sources
 
 @cache
 def attributes_in_use():
-    """Every name that follows a dot in the sources, apart from the planted bugs."""
+    """Return every attribute name that the source code uses, outside the planted bugs."""
     paths = [path for package in (quorate, quorate_testing) for path in Path(package.__file__).parent.rglob("*.py")]
     texts = [path.read_text(encoding="utf-8") for path in paths if path.parent.name != "mutants"]
     return {name for text in texts for name in re.findall(r"\.(\w+)", text)}

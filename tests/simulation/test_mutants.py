@@ -35,7 +35,7 @@ from quorate_testing.sim.runner.mutant_search import (
 pytestmark = pytest.mark.sources
 
 FIRST_SEED = 120_000
-"""The start of a measured range of seeds in which no rare bug takes long to find."""
+"""The first seed of each search. Measurements showed that even rare bugs are found soon after it."""
 SEEDS_BY_MUTANT = {
     "a-hedge-counts-twice": 120_022,
     "a-hint-is-removed-although-it-has-changed": 120_007,
@@ -172,7 +172,7 @@ def test_undoing_the_patch_of_an_inherited_method_leaves_no_override() -> None:
     assert "on_time" not in vars(ExtendedPut)
 
 
-def test_two_bugs_are_not_planted_at_once() -> None:
+def test_planting_a_second_bug_while_one_is_planted_is_refused() -> None:
     refused = pytest.raises(AssertionError, match="fsync-is-skipped is planted already")
     with planted("fsync-is-skipped"), refused, planted("read-stops-one-replica-early"):
         pass
@@ -180,7 +180,7 @@ def test_two_bugs_are_not_planted_at_once() -> None:
         pass
 
 
-def test_an_unknown_mutant_is_refused_with_the_names_of_all() -> None:
+def test_an_unknown_mutant_is_refused_with_a_list_of_the_valid_names() -> None:
     with pytest.raises(CallerError, match=r"no mutant 'fsync'.*fsync-is-skipped"), planted("fsync"):
         pass
 

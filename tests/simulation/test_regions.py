@@ -14,7 +14,7 @@ SEEDS = range(1, 9)
 
 
 @pytest.mark.parametrize("seed", tiers(SEEDS, extended=1))
-def test_seeds_with_regions_pass(seed: int) -> None:
+def test_simulations_with_several_regions_find_no_violation(seed: int) -> None:
     options = SimOptions(seconds=12, regions=2 + seed % 2)
     outcome = run(seed, options)
     assert outcome.violations == [], replay_command(seed, options)
@@ -22,7 +22,7 @@ def test_seeds_with_regions_pass(seed: int) -> None:
 
 
 @pytest.mark.slow
-def test_all_regions_are_restored_from_backups() -> None:
+def test_a_cluster_recovers_after_all_its_regions_are_restored_from_snapshots() -> None:
     """After the restore, every region lacks some data. The regions must not wait for each other forever."""
     options = SimOptions(seconds=12, regions=2, faults=(ALL_SET_BACK,))
     outcome = run(2, options)

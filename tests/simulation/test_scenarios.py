@@ -89,7 +89,7 @@ def test_a_wiped_coordinator_does_not_reuse_its_dots() -> None:
     assert story.cluster.observer.violations == []
 
 
-def test_both_sides_of_a_partition_are_merged_when_it_heals() -> None:
+def test_an_isolated_node_reads_the_writes_of_the_majority_after_the_partition_heals() -> None:
     """The majority side keeps serving. A write that only the isolated node stored is unknown, and may appear later."""
     story = ScriptedSimulation(nodes=3)
     story.put(2, b"k", b"before")
@@ -107,7 +107,7 @@ def test_both_sides_of_a_partition_are_merged_when_it_heals() -> None:
     assert [sibling.value for sibling in story.get(1, b"k", r=3).siblings] == [b"together"]
 
 
-def test_a_new_disk_serves_no_bucket_before_it_knows_its_properties() -> None:
+def test_a_wiped_node_refuses_writes_until_it_has_learned_the_bucket_properties() -> None:
     """Regression: a wiped, isolated node had lost a bucket's `strict` setting, and accepted a put as a fallback."""
     story = ScriptedSimulation(nodes=5)
     story.set_bucket(strict="true")
@@ -125,7 +125,7 @@ def test_a_new_disk_serves_no_bucket_before_it_knows_its_properties() -> None:
     assert isinstance(answers[0], PutResult)
 
 
-def test_a_fallback_keeps_complete_hints_if_its_sync_outlasts_the_put() -> None:
+def test_a_fallback_stores_complete_hints_even_if_the_put_times_out_before_its_sync_ends() -> None:
     """Regression: when a put ended before its sync did, the record that was sent afterwards and its hints
     were empty."""
     story = ScriptedSimulation(nodes=5, durability="fsync")
@@ -143,7 +143,7 @@ def test_a_fallback_keeps_complete_hints_if_its_sync_outlasts_the_put() -> None:
     assert story.copies(key, b"value") == 3
 
 
-def test_hints_are_delivered_after_a_restart_of_their_fallback_without_traffic() -> None:
+def test_a_restarted_fallback_delivers_its_hints_without_any_client_traffic() -> None:
     """This reproduces the fault of riak_core#154 and riak_kv#847."""
     story = ScriptedSimulation(nodes=5, durability="os")
     key = story.key_without_replica(4)
@@ -160,7 +160,7 @@ def test_hints_are_delivered_after_a_restart_of_their_fallback_without_traffic()
     assert story.cluster.stored(home, story.cluster.locate(BUCKET, key)) is not None
 
 
-def test_with_every_replica_gone_a_put_succeeds_and_its_context_stays_usable() -> None:
+def test_a_node_cut_off_from_all_replicas_accepts_two_puts_and_the_second_replaces_the_first() -> None:
     """W=1 needs any one node. A second put there builds on the first, with one actor and no repeated dot."""
     story = ScriptedSimulation(nodes=5, durability="os")
     key = story.key_without_replica(4)
@@ -177,7 +177,7 @@ def test_with_every_replica_gone_a_put_succeeds_and_its_context_stays_usable() -
     assert story.cluster.observer.violations == []
 
 
-def test_both_sides_of_a_partition_take_writes_and_keep_both() -> None:
+def test_both_sides_of_a_partition_accept_writes_that_become_siblings_when_it_heals() -> None:
     """In a partition of two and three nodes, W=2 is met through fallbacks. Concurrent updates then become siblings."""
     story = ScriptedSimulation(nodes=5, durability="os")
     left, right = (1, 2), (3, 4, 5)
@@ -277,7 +277,7 @@ def test_the_planted_bug_of_sending_a_put_before_storing_it_is_caught() -> None:
         assert "dot" not in dots_reused_after_kill_during_put()
 
 
-def test_bucket_properties_survive_a_loss_of_power_in_either_mode() -> None:
+def test_bucket_properties_survive_a_power_loss_in_either_durability_mode() -> None:
     """With durability `os`, a machine once lost its unsynced META space, and then treated a strict bucket as sloppy."""
     for durability in ("os", "fsync"):
         story = ScriptedSimulation(nodes=5, durability=durability)

@@ -44,7 +44,7 @@ def test_simulations_with_other_cluster_sizes_pass(nodes: int, seed: int) -> Non
 
 
 @pytest.mark.parametrize("seed", tiers(range(3), extended=1))
-def test_a_simulation_without_faults_fails_no_request(seed: int) -> None:
+def test_no_request_fails_in_a_simulation_without_faults(seed: int) -> None:
     outcome = run(seed, SimOptions(seconds=10, clients=5, faults=()))
     assert outcome.violations == []
     assert set(outcome.operations) <= {"get ok", "list ok", "put ok", "put repeated", "lifetime ok"}
@@ -81,7 +81,7 @@ def test_the_seeds_cover_every_kind_of_fault_and_outcome() -> None:
     assert operations["put ok"] > 1_000, "the clients got something done"
 
 
-def test_different_seeds_choose_different_clusters_and_clients() -> None:
+def test_different_seeds_choose_different_cluster_layouts_and_client_counts() -> None:
     choices = [choose(Streams(seed), SimOptions()) for seed in range(100)]
     assert {choice.layout.partitions for choice in choices} == {*PARTITION_COUNTS}
     assert {choice.layout.members_on_host for choice in choices} == {1, 2}

@@ -21,11 +21,11 @@ from tests.simulation.tiers import tiers
 
 MEASURED_PUTS = 800
 SPACING_MS = 40.0
-"""Longer than nearly every frame's delay, so no frame queues behind another."""
+"""The time between two puts. It exceeds nearly every frame's delay, so no frame queues behind another."""
 OBSERVED_PAIRS = 400
 """Number of put-and-read pairs for each measured delay."""
 TOLERANCE = 0.075
-"""Three standard deviations of an observed share, at the share of 0.5 where the variance is highest."""
+"""The allowed error of an observed share: three standard deviations for a share of 0.5, which varies the most."""
 UNDERESTIMATE_TOLERANCE = 0.05
 """Extra tolerance for estimates that are too low. The baseline delay in `net.age` rises by a thousandth of the elapsed
 time, which is about half a millisecond on these slow, idle links."""
@@ -115,7 +115,7 @@ def test_reads_with_r_1_see_a_put_as_often_as_predicted(alike: SlowLinkSimulatio
 @pytest.mark.parametrize("after_ms", [0.0, 5.0])
 @pytest.mark.parametrize(("r", "w"), [(1, 2), (2, 1)])
 @pytest.mark.slow
-def test_the_prediction_holds_for_larger_quorums_that_do_not_overlap(
+def test_the_staleness_prediction_holds_for_larger_quorums_that_do_not_overlap(
     alike: SlowLinkSimulation, r: int, w: int, after_ms: float
 ) -> None:
     told, seen = alike.predicted(r, w, after_ms), alike.observed(r, w, after_ms)
@@ -131,7 +131,7 @@ def test_overlapping_quorums_never_give_a_stale_read(alike: SlowLinkSimulation, 
 
 
 @pytest.mark.slow
-def test_a_link_that_is_slow_in_one_direction_raises_the_tail_of_the_staleness_estimate() -> None:
+def test_the_staleness_prediction_holds_when_a_link_is_slow_in_only_one_direction() -> None:
     """The link from node 1 to node 3 is ten times as slow as the way back. The age of replies reveals the direction."""
     cluster = SlowLinkSimulation({**same_delay_on_every_link(0.5, 1.0), (1, 3): (0.5, 10.0)})
     for after_ms in (2.0, 10.0):

@@ -71,7 +71,9 @@ def _ask(simulation: TransactionSimulation, number: int, dialogue: Dialogue[Answ
 
 @pytest.mark.parametrize("power", [False, True], ids=["killed", "without power"])
 @pytest.mark.slow
-def test_a_dead_coordinators_keys_are_consistent_and_usable_within_two_seconds(power: bool) -> None:
+def test_keys_are_consistent_and_usable_within_two_seconds_after_their_transaction_coordinator_dies(
+    power: bool,
+) -> None:
     options = SimOptions(workload="transactions", faults=(), nodes=5, regions=1, durability="fsync")
     simulation, keys, steps = TransactionSimulation(1, options), spread_keys("counter", 3), Counter[str]()
     cluster, table = simulation.cluster, simulation.load.table

@@ -65,7 +65,7 @@ class KeyHistory:
         return [violation.message.removeprefix(f"{self.key!r} ") for violation in found]
 
 
-def test_increments_count_once_and_unknown_ones_at_most_once() -> None:
+def test_the_checker_requires_acknowledged_increments_to_count_once_and_unknown_ones_at_most_once() -> None:
     one = Change(ADD, COUNTER, 1)
     assert KeyHistory(COUNTER).has(one, 1, 2).has(one, 3, None).violations() == []
     assert KeyHistory(COUNTER).has(one, 1, 2).has(one, 3, None, stored=False).violations() == []
@@ -86,7 +86,7 @@ def test_the_checker_requires_added_members_to_stay_and_removed_ones_not_to_retu
     assert concurrent.has(add, 5, 6, stored=False).violations() == ["lacks b'sm1', in the end"]
 
 
-def test_fields_have_the_value_that_was_written_last() -> None:
+def test_the_checker_requires_a_hash_field_to_have_the_value_that_was_written_last() -> None:
     first, second = Change(ASSIGN, HASH + b"m1", b"1"), Change(ASSIGN, HASH + b"m1", b"2")
     assert KeyHistory(HASH).has(first, 1, 2).has(second, 3, 4).violations() == []
     late = KeyHistory(HASH).has(first, 1, 2).has(second, 3, 4, stored=False)
@@ -95,7 +95,7 @@ def test_fields_have_the_value_that_was_written_last() -> None:
     assert late.violations() == ["has b'1' in b'hm1', which was never written, in the end"]
 
 
-def test_reads_are_checked_until_a_data_loss_that_the_guarantees_allow() -> None:
+def test_the_checker_reports_a_stale_counter_read_unless_it_is_sloppy_or_follows_a_permitted_data_loss() -> None:
     past = KeyHistory(COUNTER).has(Change(ADD, COUNTER, 1), 1, 2)
     past.elements.reads.append(ElementReadEntry(past.key, 3, 4, 0, {}, {}))
     assert past.violations() == ["has 0 increments of client 0, and there were 1 to 1, read from 3 to 4 µs"]

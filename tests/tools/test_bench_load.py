@@ -36,7 +36,7 @@ def run(bucket: FakeBucket, phases: list[str], load: Load = LOAD) -> list[Any]:
     return asyncio.run(bench())
 
 
-def test_every_key_is_written_before_any_is_read() -> None:
+def test_bench_writes_every_key_before_it_reads_any() -> None:
     bucket = FakeBucket()
     put, get = run(bucket, ["put", "get"])
     assert bucket.calls > 50
@@ -46,7 +46,7 @@ def test_every_key_is_written_before_any_is_read() -> None:
     assert put["p50_ms"] <= put["p99_ms"] <= put["p999_ms"]
 
 
-def test_failures_are_counted_by_kind() -> None:
+def test_bench_counts_failed_operations_by_their_kind_of_error() -> None:
     bucket = FakeBucket()
 
     async def bench() -> Any:
@@ -117,7 +117,7 @@ def test_an_open_loop_does_not_spin_between_arrivals() -> None:
     assert min(waits_s) >= ARRIVAL_TICK_S
 
 
-def test_arrivals_beyond_the_in_flight_limit_fail_and_use_no_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_open_loop_counts_operations_beyond_the_in_flight_limit_as_not_sent(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate_testing.bench.arrivals.IN_FLIGHT_MAX", 10)
     recorded = PhaseRecorder("put")
     release = asyncio.Event()
@@ -169,7 +169,7 @@ def test_verifying_load_processes_use_separate_keys() -> None:
     assert set(bucket.versions) == {b"user%012d" % number for number in range(1, 50, 3)}
 
 
-def test_a_lost_put_is_reported_as_a_stale_read_and_a_lost_key() -> None:
+def test_a_checked_load_reports_a_lost_put_as_a_stale_read_and_a_lost_key() -> None:
     class Forgetful(FakeBucket):
         async def get(self, key: bytes) -> Any:
             got = await super().get(key)

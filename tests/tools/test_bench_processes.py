@@ -47,7 +47,7 @@ def test_a_load_process_exits_quietly_if_its_parent_died_with_unread_messages(
 
 @pytest.mark.parametrize("last_words", [b"", b"\0\0\0\xffa message of 255 bytes that breaks off"])
 @pytest.mark.parametrize("unread", [True, False])
-def test_a_process_that_died_is_reported(last_words: bytes, unread: bool) -> None:
+def test_receiving_from_a_load_process_that_died_raises_process_lost(last_words: bytes, unread: bool) -> None:
     ours, theirs = Pipe()
     if unread:
         ours.send("put")
@@ -59,7 +59,7 @@ def test_a_process_that_died_is_reported(last_words: bytes, unread: bool) -> Non
         receive(ours)
 
 
-def test_the_error_that_ended_the_processes_is_reported(nowhere: Cluster) -> None:
+def test_bench_reports_the_error_that_ended_its_load_processes_instead_of_their_exit(nowhere: Cluster) -> None:
     with pytest.raises(QuorateError, match=nowhere.node) as raised:
         run_phases(nowhere, LOAD, 2, PhasesAwaitingExit(["put"]), print)
     assert not isinstance(raised.value, ProcessLost)

@@ -121,7 +121,7 @@ def test_two_result_files_can_be_compared(bench: Bench, capfd: pytest.CaptureFix
 
 
 @pytest.mark.extended  # Importing matplotlib takes seconds.
-def test_runs_are_plotted(bench: Bench) -> None:
+def test_bench_plot_draws_result_files_as_svg_and_png(bench: Bench) -> None:
     pytest.importorskip("matplotlib")
     bench("--workload", "get,put", "--output", "a.json", *SHORT_RUN_ARGUMENTS)
     assert bench("plot", "a.json", "--output", "a.svg") == [{"output": "a.svg"}]

@@ -40,7 +40,9 @@ def record_outcomes(outcomes: list[Any], process: int | None = None) -> PhaseRec
 
 @given(OUTCOMES)
 @settings(max_examples=25)
-def test_the_figures_of_several_processes_combine_like_those_of_one(outcomes: list[Any]) -> None:
+def test_the_combined_figures_of_several_processes_equal_those_of_one_process_with_the_same_operations(
+    outcomes: list[Any],
+) -> None:
     one = record_outcomes(outcomes)
     first, *others = [pickle.loads(pickle.dumps(record_outcomes(outcomes, process))) for process in range(3)]
     for other in others:
@@ -83,7 +85,7 @@ def test_each_kind_of_operation_has_its_own_figures() -> None:
 
 @given(st.lists(st.floats(1e-6, 100), min_size=1, max_size=200))
 @settings(max_examples=50, deadline=None)
-def test_percentiles_equal_those_of_the_sorted_list(seconds: list[float]) -> None:
+def test_latency_percentiles_equal_those_computed_from_a_sorted_list(seconds: list[float]) -> None:
     """Percentiles are accurate to a microsecond, or to a thousandth of their value."""
     found = PhaseRecorder("get")
     for each in seconds:
@@ -96,5 +98,5 @@ def test_percentiles_equal_those_of_the_sorted_list(seconds: list[float]) -> Non
         assert counted == pytest.approx(exact_ms, rel=1e-3, abs=1e-3)
 
 
-def test_an_empty_recording_has_no_latency() -> None:
+def test_the_percentiles_of_a_phase_without_operations_are_zero() -> None:
     assert percentiles_ms(Counter(), (50, 99)) == [0, 0]

@@ -151,7 +151,9 @@ def test_two_concurrent_builds_compile_once(checkout: Checkout) -> None:
     assert last_line(first) == last_line(second) == "The hot modules are compiled."
 
 
-def test_a_source_that_changes_during_the_build_runs_in_its_new_form(checkout: Checkout) -> None:
+def test_a_source_that_changes_during_the_build_runs_as_python_instead_of_from_the_outdated_build(
+    checkout: Checkout,
+) -> None:
     process = checkout.compile()
     checkout.wait_begun()
     (checkout.package.path / "one.py").write_text("# changed\n")
@@ -177,7 +179,7 @@ def test_ctrl_c_leaves_the_background_compiler_running_and_says_so(checkout: Che
     assert checkout.run()[1] == "Running the compiled modules.\n"
 
 
-def test_the_suggested_command_stops_the_compiler_of_an_earlier_run(checkout: Checkout) -> None:
+def test_the_command_that_make_run_suggests_stops_the_background_compiler(checkout: Checkout) -> None:
     process, _ = checkout.run()
     checkout.wait_begun()
     report = press_ctrl_c(process)
@@ -198,7 +200,7 @@ def test_make_run_reports_a_compiler_that_has_exited(checkout: Checkout, order: 
     assert process.returncode == signal.SIGTERM, "the cluster has received the signal"
 
 
-def test_a_failing_background_build_is_not_retried(checkout: Checkout) -> None:
+def test_make_run_does_not_retry_a_build_that_has_failed(checkout: Checkout) -> None:
     process = checkout.compile()
     checkout.wait_begun()
     checkout.go_on.write_text("fail")

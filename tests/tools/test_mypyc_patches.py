@@ -51,7 +51,7 @@ def test_unexpected_c_code_stops_the_compilation(build, patch):
         patch(build, file)
 
 
-def test_a_missing_option_of_mypy_stops_the_compilation(build, monkeypatch):
+def test_the_compilation_stops_if_mypy_lacks_an_option_that_the_patches_need(build, monkeypatch):
     monkeypatch.setitem(sys.modules, "mypy.options", SimpleNamespace(PER_MODULE_OPTIONS=set(), Options=object))
     monkeypatch.setitem(sys.modules, "mypyc.build", SimpleNamespace(mypycify=None))
     with pytest.raises(SystemExit, match="no longer applies"):

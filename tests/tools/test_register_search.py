@@ -1,4 +1,4 @@
-"""The search on histories with compare-and-set that are known to be good or bad, and its bound."""
+"""The linearizability search judges known histories with compare-and-set correctly, and respects its bound."""
 
 from __future__ import annotations
 

@@ -65,7 +65,7 @@ class TestRegistersFromHistory:
         assert self.reads(get(30, {A: 2, B: 1})) == [3], "the delete stands"
         assert self.reads(get(30, {A: 1, B: 1})) == [2], "it has expired"
 
-    def test_an_event_that_no_write_explains_leaves_the_key_undecided(self) -> None:
+    def test_a_read_of_a_value_that_no_write_explains_leaves_linearizability_undecided(self) -> None:
         read = get(30, {A: 1}, FIRST_SIBLING)
         assert self.reads(read, writes=(put(2, 10),)) == [UNKNOWN_EVENT_VALUE]
         assert self.measured(read, writes=[put(2, 10)]) == {LINEARIZABLE: 0, NOT_LINEARIZABLE: 0, UNDECIDED: 1}
@@ -84,13 +84,15 @@ class TestRegistersFromHistory:
         assert "must come and go" in found.first_bad.explanation
         assert found.operations == 3
 
-    def test_reads_without_a_majority_and_sloppy_reads_are_left_out(self) -> None:
+    def test_the_linearizability_check_ignores_minority_reads_and_sloppy_reads(self) -> None:
         sloppy = get(30, {A: 1}, FIRST_SIBLING)
         sloppy.strict = False
         assert self.reads(get(30, {A: 1}, FIRST_SIBLING, r=1), sloppy) == []
 
     @pytest.mark.parametrize(("w", "acked"), [(1, True), (2, False)])
-    def test_a_write_without_a_majority_may_take_effect_at_any_time(self, w: int, acked: bool) -> None:
+    def test_the_linearizability_check_lets_a_write_without_a_majority_take_effect_at_any_time(
+        self, w: int, acked: bool
+    ) -> None:
         writes = [put(1, 0), put(2, 10, w=w, acked=acked)]
         late = (get(30, {A: 1}, FIRST_SIBLING), get(40, {A: 1, B: 1}, SECOND_SIBLING))
         assert self.measured(*late, writes=writes)[LINEARIZABLE] == 1
@@ -98,19 +100,19 @@ class TestRegistersFromHistory:
         new_and_old = (get(30, {A: 1, B: 1}, SECOND_SIBLING), get(40, {A: 1}, FIRST_SIBLING))
         assert self.measured(*new_and_old, writes=writes)[NOT_LINEARIZABLE] == 1
 
-    def test_a_write_completes_with_its_first_acknowledgement(self) -> None:
+    def test_the_linearizability_check_ends_a_write_at_its_first_acknowledgement(self) -> None:
         operations = registers_of(History([put(1, 10)], []), [KEY], observer_of(*STORED_RECORDS), QUORUM)[KEY]
         assert [(one.kind, one.invoked_us, one.completed_us, one.outcome) for one in operations] == [
             (WRITE, 10, 13, OK)
         ]
 
-    def test_a_write_that_was_not_done_is_left_out(self) -> None:
+    def test_the_linearizability_check_ignores_a_failed_write(self) -> None:
         failed = put(1, 10, acked=False)
         failed.attempts_unknown = 0
         assert failed.outcome == FAILED
         assert registers_of(History([failed], []), [KEY], observer_of(), QUORUM)[KEY] == []
 
-    def test_unlisted_and_collected_keys_are_not_checked_as_registers(self) -> None:
+    def test_the_linearizability_check_skips_collected_keys_and_keys_that_it_was_not_given(self) -> None:
         history = History([put(1, 0)], [get(30, {A: 1}, FIRST_SIBLING)])
         tombstones = CollectedTombstones(
             horizon_ms=int, now_us=int, replicas=lambda key: (), known=lambda member, key: None
@@ -259,7 +261,7 @@ class TestMetadata:
         story.log.newest(None, {TTL_REGISTER: "1"}, 45)
         assert story.checks == [Check.METADATA]
 
-    def test_registers_are_counted_by_verdict(self) -> None:
+    def test_the_metadata_check_counts_its_registers_by_verdict(self) -> None:
         story = (
             LogBuilder()
             .set("1", 0)
@@ -272,13 +274,13 @@ class TestMetadata:
         assert findings.operations == 4
         assert "'the plan under way'" in findings.violations[0].message
 
-    def test_a_search_that_gives_up_is_counted_and_reports_no_violation(self) -> None:
+    def test_the_metadata_check_counts_a_search_that_gives_up_as_undecided_and_not_as_a_violation(self) -> None:
         story = LogBuilder().commit("p", 0).ran("p", 5, 50)
         findings = check_metadata(story.log, QUIET_US, states_max=0)
         assert findings.counts[UNDECIDED] == 1
         assert findings.violations == []
 
-    def test_an_operators_reply_is_classified_as_ok_failed_or_unknown(self) -> None:
+    def test_the_reply_to_an_operator_is_classified_as_ok_failed_or_unknown(self) -> None:
         assert [outcome_of(reply) for reply in (DONE, NOT_DONE, UNKNOWN_OUTCOME)] == [OK, FAILED, UNKNOWN]
         assert outcome_of(Failure("caller", "another plan is under way")) == FAILED
 
@@ -292,8 +294,8 @@ class TestMetadata:
             log.record_reply(number, DONE, 9)
 
 
-def test_a_command_that_was_sent_twice_may_have_been_applied_by_either_attempt() -> None:
-    """Both attempts succeed, because the second finds its change already made."""
+def test_the_metadata_check_lets_a_retried_command_take_effect_even_if_its_retry_was_refused() -> None:
+    """The retry is refused, because the first attempt has already started the plan."""
     log = OperatorLog()
     first = log.record_request(PLAN_REGISTER, "plan", 10, by="n1")
     log.record_retry(first)

@@ -1,4 +1,4 @@
-"""The zone algorithm on histories that are known to be good or bad. In the diagrams, time runs to the right."""
+"""The zone algorithm accepts known linearizable histories, and rejects and explains the others."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_the_zone_checker_rejects_a_non_linearizable_history_and_names_the_offen
     assert check_zones(history[::-1]).verdict == NOT_LINEARIZABLE
 
 
-def test_the_explanation_names_the_two_values_and_their_times() -> None:
+def test_the_zone_checker_explains_a_violation_by_its_two_values_and_their_times() -> None:
     history = [write("old", 0, 1), write("new", 2, 3), read("old", 4, 5)]
     assert check_zones(history).explanation == (
         "'new' must come and go while the other is there: 'new' is in write('new') from 2 to 3 µs;"

@@ -23,7 +23,7 @@ OPTIONS = SimOptions(seconds=2, nodes=3, clients=2)
 LIMIT_S = 60.0
 
 
-def test_results_come_in_the_order_of_the_tasks() -> None:
+def test_workers_yield_results_in_the_order_of_the_tasks() -> None:
     with Workers(work, 2, limit_s=LIMIT_S) as workers:
         results = list(workers.results(range(20, 40)))
         assert [result[0] for result in results if not isinstance(result, WorkerLost)] == list(range(20, 40))
@@ -39,14 +39,14 @@ def test_a_process_that_dies_fails_only_its_own_task() -> None:
     assert "exited with code 3" in str(results[1]) and "exited with code 1" in str(results[3])
 
 
-def test_an_endless_task_is_stopped() -> None:
+def test_a_task_that_exceeds_its_time_limit_fails_and_the_next_task_still_runs() -> None:
     with Workers(work, 1, limit_s=10.0) as workers:  # The limit includes the start of a process.
         first, second = workers.results([99, 1])
     assert isinstance(first, WorkerLost) and "time limit of 10 s" in str(first)
     assert not isinstance(second, WorkerLost)
 
 
-def test_processes_that_never_start_end_the_batch() -> None:
+def test_the_pool_gives_up_after_too_many_workers_in_a_row_have_died() -> None:
     with Workers(work, 1, limit_s=LIMIT_S) as workers, pytest.raises(WorkerLost, match="in a row have died"):
         for number, result in enumerate(workers.results([13] * 100)):
             assert isinstance(result, WorkerLost) and number < LOST_IN_A_ROW_MAX
@@ -67,7 +67,7 @@ def test_workers_fetch_tasks_lazily_and_a_new_call_drops_the_old_ones() -> None:
         assert [result[0] for result in again] == [1, 2, 3]
 
 
-def test_closing_stops_processes_during_a_task() -> None:
+def test_closing_the_pool_stops_workers_that_are_running_a_task() -> None:
     before = set(multiprocessing.active_children())
     with closing(Workers(work, 2, limit_s=LIMIT_S)) as workers:
         assert next(workers.results([1, 99])) is not None
@@ -88,7 +88,7 @@ def test_the_hash_seed_applies_only_to_the_worker_processes(monkeypatch: pytest.
     assert os.environ["PYTHONHASHSEED"] == "77"
 
 
-def test_workers_give_the_same_outcomes_in_the_order_of_the_seeds() -> None:
+def test_a_parallel_batch_gives_the_same_outcomes_in_the_same_order_as_a_serial_one() -> None:
     assert list(run_batch(range(4), OPTIONS, jobs=2)) == list(run_batch(range(4), OPTIONS, jobs=1))
 
 
@@ -115,7 +115,7 @@ def test_two_runs_that_differ_are_compared_event_by_event(monkeypatch: pytest.Mo
     assert difference.where == "event 2 is «after 1» and «after 4242»"
 
 
-def test_the_events_of_a_run_end_in_its_trace_hash() -> None:
+def test_the_last_event_of_a_run_has_the_trace_hash_of_the_whole_run() -> None:
     events = module.events_of((3, OPTIONS))
     outcome = run(3, OPTIONS)
     assert len(events) == outcome.events and events[-1][0] == outcome.trace_hash

@@ -70,7 +70,7 @@ class TestNoLoss:
         writes = [write(b"one", acked={A: 1}), write(b"two", number=1, unknown=True, context={A: 1})]
         assert check_no_loss(writes, SECOND_RECORD, observer_of(FIRST_RECORD, SECOND_RECORD), False) == []
 
-    def test_a_write_that_failed_replaces_nothing(self) -> None:
+    def test_a_value_is_reported_as_lost_if_only_a_failed_write_replaced_it(self) -> None:
         writes = [write(b"one", acked={A: 1}), write(b"two", number=1, context={A: 1})]
         assert failed_checks(check_no_loss(writes, SECOND_RECORD, observer_of(FIRST_RECORD, SECOND_RECORD), False)) == [
             Check.LOST_WRITE
@@ -83,7 +83,7 @@ class TestNoLoss:
             Check.LOST_WRITE
         ]
 
-    def test_a_put_without_a_context_replaces_the_values_that_its_coordinator_held(self) -> None:
+    def test_a_put_without_a_context_excuses_the_loss_of_only_the_values_that_its_coordinator_held(self) -> None:
         writes = [write(b"one", acked={A: 1}), write(b"two", number=1, acked={A: 2}, context=None)]
         assert check_no_loss(writes, SECOND_RECORD, observer_of(FIRST_RECORD, SECOND_RECORD), False) == []
         blind = observer_of(record({A: 1, B: 1}, sibling(A, 1, b"one"), sibling(B, 1, b"two")))
@@ -185,7 +185,7 @@ class TestQuorumReads:
         assert self.judge(self.read(20, {B: 1})) == [Check.STALE_READ]
         assert self.judge(self.read(20, {}, r=1), w=3) == [Check.STALE_READ]
 
-    def test_a_read_that_need_not_include_the_write_passes(self) -> None:
+    def test_a_read_may_miss_a_concurrent_write_or_one_whose_quorum_it_does_not_overlap(self) -> None:
         assert self.judge(self.read(12, {})) == [], "it began before the acknowledgement"
         assert self.judge(self.read(15, {})) == [], "or at the same moment"
         assert self.judge(self.read(20, {}, r=1)) == [], "R+W is not above N"
@@ -217,7 +217,7 @@ class TestNotFound:
         history = History([entry], [ReadEntry(KEY, r, 30, 35, clock or {}, [], strict=False)], **losses)
         return failed_checks(check_not_found(history, observer_of(FIRST_RECORD).acked_dots, 3, 2))
 
-    def test_not_found_is_reported_only_if_the_read_quorum_must_overlap_the_write(self) -> None:
+    def test_an_empty_read_is_a_violation_only_if_its_quorum_must_overlap_the_write(self) -> None:
         assert self.judge(write_replicas=2, r=2) == self.judge(write_replicas=3, r=1) == [Check.NOT_FOUND]
         assert (
             self.judge(write_replicas=1, r=2)
@@ -272,7 +272,7 @@ class TestObserver:
     def test_a_record_that_breaks_its_invariants_is_reported(self) -> None:
         assert failed_checks(observer_of(record({}, sibling(A, 1, b"one"))).violations) == ["record"]
 
-    def test_the_dots_of_a_write_are_found_by_value_and_by_operation(self) -> None:
+    def test_the_observer_finds_the_dots_of_a_write_by_its_value_or_its_operation_id(self) -> None:
         twice = record({A: 1, B: 2}, sibling(A, 1, b"one", operation=4), sibling(B, 2, b"one", operation=4))
         observer = observer_of(FIRST_RECORD, twice)
         assert observer.dots_of(write(b"one")) == [(A, 1)]
@@ -280,7 +280,7 @@ class TestObserver:
         assert observer.dots_of(write(b"one", operation=4)) == [(A, 1), (B, 2)]
         assert observer.acked_dots(write(b"one", operation=4), {B: 2}) == [(B, 2)]
 
-    def test_the_observer_takes_a_coordinators_clock_only_from_the_coordinators_disk(self) -> None:
+    def test_the_observer_learns_what_a_coordinator_had_seen_only_from_the_disk_of_that_coordinator(self) -> None:
         assert observer_of(FIRST_RECORD, SECOND_RECORD).seen_clock(KEY, (A, 2)) == {A: 1}
         assert observer_of(FIRST_RECORD, SECOND_RECORD, member=2).seen_clock(KEY, (A, 2)) == {}
 
@@ -291,7 +291,7 @@ class TestObserver:
         assert observer.acked_clocks() == {KEY: {A: 2}}
 
 
-def test_sloppy_writes_and_reads_are_not_checked_against_quorums() -> None:
+def test_the_stale_read_check_ignores_sloppy_writes_and_sloppy_reads() -> None:
     for strict_write, strict_read, expected in ((True, True, [Check.STALE_READ]), (False, True, []), (True, False, [])):
         history = History(
             writes=[write(b"one", acked={A: 1}, strict=strict_write)],
@@ -346,7 +346,7 @@ def test_an_unsynced_write_is_not_a_durable_copy() -> None:
     assert lab.copies.count(KEY, (A, 1), strict=False) == 1
 
 
-def test_the_simulator_may_wipe_a_disk_only_if_a_hint_for_another_node_holds_its_data() -> None:
+def test_a_hint_lets_the_simulator_wipe_a_disk_only_if_the_hint_is_for_another_node() -> None:
     lab = Disks(synced=False)
     lab.store(2, FIRST_RECORD)
     assert not lab.may_lose(2)

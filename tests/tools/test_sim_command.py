@@ -45,7 +45,7 @@ def test_one_run_prints_its_verdict_and_its_hash() -> None:
 
 
 @pytest.mark.extended
-def test_json_has_a_line_for_each_run_and_one_for_the_total() -> None:
+def test_json_output_has_a_line_for_each_run_and_one_for_the_totals() -> None:
     result = invoke("--seed", "5", "--runs", "3", "--jobs", "1", "--json", *QUICK_RUN_ARGUMENTS)
     lines = [json.loads(line) for line in result.stdout.splitlines()]
     assert [line["seed"] for line in lines[:3]] == [5, 6, 7]
@@ -152,7 +152,7 @@ def test_the_smallest_failing_run_is_shown_with_its_command() -> None:
 
 
 @pytest.mark.extended
-def test_the_report_is_one_json_document(tmp_path: Path) -> None:
+def test_the_report_option_writes_the_summary_as_one_json_document(tmp_path: Path) -> None:
     report = tmp_path / "build" / "sim.json"
     result = invoke("--seed", "5", "--runs", "3", "--jobs", "1", "--report", str(report), *QUICK_RUN_ARGUMENTS)
     assert result.return_value == 0 and "cluster-hours" in result.output
@@ -175,7 +175,7 @@ def test_runs_with_too_little_activity_are_flagged(monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.extended
-def test_two_runs_of_a_seed_that_differ_are_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sim_twice_fails_if_the_two_runs_of_a_seed_differ(monkeypatch: pytest.MonkeyPatch) -> None:
     def twice(seeds: range, options: SimOptions, jobs: int) -> Iterator[tuple[Outcome, Difference | None]]:
         for seed in seeds:
             yield run(seed, OPTIONS), Difference(seed, "1" * 32, "2" * 32, "event 7 is …") if seed == 5 else None
@@ -239,6 +239,6 @@ def test_bad_input_is_a_usage_error_that_says_why(arguments: list[str], message:
 
 
 @pytest.mark.extended
-def test_faults_none_injects_no_faults() -> None:
+def test_an_empty_list_of_fault_kinds_injects_no_faults() -> None:
     assert run(1, SimOptions(seconds=2, faults=())).faults == {"heal": 1}
     assert len(KINDS) == len(set(KINDS))

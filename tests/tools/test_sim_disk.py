@@ -70,7 +70,7 @@ def test_a_power_loss_can_drop_any_number_of_unsynced_writes() -> None:
     assert lengths == {0, 1, 2, 3}
 
 
-def test_the_disk_reports_each_kind_of_shutdown() -> None:
+def test_opening_the_disk_reports_how_its_last_process_ended_and_whether_writes_may_be_lost() -> None:
     lab = SimulatedEngines()
     engine = lab.open()
     assert engine.report == OpenReport(fresh=True, clean=True, may_have_lost_writes=False)
@@ -109,7 +109,7 @@ def test_a_sync_covers_what_was_written_before_it_and_nothing_later() -> None:
     assert (lab.disk.synced_value(b"a"), lab.disk.synced_value(b"b")) == (b"1", None)
 
 
-def test_the_sync_of_a_dead_process_is_never_reported() -> None:
+def test_a_sync_never_completes_if_its_process_dies_first() -> None:
     lab = SimulatedEngines()
     engine = lab.open()
     engine.write([(Space.DATA, b"a", b"1")])

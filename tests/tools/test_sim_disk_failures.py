@@ -190,7 +190,7 @@ def test_no_store_is_opened_on_a_disk_that_fails() -> None:
     assert machine.up
 
 
-def test_the_check_catches_a_node_that_does_not_report_its_failed_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_fence_check_catches_a_node_that_does_not_report_its_failed_disk(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Node, "on_disk_failed", lambda self, error: None)
     bench = QuietSimulation()
     machine = bench.cluster.machines[1]
@@ -201,7 +201,7 @@ def test_the_check_catches_a_node_that_does_not_report_its_failed_disk(monkeypat
 
 
 @pytest.mark.sources
-def test_the_check_catches_an_acknowledgement_after_a_disk_failure(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_fence_check_catches_an_acknowledgement_after_a_disk_failure(monkeypatch: pytest.MonkeyPatch) -> None:
     """The planted bug is a commit queue that treats a failed sync as successful."""
     fail = CommitQueue._fail
 
@@ -218,7 +218,7 @@ def test_the_check_catches_an_acknowledgement_after_a_disk_failure(monkeypatch: 
 
 
 @pytest.mark.slow
-def test_injected_disk_faults_occur_are_detected_and_end() -> None:
+def test_simulations_inject_every_disk_fault_fence_the_affected_nodes_and_repair_the_disks() -> None:
     options = SimOptions(nodes=5, seconds=20, faults=(DISK_FULL, DISK_ERROR, READ_ONLY))
     happened: dict[str, int] = {}
     fenced = 0

@@ -64,7 +64,7 @@ def test_skipping_some_faults_does_not_change_the_name_or_kind_of_the_others(see
 
 
 @pytest.mark.slow
-def test_operator_actions_and_long_absences_can_be_left_out_too() -> None:
+def test_operator_actions_and_long_absences_can_be_skipped_by_name_like_other_faults() -> None:
     for kind, letter in ((MEMBERSHIP, "m"), (DAYS, "d")):
         outcome, _ = faults_of(5, options_for((kind,), seconds=25))
         assert outcome.occurred and outcome.occurred[0].startswith(letter)
@@ -74,7 +74,7 @@ def test_operator_actions_and_long_absences_can_be_left_out_too() -> None:
 
 
 @pytest.mark.extended
-def test_a_skipped_fault_is_not_counted_as_injected() -> None:
+def test_a_fault_that_is_withheld_to_protect_the_last_copy_is_not_counted_as_injected() -> None:
     """A single node holds the only copy, so its disk is never wiped."""
     outcome = run(2, SimOptions(nodes=1, seconds=12, faults=("wipe",)))
     assert outcome.faults["wipe withheld"] >= 1 and outcome.occurred == []

@@ -62,7 +62,7 @@ def test_callbacks_of_a_dead_process_never_run() -> None:
     assert ran == ["before"]
 
 
-def test_a_paused_process_catches_up_in_order() -> None:
+def test_a_paused_process_runs_its_overdue_callbacks_in_order_when_it_resumes() -> None:
     loop = VirtualLoop()
     process = Process(loop)
     ran: list[tuple[str, int]] = []

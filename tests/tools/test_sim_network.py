@@ -111,7 +111,7 @@ def test_members_connect_to_each_other_and_not_to_themselves() -> None:
         assert not lab.transports[number].connected(number)
 
 
-def test_messages_of_one_turn_arrive_in_one_frame_and_in_order() -> None:
+def test_messages_sent_in_one_loop_iteration_arrive_in_one_frame_and_in_order() -> None:
     lab = NetworkFixture()
     for number in range(5):
         assert lab.send(1, 2, number)
@@ -174,7 +174,7 @@ def test_nothing_is_sent_without_a_connection() -> None:
     assert not lab.send(1, 2, 7)
 
 
-def test_a_killed_process_resets_its_peers_and_its_next_incarnation_gets_new_connections() -> None:
+def test_killing_a_process_resets_its_connections_and_its_successor_gets_none_of_its_frames() -> None:
     lab = NetworkFixture()
     lab.send(1, 2, 1)
     lab.die(2)
@@ -187,7 +187,7 @@ def test_a_killed_process_resets_its_peers_and_its_next_incarnation_gets_new_con
     assert heir.received_ids == [], "a frame to the former incarnation does not reach the next one"
 
 
-def test_a_lost_machine_is_noticed_after_silence() -> None:
+def test_peers_notice_a_lost_machine_only_after_the_silence_timeout() -> None:
     lab = NetworkFixture()
     lab.die(2, silently=True)
     lab.run(PEER_SILENCE_TIMEOUT_MS - 10)
@@ -306,7 +306,7 @@ def test_an_unknown_node_number_cannot_connect_unless_it_is_a_new_member() -> No
     assert "removed" not in lab.listeners[2].links
 
 
-def test_a_removed_member_loses_its_connection_and_gets_the_reason() -> None:
+def test_a_removed_member_is_disconnected_and_notified_of_its_removal() -> None:
     lab = NetworkFixture(nodes=3)
     with_members(lab, 1, (1, 3), removed=2)
     lab.run(2_000)

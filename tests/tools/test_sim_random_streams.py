@@ -28,7 +28,7 @@ def test_draws_of_one_stream_do_not_disturb_another() -> None:
     assert mixed == undisturbed
 
 
-def test_numbers_are_the_same_in_every_process() -> None:
+def test_a_random_stream_yields_the_same_fixed_numbers_in_every_process() -> None:
     rng = Streams(42).stream("faults")
     # These values are fixed, because a change would give every known seed a different run.
     assert [rng.below(1_000) for _ in range(4)] == [388, 446, 894, 911]

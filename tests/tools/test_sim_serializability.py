@@ -146,7 +146,7 @@ ANOMALOUS_HISTORIES = {
 
 
 @pytest.mark.parametrize("name", SERIALIZABLE_HISTORIES)
-def test_a_correct_history_passes(name: str) -> None:
+def test_the_checker_accepts_a_serializable_history(name: str) -> None:
     assert find_anomalies(SERIALIZABLE_HISTORIES[name]) == []
 
 

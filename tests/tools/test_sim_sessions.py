@@ -1,5 +1,5 @@
-"""The session guarantees on histories that are known to be good or bad, and against their definition, which is
-quadratic."""
+"""The session checker judges known good and bad histories correctly, and agrees with a brute-force check of the
+definitions."""
 
 from __future__ import annotations
 
@@ -98,12 +98,12 @@ class TestReadYourWrites:
         write = put(b"one", 10, {A: 1}, w=w)
         return run_checks([write], [read(30, clock, r=r, session=session)], FIRST_RECORD, **options)  # type: ignore[arg-type]
 
-    def test_a_read_that_includes_its_sessions_write_passes_and_is_counted(self) -> None:
+    def test_a_read_that_includes_a_write_of_its_own_session_passes_and_is_counted(self) -> None:
         findings = self.judge({A: 1})
         assert failed_checks(findings) == []
         assert findings.pairs[Check.READ_YOUR_WRITES] == 1
 
-    def test_a_read_that_misses_its_sessions_write_fails(self) -> None:
+    def test_a_read_that_misses_a_write_of_its_own_session_is_reported(self) -> None:
         assert failed_checks(self.judge({B: 4})) == [Check.READ_YOUR_WRITES]
 
     def test_the_checker_accepts_a_read_whose_clock_covers_a_write_that_it_does_not_return(self) -> None:
@@ -120,7 +120,7 @@ class TestReadYourWrites:
     def test_a_read_with_r_1_must_see_a_write_with_w_3(self) -> None:
         assert failed_checks(self.judge({}, r=1, w=3)) == [Check.READ_YOUR_WRITES]
 
-    def test_a_read_may_miss_its_sessions_sloppy_write(self) -> None:
+    def test_a_read_may_miss_a_sloppy_write_of_its_own_session(self) -> None:
         assert failed_checks(run_checks([put(b"one", 10, {A: 1}, strict=False)], [read(30, {})], FIRST_RECORD)) == []
 
     def test_a_read_that_began_before_the_acknowledgement_may_miss_the_write(self) -> None:
@@ -162,19 +162,19 @@ class TestMonotonicReads:
         reads = [read(20, first), read(40, later, r=r)]
         return failed_checks(run_checks([write], reads, FIRST_RECORD, **options))  # type: ignore[arg-type]
 
-    def test_a_read_of_all_replicas_includes_everything_read_before(self) -> None:
+    def test_a_read_of_all_replicas_must_include_everything_that_its_session_has_read(self) -> None:
         assert self.judge({A: 1}, {A: 1, B: 3}) == []
         assert self.judge({A: 1}, {B: 3}) == [Check.MONOTONIC_READS]
 
     def test_a_read_with_r_below_n_may_miss_a_write_that_is_on_only_one_replica(self) -> None:
         assert self.judge({A: 1}, {}, r=2) == []
 
-    def test_a_read_includes_writes_acknowledged_by_an_overlapping_quorum(self) -> None:
+    def test_a_second_read_must_keep_an_acknowledged_write_if_their_quorums_overlap(self) -> None:
         assert self.judge({A: 1}, {}, r=2, acked=True) == [Check.MONOTONIC_READS]
         assert self.judge({A: 1}, {}, r=1, acked=True) == []
         assert self.judge({B: 1}, {}, r=2, acked=True) == [], "the first read did not know it"
 
-    def test_a_read_must_keep_an_acknowledged_write_that_an_earlier_reads_clock_covered(self) -> None:
+    def test_a_read_must_keep_an_acknowledged_write_that_the_clock_of_an_earlier_read_covered(self) -> None:
         assert self.judge({A: 9}, {}, r=2, acked=True) == [Check.MONOTONIC_READS]
 
     @pytest.mark.parametrize("loss_us", [20, 22, 30, 42])
@@ -275,7 +275,7 @@ class TestCausality:
             Check.MONOTONIC_WRITES
         ]
 
-    def test_a_read_must_also_include_the_dependencies_of_the_same_actors_earlier_writes(self) -> None:
+    def test_a_read_of_a_write_must_also_include_the_dependencies_of_earlier_writes_by_the_same_actor(self) -> None:
         stored = (FIRST_RECORD, SECOND_RECORD, record({A: 1, B: 2}, sibling(B, 2, b"three")))
         writes = [*self.writes("put"), put(b"three", 30)]
         assert failed_checks(run_checks(writes, [read(40, {B: 2}, (B, 2, b"three"))], *stored)) == [
@@ -344,7 +344,7 @@ def parse_violation(violation: Violation) -> tuple[str, int]:
 
 
 @pytest.mark.parametrize("seed", range(250))
-def test_the_session_checkers_findings_match_the_definition(seed: int) -> None:
+def test_the_session_checker_finds_the_same_violations_as_the_definition(seed: int) -> None:
     """Random histories, most of which violate the guarantees in some way."""
     rng = random.Random(seed)
     counters = {A: 0, B: 0}

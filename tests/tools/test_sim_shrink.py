@@ -79,14 +79,14 @@ def test_shrinking_keeps_only_the_faults_that_the_bug_needs(
     assert options.seconds <= max(SECONDS_MIN, made.begins_s) + max(1.0, 0.1 * made.begins_s)
 
 
-def test_a_limit_on_runs_ends_the_search_with_a_failing_run() -> None:
+def test_shrinking_that_reaches_its_limit_on_runs_still_returns_a_failing_run() -> None:
     world = FakeSimulator(40, {3, 17, 30})
     shrunk = world.shrinker(SimOptions(seconds=60), runs_max=7).shrink()
     assert not shrunk.complete and shrunk.runs == 7
     assert world.run(shrunk.options).violations == [TARGET_VIOLATION]
 
 
-def test_the_number_of_parallel_runs_does_not_change_the_result() -> None:
+def test_the_number_of_parallel_runs_does_not_change_the_result_of_shrinking() -> None:
     def eager(candidates: Iterable[SimOptions]) -> Iterator[Outcome]:
         yield from [world.run(candidate) for candidate in candidates]
 

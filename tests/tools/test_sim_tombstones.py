@@ -46,7 +46,7 @@ class ThreeReplicas:
         return [violation.check for violation in self.tombstones.violations]
 
 
-def test_dead_siblings_and_their_time_of_death_are_identified() -> None:
+def test_a_sibling_is_dead_from_the_time_of_its_delete_or_expiry() -> None:
     assert dead_since_ms(tombstone(A, 1, 20)) == 20
     assert dead_since_ms(value(A, 1, b"x", expiry_ms=30)) == 30
     assert dead_since_ms(value(A, 1, b"x")) == 0
@@ -59,7 +59,7 @@ def test_identical_replicas_may_remove_a_tombstone_one_after_the_other() -> None
     assert world.tombstones.collected == 4
 
 
-def test_an_outdated_replica_forbids_the_removal_of_a_tombstone() -> None:
+def test_removing_a_tombstone_is_a_violation_if_a_replica_is_outdated() -> None:
     world = ThreeReplicas()
     world.known[3] = {A: 1}
     assert world.remove(1) == [Check.TOMBSTONES]
@@ -77,7 +77,7 @@ def test_removing_a_tombstone_is_allowed_if_the_replica_without_it_has_just_lost
     assert world.remove(1) == []
 
 
-def test_live_or_recently_deleted_values_may_not_be_removed() -> None:
+def test_removing_a_live_or_recently_deleted_value_is_a_violation() -> None:
     assert ThreeReplicas(horizon_ms=19).remove(1) == [Check.TOMBSTONES]
     assert ThreeReplicas().remove(1, Record({A: 2}, [value(A, 2, b"x")])) == [Check.TOMBSTONES]
     assert ThreeReplicas().remove(1, Record({A: 2}, [value(A, 2, b"x", expiry_ms=101)])) == [Check.TOMBSTONES]
@@ -93,7 +93,7 @@ def test_the_checker_allows_dropping_a_dead_sibling_even_if_a_replica_is_outdate
     assert world.remove(1, both, Record(both.clock, both.siblings[:1])) == [Check.TOMBSTONES], "that one lives"
 
 
-def test_a_deleted_value_must_not_return_after_its_tombstone_is_collected() -> None:
+def test_storing_a_deleted_value_after_its_tombstone_was_collected_is_a_violation() -> None:
     world = ThreeReplicas()
     world.remove(1)
     world.tombstones.stored(1, KEY, DELETED_RECORD)
@@ -176,7 +176,7 @@ def test_a_read_need_not_include_values_collected_before_it_ended() -> None:
         assert failed_checks(check_quorum_reads(history, observer, 3, world.tombstones)) == expected
 
 
-def test_a_damaged_copy_exempts_only_reads_of_its_own_key_from_the_check() -> None:
+def test_a_damaged_record_excuses_stale_reads_of_only_its_own_key() -> None:
     observer = observe_records(FIRST_RECORD)
     for lost, expected in ((KEY, []), (KEY + b"2", [Check.STALE_READ])):
         history = History([put(b"one", {A: 1})], [ReadEntry(KEY, 2, 100, 110, {}, [])], key_losses_us={lost: [50]})

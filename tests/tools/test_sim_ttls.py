@@ -1,4 +1,4 @@
-"""The checks about lifetimes, on histories that are known to be good or bad."""
+"""The simulator's checks of TTL changes judge known good and bad histories correctly."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def changed_to(value: Sibling, expiry_ms: int) -> Sibling:
     return replace(value, kind=value.kind + EXPIRY_CHANGED, expiry_ms=expiry_ms)
 
 
-def test_a_ttl_change_lasts_as_long_as_its_value() -> None:
+def test_the_ttl_check_requires_a_ttl_change_to_last_as_long_as_its_value() -> None:
     changed = record({A: 1}, changed_to(FIRST_RECORD.siblings[0], 700))
     assert check_lifetimes(history(700, 1), KEY, changed) == []
     assert failed_checks(check_lifetimes(history(700, 1), KEY, FIRST_RECORD)) == ["life"]

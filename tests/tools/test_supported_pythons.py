@@ -74,7 +74,7 @@ def test_make_does_not_replace_a_python_that_the_user_names(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("minor", UNSUPPORTED_MINORS)
-def test_the_build_backend_names_the_versions_before_it_needs_any_package(minor: int) -> None:
+def test_the_build_backend_names_the_supported_pythons_before_it_imports_any_package(minor: int) -> None:
     program = f"import sys; sys.version_info = (3, {minor}); import build_backend"
     done = subprocess.run(
         [sys.executable, "-S", "-c", program], cwd=ROOT / "tools", capture_output=True, text=True, check=False

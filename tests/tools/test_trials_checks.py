@@ -57,7 +57,7 @@ RETRY_OBSERVER = observer_of(Record({A: 1, B: 1}, [ONE_AT_A, ONE_AT_B]))
         ({A: 1}, 6, [Sibling(*NEVER_STORED, 6 << 16, b"one")]),
     ],
 )
-def test_a_retried_write_is_identified_by_its_time_and_version_vector(
+def test_the_timestamp_and_clock_of_a_reply_identify_which_attempt_of_a_retried_write_it_shows(
     clock: dict[int, int], time_ms: int, expected: list[Sibling]
 ) -> None:
     row = (b"one", time_ms)
@@ -84,7 +84,7 @@ def test_a_value_that_no_client_wrote_stays_in_the_history_with_a_placeholder_do
     assert history.reads[0].siblings == [Sibling(*NEVER_STORED, 5 << 16, b"forged")]
 
 
-def test_operation_ids_are_matched_in_their_stored_form() -> None:
+def test_a_trial_converts_operation_ids_to_the_same_stored_form_as_the_server() -> None:
     from quorate.api.arguments import hash_operation_id
 
     for operation in (10**18, 10**18 + 1, 9 * 10**18):

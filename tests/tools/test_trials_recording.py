@@ -98,7 +98,9 @@ def test_a_new_process_checks_the_last_batch_of_the_last_process_that_wrote(
     assert read_incarnation(tmp_path, NAME, 3).verdict == (1, True)
 
 
-def test_a_batch_that_vanished_is_reported(tmp_path: Path, engine: FragileEngine) -> None:
+def test_the_next_process_records_that_a_finished_batch_is_missing_from_the_store(
+    tmp_path: Path, engine: FragileEngine
+) -> None:
     RecordingEngine(engine, tmp_path, NAME).write([put(b"a")])
     engine.write([put(b"a", b"something else")])
     RecordingEngine(engine, tmp_path, NAME)

@@ -85,13 +85,13 @@ def test_the_replay_recovers_the_dots_of_writes_and_the_contents_of_each_store(d
     assert failed_checks(replay) == []
 
 
-def test_an_acknowledgement_needs_w_nodes(disks: Disks) -> None:
+def test_the_replay_reports_a_write_that_was_acknowledged_with_fewer_than_w_copies(disks: Disks) -> None:
     disks.store(1)
     assert failed_checks(disks.replay(acked(1))) == []
     assert failed_checks(disks.replay(acked(2))) == [Check.WRITE_QUORUM]
 
 
-def test_a_copy_stored_after_the_acknowledgement_does_not_count_for_it(disks: Disks) -> None:
+def test_a_copy_stored_after_the_acknowledgement_does_not_count_towards_the_write_quorum(disks: Disks) -> None:
     disks.store(1)
     write = WriteEntry(0, KEY, b"one", operation=9, w=2, acks=[Ack(0, now_us(), {ACTOR: 1})])
     while now_us() <= write.acks[0].completed_us:
@@ -107,7 +107,7 @@ def test_a_hint_counts_as_a_copy_only_for_a_sloppy_write(disks: Disks) -> None:
     assert failed_checks(disks.replay(acked(2, strict=True))) == [Check.WRITE_QUORUM]
 
 
-def test_two_workers_of_one_host_count_once(disks: Disks) -> None:
+def test_copies_on_two_workers_of_one_host_count_once_towards_the_write_quorum(disks: Disks) -> None:
     disks.store(1)
     disks.hint(3, home=2)
     assert failed_checks(disks.replay(acked(2, strict=False), hosts={1: "a", 2: "b", 3: "a"})) == [Check.WRITE_QUORUM]
@@ -133,7 +133,9 @@ def test_a_hint_dropped_before_its_replica_has_the_write_is_a_violation(disks: D
     assert failed_checks(disks.replay()) == ["hint"]
 
 
-def test_a_batch_that_was_never_stored_has_no_dots(disks: Disks, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_replay_ignores_the_dots_of_a_batch_that_was_never_stored(
+    disks: Disks, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def die(batch: object) -> None:
         raise KeyboardInterrupt
 

@@ -65,7 +65,9 @@ def test_without_a_compiler_the_wheel_is_plain_python(checkout: Checkout) -> Non
     assert "install a C compiler" in said and f"{wheel.name}: plain Python" in said
 
 
-def test_a_wheel_with_compiled_modules_fits_this_python_and_platform(checkout: Checkout) -> None:
+def test_a_wheel_with_compiled_modules_is_tagged_for_this_python_and_has_only_the_newest_build(
+    checkout: Checkout,
+) -> None:
     checkout.compile()
     (checkout.package.path / "one.py").write_text("# changed\n")
     newest = checkout.compile()
@@ -77,7 +79,7 @@ def test_a_wheel_with_compiled_modules_fits_this_python_and_platform(checkout: C
     assert f"{wheel.name}: with compiled modules" in said
 
 
-def test_compiled_modules_can_be_left_out(checkout: Checkout) -> None:
+def test_quorate_compile_0_builds_a_wheel_without_compiled_modules(checkout: Checkout) -> None:
     checkout.compile()
     wheel, _ = checkout.wheel(QUORATE_COMPILE="0")
     assert wheel.name.endswith("-py3-none-any.whl")

@@ -55,7 +55,7 @@ def latest(keys: Sized, rng: Random) -> Iterator[int]:
 
 
 def key_of_rank(rank: int, keys: int) -> int:
-    return hash((rank,)) % keys  # Hash a tuple, because an integer is its own hash.
+    return hash((rank,)) % keys  # Hash a tuple, because an integer is its own hash, which would not scatter the ranks.
 
 
 DISTRIBUTIONS: Final = {"uniform": uniform, "zipfian": zipfian}

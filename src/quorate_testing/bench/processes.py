@@ -100,7 +100,7 @@ class _LoadProcess:
     """One of the processes that generate the load."""
 
     def __init__(self, cluster: Cluster, load: Load, checked: bool) -> None:
-        # Only a fork can pass on an SSLContext.
+        # An SSLContext cannot be pickled, so with TLS the process must be forked.
         context: Any = multiprocessing.get_context(start_method() if cluster.tls is None else "fork")
         self.pipe, theirs = context.Pipe()
         self.process = context.Process(target=serve, args=(self.pipe, theirs, cluster, load, checked))

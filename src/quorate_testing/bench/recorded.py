@@ -116,7 +116,7 @@ class PhaseRecorder:
 
 
 def _sum_tallies(tallies: Iterable[_Entry]) -> tuple[Counter[int], dict[str, Any]]:
-    """The latencies of the operations that succeeded, and the counts of those that failed."""
+    """Return the latencies of the operations that succeeded, and the counts of those that failed."""
     latencies, errors, failed_gets = Counter[int](), Counter[str](), 0
     for (_, kind), tally in tallies:
         latencies.update(tally.latencies_us)

@@ -1,7 +1,7 @@
 """The file of `quorate bench --output`, and the comparison of two such files.
 
 It is JSON, with the options, the machine, the figures and the histograms of a run. It names no host and no user, so it
-can be passed on. The structs here declare only the fields that this package reads; others are ignored.
+is safe to share. The structs here declare only the fields that this package reads; others are ignored.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 The load phase inserts all keys, and is measured too. A value is a msgpack map of fields, or unstructured bytes. An
 update writes a whole new value without reading (YCSB's `writeallfields`). Read-modify-write replaces one field of what
-it has read. Updates of one key do not wait for each other: the load generator would measure its own queue for the
+it has read. Updates of one key do not wait for each other, or the load generator would measure its own queue for the
 hottest key.
 """
 
@@ -54,7 +54,7 @@ class NotApplicable(msgspec.Struct):
     applicable: bool = False
 
     def add(self, other: NotApplicable) -> None:
-        """Do nothing, because all processes report the same result."""
+        """Ignore another process's result, because it is the same as this one."""
 
 
 class WrongRecord(QuorateError):

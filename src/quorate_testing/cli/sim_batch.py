@@ -146,7 +146,7 @@ def _show_summary(summary: Summary) -> None:
 
 
 def _show_pairs(summary: Summary) -> None:
-    """Print a triangular table with one cell for each pair of features."""
+    """Print a triangular table that shows how often each pair of features was tested together."""
     counts = {name: count.times for name, count in summary.pairs.items()}
     judged = ", ".join(f"{count.times:,} {what}" for what, count in sorted(summary.reached.items()))
     click.echo(judged)

@@ -27,7 +27,7 @@ class Caps:
         self._iteration_began_ms = self.monotonic_ms()
 
     def monotonic_ms(self) -> float:
-        """Processor time, which does not depend on how busy the machine is."""
+        """Return processor time instead of real time, so that the caps do not depend on how busy the machine is."""
         return 1000 * thread_time()
 
     def wall_ms(self) -> int:

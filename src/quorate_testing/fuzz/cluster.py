@@ -39,7 +39,7 @@ CALL_LIMIT_MS: Final = 20_000
 HINTS_LIMIT_MS: Final = 60_000
 STEP_MS: Final = 50.0
 HINTED_KEYS: Final = 12
-"""Number of keys that a check writes to produce hints."""
+"""Number of keys that `FuzzCluster.check` writes to produce hints."""
 
 
 class Machine:

@@ -1,6 +1,6 @@
 """Fuzzes the peer port after the handshake, with messages that have valid types and invalid contents.
 
-The fuzzer sends as a member that also keeps running normally. Half of the messages are generated from their types
+The fuzzer impersonates one member, whose real node keeps running. Half of the messages are generated from their types
 (`typed_values`), using the receiver's real numbers, keys and records. The others are real messages with one or two
 fields changed. A few frames have corrupt bytes.
 
@@ -30,7 +30,7 @@ from quorate_testing.sim.base.random_streams import Streams
 REAL_MESSAGES_MAX: Final = 400
 """Number of real messages that are kept, to be modified and sent again."""
 CHECK_INTERVAL: Final = 25_000
-"""Messages between two checks."""
+"""Number of messages between two calls of `FuzzCluster.check`."""
 CHECKS_PER_CLUSTER: Final = 4
 """The cluster is replaced after this many checks."""
 RESET_SHARE: Final = 0.02
@@ -141,7 +141,7 @@ class HostilePeer:
         self._deliver(victim, frame)
 
     def _deliver(self, victim: Any, frame: bytes) -> None:
-        """Deliver a frame in the same way as `adapters.transport.connection`."""
+        """Decode a frame and pass its messages to `victim`, as `adapters.transport.connection` does."""
         try:
             for decoded in CODEC.decode(frame):
                 victim.on_message(self._meant.source, decoded, 0.1)

@@ -18,7 +18,7 @@ from quorate_testing.sim.base.random_streams import Streams
 REQUESTS_PER_CONNECTION: Final = 30
 REQUESTS_PER_HEALTH_CHECK: Final = 5_000
 LOOP_ITERATIONS_MAX: Final = 40
-"""Maximum iterations of the loop for one request."""
+"""Maximum number of event loop iterations to wait for the reply to one request."""
 HOST: Final = b"127.0.0.1:7400"
 
 PATH_SEGMENTS: Final = (

@@ -29,7 +29,8 @@ for old copies, which takes minutes. So the fuzzer sends only invalid or empty v
 
 
 class PeerValues:
-    """Generates values for messages from `source` to `victim`. The method `of_NAME` serves the field NAME."""
+    """Generates values for messages from `source` to `victim`. The method `of_NAME` generates values for message fields
+    called NAME."""
 
     def __init__(self, world: FuzzCluster, rng: SeededRng) -> None:
         self.world = world
@@ -120,12 +121,12 @@ class PeerValues:
         return [self.rng.choice([0, 1, 2, 300]) for _ in range(self.rng.below(4))]
 
     def of_stamp(self) -> int:
-        """See `TRUSTED_FIELDS`."""
+        """Return an empty or invalid collection stamp. A valid one would start a slow scan (`TRUSTED_FIELDS`)."""
         wall_ms = self.world.machines[self.victim].clock.wall_ms()
         return self.rng.choice([0, 1 << 48 | wall_ms + 10**13, 4 << 48 | 2**48 - 1, 65_535 << 48])
 
     def of_stamps(self) -> dict[int, list[int]]:
-        """See `TRUSTED_FIELDS`."""
+        """Return empty or invalid stamps by partition. Valid ones would start a slow scan (`TRUSTED_FIELDS`)."""
         return self.rng.choice([{}, {}, {5: [0, 0]}, {32: [0, 0]}, {5: [0, 2**48 - 1]}, {5: [1, 2**64 - 1]}])
 
     def of_state(self) -> list[Any]:

@@ -78,7 +78,7 @@ class TypedValues:
                 return None
 
     def _random_dict_key(self, kind: inspect.Type) -> Any:
-        """Like `of`, but the value is hashable."""
+        """Return a value of this type that is hashable, and so can be a key of a dict."""
         value = self.of(kind)
         return 0 if isinstance(value, list | dict) else value
 

@@ -202,7 +202,7 @@ class Simulation:
         self.observer.on_hint_removed = self._on_hint_removed
 
     def _note_regions(self, regions: list[str]) -> None:
-        """Record any region that has joined, when a plan begins or ends."""
+        """Record in the history any region that has joined. Called when a plan begins or ends."""
         cluster, history = self.cluster, self.workload.history
         for region in regions:
             if region not in self._regions:
@@ -399,7 +399,8 @@ class Simulation:
         """Check that a deleted hint was durable on its target replica, or on all other replicas of the key."""
         targets = self.cluster.rings.targets(home, stored_key, self.cluster.machines[member].own.region)
         if self.cluster.machines[member].is_removed:
-            # A node that has left does not wait for unreachable replicas. The reachable ones take its hints.
+            # A node that has left does not wait for unreachable replicas. So its hint counts as delivered once any
+            # replica has it.
             targets += [[keeper] for keeper in self.cluster.rings.all_replicas(stored_key)]
         if not any(all(self._replica_holds(target, stored_key, clock) for target in wanted) for wanted in targets):
             message = f"n{member} removed its hint of {stored_key!r} for n{home}, and {targets} do not hold it: {clock}"
@@ -459,7 +460,7 @@ class Simulation:
             failures = self._read_all_keys(turn)
             if not failures and self.judge.replicas_agree():
                 return
-        if self.choices.layout.regions and not failures:  # Reads repair the replicas of their own region only.
+        if self.choices.layout.regions and not failures:  # A read repairs only the replicas of its own region.
             self.wait_until(self.judge.replicas_agree, REPAIR_LIMIT_MS, REPAIR_STEP_MS)
         self.violations += [Violation("heal", f"a read after healing failed: {failure}") for failure in failures]
 

@@ -33,7 +33,7 @@ from quorate.server.network.client_ports import bind
 NODES: Final = 5
 REPLICAS: Final = 3
 PARTITIONS: Final = 64
-"""The ring has few partitions, because a full repair visits every one of them."""
+"""The number of partitions. It is small, because a full repair visits every one of them."""
 NODE_COMMAND: Final = (sys.executable, "-m", "quorate_testing.trials.node")
 BASE_PORTS: Final = range(10_200, 31_000, 300)
 """Possible base ports. All lie below the range that the kernel uses for outgoing connections."""
@@ -264,7 +264,7 @@ class RealCluster:
         return [node.member.client_address for node in self.nodes.values()]
 
     def locate(self, bucket: bytes, key: bytes) -> bytes:
-        """The storage key of a key."""
+        """Return the storage key under which nodes store `key` of `bucket`."""
         slot = slot_of_name(canonical_name(bucket, key))
         return storage_key(self.ring.partition_of_slot(slot), bucket, key)
 

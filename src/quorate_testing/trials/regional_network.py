@@ -212,6 +212,6 @@ async def _wait_until_closed(pipe: Connection) -> None:
 
 
 def _enter_namespace(namespace: int) -> None:
-    """Enter a network namespace. Python 3.12 has `os.setns` for this."""
+    """Enter a network namespace. `os.setns` would do this, but needs Python 3.12."""
     if CDLL(None, use_errno=True).setns(namespace, _CLONE_NEWNET):
         raise OSError(get_errno(), "cannot enter a network namespace")

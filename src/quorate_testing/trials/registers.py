@@ -30,7 +30,7 @@ from quorate_testing.trials.cluster import RealCluster, TrialError
 from quorate_testing.trials.workload import now_us
 
 CLIENTS: Final = 4
-"""There are few clients, because overlapping operations slow down the search for a linearization."""
+"""The number of clients. It is small, because overlapping operations slow down the search for a linearization."""
 FINAL_TIMEOUT_MS: Final = 5_000.0
 
 
@@ -174,6 +174,6 @@ def _result_of(request: GetRequest | PutRequest, reply: Any) -> GetResult | PutR
 
 
 def _get_result(reply: list[Any]) -> GetResult:
-    """Convert a reply to a `GetResult`. It has no dots, because replies do not show them."""
+    """Convert a reply to a `GetResult`. The result has no dots, because replies do not show them."""
     token, rows = reply
     return GetResult(decode_context(token), [Sibling(0, 0, time_ms << 16, value) for value, _, time_ms, _ in rows])

@@ -109,7 +109,8 @@ def environment_for(trial: str, folder: Path) -> Iterator[Environment]:
 
 
 async def run_trial(options: Options, say: OnProgress = lambda what, cycles: None) -> Report:
-    """Run one trial. Never raises `Skipped`, but raises `TrialError` if it cannot reach a verdict."""
+    """Run one trial, or report it as skipped if this machine cannot run it. Raises `TrialError` if it cannot reach a
+    verdict."""
     report = Report(options.trial, options.seed)
     folder = Path(tempfile.mkdtemp(prefix=f"quorate-trial-{options.trial}-"))
     began = time.monotonic()

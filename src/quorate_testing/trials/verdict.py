@@ -160,7 +160,7 @@ def make_history(
 def candidates_of(
     write: WriteEntry | None, value: bytes, time_ms: int, answer: Answer, observer: Observer
 ) -> list[Sibling]:
-    """Return the siblings that a row of a reply may represent. Never empty."""
+    """Return the siblings that one returned value may be, because a retried write has several dots. Never empty."""
     dots = observer.dots_of(write) if write is not None else []
     known = observer.dots.get(write.storage_key, {}) if write is not None else {}
     found = [known[dot] for dot in dots if answer.clock.get(dot[0], 0) >= dot[1] and known[dot].time >> 16 == time_ms]

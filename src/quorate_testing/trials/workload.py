@@ -5,9 +5,9 @@ about half of the requests. The others go to a random node, which forwards them.
 context, an old one, the empty one, or none (which replaces everything). Every value is unique, so it identifies its
 write.
 
-Most requests go to a few hot keys, so clients conflict. The others go to many cold keys, which mostly background repair
-synchronizes. All keys are replaced after `REQUESTS_PER_KEY_SET` requests, because checking one key takes quadratic
-time.
+Most requests go to a few hot keys, so clients conflict. The others go to many cold keys, whose replicas converge mostly
+through background repair. All keys are replaced after `REQUESTS_PER_KEY_SET` requests, because checking one key takes
+quadratic time.
 
 Replies are stored as received, because their dots are known only from the nodes' recorded disk writes (`verdict.py`).
 """

@@ -1,4 +1,4 @@
-"""Planted bugs: each class ignores one rule of `protocol`. Its docstring begins with that rule's number."""
+"""Planted bugs: each class breaks one of the numbered rules in the docstring of `protocol`."""
 
 from __future__ import annotations
 
@@ -20,21 +20,22 @@ from quorate_testing.models.batches.protocol import (
 
 
 class SendsTwoBatches(Protocol):
-    """1. Sends a connection's next batch before the last one is answered."""
+    """Breaks rule 1: sends a connection's next batch before the last one is answered."""
 
     def busy_connections(self, state: State) -> set[int]:
         return {program.connection for program in state.declined}
 
 
 class OvertakesDeclined(Protocol):
-    """1. Sends a connection's next batch before the sender has run the program that the leader declined."""
+    """Breaks rule 1: sends a connection's next batch before the sender has run the program that the leader declined."""
 
     def busy_connections(self, state: State) -> set[int]:
         return {program.connection for request in state.unanswered for program in programs_of(request)}
 
 
 class TakesTimeoutForRefusal(Protocol):
-    """1. Runs the programs of a timed-out batch on the sender, without asking the leader whether they ran."""
+    """Breaks rule 1: runs the programs of a timed-out batch on the sender, without asking the leader whether they
+    ran."""
 
     def time_out(self, state: State) -> Iterator[State]:
         for request in sorted(state.unanswered):
@@ -42,14 +43,14 @@ class TakesTimeoutForRefusal(Protocol):
 
 
 class RunsPastDeclined(Protocol):
-    """2. Keeps running a connection's programs after it has declined one of them."""
+    """Breaks rule 2: keeps running a connection's programs after it has declined one of them."""
 
     def ends_sequence(self, outcome: str) -> bool:
         return outcome == NEXT_BATCH
 
 
 class ForgetsPostponed(Protocol):
-    """2. Never resends the programs that the leader has postponed to the next batch."""
+    """Breaks rule 2: never resends the programs that the leader has postponed to the next batch."""
 
     def on_reply(self, state: State, request: Request, reply: Reply) -> State:
         after = super().on_reply(state, request, reply)
@@ -57,7 +58,8 @@ class ForgetsPostponed(Protocol):
 
 
 class WritesInOtherGroup(Protocol):
-    """2. After a plan has split the group, logs a batch's writes and its completion record in different groups."""
+    """Breaks rule 2: after a plan has split the group, logs a batch's writes and its completion record in different
+    groups."""
 
     def may_use(self, state: State, request: Request, key: str) -> bool:
         return True
@@ -72,42 +74,42 @@ class WritesInOtherGroup(Protocol):
 
 
 class KeepsNoRecord(Protocol):
-    """3. Stores no completion record with a batch's writes."""
+    """Breaks rule 3: stores no completion record with a batch's writes."""
 
     def needs_record(self, request: Request, has_written: bool) -> bool:
         return request.attempt > 0 and not has_written
 
 
 class AnswersRepeatEarly(Protocol):
-    """3. Answers a retry from a completion record whose log entry may still be undecided."""
+    """Breaks rule 3: answers a retry from a completion record whose log entry may still be undecided."""
 
     def answer_again(self, state: State, request: Request, reply: Reply) -> State:
         return self.on_reply(state, request, reply)
 
 
 class RepeatLeavesNoFence(Protocol):
-    """4. Stores no completion record for a retry that writes nothing."""
+    """Breaks rule 4: stores no completion record for a retry that writes nothing."""
 
     def needs_record(self, request: Request, has_written: bool) -> bool:
         return has_written or request.is_inquiry
 
 
 class InquiryLeavesNoFence(Protocol):
-    """4. Stores no completion record when the sender asks whether a batch has run."""
+    """Breaks rule 4: stores no completion record when the sender asks whether a batch has run."""
 
     def needs_record(self, request: Request, has_written: bool) -> bool:
         return super().needs_record(request, has_written) and not request.is_inquiry
 
 
 class RunsOlderBatches(Protocol):
-    """5. Runs a delayed attempt of an old batch, after a newer batch has replaced its completion record."""
+    """Breaks rule 5: runs a delayed attempt of an old batch, after a newer batch has replaced its completion record."""
 
     def is_superseded(self, request: Request, record: Completion) -> bool:
         return request.number == record.number and request.attempt < record.attempt
 
 
 class PlanDropsRecords(Protocol):
-    """5. Moves the lists to the new groups during a plan, but not the completion records."""
+    """Breaks rule 5: moves the lists to the new groups during a plan, but not the completion records."""
 
     def split(self, state: State) -> Iterator[State]:
         for after in super().split(state):
@@ -115,7 +117,7 @@ class PlanDropsRecords(Protocol):
 
 
 class HeldPopSkipsLookUp(Protocol):
-    """6. Resumes a waiting pop without looking up its completion record again."""
+    """Breaks rule 6: resumes a waiting pop without looking up its completion record again."""
 
     def resume_pop(self, state: State) -> Iterator[State]:
         for request in sorted(state.held):
@@ -123,14 +125,15 @@ class HeldPopSkipsLookUp(Protocol):
 
 
 class KeepsRefusedPop(Protocol):
-    """6. Refuses a waiting pop when its sender disconnects, but keeps the pop waiting, so it can still run."""
+    """Breaks rule 6: refuses a waiting pop when its sender disconnects, but keeps the pop waiting, so it can still
+    run."""
 
     def drop_pop(self, state: State) -> Iterator[State]:
         return (after._replace(held=state.held) for after in super().drop_pop(state))
 
 
 class AnnouncesAtLeader(Protocol):
-    """7. Announces events whenever the leader sends a reply, so a retry announces them twice."""
+    """Breaks rule 7: announces events whenever the leader sends a reply, so a retry announces them twice."""
 
     def on_reply(self, state: State, request: Request, reply: Reply) -> State:
         written = [program for program, outcome in reply if isinstance(outcome, Program)]
@@ -140,14 +143,14 @@ class AnnouncesAtLeader(Protocol):
 
 
 class DoesNotRequeue(Protocol):
-    """7. Drops a popped element if its client has disconnected, instead of returning it to the list."""
+    """Breaks rule 7: drops a popped element if its client has disconnected, instead of returning it to the list."""
 
     def deliver(self, state: State, pop: Program, element: Program) -> State:
         return state if pop.connection in state.closed else super().deliver(state, pop, element)
 
 
 class RequeuesDelivered(Protocol):
-    """7. Requeues an element, and still passes it to the client."""
+    """Breaks rule 7: requeues an element, and still passes it to the client."""
 
     def deliver(self, state: State, pop: Program, element: Program) -> State:
         return super().deliver(state, pop, element)._replace(delivered=sorted_with_programs(state.delivered, [element]))

@@ -8,7 +8,7 @@
 4. A retry, or an inquiry about the outcome, leaves a completion record even if it writes nothing. That fences off
    earlier attempts.
 5. A batch key keeps the record of its latest batch, and refuses older batches. The record moves with the key.
-6. A blocking pop that finds nothing may wait at the leader. It then starts again with the look-up of its record.
+6. A blocking pop that finds nothing may wait at the leader. When it resumes, it looks up its completion record again.
 7. The sender announces a program's events when it gets the result, and requeues an element whose client has left.
 
 A request may be delayed indefinitely, which also models its loss. The sender accepts only the reply to its latest
@@ -29,7 +29,7 @@ EMPTY, DECLINED, NEXT_BATCH = "empty", "declined", "next batch"
 
 
 class Program(NamedTuple):
-    """A command on the list `key`. A push also stands for the element that it adds."""
+    """A command on the list `key`. The model uses a push's `Program` as the element that it adds."""
 
     connection: int
     place: int
@@ -80,7 +80,7 @@ class State(NamedTuple):
 
     faults_left: int
     is_split: bool
-    """False while all keys are in one replica group. True once a ring change has given each list its own group."""
+    """False while all keys share one replica group. True once a ring change has given each list its own group."""
     # The sender
     unsent: frozenset[Program]
     last_number: int = 0
@@ -145,7 +145,8 @@ class Protocol:
     """The correct protocol. Each planted bug overrides one of its methods."""
 
     def steps(self) -> list[Step]:
-        """Return all steps. A step may make `faults_left` negative, and the search drops such states."""
+        """Return all steps. A step may exceed the scenario's faults: the search drops states with a negative
+        `faults_left`."""
         sender = [self.send, self.time_out, self.run_declined, self.requeue, self.close_connection]
         return [*sender, self.arrive, self.resume_pop, self.drop_pop, self.decide, self.take_over, self.split]
 
@@ -172,7 +173,7 @@ class Protocol:
         return {program.connection for program in (*sent, *state.declined)}
 
     def prefixes(self, state: State, connection: int) -> list[Programs]:
-        """Return the sequences that a connection may send next. A blocking pop needs a sequence of its own."""
+        """Return each sequence of programs that a connection may send next. A blocking pop is always sent alone."""
         first, *others = sorted(one for one in state.unsent if one.connection == connection)
         if first.action == WATCHING_POP and not dict(state.decided).get(first.key):
             return []
@@ -264,7 +265,7 @@ class Protocol:
         else:
             yield self.run(state, request, None, may_hold)
             if state.faults_left:
-                yield self.conclude(state.after_fault(), request, {}, None)  # The leader could not load a key.
+                yield self.conclude(state.after_fault(), request, {}, None)  # A fault: the leader fails to load a key.
                 for stop in product(programs_of(request), (DECLINED, NEXT_BATCH)):
                     yield self.run(state.after_fault(), request, stop, False)
 

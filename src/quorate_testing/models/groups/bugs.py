@@ -1,6 +1,4 @@
-"""Planted bugs: each class is a node that breaks an invariant of `protocol`. Its docstring begins with that invariant's
-number.
-"""
+"""Planted bugs: each class is a node that breaks one of the numbered invariants in the docstring of `protocol`."""
 
 from __future__ import annotations
 
@@ -23,21 +21,21 @@ from quorate_testing.models.groups.protocol import (
 
 
 class BreaksPromises(Node):
-    """1. Accepts a tail from an old term, although it has promised a higher term."""
+    """Breaks invariant 1: accepts a tail from an old term, although it has promised a higher term."""
 
     def may_accept(self, group: Group, term: Term) -> bool:
         return term >= self.replica(group).tail.term
 
 
 class AdoptsLongestTail(Node):
-    """1. In a takeover, adopts the longest tail instead of the tail with the highest term."""
+    """Breaks invariant 1: in a takeover, adopts the longest tail instead of the tail with the highest term."""
 
     def latest(self, tails: Iterable[Tail]) -> Tail:
         return max(tails, key=lambda tail: (tail.end, tail.term, tail.floor))
 
 
 class ReadsWithoutRound(Node):
-    """2. Answers a read without confirming with a majority that it is still the leader."""
+    """Breaks invariant 2: answers a read without confirming with a majority that it is still the leader."""
 
     def hold(self, lead: Leadership, reply: Reply, tail: Tail) -> None:
         if reply.request.writes:
@@ -47,7 +45,8 @@ class ReadsWithoutRound(Node):
 
 
 class RepeatsWithoutSync(Node):
-    """2. Answers the retry of a synced write without waiting for a sync, because the retry itself wrote nothing."""
+    """Breaks invariant 2: answers the retry of a synced write without waiting for a sync, because the retry itself
+    wrote nothing."""
 
     def hold(self, lead: Leadership, reply: Reply, tail: Tail) -> None:
         is_repeat = any(one.reply.request == reply.request for one in lead.waiting)
@@ -55,7 +54,7 @@ class RepeatsWithoutSync(Node):
 
 
 class AppliesUnsynced(Node):
-    """3. Applies entries that are decided, but that no majority has synced."""
+    """Breaks invariant 3: applies entries that are decided, but that no majority has synced."""
 
     def on_accepted(self, sender: int, message: Accepted) -> None:
         super().on_accepted(sender, message)
@@ -65,14 +64,14 @@ class AppliesUnsynced(Node):
 
 
 class RaisesFloorAlone(Node):
-    """4. Drops entries that only one replica has applied."""
+    """Breaks invariant 4: drops entries that only one replica has applied."""
 
     def applied_by_majority(self, group: Group, lead: Leadership) -> int:
         return max(one.applied for one in lead.accepted.values())
 
 
 class ReportsUnsyncedCheckpoint(Node):
-    """4. Reports entries as applied before it has synced their records."""
+    """Breaks invariant 4: reports entries as applied before it has synced their records."""
 
     def progress(self, group: Group, term: Term) -> tuple[int, int]:
         synced, applied = super().progress(group, term)
@@ -80,49 +79,53 @@ class ReportsUnsyncedCheckpoint(Node):
 
 
 class IgnoresGaps(Node):
-    """5. Treats its storage as complete although it has skipped log entries."""
+    """Breaks invariant 5: treats its storage as complete although it has skipped log entries."""
 
     def is_complete(self, group: Group) -> bool:
         return self.replica(group).compared > self.forgot
 
 
 class ComparesAcrossGap(Node):
-    """5. After skipping log entries, still counts its earlier comparisons with peers as making it complete."""
+    """Breaks invariant 5: after skipping log entries, still relies on its earlier comparisons with peers to consider
+    its storage complete."""
 
     def skip(self, group: Group, floor: int) -> None:
         self.store(group, self.replica(group)._replace(applied=floor, has_gap=True))
 
 
 class TrustsLostTail(Node):
-    """6. Counts towards a takeover's majority although it may have lost its tail."""
+    """Breaks invariant 6: counts towards a takeover's majority although it may have lost its tail."""
 
     def remembers(self, group: Group) -> bool:
         return True
 
 
 class TrustsLostRecords(Node):
-    """6. Counts as a source of records although its disk may have been wiped."""
+    """Breaks invariant 6: counts as an intact source of records for its peers, although its disk may have been
+    wiped."""
 
     def intact_groups(self) -> set[Group]:
         return {*self.ring.groups, *self.ring.former}
 
 
 class TakesWipeForReboot(Node):
-    """6. Treats a wiped disk like a reboot: trusts its storage again once it stops waiting for absent replicas."""
+    """Breaks invariant 6: treats a wiped disk like a reboot: trusts its storage again once it stops waiting for absent
+    replicas."""
 
     def last_distrusted_version(self) -> int:
         return self.forgot if self.waits_for_all else 0
 
 
 class VotesUnderSameRing(Node):
-    """6. After a restart that may have lost its promises, votes again without waiting for a new ring version."""
+    """Breaks invariant 6: after a restart that may have lost its promises, votes again without waiting for a new ring
+    version."""
 
     def takes_part(self, version: int) -> bool:
         return self.ring.upgraded > 0 and version == self.ring.version
 
 
 class ServesFormerGroup(Node):
-    """7. Keeps running requests in a group that a plan has replaced."""
+    """Breaks invariant 7: keeps running requests in a group that a plan has replaced."""
 
     def group_of(self, key: int) -> Group:
         led = [group for group in self.ring.former if key in group.keys and self.leadership(group)]
@@ -130,7 +133,7 @@ class ServesFormerGroup(Node):
 
 
 class ServesBeforeClosing(Node):
-    """7. Serves a new group while a group that it replaces still has log entries."""
+    """Breaks invariant 7: serves a new group while a group that it replaces still has log entries."""
 
     def adopt(self, ring: Ring) -> None:
         super().adopt(ring)
@@ -138,14 +141,15 @@ class ServesBeforeClosing(Node):
 
 
 class ClosesEmptyTailEarly(Node):
-    """7. Announces that a former group is closed as soon as its takeover finds no entries."""
+    """Breaks invariant 7: announces that a former group is closed as soon as its takeover finds no entries."""
 
     def applied_by_majority(self, group: Group, lead: Leadership) -> int:
         return max(self.replica(group).tail.floor, super().applied_by_majority(group, lead))
 
 
 class ComparesAcrossRings(Node):
-    """7. Continues a comparison after the plan has ended, and so can finish it without any former replica."""
+    """Breaks invariant 7: keeps comparing its records with its peers' after the plan has ended, and so can finish
+    without having asked any former replica."""
 
     def adopt(self, ring: Ring) -> None:
         self.ring = ring
@@ -153,21 +157,22 @@ class ComparesAcrossRings(Node):
 
 
 class EndsPlanUnsynced(Node):
-    """7. Lets the plan end before it has synced the records that it copied from the former groups."""
+    """Breaks invariant 7: lets the plan end before it has synced the records that it copied from the former groups."""
 
     def has_inherited(self, group: Group) -> bool:
         return self.replica(group).compared > 0
 
 
 class RunsRepeats(Node):
-    """8. Ignores completion records, so a retry runs twice."""
+    """Breaks invariant 8: ignores completion records, so a retry runs twice."""
 
     def run(self, request: Request, records: Records) -> tuple[Records, Values | None]:
         return super().run(request, {key: record._replace(completed={}) for key, record in records.items()})
 
 
 class RunsLateAttempts(Node):
-    """8. Runs a delayed attempt, after a later write from the same node has replaced its completion record."""
+    """Breaks invariant 8: runs a delayed attempt, after a later write from the same node has replaced its completion
+    record."""
 
     def run(self, request: Request, records: Records) -> tuple[Records, Values | None]:
         first = records[request.keys[0]]
@@ -176,15 +181,15 @@ class RunsLateAttempts(Node):
 
 
 class ShowsOldProposals(Node):
-    """9. Returns a possibly undecided record from before the upgrade, without deciding it again."""
+    """Breaks invariant 9: returns a possibly undecided record from before the upgrade, without deciding it again."""
 
     def undecided_records(self, records: Records) -> Records:
         return {}
 
 
 class ComparesBeforeUpgrade(Node):
-    """9. Treats its storage as complete after a comparison that ran while per-key consensus could still
-    decide writes."""
+    """Breaks invariant 9: treats its storage as complete after a comparison that ran while per-key consensus could
+    still decide writes."""
 
     def may_fetch(self, group: Group, peer: Node) -> bool:
         return not self.ring.upgraded or super().may_fetch(group, peer)

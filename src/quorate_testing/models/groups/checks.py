@@ -1,6 +1,6 @@
 """Checks the model: `ReplyChecker` sees only clients' replies, and `Invariants` also sees messages and disks.
 
-Most broken invariants reach a client only after several more faults, so the second check finds them much sooner.
+Most broken invariants reach a client only after several more faults, so `Invariants` finds them much sooner.
 """
 
 from __future__ import annotations
@@ -103,7 +103,7 @@ def _request_numbers(value: Value) -> list[int]:
 
 
 class Invariants:
-    """Keeps a copy of every entry that a leader has declared durable, and compares tails and disks with these."""
+    """Checks that tails and disks agree with every entry that a leader has declared durable."""
 
     def __init__(self) -> None:
         self._durable_entries_by_group: defaultdict[Group, list[Records]] = defaultdict(list)
@@ -128,8 +128,8 @@ class Invariants:
                 self._latest_tail_by_group[group] = tail
 
     def on_durable(self, group: Group, tail: Tail, last: int) -> None:
-        """Record the entries up to `last`, which a leader considers durable. This cannot wait for a message, because
-        the leader may drop the entries before it sends one.
+        """Record the entries up to `last`, which a leader considers durable. `on_message` alone would miss some,
+        because the leader may drop entries before it sends its next message.
         """
         durable = self._durable_entries_by_group[group]
         if tail.floor <= len(durable) < last:

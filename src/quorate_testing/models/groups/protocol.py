@@ -45,7 +45,7 @@ class Group(NamedTuple):
     """A replica group: a set of keys, and the replicas that keep one log for them."""
 
     since: int
-    """The ring version that assigned this group's keys to its replicas."""
+    """The ring version that created this group, by assigning its keys to its replicas."""
     replicas: tuple[int, ...]
     keys: tuple[int, ...]
 
@@ -92,7 +92,7 @@ class Record(NamedTuple):
     """The term and number of the entry that wrote the record. A takeover does not change it."""
     value: Value = ()
     completed: Mapping[int, tuple[int, Values]] = {}
-    """Completion records: the number and the reply of each origin's last write whose first key is this one."""
+    """For each origin node, the number and reply of its last write that had this key as its first key."""
 
 
 Records = Mapping[int, Record]
@@ -129,7 +129,8 @@ class Disk(NamedTuple):
     records: Records = {}
     replicas: Mapping[Group, Replica] = {}
     write: int = 0
-    """Counts the node's writes. Only the checks use it, to know which acknowledgements a failure has undone."""
+    """The number of the node's latest write to its disk. Only the checks use it, to know which acknowledgements a
+    failure has undone."""
 
 
 class Reply(NamedTuple):
@@ -234,9 +235,9 @@ class Node:
         """The synced state of the disk, and then its state after each later write."""
         self.writes = 0
         self.forgot = 0
-        """The node may have lost unsynced writes that it made under ring versions up to this one."""
+        """The last ring version under which the node made unsynced writes that it may have lost."""
         self.lost = 0
-        """The node may have lost even synced writes under ring versions up to this one, by a wipe or restore."""
+        """The last ring version under which the node made synced writes that a wipe or restore may have lost."""
         self.waits_for_all = True
         """False once the node has stopped waiting for all replicas after a restart."""
         self.leading: dict[Group, Leadership] = {}
@@ -293,7 +294,7 @@ class Node:
         self.lost, self.waits_for_all = self.lost if is_intact else ring.version, True
 
     def last_distrusted_version(self) -> int:
-        """The last ring version for which this node's tails and records cannot be trusted."""
+        """Return the last ring version for which this node's tails and records cannot be trusted."""
         return self.forgot if self.waits_for_all else self.lost
 
     def takes_part(self, version: int) -> bool:
@@ -336,7 +337,8 @@ class Node:
             self.network.send(self, sender, Promise(group, term, replica.tail, self.remembers(group)))
 
     def remembers(self, group: Group) -> bool:
-        """True if this node's tail can be trusted: it cannot have lost one, or it has accepted a new one since."""
+        """True if this node's tail can be trusted: no failure can have lost it, or the node has accepted a new tail
+        since the failure."""
         return max(group.since, self.replica(group).tail.term.ring) > self.last_distrusted_version()
 
     def suffice(self, group: Group, answers: Mapping[int, bool]) -> bool:
@@ -412,15 +414,16 @@ class Node:
         return {**written, first: written[first]._replace(completed=completed)}, values
 
     def undecided_records(self, records: Records) -> Records:
-        """Return the records from before the upgrade. Each may be a proposal that only a minority has, so it is
-        rewritten.
+        """Return the records from before the upgrade. Each may be a proposal that only a minority has, so the leader
+        must write it again to decide it.
 
         An absent key needs no tombstone: a proposal that turns up later is a write that takes effect later.
         """
         return {key: record for key, record in records.items() if 0 < record.ballot[0].ring < self.ring.upgraded}
 
     def hold(self, lead: Leadership, reply: Reply, tail: Tail) -> None:
-        """Delay a reply until a majority acknowledges the next accept. Without leases, reads and retries wait too.
+        """Delay a reply until a majority acknowledges the next accept. The model has no leases, so reads and retries
+        wait too.
 
         The retry of a synced write also waits for a sync, because the first attempt may not have had one.
         """
@@ -446,7 +449,8 @@ class Node:
         self.durable[group] = max(self.durable.get(group, 0), message.durable)
         write = self.disks[-1].write
         self.network.send(self, sender, Accepted(group, term, message.serial, *self.progress(group, term), write))
-        # The origin node needs no further message to learn the decision.
+        # If the leader and this follower form a majority, the entries are now decided. So the follower answers its own
+        # clients without waiting for another message.
         if len({sender, self.number}) >= group.majority:
             for reply in message.replies:
                 if reply.request.origin == self.number:
@@ -468,7 +472,7 @@ class Node:
             self.store(group, replica._replace(promised=tail.term, tail=tail))
 
     def progress(self, group: Group, term: Term) -> tuple[int, int]:
-        """Return the values for `Accepted.synced` and `Accepted.applied`."""
+        """Return the last synced entry and the last durably applied one, or -1 for both before a sync in `term`."""
         synced = self.synced(group)
         return (synced.tail.end, synced.applied) if synced.tail.term == term else (-1, -1)
 
@@ -528,7 +532,8 @@ class Node:
         return replica.compared > self.forgot and not replica.has_gap
 
     def intact_groups(self) -> set[Group]:
-        """Return the groups for which this node has lost no record that it reported as applied. It may have gaps."""
+        """Return the groups for which this node has lost no record that it reported as applied. It may still have
+        skipped entries of those groups."""
         groups = (*self.ring.groups, *self.ring.former)
         return {
             group for group in groups if max(group.since, self.replica(group).compared) > self.last_distrusted_version()
@@ -559,7 +564,7 @@ class Node:
         return {key: recent.get(key) or newest_record(*(peer.stored(key) for peer in peers)) for key in keys}
 
     def compare(self, group: Group, peer: Node) -> None:
-        """Fetch the group's records from one peer. Enough of these exchanges make this replica complete."""
+        """Fetch the group's records from one peer. After it has fetched from enough peers, this replica is complete."""
         if self.is_complete(group) or not self.may_fetch(group, peer):
             return
         self.learn({key: peer.stored(key) for key in group.keys})
@@ -570,7 +575,7 @@ class Node:
             del self.comparing[group]
 
     def has_inherited(self, group: Group) -> bool:
-        """True if this replica durably holds the predecessors' records. A plan ends when a majority has reported
-        this.
+        """True if this replica durably holds the records of the groups that `group` replaces. A plan ends when a
+        majority has reported this.
         """
         return self.synced(group).compared > 0

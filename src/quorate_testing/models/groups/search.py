@@ -133,7 +133,7 @@ class World:
 
     def _deliver_to(self, node: Node, sender: int, version: int, message: Message) -> None:
         group = message.group
-        tail = node.replica(group).tail  # Saved first, because the message may drop entries from it.
+        tail = node.replica(group).tail  # Read before delivery, because the message may drop entries from the tail.
         node.receive(sender, version, message)
         self.invariants.on_durable(group, tail, node.durable.get(group, 0))
 
@@ -231,7 +231,8 @@ class World:
                     self.deliver()
 
     def catch_up(self, node: Node) -> None:
-        """Run the timers in the order that raises a log's floor, which rarely happens by chance. May stop early."""
+        """Run all or some of the timers that raise a log's floor, in the right order. Random steps rarely hit that
+        order."""
         for step in [self.lead, self.sync, self.lead, self.lead, self.checkpoint, self.sync, self.lead, self.compare]:
             step(node)
             self.deliver()

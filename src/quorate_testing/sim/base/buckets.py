@@ -12,6 +12,6 @@ BUCKETS: Final = (BUCKET_SIBLINGS, BUCKET_LAST_WRITE_WINS, BUCKET_EXPIRING)
 BUCKET_CHANGING: Final = b"orders"
 """In some runs, an operator keeps changing this bucket's n, r, w and conflicts (`faults/bucket_settings.py`)."""
 BUCKET_ELEMENTS: Final = b"tallies"
-"""Holds counters, hashes and sets."""
+"""This bucket holds counters, hashes and sets."""
 BUCKET_REGISTERS: Final = b"locks"
-"""Has conflicts=none, so each key must be linearizable."""
+"""This bucket has `conflicts=none`, so each key must be linearizable."""

@@ -1,6 +1,7 @@
 """The names of all kinds of faults. Options and commands import these without loading the code that injects them.
 
-Two kinds are an operator's changes during other faults: of the membership, and of bucket settings.
+`MEMBERSHIP` and `PROPERTIES` are not failures: an operator changes the membership or bucket settings while other faults
+occur.
 """
 
 from __future__ import annotations

@@ -38,7 +38,7 @@ class Ack(msgspec.Struct):
 
 
 class WriteEntry(msgspec.Struct):
-    """A put or a delete. `value` is unique among all puts, `operation` among all writes that have one."""
+    """A put or a delete. No two puts have the same `value`, and no two writes share an `operation` id."""
 
     number: int
     storage_key: bytes

@@ -38,7 +38,7 @@ class Layout(msgspec.Struct, frozen=True):
 
 
 def make_ring(nodes: int, n: int, layout: Layout) -> Ring:
-    """A ring of `nodes` members."""
+    """Create a ring of `nodes` members, placed as `layout` describes."""
     members = []
     for number in range(1, nodes + 1):
         host = (number + layout.members_on_host - 1) // layout.members_on_host

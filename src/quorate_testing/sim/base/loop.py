@@ -103,7 +103,7 @@ class Process:
         self._scheduled_fault: Callback | None = None
 
     def call_before_callback(self, callbacks: int, explosion: Callback) -> None:
-        """Call `explosion` just before this process runs its callback number `callbacks`, counted from 1.
+        """Call the fault `explosion` just before this process runs its callback number `callbacks`, counted from 1.
 
         Iterations of the loop take no virtual time. So a crash at a random time never falls between two of them, but a
         crash after a random number of callbacks does.
@@ -128,7 +128,7 @@ class Process:
         return self._loop.at(self._loop.now_us + delay_us, callback, self)
 
     def at_true_time(self, time_us: int, callback: Callback) -> Timer:
-        """Schedule a callback in true time, for the simulated hardware around this process."""
+        """Schedule a callback at a true time, ignoring clock drift. The simulated hardware uses this."""
         return self._loop.at(time_us, callback, self)
 
     def pause(self, until_us: int) -> None:

@@ -56,7 +56,7 @@ class SimOptions(msgspec.Struct, frozen=True):
     level: int = 0
     """The cluster's feature level; 0: the highest."""
     slow_reads: bool = False
-    """True to give every seed slow disks, instead of a quarter of them."""
+    """True to give every run slow disk reads. Otherwise, a quarter of the seeds have them."""
     small_pages: bool = False
     """True to store collections in pages of about two elements (`machine/pages.py`)."""
 

@@ -37,7 +37,7 @@ class SeededRng:
         return self._generator.randbytes(size)
 
     def chance(self, probability: float) -> bool:
-        """True with this probability. Draws once, whatever the probability is."""
+        """True with this probability. Always draws one number, so the probability does not affect later draws."""
         return self.random() < probability
 
     def uniform(self, low: float, high: float) -> float:
@@ -50,7 +50,7 @@ class SeededRng:
         return items[self.below(len(items))]
 
     def sample(self, items: Sequence[Item], count: int) -> list[Item]:
-        """`count` different items, in drawing order."""
+        """Return `count` different items, in random order."""
         return self._generator.sample(list(items), count)
 
 

@@ -3,7 +3,7 @@
 
 A bucket is a series of *periods*, each with one set of keys, its *edition*. A delete or a load begins a new edition,
 and a rollback returns to an earlier one. Periods overlap: the next begins when the operator requests the change, and
-the current one ends when that request succeeds, or else when no quorum can use it any more.
+the current one ends when that request succeeds, or else when no quorum can use its edition any more.
 
 A read is correct if it matches an edition that was live during the read: all its values were written to that edition,
 and it is not empty if the key had certainly been written there. Clients never delete single keys.

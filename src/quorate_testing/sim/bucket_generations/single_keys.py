@@ -92,7 +92,7 @@ class SingleKeyChecker:
     def _write(self, number: int, request: PutRequest, values: list[bytes]) -> None:
         machine, loop = self._cluster.machines[number], self._cluster.loop
         node, process, began_us = machine.node, machine.process, loop.now_us
-        expected = self._expected_values  # Bound now, so that a reply after the next check has no effect.
+        expected = self._expected_values  # Keep this round's dict, so that a reply after the next check has no effect.
 
         def on_result(result: Any) -> None:
             if isinstance(result, PutResult) and (values or loop.now_us - began_us < 1000 * ANSWERED_WITHIN_MS):
@@ -104,7 +104,7 @@ class SingleKeyChecker:
     def check(self, wait: WaitFor) -> list[str]:
         """Read the keys in a healthy cluster, and then stop tracking them. Returns the problems found."""
         nodes = [machine.node for machine in self._cluster.machines.values() if machine.node is not None]
-        # An acknowledged write that is still in flight may leave a hint.
+        # Wait first, because an acknowledged write that is still in flight to a replica may yet leave a hint.
         wait(
             lambda: not any(map(_has_writes_to_send, nodes)),
             "hints were never delivered",

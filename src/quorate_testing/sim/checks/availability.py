@@ -26,7 +26,7 @@ class Availability:
         return node != self.victim or self._cluster.whole()
 
     def check_failure(self, node: int, w: int, was_sound: bool, failure: Failure) -> list[Violation]:
-        """Check the failure of a sloppy put at `node`. `was_sound` is the result of `is_healthy` when the put was
+        """Check the failure of a sloppy put at `node`. `was_sound` is true if the node was healthy when the put was
         sent."""
         if failure.kind not in ("unavailable", "overloaded"):
             return []

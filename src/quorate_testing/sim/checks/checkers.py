@@ -3,8 +3,8 @@
 - lost-write: No acknowledged write is lost. Either one of its acknowledged dots survives, or the context of a write
   that may have succeeded covers it, or, with last-write-wins, a later event beat it. The final clock always covers it.
 - resurrection: Nothing that an acknowledged write replaced reappears. No read returns a value together with knowledge
-  of the write that replaced it, or a value that had expired on every clock. (`observers/tombstones.py` checks the same
-  after collection.)
+  of the write that replaced it, or a value that had expired on every clock. (`observers/tombstones.py` checks this for
+  keys whose tombstones were collected.)
 - convergence: After healing, all replicas of a key hold the same bytes, and no other node holds the key.
 - stale-read: If R+W>N, a strict read sees every strict write that was acknowledged before it began. Sloppy reads and
   writes are exempt (SOSP 2007, §4.6).
@@ -13,7 +13,7 @@
 - failed-write: A write that was reported as not done never appears on a disk or in a reply. Every returned value was
   written to that key under that dot.
 
-Collected siblings count as surviving for lost-write (`CollectedTombstones.with_collected`), and are exempt from
+Garbage-collected siblings count as surviving for lost-write (`CollectedTombstones.with_collected`), and are exempt from
 stale-read.
 """
 
@@ -59,8 +59,8 @@ def group_writes_by_key(writes: Sequence[WriteEntry]) -> dict[bytes, list[WriteE
 def contexts_of(write: WriteEntry, observer: Observer) -> list[VersionVector]:
     """Return clocks that cover what `write` should replace: its context, or else what its coordinators had seen.
 
-    A client that continues from its own put has seen that put and what it replaced. The returned context must not cover
-    more than that.
+    A client that uses the context from its own earlier put has seen only that put and what it replaced. So that context
+    must not make the write replace anything else.
     """
     own: VersionVector = {}
     dots = observer.dots_of(write)
@@ -96,11 +96,10 @@ def check_no_loss(
                 replaced = join(replaced, context)
     for write in writes:
         beatable = last_write_wins and write.invoked_us <= siblings_since_us
-        # The events of one write are equivalent: replacing one of them replaces them all.
+        # A retried write has several dots. It is accounted for if any one of them survives or was replaced.
         accounted = any(dot in standing or covers(replaced, dot) for dot in observer.dots_of(write))
-        # A change of `conflicts` drops a tombstone beside a live sibling, even if the change is then aborted
-        # (`values.conversion_rules.converted_record`). The resurrection check verifies that the deleted values stay
-        # deleted.
+        # A change of `conflicts`, even an aborted one, may drop a tombstone beside a live sibling. That is not a loss
+        # (`values.conversion_rules.converted_record`), and the resurrection check still covers the deleted values.
         converted = last_write_wins or write.invoked_us <= converting_until_us
         accounted |= converted and not beatable and write.delete and write.context is not None
         for ack in write.acks if write.w >= w_min else []:
@@ -144,7 +143,7 @@ def _is_unstored_write_lost(acked: VersionVector, final: Record, may_be_unseen: 
 
 
 def _lost_to_later_write(storage_key: bytes, dot: Dot, final: Record, observer: Observer) -> bool:
-    """True if a later event in the final clock beat `dot` by its timestamp."""
+    """True if `dot` lost under last-write-wins: the final clock covers an event with a later timestamp."""
     dots = observer.dots[storage_key]
     mine = dots[dot]
     return any(
@@ -258,7 +257,7 @@ def _replacing_contexts(writes: Sequence[WriteEntry], observer: Observer) -> lis
 
 def _replacing_dots(replacing: Sequence[tuple[VersionVector, list[Dot]]], dot: Dot) -> list[Dot]:
     """Return the dots of all writes that replaced `dot`. A record that covers one of them must not contain `dot`."""
-    actor, counter = dot  # Read once: this is the innermost loop of all checks.
+    actor, counter = dot  # Unpacked once for speed: this is the innermost loop of all checks.
     return [
         killer for context, dots in replacing if context.get(actor, 0) >= counter for killer in dots if killer != dot
     ]
@@ -374,7 +373,8 @@ def _last_loss_us(write: WriteEntry, lost_us: Mapping[tuple[bytes, int], int]) -
 
 
 LOSS, READ, ACK = 0, 1, 2
-"""The order of events with equal times, so that a read need not see a simultaneous acknowledgement."""
+"""The kinds of events. At equal times they sort in this order, so a read need not see a simultaneous
+acknowledgement."""
 
 
 def _events_in_order(history: History, damages: list[tuple[int, bytes]]) -> list[tuple[int, int, int, int]]:

@@ -1,7 +1,7 @@
 """The fence check: a node whose disk fails reports it promptly, and acknowledges nothing more.
 
 After a failed write or sync, or when its disk is nearly full, a node has `FENCED_WITHIN_MS` to *fence* itself: to
-refuse writes, with a reason that names the disk. A paused process gets the same time again when it resumes. After a
+refuse writes, with a reason that names the disk. For a paused process, that time starts again when it resumes. After a
 failed write or sync, the node must not acknowledge anything to its peers. (The write-quorum check covers replies to
 clients.)
 """

@@ -25,7 +25,7 @@ def check_not_found(
     w: int,
     excused: Callable[[bytes, Dot, int], bool] = lambda key, dot, until_us: False,
 ) -> list[Violation]:
-    """Check all reads that found no value. `w` is the bucket's.
+    """Check all reads that found no value. `w` is the bucket's write quorum.
 
     `dots_of(write, clock)` returns the dots that an acknowledgement covers. `excused(key, dot, until_us)` is true if
     the dot may have been collected by that time.

@@ -31,7 +31,8 @@ def check_quorums(cluster: Cluster, history: History) -> list[Violation]:
                 continue
             replicas = cluster.replicas(write.storage_key, write.region)
             if cluster.machines[replicas[0]].own.region != write.region:
-                # The write's region has left, or no longer stores the bucket. Other regions receive the write later.
+                # The write's region has left, or no longer stores the bucket. Skip the write, because other regions
+                # receive it asynchronously.
                 continue
             holders = [n for n in replicas if covers(cluster.copies.clock_on_disk(n, write.storage_key), dots[0])]
             needed = write.w or len(replicas) - cluster.rings.newest.r(write.storage_key) + 1

@@ -1,7 +1,8 @@
 """Checks the four session guarantees (Terry et al., PDIS 1994; SOSP 2007, §4.4 and §4.5).
 
 A session is one client with one request at a time. Servers keep no session state, so the guarantees follow from quorums
-and from the client's contexts. The first two need overlapping quorums. The last two always hold.
+and from the client's contexts. Of the guarantees below, the first two need overlapping quorums, and the last two always
+hold.
 
 - read-your-writes: If R+W>N, a strict read's clock covers the session's earlier acknowledged strict writes. The value
   itself may have been replaced.
@@ -12,21 +13,22 @@ and from the client's contexts. The first two need overlapping quorums. The last
   the later event also covers the context, and contains nothing from it.
 - writes-follow-reads: The same holds for a put that uses the context of a read.
 
-The last two mean that a record which covers a dot also covers the dot's causal past. This is required of every reply
-and every final record, without exemptions, because records are written, lost, sent and merged whole. A clock that
-covers an actor's fifth event covers the first four, so their pasts are required too. This finds an actor that issued a
-dot twice, or claimed events that it had lost.
+Monotonic-writes and writes-follow-reads mean that a record which covers a dot also covers the dot's causal past. This
+is required of every reply and every final record, without exemptions, because records are written, lost, sent and
+merged whole. A clock that covers an actor's fifth event covers the first four, so their pasts are required too. This
+finds an actor that issued a dot twice, or claimed events that it had lost.
 
-The first two have the exemptions of `checkers.check_quorum_reads`: permitted losses and collected tombstones. A dot
-that was read before it was synced may also be lost with its machine. During membership changes, only the bucket's r and
-w are guaranteed to overlap (`metadata.plans.advance`), so even r=n may miss an unacknowledged dot.
+Read-your-writes and monotonic-reads have the exemptions of `checkers.check_quorum_reads`: permitted losses and
+collected tombstones. A dot that was read before it was synced may also be lost with its machine. During membership
+changes, only the bucket's r and w are guaranteed to overlap (`metadata.plans.advance`), so even r=n may miss an
+unacknowledged dot.
 
 Puts without a context have no guarantee, because they replace values that the session never saw. Nor do quorums with
 fallbacks (SOSP 2007, §4.6).
 
 To expose a vacuous pass, the findings count the pairs of operations that each guarantee was checked on. The cost is
 linear in the operations times the length of a clock. Rejected: comparing each read with every earlier write, which is
-quadratic. The tests use that as their reference.
+quadratic. The tests use that comparison as their reference.
 """
 
 from __future__ import annotations
@@ -52,7 +54,8 @@ GUARANTEES: Final = (READ_YOUR_WRITES, MONOTONIC_READS, MONOTONIC_WRITES, WRITES
 
 ACKNOWLEDGEMENT: Final = "acknowledgement"
 _READ, _ACK = 0, 1
-"""The order of events with equal times, so that a read need not see a simultaneous acknowledgement."""
+"""The kinds of events. At equal times they sort in this order, so a read need not see a simultaneous
+acknowledgement."""
 
 
 class SessionFindings(msgspec.Struct):

@@ -37,7 +37,7 @@ class ReplacingWrites:
 
     def __init__(self, writes: Sequence[WriteEntry], replicas: int) -> None:
         self.found = 0
-        """Number of such writes."""
+        """Number of writes that replace all values of the key."""
         self._times_by_quorum: list[tuple[list[int], list[int]]] = []
         """Entry W - 1 has two parallel lists for the writes with at least that W: their sorted start times, and for
         each start time, the earliest acknowledgement of a write that began then or later.

@@ -62,7 +62,7 @@ class Machine:
         self.served = False
         """True once the node has been ready. From then on, an empty disk means lost data."""
         self.is_removed = False
-        """True if the member was removed, or is about to be. It is not restarted automatically."""
+        """True if the member was removed, or is about to be. Such a member is not restarted automatically."""
         self.left_with_data = False
         """True if the member left with its whole region, and may have data that others lack. It is restarted until it
         exits."""
@@ -142,7 +142,7 @@ class Cluster:
         self.defaults = defaults
         self.observer = observer
         self.options = options or NodeOptions()
-        if slow_reads:  # The workloads have few keys, which would all fit in the cache.
+        if slow_reads:  # The workloads' few keys would all fit in the cache, and never be read from disk.
             self.options = replace(self.options, record_cache_bytes=0)
         self._skipped_days_ms = 0
         self.clock_moves = 0
@@ -340,7 +340,7 @@ class Cluster:
         if self.defaults.durability == "os":
             machine.lost_us = self.loop.now_us
             machine.votes_lost = True
-        machine.ring_votes_lost = True  # It counts as having lost votes until its peers confirm otherwise.
+        machine.ring_votes_lost = True  # Assume that it lost its votes, until its peers confirm otherwise.
         return machine.disk.lose_power(loses_all)
 
     def wipe(self, number: int) -> None:
@@ -462,7 +462,7 @@ class Cluster:
                 found[number] = max(1, len(node.bootstrap.partitions))
         return found
 
-    filling = bootstrap  # An alias, because an example of release 0.10 uses this name.
+    filling = bootstrap  # The former name of `bootstrap`, which an example of release 0.10 uses.
 
     # Clocks.
 
@@ -498,7 +498,7 @@ class Cluster:
         )
 
     def locate(self, bucket: bytes, key: bytes) -> bytes:
-        """The storage key of a key."""
+        """Return the storage key under which nodes store `key` of `bucket`."""
         slot = slot_of_name(canonical_name(bucket, key))
         return storage_key(self.ring.partition_of_slot(slot), bucket, key)
 

@@ -1,7 +1,8 @@
 """Chooses a seed's configuration: the cluster's size, the nodes' options and the buckets' settings.
 
 This is swarm testing. One fixed configuration, or one with everything enabled, hides bugs that other combinations
-expose. So each seed draws every setting that `SimOptions` leaves open. The faults and the clients draw their own.
+expose. So each seed draws every setting that `SimOptions` leaves open. The faults and the clients draw their settings
+separately.
 """
 
 from __future__ import annotations
@@ -43,13 +44,14 @@ GRACE_PERIODS_MS = (HOUR_MS // 6, 24 * HOUR_MS)
 EXCHANGE_INTERVALS_MS = (2_000, 10_000)
 SWEEP_INTERVAL_MS = 6_000
 COLLECT_QUIET_MS = 8_000
-"""Longer than the timeouts of the simulated clients and of hints, so no message stays in flight for longer."""
+"""How long nodes wait for messages in flight before they collect a tombstone. It exceeds the timeouts of the simulated
+clients and of hints."""
 HINT_WAITS_MS = (HOUR_MS, 3_000)
 JOURNAL_SIZES_BYTES = (8_192, 65_536, NodeOptions().journal_bytes_max)
 CACHE_SIZES_BYTES = (64 * MIB, 64 * MIB, 16 * KIB)
 """Possible cache sizes. With the smallest, nodes read nearly everything from their disks."""
 WHOLE_RECORDS_BYTES = (0, 200, 4 * KIB)
-"""Above this record size, replicas receive only the changes. Simulated records are too small for the default limit."""
+"""Possible record sizes above which replicas receive only the changes. Simulated records never reach the default."""
 
 
 class Choices(msgspec.Struct, frozen=True):

@@ -31,7 +31,7 @@ from quorate_testing.sim.base.trace import KIND_FAULT, Trace
 from quorate_testing.sim.cluster.cluster import Cluster
 
 REPLICAS_MIN = 3
-"""Minimum replicas of a `conflicts=none` key for one of them to lose data. With fewer, a majority is all of them."""
+"""A replica of a `conflicts=none` key may lose data only if the key has this many. With fewer, a majority needs all."""
 
 
 class FaultInstance:
@@ -143,7 +143,7 @@ class FaultContext:
         )
 
     def can_lose_host(self, workers: list[int]) -> bool:
-        """Like `can_lose_disk`, for the disks of all workers of a host together."""
+        """True if all workers of a host may lose their disks together, by the rules of `can_lose_disk`."""
         cluster = self.cluster
         if len(workers) == 1:
             return self.can_lose_disk(workers[0])

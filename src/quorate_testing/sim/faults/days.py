@@ -24,7 +24,7 @@ POLL_MS = 250
 """Interval between two checks of whether the clients are idle."""
 POLLS_MAX = 80
 FAULT_FREE_MS = 30_000
-"""A time without faults that lets nodes find tombstones, confirm that they may be removed, and remove them."""
+"""The time without faults that nodes need to find tombstones, confirm that they may be removed, and remove them."""
 GRACE_MARGIN_MS = 90_000
 """An absence is this much shorter or longer than `grace`. The margin exceeds the maximum clock skew."""
 
@@ -175,7 +175,7 @@ class DaySkipper:
         self._workload.resume()
         assert self._rng is not None
         pause_ms = self._rng.uniform(500.0, 8_000.0)
-        # Wait long enough to expose a node that wrongly collects tombstones without the absent nodes.
+        # Wait longer across regions, so that a node has time to wrongly collect tombstones without the absent nodes.
         if self._cluster.layout.regions:
             pause_ms *= 4
         self._schedule_step(

@@ -90,7 +90,7 @@ class MembershipChanges:
         self._streams = streams
         self._rng = rng = streams.stream("changes")
         self._action_count = 0
-        """Number of actions that have been named so far."""
+        """Number of actions so far, from which each action gets its name."""
         self._mean_interval_ms = rng.uniform(400.0, 3_000.0)
         self._crashes_during_plans = rng.chance(0.7)
         """True if nodes are crashed on purpose during plans."""
@@ -117,7 +117,7 @@ class MembershipChanges:
         self.removals = 0
         self.violations: list[Violation] = []
         self.counts: dict[str, int] = {}
-        # Both kinds of change start plans, which need a majority of the voters.
+        # Changes of members and of bucket settings start plans, so faults must leave a majority of the ring's voters.
         if MEMBERSHIP in faults.enabled or PROPERTIES in faults.enabled:
             faults.scene.may_forget = self._may_lose_ring_votes
         cluster.rings.on_newest.append(self._on_newest_ring)
@@ -358,8 +358,8 @@ class MembershipChanges:
         return f"`quorate force --lost {lost}`" in refusal.message
 
     def _force_removal(self, fault: FaultInstance, change: MembershipChange) -> None:
-        """Remove the lost member with `force`, as a refusal advised. After a blackout, a majority may be unable to
-        vote.
+        """Remove the lost member with `force`, as a refusal advised. That is needed if a blackout has left no majority
+        that can vote.
         """
         number, node = self._any_ready_node(fault)
         if node is None or not self._lost_member:
@@ -485,9 +485,9 @@ class MembershipChanges:
     def _on_departed(self, number: int, has_failed: bool) -> None:
         """Check that a node which left and exited has handed over all its data."""
         disk = self._cluster.machines[number].disk
-        hints = {} if disk.detached else disk.values[Space.HINTS]  # Deletions do not reach a detached volume.
+        hints = {} if disk.detached else disk.values[Space.HINTS]  # A detached disk cannot delete delivered hints.
         if has_failed:
-            # The disk failed to delete these hints. They must have been delivered, like any deleted hint.
+            # The disk failed to delete these hints. Check that they were delivered, as for any deleted hint.
             for stored_key, stored in hints.items():
                 clock = hinted_clock(readable_hint(stored_key, stored))
                 self._cluster.observer.on_hint_removed(number, *split_hint_key(stored_key), clock)

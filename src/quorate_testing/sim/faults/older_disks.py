@@ -1,8 +1,8 @@
 """Injects faults that roll a store back to an older state.
 
 - *Set back*: a node's disk is copied, and restored later. The node notices if its machine stayed up. After a reboot,
-  the other members must notice. Runs are too short for them to notice across a membership change (see
-  `node.admin.forks`), so in runs with such changes the machine does not reboot.
+  the other members must notice. If the membership also changes, they need longer than a run lasts to notice (see
+  `node.admin.forks`), so in such runs the machine does not reboot.
 - *All set back*: snapshots of all nodes are taken one by one, and restored together.
 - *Detached volume*: the directory of a running process disappears. Its later writes are lost when the volume returns,
   unless the directory was only moved.

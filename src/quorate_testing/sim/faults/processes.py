@@ -89,7 +89,7 @@ class ProcessFaults:
             self._restart_later(victim, fault.rng)
 
     def inject_at(self, victim: int, how: str, fault: FaultInstance) -> None:
-        """Kill a member, cut its power or wipe its disk, as far as that is allowed now."""
+        """Kill a member, cut its power or wipe its disk. Data is destroyed only if that is allowed now."""
         machine = self._fault_context.cluster.machines[victim]
         if not machine.up or not self._fault_context.running:
             return

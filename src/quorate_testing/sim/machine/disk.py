@@ -70,7 +70,8 @@ class BadBlock:
         self.writes_until_merge = writes_until_merge
         """Number of writes that succeed before a compaction reaches the block and fails."""
         self.shadowed: set[bytes] = set()
-        """Keys that were written after the block went bad. A get finds them before it reaches the block."""
+        """Keys that were written after the block went bad. They stay readable, because a get finds the newer value
+        first."""
         self.found_by = ""
         """The operation that first hit the block, such as "a scan". Empty if none has."""
 
@@ -101,7 +102,7 @@ class Disk:
         self.detached = False
         """True if the volume was detached. The process can still write to its open files."""
         self.written_pages: dict[bytes, bytes] = {}
-        """Every page that was ever written to this disk, by id (see `pages.py`)."""
+        """Every page of a collection that was ever written to this disk, by id (see `pages.py`)."""
         self.wipe()
 
     def wipe(self) -> None:
@@ -214,7 +215,7 @@ class Disk:
         return before
 
     def synced_value(self, key: bytes, of_space: Space = Space.DATA) -> bytes | None:
-        """What this key would hold if all unsynced batches were lost."""
+        """Return the value that this key would have if all unsynced batches were lost."""
         for batch in self._undo:
             for space, touched, value in batch:
                 if touched == key and space == of_space:

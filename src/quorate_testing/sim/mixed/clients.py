@@ -62,7 +62,7 @@ class KeyUnderTest:
     features: set[str] = field(default_factory=set)
     contexts: dict[str, tuple[str, Operation]] = field(default_factory=dict)
     attempts: dict[Command, Operation] = field(default_factory=dict)
-    """The writes that carry an operation id."""
+    """The writes that have an operation id, by command, so that a retry is matched with its first attempt."""
 
     @property
     def name(self) -> str:
@@ -97,7 +97,7 @@ class Clients:
         """Send a request through node `number`, and call `then` once its outcome is recorded."""
         first = request.commands[0]
         if "CTX" in first and first[-1] not in subject.contexts:
-            then()  # The read has failed.
+            then()  # Skip the write, because the read that should have supplied its context has failed.
             return
         connection = self._ports.connect(number)
 
@@ -259,7 +259,8 @@ def _part_of_multi(operation: Operation, command: Command, previous: Operation |
 def _build_pipeline(subject: KeyUnderTest, request: Request) -> list[Words]:
     spelled = [subject.fill_placeholders(command) for command in request.commands]
     if request.commands[0] in subject.attempts:
-        # A client marks a retry in its TIMEOUT option, which uses the client's own clock.
+        # Mark the write as a retry in its TIMEOUT option, as the Python client does. The times are by the client's
+        # clock.
         return [("KV.CLUSTER", "TIMEOUT", "100@1000"), (*spelled[0], "TIMEOUT", "2000@1000:2")]
     if request.wrapper == "script":
         return [("EVAL", SCRIPT, "1", subject.name, *(" ".join(command) for command in request.commands))]

@@ -31,7 +31,7 @@ _SHARES_BY_FEATURE: Final = {
     "conversion": 0.3,
     "restore": 0.2,
 }
-"""The share of seeds that enable each feature. Only a seed with regions can lose one."""
+"""The share of seeds that enable each feature. Losing a region is possible only in a seed that has several."""
 
 FEATURES: Final = (*VALUE_TYPES, *KINDS_OF_BUCKET, *_SHARES_BY_FEATURE)
 

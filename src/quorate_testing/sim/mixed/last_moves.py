@@ -1,4 +1,4 @@
-"""Checks moves between keys that are in progress when a region is lost.
+"""Checks the RENAMEs and SMOVEs that are in progress when a region is lost.
 
 The region's latest writes are lost with it, so the model cannot check these keys by their replies. One rule holds
 whatever the reply: a value that every region had is still in the source or in the destination.

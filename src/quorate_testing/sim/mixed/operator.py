@@ -49,7 +49,8 @@ class Operator:
         """Number of the operator's requests that have not completed."""
         self.last_failure = ""
         self._sources: dict[str, Source] = {}
-        """For each bucket, the kind of source that its latest backup came from, which a merging restore needs."""
+        """For each bucket, whether it had `conflicts=none` at its latest backup. A merging restore needs to know
+        that."""
         cluster.rings.on_newest.append(self._start_newcomers)
 
     def order(self, give: Callable[[Node, Reply], None]) -> None:
@@ -132,7 +133,7 @@ class Operator:
         """
         metadata = self._cluster.rings.newest.metadata
         serialised = metadata.buckets.properties(bucket.encode()).serialised
-        # After a flush, the disks still hold the bucket's former epoch.
+        # Copy only the bucket's live epoch, because after a flush the disks still hold the former one too.
         stored_name = metadata.bucket_epochs.live(bucket.encode())
         self._sources[bucket] = Source.OWN_REGISTERS if serialised else Source.WRITABLE
         copies = [

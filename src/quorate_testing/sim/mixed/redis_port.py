@@ -17,7 +17,7 @@ from quorate_testing.sim.model.search import NO_TOTALS
 
 UNKNOWN: Final = Error("UNKNOWN")
 NOT_DONE: Final = Error("UNAVAILABLE")
-"""Also stands for the other errors that mean "not done, try again"."""
+"""Stands for every error that means "not done, try again"."""
 WRONG_BUCKET: Final = Error("needs conflicts=none")
 
 _TYPES_BY_CONTENT_TYPE: Final = {

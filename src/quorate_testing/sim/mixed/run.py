@@ -247,7 +247,7 @@ class MixedSimulation:
         self._wait_until(lambda: not self._outage_left_ms(), "an outage never ended")
         self._heal()
         self._settle()
-        clients.round += 2  # Skip a round number, for the end of a bucket's conversion.
+        clients.round += 2  # The skipped round number is reserved for the end of a bucket's conversion.
         clients.disturbed = clients.moving = False
         for bucket in self._buckets:
             bucket.conflicts = bucket.conflicts[-1:]
@@ -697,7 +697,8 @@ class MixedSimulation:
             return False
         members = cluster.awaited_members()
         nodes = [cluster.machines[number].node for number in members]
-        # A node that still expects hints refuses reads, and a node that cannot use a replica yet asks a fallback.
+        # Nodes must be fully recovered: one that still expects hints refuses reads, and one that cannot use a replica
+        # yet asks a fallback.
         return all(
             node is not None
             and node.view.version == cluster.ring.version
@@ -711,7 +712,7 @@ class MixedSimulation:
         replicas = self.cluster.rings.write_replicas(key)
         nodes = [self.cluster.machines[number].node for number in replicas]
         if any(node is not None and node.storage.tails.has_key(key) for node in nodes):
-            return False  # The latest write is only in its group's log.
+            return False  # The latest write is still only in its group's log, not in the stores.
         stored = [self.cluster.stored(number, key) for number in replicas]
         return len({one and unpack(key, one)[2] for one in stored}) == 1
 

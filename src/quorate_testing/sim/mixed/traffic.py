@@ -126,14 +126,14 @@ class Traffic:
         return [Request((command,), ("context",)) for command in ((*FULL_READ, context), *writes)]
 
     def _draw_move(self, alone: bool) -> list[Request]:
-        """Draw a RENAME or COPY. RENAME is not atomic, so its source must have no other writer."""
+        """Draw a RENAME or COPY. RENAME is not atomic, so it is drawn only if no other client writes its source."""
         choices = [("COPY", KEY, TWIN, "REPLACE"), ("COPY", TWIN, KEY, "REPLACE"), ("RENAME", TWIN, KEY)]
         command = self._rng.choice([*choices, ("RENAME", KEY, TWIN)] if alone else choices)
         return [Request((command,), ("rename",)), Request((("KV.GET", TWIN),))]
 
     def _wrapped_command(self) -> tuple[Command, tuple[str, ...]]:
-        """Draw a command for a script or MULTI. Scripts cannot call the KV commands, and MULTI does not isolate
-        them.
+        """Draw a command for a script or MULTI. It is never a KV command, because scripts cannot call those, and MULTI
+        does not isolate them.
         """
         command, features = self._draw_command()
         return (("EXISTS", KEY), ()) if command[0].startswith("KV.") else (command, features)

@@ -34,7 +34,7 @@ class Chooser:
 
 
 def all_outcomes(run: Callable[[Chooser], Item]) -> Iterator[Item]:
-    """The result of `run` for each combination of its choices."""
+    """Yield the result of `run` for each combination of its choices."""
     waiting: list[tuple[int, ...]] = [()]
     while waiting:
         chooser = Chooser(waiting.pop())

@@ -102,7 +102,7 @@ def _put_keeping_lifetime(step: Step, key: Key, value: str, content_type: str = 
 def _append(step: Step, key: Key, more: str) -> int:
     value, content_type = key.string()
     expired = [fact for fact in key.all if fact not in key.live and (is_text(fact) or fact.type == LIFETIME)]
-    # An edited number is no longer JSON.
+    # After an APPEND, a counter's value no longer has the content type JSON.
     _put_keeping_lifetime(step, key, value + more, "" if content_type == "application/json" else content_type)
     if not step.alone and any(map(is_text, expired)) and key.choose.maybe():
         key.restore(expired)  # The other side of a partition may have extended the TTL of these values.
@@ -160,8 +160,8 @@ def _run_string_command(step: Step, key: Key, words: list[str]) -> object:
 
 
 def _inherited_lifetime(step: Step, key: Key, target: Key | None = None) -> Moment | None:
-    """Return the expiry that a value inherits when it is rewritten, or copied to `target`. The command's duration
-    widens the expiry's bounds.
+    """Return the expiry that a value inherits when it is rewritten, or copied to `target`. The expiry is known less
+    precisely afterwards, by the duration of the command.
 
     A key's own TTL is kept. A TTL that came from the bucket is replaced by the `ttl` of the target's bucket, if that
     has one.
@@ -183,7 +183,7 @@ def _increment(key: Key, type: str, name: str, amount: int) -> int:
 
 def _assign_element(step: Step, key: Key, type: str, name: str, value: str) -> int:
     old = key.get(type, name)
-    # Re-adding a member must win over a concurrent removal. Without concurrent writes, it may be a no-op.
+    # Writing an unchanged element may be a no-op if no write is concurrent. Otherwise it must win over a removal.
     if old == value and (step.alone or type == HYPERLOGLOG) and key.choose.maybe():
         return 0
     if old == value and type == HYPERLOGLOG and key.choose.maybe():
@@ -294,7 +294,7 @@ def _run_key_command(step: Step, key: Key, words: list[str]) -> object:
             if not _copy(step, key, Key(step, target)):
                 raise Refused("ERR")
             if step.unfinished and not step.is_transaction and key.choose.maybe():
-                return None  # The command has written the target, but has not removed the source.
+                return None  # An unanswered RENAME may have written the target without removing the source.
             if step.conflicts != "none" and not step.now.surely_before(key.end) and key.choose.maybe():
                 return "OK"  # The source expired before RENAME could remove it, so a slower clock still shows it.
             _remove_moved(key)

@@ -63,7 +63,7 @@ class Expiry(NamedTuple):
     origin: int
     """The number of the write that created the value."""
     saw: frozenset[int] = frozenset()
-    """The numbers of the writes that the key contained when this lifetime was set."""
+    """The numbers of the writes whose facts the key held when this lifetime was set."""
     bound: bool = False
     """True if this lifetime applies only to the value that its command saw, and not to a concurrent replacement."""
 
@@ -96,8 +96,8 @@ class State(NamedTuple):
 
 
 def unexpired_facts(facts: list[Fact], now: Moment, choose: Chooser) -> list[Fact]:
-    """Return the facts that have not expired. When the longest lifetime ends, all facts that were written before its
-    end expire."""
+    """Return the facts that have not expired. When the key's longest lifetime ends, all facts that were written before
+    that moment expire."""
     lifetimes = lifetimes_in(facts)
     strings = any(is_text(fact) for fact in facts)
     for lifetime in sorted(lifetimes, key=lambda one: one.end, reverse=True):
@@ -188,7 +188,7 @@ def is_number(text: str) -> bool:
 
 
 def total(facts: Collection[Fact], choose: Chooser) -> tuple[str, str]:
-    """The value and content type of a string, field or score: one assigned value plus all increments."""
+    """Return the value and content type of a string, field or score: one assigned value plus all increments."""
     assigned = [fact for fact in facts if isinstance(fact.value, str)]
     increments = [fact.value for fact in facts if isinstance(fact.value, int)]
     if not assigned:

@@ -57,7 +57,7 @@ class Step:
     """The number of this round's first write. All replicas have the writes with lower numbers."""
     facts: set[Fact]
     unseen: list[Fact]
-    """Siblings that the command has not seen, and that may have earlier timestamps."""
+    """Siblings that the command has not seen, and may overrule under last-write-wins because they may be older."""
     overruled: set[Fact]
     choose: Chooser
     drained: set[Fact] = field(default_factory=set)
@@ -193,14 +193,14 @@ class Key:
         self.live = [fact for fact in self.live if fact not in gone]
 
     def begin(self, own_end: Moment | None, rank: int = FROM_COMMAND) -> None:
-        """Give a new value its lifetime: `own_end`, or else the bucket's."""
+        """Give a new value its lifetime, which ends at `own_end`, or else after the bucket's `ttl`."""
         since = LONG_AGO if self._step.alone else self._step.now
         end = own_end or self._bucket_ttl_expiry()
         self.add(LIFETIME, "", Expiry(since, end, self._is_own_ttl(own_end), rank, self._step.write))
 
     def backdate_lifetime(self, before: Expiry) -> None:
-        """Optionally backdate the new value's lifetime to that of the replaced value, so that it also applies to
-        concurrent writes.
+        """Explore both outcomes: the new lifetime starts with the new value, or with the replaced one, in which case it
+        also applies to concurrent writes.
         """
         if not self._step.alone and not self.choose.maybe():
             [fact] = [fact for fact in self.live if fact.type == LIFETIME and fact.write == self._step.write]
@@ -208,8 +208,8 @@ class Key:
             self.add(LIFETIME, "", fact.value._replace(since=before.since))
 
     def restart_concurrent_ttl(self) -> None:
-        """Optionally restart the bucket's `ttl`. A removal has two steps, and its second step counts as a write to any
-        value that was created in between."""
+        """Explore both outcomes: a removal restarts the bucket's `ttl`, or does not. It can, because its second step
+        counts as a write to any value that was created after its first step."""
         step = self._step
         if step.ttls_ms[self.name] and not step.alone and step.conflicts != "none" and self.choose.maybe():
             self.add(LIFETIME, "", Expiry(step.now, self._bucket_ttl_expiry(), False, FROM_EXISTING_KEY, step.write))

@@ -10,8 +10,8 @@
   never return the same increment.
 - An operation with an unknown outcome happens entirely or not at all. One that was not done is not in the history.
 - A write with a context may be refused in two cases: the context comes from a large collection whose counters may have
-  grown, or it is from before the bucket left `conflicts=none` and the key may have changed. Such a context may also be
-  refused by a coordinator that lacks its version.
+  grown, or it is from before the bucket left `conflicts=none` and the key may have changed. In both cases, a
+  coordinator that lacks the version that was read may also refuse it.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ NO_TOTALS: Final = commands.Error("ERR no totals")
 
 _READ_COMMAND_BY_INCREMENT: Final = {"INCRBY": "GET", "HINCRBY": "HGET", "ZINCRBY": "ZSCORE"}
 _ADDITIONS: Final = frozenset({*_READ_COMMAND_BY_INCREMENT, "HSET", "SADD", "ZADD", "PFADD"})
-"""Commands whose coordinator may write before it has read the other replicas."""
+"""Commands that add to a counter or collection. Their coordinator may write before it has read the other replicas."""
 _DELETE_COMMANDS: Final = frozenset({"DEL", "KV.DEL", "GETDEL"})
 _ELEMENT_REMOVALS: Final = frozenset({"HDEL", "SREM", "ZREM"})
 _PUTS: Final = frozenset({"SET", "KV.PUT", "COPY", "RENAME"})
@@ -148,7 +148,7 @@ class Verdict(NamedTuple):
     complete: bool
     """False if the search gave up."""
     unexplained: Operation | None = None
-    """The operation at which the longest explanation ends."""
+    """The first operation that the longest partial explanation could not explain. None if the history is allowed."""
     allowed: tuple[object, ...] = ()
     """Examples of replies that the model would have allowed for that operation."""
 
@@ -193,7 +193,8 @@ def explain(history: Sequence[Operation]) -> Verdict:
     verdict = _Search(parts).verdict()
     if verdict.unexplained is None:
         return verdict
-    # An unanswered put can reappear after a write that replaced it, because its second round writes it again.
+    # Until a put is answered, its second round can restore its value after another write has replaced it. Try that for
+    # each put.
     for put in parts:
         if put.round <= verdict.unexplained.round and _may_reappear(put, parts):
             rest = [
@@ -221,7 +222,8 @@ def _is_explained_before_conversions(history: Sequence[Operation]) -> bool:
 
 def _split_into_two_rounds(put: Operation) -> tuple[Operation, Operation]:
     name, source, target, *_ = put.commands[0]
-    # A RENAME's first round only copies. The added GET excludes collections, which have no second round.
+    # The first round of a RENAME only copies the value. The added GET fails on a collection, as it should: only the put
+    # of a string has a second round.
     copy = (("COPY", source, target, "REPLACE"), ("GET", source))
     first = replace(put, commands=copy if name in ("COPY", "RENAME") else put.commands, any_reply=True, name=object())
     return first, replace(put, follows=first)
@@ -370,8 +372,8 @@ class _Search:
             for round in {one.round for one in history}
         }
         self._first_of_round = {history[i].round: i for i in reversed(numbers)}
-        # The rounds that have a write with a context. Such a write is concurrent with everything after its read, even
-        # with writes from before a change of `conflicts`.
+        # Find the rounds that have a write with a context. Such a write is concurrent with everything after its read,
+        # even with writes from before a change of `conflicts`.
         self._rounds_with_contexts = {
             one.round for one in history if "CTX" in one.commands[0] and not one.uses_consensus
         }
@@ -381,8 +383,8 @@ class _Search:
         self._longest_explanation: tuple[int, int, State, _Recent] = (-1, 0, State(), ())
 
     def verdict(self) -> Verdict:
-        """Run the search. One wrong guess can cost more than many restarts, so the search restarts when it is stuck,
-        and remembers its dead ends."""
+        """Run the search. Backtracking from one early wrong guess can take longer than many restarts, so the search
+        restarts when it is stuck, and remembers its dead ends."""
         for attempt in range(ATTEMPTS_MAX):
             self._steps_without_progress = self._best_progress = 0
             try:
@@ -437,7 +439,7 @@ class _Search:
             states: Iterable[State | None] = self._explanations(number, common, recent, serial) if happens else (None,)
             if serial:  # Also shuffle the choices within the command, which may hold the wrong guess.
                 states = list(states)
-                # Without a new seed, the same order of writes would always get the same choice.
+                # The seed includes the restarts, or the same order of writes would always get the same choice.
                 Random(f"{self._restarts_by_round[round]} {done} {number}").shuffle(states)
             for state in states:
                 stages = () if state is None else self._intermediate_states(number, state, common, recent)
@@ -474,7 +476,7 @@ class _Search:
             return (state,)
         added = frozenset(fact for fact in state.facts if fact.write // COMMANDS_MAX == number)
         known = removed & common.facts
-        # A write with a context carries only the writes that the context covers, not all earlier ones.
+        # The first step of a write with a context shows only the writes that the context covers, not all earlier ones.
         is_whole = known == removed and not (self._all_stages and "CTX" in operation.commands[0])
         stages = (state,) if is_whole else (State(added, known), state)
         first_of_round = self._first_of_round[operation.round] * COMMANDS_MAX
@@ -485,7 +487,8 @@ class _Search:
         if all(fact.type == LIFETIME for fact in missed):
             return stages
         writes = sorted({fact.write for fact in missed if fact.type != LIFETIME})
-        # The coordinator may hold some of these writes. A view can combine any of the stages.
+        # The coordinator may have missed only some of these writes. So add one state for each write that it may have
+        # held. Another operation can see any combination of these states.
         held = [{fact for fact in missed if fact.write == write} for write in writes]
         partly = [State(added, first | facts) for facts in held] if len(held) > 1 and operation.writes_first else []
         return (State(added, first), *partly, *stages)
@@ -576,8 +579,8 @@ class _Search:
         least = reduce(State.merge, [state for other, state in recent if required >> other & 1], State())
         seen = common.merge(least) if least.facts or least.removed else common
         optional = [state for other, state in recent if (self._may_see_masks[number] & ~required) >> other & 1]
-        # Fallbacks have no data from earlier rounds. They cannot report that a key is missing, and remove only the
-        # members that they hold.
+        # Fallbacks have no data from earlier rounds, so also try views without it. But they cannot report that a key is
+        # missing, and remove only the members that they hold.
         blind = not operation.overlaps and operation.commands[0][0] not in _DELETE_COMMANDS
         tried = set()
         counts = range(len(optional) + 1)

@@ -59,7 +59,7 @@ def read_repair_drops_tombstones(patches: Patches) -> None:
 )
 def collection_without_proof(patches: Patches) -> None:
     patches.replace(collector, "_confirmed", lambda answers, member: frozenset(range(COLLECT_ENTRIES_MAX)))
-    disable_anti_entropy(patches)  # Without anti-entropy, replicas still differ when tombstones are collected.
+    disable_anti_entropy(patches)  # Otherwise, repair would make the replicas equal first, and hide the bug.
 
 
 @mutant("Tombstones are removed after half of `grace`.", (Check.TOMBSTONES,), _WITH_SKIPPED_DAYS, _WHY_THESE_OPTIONS)

@@ -10,7 +10,7 @@ Invariants:
 - Each side of a connection ends separately. A killed process resets its peers immediately. A lost machine, a blocked
   link or a paused process is noticed after `PEER_SILENCE_TIMEOUT_MS`.
 
-Pings are not simulated: their result follows from the links' state, and they would be half of all events.
+Pings are not simulated, because their result follows from the links' state, and they would be half of all events.
 """
 
 from __future__ import annotations

@@ -36,9 +36,9 @@ class Copies:
     ) -> None:
         """With `synced`, only synced data counts as durable.
 
-        Three callbacks return members for a key: `read` its read replicas in the newest ring, `all_replicas` its
-        replicas in any ring that may have acknowledged a write, and `staying` those that remain replicas after the
-        current plan.
+        Three callbacks return a key's replicas. `read` returns its read replicas in the newest ring. `all_replicas`
+        returns its replicas in any ring that may have acknowledged a write. `staying` returns those that remain after
+        the current plan.
         """
         self._region_of = region_of
         self._disks = disks
@@ -57,8 +57,9 @@ class Copies:
     def count(self, stored_key: bytes, dot: Dot, strict: bool, quorum: bool = True, region: str = "") -> int:
         """Return the number of nodes in `region` that hold the event `dot` durably.
 
-        If `strict`, only replicas count. With `quorum`, the write's W was at least the bucket's, so only the read
-        replicas of the newest ring count (see `checks/ring_changes.py`). Without `strict`, all records and hints count.
+        If `strict`, only replicas count. `quorum` is true if the write's w was at least the bucket's. Then only the
+        read replicas of the newest ring count (see `checks/ring_changes.py`). Without `strict`, all records and hints
+        count.
         """
         holders = [member for member in self._disks if covers(self._durable_clock(member, stored_key), dot)]
         if strict:

@@ -45,7 +45,7 @@ class Observer:
         """Called with (member, home, storage key). Returns the clock of the member's hints for replicas other than
         `home`."""
         self.on_hint_removed: Callable[[int, int, bytes, VersionVector], None] = lambda *hint: None
-        """Called with (member, home, storage key, the clock that the hint held)."""
+        """Called when a hint is deleted, with (its holder, its target replica, storage key, its clock)."""
         self.tombstones: CollectedTombstones | None = None
         self.on_write: Callable[[int, Space, bytes, bytes | None], None] | None = None
         """Called with (member, space, key, value) before any check. The value is None for a deletion."""
@@ -136,7 +136,7 @@ class Observer:
         self._acked_clocks[key] = join(self._acked_clocks.get(key, {}), clock)
 
     def collected(self, key: bytes, clock: VersionVector) -> None:
-        """Record that everything under `clock` was collected, so no disk needs to hold it any more."""
+        """Record that everything that `clock` covers was garbage-collected, so no disk needs to hold it any more."""
         acked = self._acked_clocks.get(key)
         if acked is not None:
             self._acked_clocks[key] = {actor: last for actor, last in acked.items() if not covers(clock, (actor, last))}
@@ -189,8 +189,8 @@ def clock_seen_by_coordinator(record: Record, dot: Dot) -> VersionVector:
     """Return a clock that the coordinator of `dot` had certainly seen: the events that `record` covers, but does not
     hold as siblings.
 
-    The disk's previous record is no substitute: it lacks the events that were stored in the same batch. Siblings beside
-    `dot` may have arrived after it.
+    The disk's previous record cannot be used instead, because it lacks the events that were stored in the same batch.
+    Siblings do not count, because they may have arrived after `dot`.
     """
     seen = dict(record.clock)
     seen[dot[0]] = dot[1] - 1
@@ -200,12 +200,12 @@ def clock_seen_by_coordinator(record: Record, dot: Dot) -> VersionVector:
 
 
 def stored_record(key: bytes, stored: bytes) -> Record:
-    """The record in an envelope from a disk."""
+    """Decode the record from the bytes that a disk stores."""
     return decode_record(unpack(key, stored)[2])
 
 
 def readable_record(key: bytes, stored: bytes | None) -> Record | None:
-    """The record in an envelope, None if there is none or it is damaged."""
+    """Decode the record from the bytes that a disk stores. Returns None if there is none, or it is damaged."""
     try:
         return None if stored is None else stored_record(key, stored)
     except DamagedRecord:
@@ -219,7 +219,7 @@ def known_clock(key: bytes, stored: bytes | None) -> VersionVector:
 
 
 def readable_hint(stored_key: bytes, stored: bytes | None) -> Hint | None:
-    """A hint from a disk, None if there is none or it is damaged."""
+    """Decode the hint from the bytes that a disk stores. Returns None if there is none, or it is damaged."""
     try:
         return None if stored is None else unpack_hint(stored_key, stored)
     except DamagedRecord:

@@ -59,7 +59,7 @@ class KnownRing(msgspec.Struct):
         return [placement.write_replicas, *placement.far]
 
     def quorum(self, stored_key: bytes) -> Quorum:
-        """n, r and w of the key's bucket."""
+        """Return n, r and w of the key's bucket."""
         return self.quorums.get(bucket_of_storage_key(stored_key), self.quorums[DEFAULTS])
 
     def r(self, stored_key: bytes) -> int:
@@ -170,8 +170,8 @@ class Rings:
     def targets(self, home: int, stored_key: bytes, region: str) -> list[list[int]]:
         """Return the sets of members that a hint for the replica `home` may be delivered to, from a node in `region`.
 
-        Each set is that replica, or the other replicas of its region, in a recent ring. The hint counts as delivered
-        once all members of one set have it.
+        Each set comes from a recent ring, and holds either that replica, or the other replicas of its region. The hint
+        counts as delivered once all members of one set have it.
         """
         found: list[list[int]] = []
         for known in self.recent():

@@ -7,7 +7,7 @@ also remove a record that the ring no longer places on it, once all replicas hav
 After a collection, the replaced values must not reappear on any replica (check "resurrection"), whether through a late
 hint, a late message, repair, or a node that was away.
 
-Other checks use this too: a collected write is not lost, and a read need not know of it.
+Other checks use the recorded collections too: a collected write does not count as lost, and a read may miss it.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ from quorate_testing.sim.base.history import Violation, covers
 
 
 def dead_since_ms(sibling: Sibling) -> int:
-    """Return when the sibling was deleted or expired, in Unix milliseconds, or 0 if it never is. The result is never
-    before its timestamp, which can follow the expiry if the writer's clock was ahead."""
+    """Return when the sibling was deleted or expired, in Unix milliseconds, or 0 for a value without a TTL. The result
+    is never before the sibling's timestamp, which is later than its expiry if the writer's clock was ahead."""
     written_ms = sibling.time >> 16
     if sibling.kind == TOMBSTONE:
         return max(written_ms, sibling.expiry_ms)
@@ -66,7 +66,8 @@ class CollectedTombstones:
         self.replicas_of: Callable[[int, bytes], tuple[int, ...]] = lambda member, key: replicas(key)
         """Called with (member, storage key). Returns the key's replicas in the ring that this member uses."""
         self.recent_replicas: Callable[[int, bytes], list[tuple[int, ...]]] = lambda member, key: [replicas(key)]
-        """Like `replicas_of`, for each recent ring in which this member is not a replica of the key."""
+        """Called with (member, storage key). Returns the key's replicas in each recent ring where the member is not
+        one."""
         self.has_left: Callable[[int], bool] = lambda member: False
         """Returns True for a former member. It may delete a record once a majority of the replicas has it."""
         self.set_back: Callable[[int], bool] = lambda member: False

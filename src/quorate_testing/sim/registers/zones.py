@@ -5,7 +5,7 @@ all reads of its value. In a linear order each cluster is one unbroken run, the 
 cluster matters, its *zone*, between the earliest completion and the latest invocation among its operations:
 
 - The zone is *forward* if some operation has completed (at f) before another was invoked (at s): f < s. The register
-  surely holds the value from f to s, so no other cluster has any operation there.
+  surely holds the value from f to s, so no operation of another cluster can take effect in between.
 - Otherwise it is *backward*: all operations overlap in s ≤ t ≤ f, and the whole cluster can happen at one moment, which
   can be chosen anywhere from s to f.
 
@@ -28,7 +28,7 @@ zone. If it was never read, it is left out, because no other operation depends o
 algorithm does not support those.)
 
 Rejected: the search (`search.py`) for all histories. It is exponential, and a hot key of a run has thousands of
-operations; the tests use it as a reference.
+operations. The tests use the search as a reference.
 """
 
 from __future__ import annotations
@@ -143,7 +143,7 @@ def _make_zone(value: Value, write: Operation, reads: list[Operation]) -> Zone:
 
 
 def _check_linearizable(zones: list[Zone]) -> RegisterVerdict:
-    """Check conditions 2 and 3 of the module's docstring."""
+    """Check that no two forward zones overlap, and that no backward zone lies within a forward one."""
     forward = sorted((zone for zone in zones if zone.is_forward), key=lambda zone: (zone.completed_us, zone.invoked_us))
     for before, after in pairwise(forward):
         # If no neighbours overlap, each zone ends before the next begins, so no others overlap either.

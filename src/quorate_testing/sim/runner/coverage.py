@@ -1,8 +1,8 @@
 """Measures which states the runs have reached. A passing run proves little if its cluster was never in trouble.
 
 Nodes and the simulator count events (`Outcome.reached`, `.faults`). A *state* is a situation that the store must
-survive, identified by one or more counters. If a long batch never reaches a state, the summary warns of it: the
-workload, the faults or the counter are then wrong. A run that did almost nothing is reported as *idle*.
+survive, identified by one or more counters. If a long batch never reaches a state, the summary warns of it: that points
+to a mistake in the workload, the faults or the counter. A run that did almost nothing is reported as *idle*.
 """
 
 from __future__ import annotations

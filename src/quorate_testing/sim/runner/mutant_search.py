@@ -1,7 +1,8 @@
 """Counts the seeds that the checks need to find a mutant.
 
-One count depends on luck, so the search can start from several distant seeds and report the median. Only the checks
-that the mutant names count. If only other checks fail, the bug does not act as its description claims.
+The result of one search depends on luck, so several searches can start from distant seeds and report their median. A
+mutant is found only if one of the checks that it names fails. If only other checks fail, the bug does not act as its
+description claims.
 """
 
 from __future__ import annotations

@@ -66,7 +66,7 @@ def _abbreviate_kinds(kinds: tuple[str, ...]) -> str:
 
 
 def format_fault_ranges(names: Iterable[str]) -> str:
-    """("f1", "f2", "f3", "m2") → "f1-f3,m2". Names of another form stay as they are."""
+    """Format fault names as ranges: ("f1", "f2", "f3", "m2") → "f1-f3,m2". Names of another form stay as they are."""
     numbers: dict[str, set[int]] = {}
     others: list[str] = []
     for name in names:
@@ -86,7 +86,7 @@ def format_fault_ranges(names: Iterable[str]) -> str:
 
 
 def parse_fault_ranges(text: str) -> tuple[str, ...]:
-    """The inverse of `format_fault_ranges`; raises `CallerError`."""
+    """Expand ranges such as "f1-f3,m2" into fault names. Raises `CallerError` for an invalid range."""
     names: dict[str, None] = {}
     for part in filter(None, (part.strip() for part in text.split(","))):
         found = _FAULT_RANGE_PATTERN.fullmatch(part)

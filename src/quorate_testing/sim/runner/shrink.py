@@ -32,7 +32,7 @@ PRECISION_SHARE = 0.05
 """The run's length is bisected to this relative precision, or to half a second."""
 
 SEED_CHOSEN_OPTIONS = ("clients", "nodes")
-"""Options that are 0 where the seed chooses."""
+"""Options for which 0 means that the seed chooses the value."""
 SEED_CHOSEN_SIZE_MAX = 8
 """The largest number of clients or nodes that a seed chooses."""
 
@@ -130,7 +130,8 @@ class Shrinker:
                 low = lengths[taken - 1] if taken else low
 
     def _skip_faults(self) -> None:
-        """Delta debugging (Zeller): leave out one of 1, 2, 4 … parts, until no single fault can be left out."""
+        """Divide the faults into 1, 2, 4 … parts and try to skip each part, until every remaining fault is needed. This
+        is Zeller's delta debugging."""
         parts = 1
         while self.outcome.occurred:
             left = list(self.outcome.occurred)

@@ -4,8 +4,8 @@ A put uses the latest context, an old one, the empty one, or none (which replace
 operation id, and are retried through another node if their outcome is unknown. Every value is unique, so it identifies
 its write.
 
-Most requests go to a few hot keys, so clients conflict. The others go to many cold keys, which only background repair
-synchronizes. Some values expire, by their own TTL or their bucket's.
+Most requests go to a few hot keys, so clients conflict. The others go to many cold keys, whose replicas converge only
+through background repair. Some values expire, by their own TTL or their bucket's.
 """
 
 from __future__ import annotations

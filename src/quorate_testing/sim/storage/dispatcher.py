@@ -1,7 +1,7 @@
 """Sends the requests of simulated clients to nodes, and records the history.
 
-A reply counts from the moment that the node sends it. If the node dies during a request, the outcome is unknown. If it
-is already down, the connection is refused and the request has no effect.
+A reply reaches its client at the moment that the node sends it. If the node dies during a request, the outcome is
+unknown. If it is already down, the connection is refused and the request has no effect.
 
 Two checks run here. A node that neither dies nor pauses must reply within the request's timeout (check "reply"). An
 acknowledged write must be on w nodes, as durably as the bucket requires. Hints count, unless the write was strict
@@ -219,7 +219,7 @@ class Dispatcher:
         return rng.choice([number for number in near if machines[number].ready] or near)
 
     def any_node(self, client: int, rng: SeededRng) -> int:
-        """Like `choose_node`, but occasionally return a node that is not ready."""
+        """Return a random node for the client: usually one that is ready, but occasionally one that is not."""
         return self.choose_node(client, rng) if rng.chance(0.9) else rng.choice(self.nodes_of(client))
 
     @property
@@ -300,7 +300,8 @@ class Dispatcher:
         observer.acknowledged(entry, clock)
         dots = observer.acked_dots(entry, clock)
         if dots and not self.history.lost_since(entry.storage_key, invoked_us):
-            # If the write's region has left, count its former replicas: other regions receive the write later.
+            # If the write's region has left, count its former replicas, because other regions receive the write only
+            # later.
             quorum = entry.w >= self.cluster.defaults.w and entry.region in self.cluster.rings.newest.joints
             count = self.cluster.copies.count
             copies = max(count(entry.storage_key, dot, entry.strict, quorum, entry.region) for dot in dots)

@@ -2,8 +2,8 @@
 
 Each client increments by its own power of 1,000, so a sum shows how many of each client's increments it contains.
 Collections are checked element by element. An acknowledged add survives if every remove ended before it began. In a
-strict bucket, an acknowledged remove holds if every add was acknowledged before it. Otherwise both results are allowed,
-because a concurrent add wins.
+strict bucket, an element must stay removed if every add was acknowledged before its acknowledged remove. Otherwise both
+results are allowed, because a concurrent add wins.
 
 The reply to a write is checked like a read: it gives the new sum, or says that nothing changed. (Two concurrent
 identical writes may both report a change.)

@@ -273,8 +273,8 @@ def _condition_holds(condition: int, expected: Value, found: Value) -> bool:
 
 
 def _as_failed_condition(operation: Operation) -> Operation:
-    """Return the operation for a write that was refused although the returned value meets its condition. That happens
-    when a retry repeats the refusal of an earlier attempt, which found another value."""
+    """Return the register operation for a conditional write that was refused, although the returned value meets its
+    condition. That happens when a retry repeats the refusal of an earlier attempt, which found another value."""
     if operation.expected is SOMETHING:
         return replace(operation, kind=READ, value=None, outcome=OK)
     return replace(operation, outcome=OK, swapped=False)

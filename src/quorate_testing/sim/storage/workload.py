@@ -19,8 +19,8 @@ from quorate_testing.sim.storage.register_client import TURNS_MS, RegisterClient
 from quorate_testing.sim.storage.ttl_client import TtlClient
 
 PACES: Final = (0.3, 0.8, 1.5, 2.0)
-"""Possible factors for the clients' pauses. With short pauses, requests overlap within one iteration of the event loop
-or one sync. Long pauses make a run cheap, and leave most of its time to faults.
+"""Each seed multiplies the clients' pauses by one of these factors. With short pauses, requests overlap within one
+iteration of the event loop or one sync. Long pauses make a run cheap, and leave most of its time to faults.
 """
 
 AnyClient = Client | TtlClient | ElementClient | RegisterClient

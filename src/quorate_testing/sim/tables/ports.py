@@ -41,7 +41,7 @@ class Server(NamedTuple):
 
 
 class TablePorts:
-    """Implements `sdk.Link` on a simulated cluster."""
+    """Sends each request to a random node of a simulated cluster, with a timeout. Implements `sdk.Link`."""
 
     def __init__(self, cluster: Cluster, trace: Trace, rng: SeededRng, on_transaction: Callable[[int], None]) -> None:
         self._cluster = cluster

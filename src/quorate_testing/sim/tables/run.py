@@ -72,7 +72,7 @@ class TableLoad(Bursts):
         self.begin(game.take_turn(SeededRng(rng.below(1 << 31))), done)
 
     def touch(self, key: str, rng: SeededRng) -> None:
-        """Do nothing, because the clients' retries already contend for keys that transactions hold."""
+        """Do nothing. No extra write is needed, because the clients' retries already contend for locked keys."""
 
     def begin(self, operation: Operation[Any], done: Callable[[Any], None] = lambda _: None) -> None:
         def end(result: object) -> None:

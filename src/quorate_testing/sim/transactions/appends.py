@@ -37,7 +37,7 @@ class AppendScenario:
         self.history: list[Transaction] = []
 
     def set_up(self) -> Dialogue[bool]:
-        """Leave tombstones on some keys."""
+        """Write and delete the first key, so that transactions also start from a tombstone."""
         return (yield from self._table.multi([("SET", self.keys[0], ""), ("DEL", self.keys[0])])).ok
 
     def take_turn(self, rng: SeededRng) -> Dialogue[object]:
@@ -127,7 +127,7 @@ def after_blackout(history: Sequence[Transaction], blackout_us: int) -> list[Tra
     """Return the part of a history that must still hold after a blackout. The history must end with a read of each key.
 
     A transaction that wrote one key before the blackout may be lost, even if it was read. One that wrote several keys
-    must stay, and so must all that it has read.
+    must survive, and so must every write that it has read.
     """
     last = {step.key: step.elements for one in history for step in one.steps if isinstance(step, Read)}
     lost: set[int] = set()

@@ -18,11 +18,11 @@ from quorate_testing.sim.transactions.intents import members_with_needed_commit_
 PAUSE_MS: Final = 400.0
 """The mean time from a recovery to the next blackout."""
 DELAYS_MS: Final = (2.0, 10.0, 50.0, 500.0)
-"""Mean times from the arrival of a transaction to the blackout."""
+"""Possible mean times from the arrival of a transaction to the blackout."""
 SPREADS_MS: Final = (0.0, 0.0, 5.0)
 """Possible maximum spreads between the moments at which the machines lose power."""
 LOSSES: Final = ("all", "all", "some", "none")
-"""Possible shares of its unsynced writes that a disk loses."""
+"""Each disk chooses from these how many of its unsynced writes it loses."""
 POLL_INTERVAL_MS: Final = 0.2
 POLLS_MAX: Final = 100
 ABSENCES_MS: Final = (20.0, 500.0)
@@ -72,8 +72,8 @@ class Blackouts:
             self._is_awaiting_commit = False
 
     def _can_cut_power(self) -> bool:
-        """True if a blackout may happen now. It must not while a node recovers from a lost disk, or an operator would
-        have to step in.
+        """True if a blackout may happen now. It may not while a node is recovering from a lost disk, because the
+        cluster would then need an operator.
         """
         if not self._fault_context.running or self._faults.skipping or self._cluster.bootstrap():
             return False

@@ -21,7 +21,7 @@ CONTENTION_THINK_TIME_MS: Final = 30.0
 CLIENT_TIMEOUT_MS: Final = 2_000
 """After this long, a client continues on another connection, but still records the late reply."""
 OVERDUE_MAX: Final = 4
-"""Maximum number of overdue requests for each client."""
+"""No new turn begins while this many requests per client are unanswered."""
 
 
 class Bursts(ABC):

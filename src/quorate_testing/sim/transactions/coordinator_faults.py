@@ -65,8 +65,8 @@ class CoordinatorFaults:
             )
 
     def _await_step(self, number: int, step: str, strike: Callable[[], None], interval_ms: float) -> None:
-        """Poll at growing intervals until the transaction reaches `step`. A transaction without intents gets no
-        fault."""
+        """Poll at growing intervals until the transaction reaches `step`. If the transaction writes no intents, no
+        fault is injected."""
         cluster = self._fault_context.cluster
         if cluster.loop.now_us < self._next_fault_us:
             return

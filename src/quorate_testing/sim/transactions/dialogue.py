@@ -81,8 +81,8 @@ class Table:
         self.violations: list[Violation] = []
 
     def must_be_present(self, began_us: int, ended_us: int) -> bool:
-        """True if an acknowledged write of one key must be present now. A backup lacks later writes, and a blackout
-        may lose earlier ones.
+        """True if an acknowledged write of one key must be present now. It need not be if it came after a restored
+        backup began, or before a blackout.
         """
         return began_us > self.blackout_us and (self.backup_began_us is None or ended_us < self.backup_began_us)
 

@@ -72,7 +72,8 @@ def _unfinished_on_node(node: Node) -> list[tuple[bytes, Pending]]:
 def describe_progress(cluster: Cluster, coordinator: int) -> str:
     """Describe how far the transactions of `coordinator` have got.
 
-    Commit records do not name their coordinator, so if it has no intents, any commit record counts as its own.
+    Commit records do not name their coordinator, so if the coordinator has no intents, any commit record is assumed to
+    be its own.
     """
     pending = [one for _, one in _unfinished_on_all_nodes(cluster)]
     commit_records = {mark.transaction for one in pending for mark in one.commit_records}

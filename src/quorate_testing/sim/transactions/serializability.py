@@ -142,7 +142,7 @@ def _impossible_reads(key: str, known: _KeyHistory, history: Sequence[Transactio
 
 
 Graph = dict[int, dict[int, str]]
-"""Transaction → those that must come later, each with the reason. Negative numbers are moments in time."""
+"""For each transaction, those that must come later, each with the reason. Negative numbers stand for points in time."""
 
 
 def _build_dependency_graph(
@@ -165,8 +165,8 @@ def _build_dependency_graph(
             for writer in writers[len(elements) : len(elements) + 1] or unseen:
                 edge(reader, writer, f"read {key} without the write of")
 
-    # Order transactions in real time through nodes for points in time. That needs two edges per transaction, instead of
-    # one per pair.
+    # To express real-time order, add a graph node for each point in time. That needs two edges per transaction, instead
+    # of one per pair of transactions.
     ends = sorted((history[place].ended_us, place) for place in committed if history[place].outcome == OK)
     for rank, (_, place) in enumerate(ends, 1):
         edge(place, -rank, REAL_TIME_EDGE_LABEL)
