@@ -1,9 +1,10 @@
 """The feature level: the newest formats that the nodes of a cluster may store and send.
 
-The ring carries the level. A node writes nothing that a program of that level cannot read, so old and new programs work
-side by side, and a node can go back to its old program. An operator raises the level once all members support the next
-one (`node.admin.level_changes`). From then on the handshake refuses older programs, and older programs refuse the
-data directories (`server.directory.data_directory`). A level is never lowered, and a new cluster starts at the highest.
+The ring stores the level. A node writes nothing that a Quorate program of that level cannot read, so old and new
+programs work side by side, and a node can go back to its old program. An operator raises the level once all members
+support the next one (`node.admin.level_changes`). From then on the handshake refuses older programs, and older programs
+refuse the data directories (`server.directory.data_directory`). A level is never lowered, and a new cluster starts at
+the highest.
 
     1    the first two releases (data formats 1 and 2)
     9    Quorate 0.10
@@ -13,7 +14,7 @@ data directories (`server.directory.data_directory`). A level is never lowered, 
 A cluster below level 10 migrates when all its nodes are stopped and started (`server.cluster.upgrading`).
 
 To change a stored or sent format: add a level, write the new form only if `ClusterMetadata.level` has reached it, and
-keep reading the old form. Programs send the range of levels that they accept as their wire version.
+keep reading the old form. In the handshake, a program's wire version is the range of levels that it accepts.
 """
 
 from __future__ import annotations

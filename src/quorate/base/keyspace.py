@@ -44,7 +44,7 @@ _crc16: Final = crc_hqx
 _SINGLE_BYTES: Final = [bytes([value]) for value in range(256)]
 """Every one-byte string, by its value. A look-up in this table is faster than `int.to_bytes`."""
 _hash: Final = xxh3_64_intdigest
-"""mypyc binds `Final` names at compile time, so these aliases save a lookup on each call."""
+"""An alias that saves a lookup on each call, because mypyc binds `Final` names at compile time."""
 
 
 def stored_bucket(name: bytes, bucket_epoch: int) -> bytes:

@@ -3,7 +3,8 @@
 Production implements them with uvloop, TCP and RocksDB. The simulator runs the same node on virtual time, a seeded
 network, and an engine that forgets unsynced writes. All calls and callbacks run on one thread.
 
-`asyncio` itself cannot serve as a port: it does not order timers with equal deadlines, so a seed would not replay.
+`asyncio` itself cannot serve as a port: it runs timers with equal deadlines in no fixed order, so a simulation could
+not be replayed from its seed.
 """
 
 from __future__ import annotations
@@ -150,7 +151,7 @@ class Witness(IntEnum):
     """It is unknown whether the store is current: the machine has rebooted, or the store was moved, copied, or restored
     on another machine."""
     DISAGREES = 2
-    """The store is an older copy: the node has run with a later state of it."""
+    """The store is an older copy: the node has already run with a newer state of this store."""
 
 
 class OpenReport(msgspec.Struct, frozen=True):

@@ -3,8 +3,8 @@
 A coroutine awaits only `Wait` objects. Each starts some work, whose callback resumes the coroutine exactly once. This
 adds no scheduling of its own, unlike `asyncio` tasks, which cost a future for each step and are not deterministic.
 
-If the node stops, the coroutine is never resumed. So avoid `finally` around an `await`: Python would run that block at
-an arbitrary time, when it frees the coroutine.
+If the node stops, a waiting coroutine is never resumed. So avoid `finally` around an `await`: Python would run that
+block at an arbitrary time, when it frees the coroutine.
 """
 
 from __future__ import annotations
@@ -27,7 +27,8 @@ class Wait(Generic[T]):
         self.start = start
 
     def __class_getitem__(cls, item: object) -> type:
-        """Return the class itself. The default, a generic alias, makes `Wait[T](…)` ten times as slow as `Wait(…)`."""
+        """Return the class itself, instead of the usual generic alias. That alias would make `Wait[T](…)` ten times as
+        slow as `Wait(…)`."""
         return cls
 
     def __await__(self) -> Generator[Wait[T], T, T]:

@@ -12,7 +12,7 @@ from typing import Final
 
 SAMPLES_WANTED: Final = 500
 HOT_KEY_SAMPLES_MIN: Final = 3
-"""A key with fewer samples is not reported as hot, unless every request was sampled."""
+"""A key with fewer samples than this is not reported as hot, unless every request was sampled."""
 PERIODS_KEPT: Final = 12
 """How many past measuring periods the report of hot keys covers."""
 KEYS_KEPT: Final = 64
@@ -20,7 +20,8 @@ KEYS_KEPT: Final = 64
 KEYS_MAX: Final = 8_192
 """The most distinct keys that are counted in one period."""
 GROWN_KEYS_MAX: Final = 512
-"""The limit on `TrafficSampler.grown` for small writes. Large writes may fill it to twice this size."""
+"""Small writes add no more keys to `TrafficSampler.grown` once it has this many. Large writes may fill it to twice this
+size."""
 LARGE_PUT_BYTES: Final = 16_384
 
 

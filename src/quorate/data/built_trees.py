@@ -217,7 +217,7 @@ class CollectionCopy:
         builder.keep(pages)
 
         def read() -> T:
-            pages.misses = 0  # Reset the read-ahead, which would otherwise grow with every fetch.
+            pages.misses = 0  # Reset the count of fetches, or the read-ahead would grow with every fetch.
             return reader()
 
         return await paged_reads.read_fetching_pages(self._session.database.store, read)

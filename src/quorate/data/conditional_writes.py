@@ -32,7 +32,7 @@ class Condition(NamedTuple):
 
 async def write_if(session: Session, conditions: Sequence[Condition], writes: Sequence[PutRequest]) -> list[int]:
     """Apply all writes in order if all conditions hold. Returns the indexes of the conditions that failed."""
-    # Sort the keys, because the runner batches transactions whose lists of keys are equal.
+    # Sort the keys, so that transactions on the same keys have equal lists, and the runner can batch them.
     keys = sorted({*[one.key for one in conditions], *[(one.bucket, one.key) for one in writes]})
     if len(keys) > ISOLATED_KEYS_MAX:
         raise CallerError(

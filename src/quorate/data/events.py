@@ -1,7 +1,8 @@
 """Turns the writes of a command into keyspace events, with the names and classes of Redis.
 
 A session records the effects of each of its puts, and announces them once the command has ended. In a transaction, only
-the attempt that commits counts. Writes that come through other protocols are named after the type of their key.
+the attempt that commits counts. For a write that does not come from a Redis command, the type of its key determines the
+event's name.
 """
 
 from __future__ import annotations
@@ -23,15 +24,15 @@ DELETED: Final = b"del"
 EXPIRE_EVENT: Final = b"expire"
 PERSIST_EVENT: Final = b"persist"
 REMOVED: Final = b"-"
-"""The five constants above are *effects*: what a put did to its key. A put that writes elements has their type's prefix
-as its effect, and a put that removes elements has `REMOVED` followed by that prefix."""
+"""The five constants above are *effects*, which describe what a put did to its key. If a put writes elements, its
+effect is the prefix of their type. If it removes elements, its effect is `REMOVED` followed by that prefix."""
 UNNAMED: Final = (b"unnamed",)
 """A placeholder for the effects of a write that produces no keyspace event."""
 TRIMMED: Final = b"xtrim"
 CONSUMER_CREATED: Final = b"xgroup-createconsumer"
 """The two effects above cannot be derived from a put, so the command records them. Each is also an event's name."""
 ANNOUNCED_WRITES_MAX: Final = 1_024
-"""A command on very many keys announces its writes in parts of this size."""
+"""A command on very many keys announces its writes in batches of this many."""
 
 _EVENT_CLASS_BY_NAME: Final = {
     name.encode(): letter

@@ -15,7 +15,8 @@ Item = TypeVar("Item")
 T = TypeVar("T")
 
 _OPERATIONS_PER_STEP: Final = 256
-"""Yield after starting this many operations, because reads of local keys finish without waiting."""
+"""After starting this many operations, let other requests run. Reads of local keys finish without waiting, and would
+otherwise block the event loop."""
 
 
 async def for_each(session: Session, items: Sequence[Item], operation: Callable[[Item], Operation[T]]) -> list[T]:

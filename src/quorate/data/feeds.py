@@ -48,7 +48,7 @@ class KeyChange(NamedTuple):
 
     @property
     def state(self) -> object:
-        """A value that is equal for two deliveries of the same version of a key."""
+        """Return a value that identifies this version of the key, so that a repeated delivery can be recognised."""
         context, expiries = self.result.context, [sibling.expiry_ms for sibling in self.result.siblings]
         return self.event == "set", context.time, *sorted(context.clock.items()), *expiries
 

@@ -1,13 +1,13 @@
 """Deletes all keys of a database, or of all databases, that the user may write. Read-only buckets are spared.
 
 All `conflicts=none` buckets are emptied together, by one ring change (`metadata.bucket_epochs`). Listing the keys and
-then deleting them could remove half of a transaction that commits in between. Listing the buckets has the same flaw, so
-the ring change uses wildcards for a user's rights such as `app*`. A flush of a few keys, as is typical of test suites,
-takes a much cheaper path: one commit deletes them if their leader confirms that nothing was written since the listing
-began.
+then deleting them could remove half of a transaction that commits in between. Listing the buckets first has the same
+flaw. So if a user's rights have wildcards, such as `app*`, the ring change includes those wildcards. A flush of a few
+keys, as is typical of test suites, takes a much cheaper path: one commit deletes them if their leader confirms that
+nothing was written since the listing began.
 
-A large always-writable bucket is emptied by a ring change too. A small one is deleted key by key, because that change
-needs all members.
+A large always-writable bucket is emptied by a ring change too. A small one is deleted key by key, because such a ring
+change needs all members to be reachable.
 """
 
 from __future__ import annotations
@@ -48,7 +48,8 @@ _COUNTED_BUCKETS_MAX: Final = 10_000
 _LISTED_BUCKETS_MAX: Final = 3
 """The most buckets whose keys are listed one bucket at a time. Beyond this, a ring change is as cheap."""
 _COMMIT_ATTEMPTS: Final = 2
-"""Allows one retry, because the first attempt fails if this node has not yet received the leader's last log entry."""
+"""The commit is retried once, because the first attempt fails if this node has not yet received the leader's last log
+entry."""
 _ABSENT_KEY: Final = BATCH_KEY_PREFIX + b"flush"
 
 
@@ -128,7 +129,8 @@ class Flush:
         """Try to delete the `conflicts=none` keys in one commit. Returns their number, or None if nothing was done."""
         session, store = self._session, self._session.database.store
         has_wildcards = any(map(is_wildcard, scope.buckets))
-        # Cached table descriptions and client-side caches are invalidated only if the flush is a ring change.
+        # Only a ring change invalidates cached table descriptions and client-side caches. So do not use a commit if
+        # either may exist.
         has_tables = any(
             bucket.startswith(BUCKET_PREFIX) and self._should_flush(bucket) for bucket in self._configured_buckets
         )
@@ -139,7 +141,8 @@ class Flush:
             keys = await self._list_keys_if_few([] if has_wildcards else scope.buckets) if position else None
             if keys is None:
                 return None
-            # Even an empty listing needs the leader's confirmation: it can miss a key that is being renamed.
+            # Even an empty listing needs the leader's confirmation, because it can miss a key that is being renamed. In
+            # that case, delete a dummy key.
             absent = (next(filterfalse(is_wildcard, scope.buckets), DEFAULT_BUCKET), _ABSENT_KEY)
             result: CommitResult | Failure = await steps.Wait(
                 partial(store.transactions().delete_at, position, keys or [absent])
@@ -169,7 +172,9 @@ class Flush:
         result: Admin | Failure = await steps.Wait(flush)
         if isinstance(result, Failure):
             if result.kind == "unknown":
-                raise Failed(result)  # The flush may still take effect, and would then delete keys written after an OK.
+                # Do not fall back to another method: this flush may still take effect, and would then delete keys
+                # written after the client got its OK.
+                raise Failed(result)
             return result
         self._dropped_buckets += scope.buckets
         self._session.has_written, self._session.progress = True, f"{len(self._dropped_buckets)} buckets deleted, then"
@@ -201,7 +206,7 @@ class Flush:
             if len(seen) > _COUNTED_BUCKETS_MAX:
                 seen = Counter(dict(seen.most_common(_COUNTED_BUCKETS_MAX // 2)))
             if not deleted and not self._dropped_buckets:
-                session.progress = ""  # If a delete fails, `for_each` then reports how many succeeded.
+                session.progress = ""  # Clear this, so that `for_each` reports how many deletes succeeded if one fails.
             await for_each(
                 session, keys, lambda key: generic.delete_with_retries(session, PutRequest(*key, delete=True))
             )

@@ -2,7 +2,8 @@
 
 The stars split a pattern into segments of fixed length. The first and last are compared with the ends of the text, and
 each segment in between is matched at its earliest position. There is no backtracking, so the cost is at most pattern
-size times text size. A single regular expression could take exponential time on a client's pattern.
+size times text size. The pattern is not translated into one regular expression, because that could take exponential
+time.
 """
 
 from __future__ import annotations
@@ -55,7 +56,7 @@ def compile_glob(pattern: bytes) -> Glob:
     """Split a pattern into the segments that `matches` takes."""
     if not _SPECIAL_BYTE_PATTERN.search(
         pattern
-    ):  # Fast path for the usual pattern, since one command may have thousands.
+    ):  # Fast path for the usual kind of pattern, because one command may have thousands of patterns.
         return list(map(_Segment, _STARS_PATTERN.split(pattern)))
     segments: list[list[int | bytes]] = [[]]
     at = 0

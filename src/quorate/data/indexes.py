@@ -89,7 +89,7 @@ async def read_listed(session: Session, key: Key, incomplete: bool) -> GetResult
 async def value_to_send(session: Session, key: Key, result: GetResult) -> GetResult:
     """Return a key's whole value, or only its context if it is a collection that is too large for one reply.
 
-    Raising an error instead would keep a query or change feed from ever getting past that key.
+    It does not raise an error for such a collection, because a query or change feed could then never get past that key.
     """
     try:
         return await typed_reads.as_typed_value(session, key, result)
@@ -151,7 +151,7 @@ class IndexWalk:
     moves backwards between two listings could be missed, so later listings also include the index entries that were
     removed since the first listing.
 
-    `slot` and `segment` are as in `EntriesRequest`.
+    `slot` and `segment` restrict the walk to a part of the bucket, as in `EntriesRequest`.
     """
 
     def __init__(

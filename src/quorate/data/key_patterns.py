@@ -44,7 +44,7 @@ class KeyPattern:
         elif b":" in literal:
             self.bucket, self.prefix = split_name(literal[:KEY_BYTES_MAX])
             if literal.startswith(_DEFAULT_PREFIX):
-                # Key names in the default bucket can start with `default:`, which is not stored in the key.
+                # A name's leading `default:` may not be part of the stored key, so do not narrow the listing by prefix.
                 self.prefix = b""
 
     def buckets(self, rights: list[bytes]) -> list[bytes] | None:
@@ -55,7 +55,8 @@ class KeyPattern:
         return None if any(right.endswith(b"*") for right in among) else list(among)
 
     def among(self, rights: list[bytes]) -> tuple[bytes, ...]:
-        """Narrow a user's rights, which are names or prefixes with a `*`, to the buckets whose keys can match."""
+        """Narrow a user's `rights` to the buckets whose keys can match the pattern. Each right is a bucket's name, or a
+        prefix followed by `*`."""
         found = {DEFAULT_BUCKET for right in rights if covers(right, DEFAULT_BUCKET)}
         for right in rights:
             if right.startswith(self._literal_prefix) and right + b":" not in self._hidden_prefixes:

@@ -26,7 +26,8 @@ def check_element_name(size: int) -> None:
 
 
 def needs_no_conflicts(bucket: bytes, feature: str) -> CallerError:
-    """Return the error for a `feature`, such as "lists need", that an always-writable bucket refuses."""
+    """Return the error for a feature that an always-writable bucket lacks. `feature` begins the message, as in "lists
+    need"."""
     return CallerError(needs_consensus_message(bucket, feature))
 
 
@@ -66,7 +67,7 @@ def condition_of_context(store: KeyStore, bucket: bytes, context: Context | None
 def refuse_during_conversion(store: KeyStore, keys: Iterable[Key]) -> None:
     """Raise `Failed` if the keys' buckets are changing to `conflicts=none`. Call it before writing keys one by one.
 
-    Other nodes may have switched already, and their clients rely on isolation.
+    Other nodes may already use `conflicts=none`, and their clients must not see a half-finished write.
     """
     buckets = dict.fromkeys([bucket for bucket, _ in keys])
     becoming = all(store.bucket_properties(bucket, True).serialised for bucket in buckets)

@@ -39,7 +39,8 @@ async def _list_page(
     for place, bucket in enumerate(later):
         if place and len(found) >= limit:
             return found, f"{bucket.hex()}."
-        # The cursor applies only to its own bucket, which the user may have lost the right to since the last page.
+        # Use the cursor only in the bucket that it belongs to. That bucket may be skipped now, if the user has lost the
+        # right to read it.
         request = pattern.request(bucket, limit - len(found), inside if bucket.hex() == at else "", rights)
         page = await session.keys(request)
         session.renew_rights()

@@ -1,6 +1,7 @@
 """Spreads long computations over the iterations of the event loop.
 
-A plain pause is not enough, because a hundred operations that pause together also resume in the same iteration.
+A plain pause is not enough: if a hundred operations pause together, they all resume in the same iteration and block it.
+So the operations take turns.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ class LongSteps:
         await steps.Wait(self._enqueue)
 
     async def run(self, work: steps.Divided[T]) -> T:
-        """Run `work` to its end, and wait for another iteration after every few milliseconds."""
+        """Run `work` to its end. Every few milliseconds, pause until a later iteration of the event loop."""
         ends_ms = self._clock.monotonic_ms() + ISOLATED_STEP_MS
         while True:
             try:

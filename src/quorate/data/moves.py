@@ -168,11 +168,13 @@ async def _remove(session: Session, source: Key, read: GetResult | Elements) -> 
             PutRequest(*source, changes=_removals_by_version(read) if by_version else _removals_by_value(read))
         )
     except Failed as error:
-        if error.failure.kind != "wrong type":  # A wrong type means that another client has replaced the source.
+        # A wrong type means that the source was replaced, so nothing is left to remove.
+        if error.failure.kind != "wrong type":
             raise
         return
     if session.is_register(source) and not all(result.outcomes):
-        # The source has changed, and its new value may have been computed from the one that was copied.
+        # The source has changed, and its new value may have been computed from the one that was copied. So the move
+        # must not report success.
         raise Failed(_TAKEN_CONCURRENTLY)
 
 

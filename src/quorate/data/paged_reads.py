@@ -41,7 +41,7 @@ class TooLargeForOneValue(CallerError):
 
 
 def members(store: KeyStore, key: Key, collection: Collection) -> PagedMembers:
-    """Open a paged collection, so that its members can be read."""
+    """Return a reader for the members of a paged collection."""
     pages = store.pages(*key)
     pages.roots = pages.roots or roots_of(collection.elements)
     pages.selections = pages.selections or {}
@@ -92,7 +92,7 @@ async def read_in_parts(
         if begin > span.start:
             await session.pause()
         part = await read_fetching_pages(session.store, partial(read, begin, min(begin + step, span.stop)))
-        if len(span) > step:  # `read` itself limits the size of a single part.
+        if len(span) > step:  # Check the total only if there are several parts. `read` limits a single part.
             size_bytes += size_of(part)
         if size_bytes > COLLECTION_READ_BYTES_MAX:
             raise CallerError(READ_TOO_LARGE_ERROR)

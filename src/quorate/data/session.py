@@ -81,7 +81,8 @@ _ALWAYS_FALSE: Final = _always_false
 class Session:
     """The context of one command. A front end overrides `hold`, `reserve`, `renew_rights` and `connected`.
 
-    A compiled object has no `__dict__` to copy, so `fork` and `twin` must name every attribute.
+    If you add an attribute, copy it in `fork` or `twin`. A compiled object has no `__dict__` that they could copy as a
+    whole.
     """
 
     def __init__(self, database: Database, account: Account = ADMIN_ACCOUNT, options: Options = DEFAULTS) -> None:
@@ -211,7 +212,8 @@ class Session:
     def coordinates_edits(self, key: Key) -> bool:
         """True if the key's coordinator can do a read-modify-write in one step.
 
-        That applies to always-writable buckets. A `conflicts=none` bucket uses a transaction instead.
+        That applies to always-writable buckets. In a `conflicts=none` bucket, the caller must use a transaction
+        instead.
         """
         return self.workspace is None and not self.is_register(key)
 
@@ -226,7 +228,8 @@ class Session:
         require(self.account, Need.READ, key[0])
         request = GetRequest(*key, r or self._options.r, self.left_ms())
         answer: GetResult | Failure
-        # The workspace answers immediately, and a needless `await` is slow in deep coroutines.
+        # Call the workspace directly. It answers immediately, and a needless `await` is slow in deeply nested
+        # coroutines.
         if self.workspace is not None:
             answer = self.workspace.apply(request)
         else:
@@ -237,8 +240,8 @@ class Session:
         return raise_if_failure(answer)
 
     async def _drop_expired_fields(self, key: Key, only_some: bool) -> None:
-        """Remove a hash's expired fields, so that a slower clock cannot bring them back, and counting need not skip
-        them. Failures are harmless: reads hide these fields anyway."""
+        """Remove a hash's expired fields. Then a node with a slower clock cannot show them again, and counting the
+        fields need not skip them. A failure is harmless, because reads hide expired fields anyway."""
         request = PutRequest(*key, changes=(Change(DROP_EXPIRED, HASH),))
         while self.is_register(key) and self.connected:
             result: PutResult | Failure = await steps.Wait(partial(self.store.put, request))
@@ -275,14 +278,16 @@ class Session:
         if type(answer) is Failure:
             answer = await self._retry_until_ready(self._choose_put_method(request), request, answer)
             if type(answer) is Failure and answer.code is Code.NO_OBSERVED_RESETS:
-                # The command chose this form of write before the bucket changed, so the client is not at fault.
+                # The bucket became `conflicts=none` after the command had chosen this kind of write. Report that,
+                # instead of blaming the client's input.
                 answer = BECAME_CONFLICTS_NONE
         self.hold(-size)
         result = raise_if_failure(answer)
         self.has_written = self.has_written or _may_have_changed(request, result)
         if self.announces and self.database.store.notifications.interest:
             await self._record_put_effects(request, result)
-        elif self.workspace is not None:  # A client may begin to track the key before the commit.
+        elif self.workspace is not None:
+            # Note the write although no client listens yet: one may begin to track the key before the commit.
             self.note((request.bucket, request.key), events.UNNAMED)
         # Let blocked clients pop the new elements. Skip this for a conditional put, which commits a transaction that
         # still holds its locks.

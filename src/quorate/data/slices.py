@@ -31,8 +31,8 @@ async def run_in_steps(session: Session, work: Divided[T]) -> T:
 async def convert_slices(
     session: Session, items: list[T], convert: Callable[[list[T]], U], step: int = ITEMS_PER_STEP
 ) -> list[U]:
-    """Apply `convert` to each slice, and return the results. If `items` is long, it is emptied slice by slice, because
-    freeing all items at once would be slow too."""
+    """Apply `convert` to each slice of `items`, and return the results. A long list is emptied slice by slice, because
+    freeing all its items in one step would block the event loop too."""
     if len(items) <= step:
         return [convert(items)]
     parts = []

@@ -42,6 +42,7 @@ def expiring_at(request: PutRequest, expiry_ms: int, now_ms: int) -> PutRequest:
 def string_put(
     key: Key, value: bytes, content_type: str, expiry_ms: int, now_ms: int, seen: Context | None = None
 ) -> PutRequest:
-    """Build a put of a string with an exact expiry. A relative TTL would be extended by the duration of the write."""
+    """Build a put of a string with an exact expiry. With a relative TTL, the time that the write takes would postpone
+    the expiry."""
     ttl_ms = ttl_until(expiry_ms, now_ms)
     return PutRequest(*key, value, content_type, seen, ttl_ms=ttl_ms, expiry_ms=max(0, expiry_ms))

@@ -1,7 +1,7 @@
 """Queues the blocked clients of this node that wait for a key to change, in order of arrival.
 
-Clients that wait for the same thing form a queue. Only the first tries to pop, because if it finds nothing, so would
-the others. A queue has one watch on its key, so an idle queue costs one read a second, whatever its length.
+Clients that wait for the same thing form a queue. Only the first client tries to pop: if it finds nothing, the others
+would find nothing too. A queue has one watch on its key, so an idle queue costs one read a second, whatever its length.
 """
 
 from __future__ import annotations
@@ -25,7 +25,8 @@ _TIMER_STEP_MS: Final = 10_000
 
 
 class Timer:
-    """A cancellable timer. It waits in steps, so that a cancelled long wait frees its memory soon."""
+    """A cancellable timer. It splits a long wait into shorter ones, so that its memory is freed soon after it is
+    cancelled."""
 
     def __init__(self, scheduler: Scheduler, delay_ms: float, callback: Callable[[], None]) -> None:
         self._scheduler = scheduler
@@ -133,7 +134,8 @@ class WaitQueue:
         if self._watch is None:
             self._watch = self._queues.store.transactions().watch(self.key, lambda: self._serve_first(woken=True))
         self._watch.wait(self._seen_version, next(iter(self._waiters)).since_ms)
-        if self._timer is None:  # Keep a running timer, or clients with short timeouts would postpone it for ever.
+        # Do not restart a running timer, or clients with short timeouts could postpone it for ever.
+        if self._timer is None:
             self._set_timer(WATCH_RENEWAL_MS)
 
     def _serve_first(self, woken: bool = False) -> None:

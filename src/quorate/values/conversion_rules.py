@@ -1,8 +1,8 @@
 """The rules of a *conversion*, which changes the `conflicts` mode of a bucket that holds data.
 
 Each key keeps the value that a plain read returned before: the latest live sibling. A tombstone or an expired value
-does not win over it, however late it is. Each mode resolves differing copies in its own way, so a *plan* (a ring change
-in stages) makes all copies equal before the mode changes:
+never wins over that sibling, even with a later timestamp. Each mode resolves differing copies in its own way, so a
+*plan* (a ring change in stages) makes all copies equal before the mode changes:
 
 1. READ_OLD. The bucket keeps its mode, but writes need a majority without fallbacks, or all replicas in a
    `conflicts=none` bucket. In a *walk*, each member sends its records and hints to all their replicas
@@ -11,8 +11,9 @@ in stages) makes all copies equal before the mode changes:
 
 This is enough because a node refuses writes from an older ring. A node's walk therefore sees every copy from before the
 plan, and all replicas end up with their merge. With `conflicts=none` that is the highest ballot, which includes every
-decided write. A write made during the plan either is on a majority, where the first proposer finds it, or has replaced
-all undecided proposals on all replicas. Records lose their ballots before a bucket returns to `conflicts=none`.
+decided write. A write made during the plan is safe too. Either a majority stores it, so that the first proposer finds
+it, or it has replaced all undecided proposals on all replicas. Records lose their ballots before a bucket returns to
+`conflicts=none`.
 
 Four cases need more care:
 
@@ -23,15 +24,15 @@ Four cases need more care:
   beat the latest value, that value's timestamp is raised. During the plan, a follow-up write therefore always creates a
   new version.
 - A record can hold *strings* (plain values, as siblings) and *elements* (of a collection or counter), which share one
-  TTL. Elements that have expired through a string's TTL would reappear if that string were dropped. So that string is
-  made to win over a tombstone. If it loses to another string, the walk (or a restore from a backup) removes those
-  elements.
+  TTL. Elements that have expired through a string's TTL would reappear if that string were dropped. So the conversion
+  makes that string win over a tombstone. If the string loses to another string, the walk (or a restore from a backup)
+  removes those elements.
 - A concurrent string can also extend the TTL of elements. That TTL is then copied into their `Expiry` entries and the
-  latest string. This needs no new version, since of two copies of an entry, the one with the longer TTL wins a merge.
-  To shorten an entry's TTL, its timestamp is raised by one.
+  latest string. This needs no new version, because a merge of two copies of an entry keeps the longer TTL. To shorten
+  an entry's TTL, its timestamp is raised by one.
 
-An empty bucket can change without a plan. The ring lists it as `switching`, which gives its writes the rules of
-READ_OLD. If it is still empty when every member uses that ring, it switches.
+An empty bucket can change without a plan. The ring lists it as `switching`, and its writes then follow the rules of
+READ_OLD. If the bucket is still empty when every member uses that ring, it gets the new mode.
 """
 
 from __future__ import annotations

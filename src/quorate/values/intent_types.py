@@ -55,7 +55,8 @@ class Step(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     action: Annotated[int, Meta(ge=1, le=15)]
     transaction: Hash = 0
-    """The transaction's id. In a `RESERVE`, the number of the member that runs the transaction."""
+    """The transaction's id. In a `RESERVE`, this field instead holds the number of the member that runs the
+    transaction."""
     ticket: Hash = 0
     intent: Intent | None = None
     keys: tuple[KeyName, ...] = ()
@@ -64,7 +65,8 @@ class Step(msgspec.Struct, array_like=True, frozen=True, gc=False):
     finished: Annotated[tuple[Hash, ...], Meta(max_length=COMMIT_RECORDS_MAX)] = ()
     """The transactions whose commit records this step removes."""
     lease_ms: WaitMs = 0
-    """How long the lock of a `RESERVE` lasts. In an `APPLY`, nonzero if the sender will request the sync later."""
+    """In a `RESERVE`, how long the lock lasts. In an `APPLY`, a flag: nonzero if the sender will request the disk sync
+    later."""
     puts: Body = b""
     """The encoded puts of the other keys of a `COMMIT_ALL`, or the encoded transactions of a `RUN` or `RUN_BATCH`."""
     # The remaining fields need feature level 11.

@@ -24,8 +24,8 @@ from quorate.values.intent_types import Step
 AGE_MAX_MS: Final = 1 << 40
 AGE_UNKNOWN: Final = -1
 FIRST_ATTEMPT: Final = -2
-"""The `age_ms` that marks a first attempt. Such an attempt is flagged `repeated` if its retries may follow much
-later."""
+"""The `age_ms` that marks a first attempt. The marker is needed because a first attempt also sets `repeated` if its
+retries may follow much later."""
 
 
 class Delivery(msgspec.Struct, array_like=True, frozen=True, gc=False):

@@ -1,1 +1,1 @@
-"""Implements the clock, randomness and scheduler ports for a real process, in `system`."""
+"""The clock, randomness and scheduler of a real process. Start with `system`, which implements those ports."""

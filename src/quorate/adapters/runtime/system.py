@@ -82,8 +82,8 @@ class LoopScheduler:
         self._soon_callbacks: list[Callable[[], None]] = []
         """The callbacks to run in the next iteration of the event loop."""
         self._last_callbacks: list[Callable[[], None]] = []
-        """The callbacks to run after all of `_soon_callbacks`. They flush output, which is then sent in the same
-        iteration."""
+        """The callbacks to run after all of `_soon_callbacks`. They flush output, so that it is sent in the iteration
+        that produced it."""
         self._is_scheduled = self._flushes_next = False
         """Whether `_run_soon` is already scheduled, and whether `_last_callbacks` will run right after the current
         callbacks."""
@@ -186,7 +186,8 @@ class LoopScheduler:
             if self._wake_up_at <= deadline:
                 return
             self._wake_up_timer.cancel()
-        # Round the delay up, or the loop would spin until the millisecond has passed.
+        # Round the delay up. The loop's timers count whole milliseconds, so it would otherwise wake early and spin
+        # until the deadline.
         delay_seconds = max(deadline - monotonic() + _TIMER_RESOLUTION_S / 2, _TIMER_RESOLUTION_S)
         self._wake_up_at = deadline
         self._wake_up_timer = self._loop.call_later(delay_seconds, self._on_wake_up)

@@ -1,8 +1,8 @@
 """Detects that the directory or files of an open store were deleted, unmounted, truncated or made read-only.
 
 RocksDB would not notice: it would keep writing to its open files, and the node would acknowledge writes that no later
-start can find. So the check compares the directory's device and inode with those at the time of opening. inotify would
-miss a lazy unmount.
+start can find. So the check compares the directory's device and inode with those at the time of opening. It does not
+use inotify, which would miss a lazy unmount.
 """
 
 from __future__ import annotations

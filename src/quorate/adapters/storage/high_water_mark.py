@@ -13,8 +13,8 @@ Invariants:
 - The file is trusted only if it is intact and belongs to this user.
 - A failure to write the mark never fails the store.
 
-A file beside the store would not work, because a disk snapshot would roll back both. A memory map would end the process
-if the file system is full.
+The file is not kept beside the store, because a disk snapshot would roll back both. It is not memory-mapped, because a
+write to the map would kill the process if the file system is full.
 """
 
 from __future__ import annotations

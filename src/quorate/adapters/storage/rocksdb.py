@@ -222,7 +222,8 @@ class RocksDbEngine:
         if self._closed:
             self._raise_closed()
         measure = self._families[Space.DATA].property_int_value
-        # The estimate covers only table files, and a small store has none. Empty memtables take some space too.
+        # RocksDB's estimate covers only table files, and a small store has none, so add the memtables. Skip them if
+        # they are empty, because even then they report a size.
         has_unflushed = measure("rocksdb.num-entries-active-mem-table") or measure("rocksdb.num-immutable-mem-table")
         unflushed_bytes = measure("rocksdb.cur-size-all-mem-tables") if has_unflushed else 0
         return (measure(_LIVE_BYTES_PROPERTY) or 0) + (unflushed_bytes or 0)
@@ -324,8 +325,8 @@ class RocksDbEngine:
         self._latest_sequence_number = database.latest_sequence_number
 
     def _flush_log(self) -> None:
-        """Sync the write-ahead log, in the sync thread. The first sync also removes any suspected loss of writes from
-        the shutdown marker, because the node has handled that loss by then."""
+        """Sync the write-ahead log, in the sync thread. If the shutdown marker records that writes may have been lost,
+        the first sync clears that, because the node has handled the loss by then."""
         try:
             self._database.flush_wal(True)
             # On macOS, RocksDB calls only fsync(2), which does not empty the drive's cache.
@@ -343,7 +344,8 @@ class RocksDbEngine:
         self._failure = self._failure or failure
         self._commit = _make_failing_commit(self._failure)
         self._marker = replace(self._marker, state="failed", suspect=True)
-        with suppress(OSError):  # The marker still says "open", so the next start at least assumes an unclean shutdown.
+        # If this fails, the marker still says "open", so the next start assumes an unclean shutdown.
+        with suppress(OSError):
             write_marker(self._path, self._marker)
 
     def _flush_all(self) -> StorageError | None:
@@ -422,7 +424,8 @@ def _begin_incarnation(
 
 
 def _compare_with_mark(last: Marker, sequence: int, mark: HighWaterMark | None) -> Witness:
-    """Return whether the high-water mark confirms the store's position, contradicts it, or is missing."""
+    """Compare the store's position with the high-water mark. The result shows whether they agree, disagree, or the mark
+    is missing."""
     if mark is None:
         return Witness.SILENT
     known = mark.incarnation in (last.incarnation, last.before) and mark.incarnation != 0

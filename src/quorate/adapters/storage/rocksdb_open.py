@@ -3,8 +3,8 @@
 The log is first replayed in strict mode. If it is damaged before its last record, it is replayed again, only up to the
 damage. A database that still cannot be opened is left unchanged for `salvage`.
 
-A database with column families from a newer version is refused first. RocksDB would change its files before refusing to
-write, and would silently leave those families out when reading.
+A database with column families from a newer version is refused before RocksDB opens it. Opened for writing, RocksDB
+would change the files before it refused them. Opened for reading, it would silently leave those families out.
 """
 
 from __future__ import annotations

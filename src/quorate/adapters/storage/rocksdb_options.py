@@ -13,7 +13,8 @@ Reasons for the settings:
 - Each write hands its log record to the operating system, so a killed process loses nothing.
 - Indexes and bloom filters are partitioned. A whole filter can exceed a cache shard, and be reread for every get.
 - Memtables are small, which makes inserts faster. Four are flushed together, which avoids many small tables.
-- The rate limit is fixed. RocksDB's self-tuning limit grows so slowly that large values blocked writes for 16 seconds.
+- The rate limit is fixed. RocksDB's self-tuning limit grows so slowly that a burst of large values can block writes for
+  16 seconds.
 - Compaction starts at eight flushed tables instead of four, which rewrites each value less often.
 - Blob files are off, because the binding does not list them, so backups and `salvage` could not find them.
 - Direct IO is off, because the page cache is the only cache that shrinks under memory pressure.
@@ -140,7 +141,8 @@ def family_options(cache: Cache, write_buffer_bytes: int) -> Options:
 
 
 def open_files_max() -> int:
-    """How many table files stay open: a quarter of the process's limit. Connections may take the rest."""
+    """Return how many table files may stay open: a quarter of the process's limit on open files. The rest is left for
+    connections."""
     return allow_open_files(4 * OPEN_TABLES_MAX) // 4
 
 
@@ -178,6 +180,7 @@ def _table_options(cache: Cache) -> BlockBasedOptions:
 def lower_background_priority() -> int:
     """Lower the priority of RocksDB's threads where the system allows it, and return their number. Safe to repeat.
 
-    All replicas of a key fill their memtables at the same time, so nodes that share a machine would all flush together.
+    This keeps flushes from delaying requests. All replicas of a key fill their memtables at the same time, so nodes
+    that share a machine all flush together.
     """
     return lower_priority_of_threads("rocksdb", NICENESS)

@@ -1,11 +1,11 @@
 """Implements the `DiskReads` port: while the disk is slow, threads read the *cold* rows, which are not cached.
 
-RocksDB knows only its own cache. A row missing there may be in the page cache, and then handing the read to a thread
-costs more than the read itself. So the disk counts as slow only after several cold reads have blocked the event loop. A
-thread cannot measure whether the disk is fast again, because its timings include waits for the GIL. So the loop still
-makes an occasional cold read itself, as a sample.
+RocksDB knows only its own cache. A row that is missing from it may still be in the operating system's page cache, and
+then handing the read to a thread costs more than the read itself. So the disk counts as slow only after several cold
+reads have blocked the event loop. A thread cannot measure whether the disk is fast again, because its timings include
+waits for the GIL. So the loop still makes an occasional cold read itself, as a sample.
 
-`rocksdict` releases the GIL only in `get` with a list of keys. Threads therefore cannot help scans.
+Scans are not moved to threads, because `rocksdict` releases the GIL only in a `get` with a list of keys.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ class RocksDbReads:
     def misses_cache(self, row: Row) -> bool:
         with suppress(Exception):  # The caller's own read reports the failure.
             found = self._families[row[0]].key_may_exist(row[1], True)
-            # The binding returns an empty value for some cold rows, instead of None.
+            # For some cold rows, the binding returns an empty value instead of None. So treat both as a miss.
             return isinstance(found, tuple) and found[0] and not found[1]
         return False
 

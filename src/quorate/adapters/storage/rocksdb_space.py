@@ -134,7 +134,7 @@ def compact_range(
     errors = families[Space.DATA].property_int_value(_BACKGROUND_ERRORS_PROPERTY)
     families[space].compact_range(first, last, options)
     if families[Space.DATA].property_int_value(_BACKGROUND_ERRORS_PROPERTY) != errors:
-        # A flush raises the failed compaction's own error, unless RocksDB has already recovered from it.
+        # Flush in order to get the compaction's own error: the flush raises it, unless RocksDB has already recovered.
         families[space].flush(False)
         raise OSError("a compaction has failed; the cause is in the file LOG in the store's directory")
 

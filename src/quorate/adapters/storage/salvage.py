@@ -136,7 +136,8 @@ def _open_snapshot(store: Path) -> Snapshot:
     snapshot = Snapshot(database, of_node=True, without_manifest=True)
     if snapshot.dropped_tables:
         snapshot.close()
-        # Without the manifest, the key ranges of damaged tables are unknown, so values that they replaced would return.
+        # Without the manifest, the key ranges of the damaged tables are unknown. A salvage could then bring back old
+        # values that those tables had replaced.
         raise StorageError(f"both its manifest and its table {snapshot.dropped_tables[0]} are damaged")
     return snapshot
 

@@ -49,12 +49,14 @@ class Answer(NamedTuple):
 
 
 async def ask(address: str, candidacy: Candidacy, secret: bytes, cluster_id: str, tls: PeerTls) -> Answer:
-    """Send `candidacy` to the node at `address`, and return its answer. A signature replaces the private key.
+    """Send `candidacy` to the node at `address`, and return its answer. The private key in `candidacy` is not sent: a
+    signature made with it takes its place.
 
     `cluster_id` is the cluster to join, or "" if unknown. Raises `HandshakeRefused` if either side refuses the other,
     `PeerError` if the peer is not a node, and `OSError` on a network error or after `CANDIDACY_TIMEOUT_MS`.
     """
-    # Offer the lowest feature level, so that even an old release answers, and can be refused with advice on upgrading.
+    # Offer the lowest feature level, so that even a node of an old release answers. This node can then refuse it, with
+    # advice on upgrading.
     identity = Identity(cluster_id, CANDIDATE, candidacy.id, candidacy.name, wire_version_min=FIRST_LEVEL)
     handshake = Handshake(Role.DIALER, identity, Credentials((secret,)), {}, token_bytes(NONCE_BYTES))
     async with asyncio.timeout(CANDIDACY_TIMEOUT_MS / 1000), _open_connection(address, tls) as link:

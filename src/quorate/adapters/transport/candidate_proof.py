@@ -3,9 +3,9 @@
 The id is derived from a public key, and the candidate signs the TLS channel (`tls.channel_of`). So a third party that
 knows the cluster secret cannot relay the proof, pose as the candidate, and receive the membership key.
 
-A candidate that asks for the identity of a member with a lost disk must connect from that member's address. Nothing
-else distinguishes it from another process that knows the cluster secret and the name of a member that is down. Anyone
-who can take over that address passes, so peer ports belong on a trusted network.
+A member that has lost its disk rejoins as a candidate, and asks for its old identity. It must connect from its old
+address. Nothing else distinguishes it from another process that knows the cluster secret and the name of a member that
+is down. Anyone who can take over that address passes, so peer ports belong on a trusted network.
 """
 
 from __future__ import annotations

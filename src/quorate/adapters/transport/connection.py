@@ -153,7 +153,8 @@ class PeerConnection:
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        self.opened_ms = self._monotonic_ms()  # uvloop creates the protocol before it connects, which can take seconds.
+        # Take the time now: uvloop creates this object before connecting, which can take seconds.
+        self.opened_ms = self._monotonic_ms()
         address = transport.get_extra_info("peername")
         if isinstance(address, tuple):
             self.remote = join_address(address[0], address[1])
@@ -372,7 +373,8 @@ class PeerConnection:
                 log.exception("a %s from member %d could not be handled; this is a bug", type(message).__name__, member)
 
     def _on_late_frame(self, sent_ms: float, body: Body) -> None:
-        """Ignore a frame that was read from the socket together with an earlier frame that ended the connection."""
+        """Ignore a frame that follows the end of the connection. It was read from the socket together with the frame
+        that ended it."""
 
     # Sending.
 

@@ -1,8 +1,9 @@
 """Keeps dialling one peer while there is no connection, with bounded attempts and a jittered, growing delay.
 
-Each pair of members shares one connection. The member with the higher number dials *eagerly*, so that two connections
-do not cross. The other dials only every few seconds. That covers firewalls that allow one direction, peers with an
-outdated address, and a removed node that must find out about its removal.
+Each pair of members shares one connection. Only the member with the higher number dials *eagerly*, so that the two
+rarely dial each other at the same time. The other dials only every few seconds. Those slow attempts are needed if a
+firewall allows only one direction, if the peer has an outdated address, or if this node was removed and has yet to find
+out.
 
 The delay doubles with each failure, up to `RECONNECT_DELAY_MAX_MS`. A connection that lasts longer than that resets it.
 The jitter keeps a restarted cluster's nodes from dialling in step.
@@ -49,7 +50,8 @@ class Dialer:
     eager: bool
     """True to redial promptly, and False to redial only occasionally because the peer is expected to dial."""
     elsewhere: Callable[[Member, int], str]
-    """Given the member and the number of failed attempts, returns another address to try, or "" for the ring's."""
+    """Given the member and the number of failed attempts, returns another address to try. "" selects the member's
+    address in the ring."""
     _failures: int = 0
     _task: asyncio.Task[None] | None = None
     _timer: Cancellable | None = None

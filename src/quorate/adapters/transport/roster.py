@@ -34,8 +34,8 @@ class Roster:
         self._highest_member_number = own_number
 
     def change(self, members: Sequence[Member], departed: Sequence[Departed], lingering: Sequence[int]) -> list[int]:
-        """Apply the arguments of `Transport.set_members`, and return the numbers of the peers that are no longer
-        admitted."""
+        """Replace the lists of members, departed members and lingering peers (`Transport.set_members`). Returns the
+        numbers of the peers that are no longer admitted."""
         before = {**self._recently_removed, **self._guests, **self.members}
         guests = self._guests
         self.changes += 1
@@ -109,7 +109,8 @@ class SeedAddresses:
     saying which member has which.
 
     Every second attempt to reach a member tries one of these addresses. If a different member answers, the address is
-    remembered for that member. Its claim need not be authenticated, because the next handshake verifies it.
+    remembered for that member. That member's identity need not be authenticated at this point, because the next
+    handshake verifies it.
     """
 
     def __init__(self, addresses: Sequence[str]) -> None:

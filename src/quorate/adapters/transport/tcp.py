@@ -217,7 +217,7 @@ class TcpTransport:
         for number in dropped:
             self._forget_peer(number)
             if roster.changes != changes:
-                return  # `on_disconnected` has made a nested call with newer members.
+                return  # The handler's `on_disconnected` has called this method again, with newer members.
         for number, member in roster.members.items():
             self._counters_by_member.setdefault(number, PeerCounters())
             dialer = self._dialers.get(number)

@@ -62,7 +62,7 @@ def make_tls(files: CertificateFiles | None = None) -> PeerTls:
     """Return the configuration for `files`, or for a new self-signed certificate. Raises `StartupError`."""
     if files is not None:
         return _load_tls_from_files(files)
-    password = os.urandom(32).hex().encode()  # The key may pass through a temporary file.
+    password = os.urandom(32).hex().encode()  # Encrypt the key, because it may pass through a temporary file.
     certificate, certificate_pem, key_pem = _generate_certificate(password)
     server, client = _make_ssl_contexts()
     client.check_hostname, client.verify_mode = False, ssl.CERT_NONE

@@ -5,11 +5,11 @@ below `CLIENT_UNCOUNTED_BYTES` is not counted, so small requests are served even
 
 - A connection starts no further command while it holds more than its share. The share shrinks as the memory fills, so
   one greedy client leaves room for others (Choudhury and Hahne, "Dynamic queue length thresholds", 1998).
-- If there is no room, the connection that has freed nothing for the longest time is closed. If that time is below
-  `CLIENT_STALLED_MS`, the connection that needs the room is closed instead.
+- If there is no room, the connection that has freed nothing for the longest time is closed. But if even that connection
+  has freed memory within `CLIENT_STALLED_MS`, the connection that needs the room is closed instead.
 
-Redis closes the largest client, which under overload is the one whose upload is nearly done. Making all connections
-wait instead could deadlock, because incomplete commands can fill the memory.
+Rejected: closing the largest client, as Redis does, because under overload that is the one whose upload is nearly done.
+Also rejected: making all connections wait, which could deadlock because incomplete commands can fill the memory.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Limits the requests in flight, so that an overloaded node serves some clients promptly rather than all of them late.
 
 The limit grows while requests are fast, and shrinks when most take longer than `TARGET_LATENCY_MS`. Requests above the
-limit are refused before any work is done. A fixed limit would not do: the right one differs a hundredfold between
+limit are refused before any work is done. The limit adapts because the best value differs a hundredfold between
 machines and value sizes.
 """
 

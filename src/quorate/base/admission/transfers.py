@@ -15,8 +15,8 @@ BYTES_PER_MS: Final = 512 * KIB
 """The assumed speed of encrypting and sending a block of records. The transport does that later, so its time must be
 estimated instead of measured."""
 STEP_COUNTED_MAX_MS: Final = 10.0
-"""The most time that one step of a bulk copy counts for when the pause after it is computed. A longer step was
-preempted, or has copied one very large record."""
+"""The pause after a step of a bulk copy depends on the step's duration, which is capped at this value. A step takes
+longer only if it was preempted, or has copied one very large record."""
 REST_MIN_MS: Final = 1.0
 """The resolution of timers. Shorter pauses between steps are accumulated until they reach it."""
 DISK_REST_MS: Final = 20.0

@@ -3,8 +3,8 @@
 Requests for items use a cached description, which is valid for `DESCRIPTION_LEASE_MS` and for one epoch of the bucket.
 
 Creating and deleting a table are visible at every node when they return. Deleting ends the bucket's epoch, which
-invalidates all caches. No node caches that a table is absent: a majority knows a table's bucket before the table
-exists, and a node asks a majority before it reports that the bucket is unknown.
+invalidates all caches. No node caches that a table is absent. A majority of the nodes learns of a table's bucket before
+the table exists, and a node asks a majority before it reports a bucket as unknown. So every node finds a new table.
 """
 
 from __future__ import annotations
@@ -61,7 +61,8 @@ class Catalog:
         self.stream_search = StreamSearch()
 
     async def table(self, session: Session, name: str, need: Need) -> Table:
-        """A table's description, possibly cached. Raises `TableError`, or `Forbidden` without the right `need`."""
+        """Return a table's description, possibly from the cache. Raises `TableError`, or `Forbidden` if the user lacks
+        the permission `need`."""
         lease = self._cached_by_name.get(name)
         if lease is not None and self._is_cache_current(session, lease):
             table: Table | None = lease.table
@@ -111,7 +112,7 @@ class Catalog:
         table = await load(session, (bucket, DESCRIPTION_KEY), TABLE_DECODER)
         if table is None or table.bucket == bucket:
             return table
-        # The bucket was imported or restored under another name.
+        # The bucket was imported or restored under another name, so take the table's name from the bucket.
         return replace(table, name=bucket.removeprefix(BUCKET_PREFIX).decode(errors="replace"))
 
     def _may_hold_table(self, bucket: bytes) -> bool:
@@ -166,12 +167,14 @@ class Catalog:
         """True if a new table should get `placement=together`, which puts its items and its stream on the same
         replicas.
 
-        With one shard, all writes change the same key, so spreading the items would only make each commit slower.
+        If the stream has one shard, all writes change that shard's key, so spreading the items would only make each
+        commit slower.
         """
         ring, properties = staged(self.node.ring()), self.node.bucket_properties(table.bucket)
         if table.stream is None or table.stream.shards > 1 or properties.placement or table.bucket in self.buckets():
             return False
         # Changing the placement needs a cluster plan, which would wait for members that are down, joining or leaving.
+        # So pin the table only if there are no such members.
         is_calm = ring.transition is None or ring.transition.before == ring.transition.after
         is_whole = all(self.node.reachable(member.number) for member in ring.members)
         return is_calm and is_whole and largest_region_size(ring.members) > properties.n
@@ -188,7 +191,8 @@ class Catalog:
             if isinstance(result, Failure) and self._is_prepared(bucket):
                 # The change took effect despite the failure. A stalled member catches up before it uses the table.
                 return
-            # Any other refusal is temporary: the members are deciding on another change of the ring.
+            # Give up if members are unreachable. Any other refusal is temporary, and is retried: the members are
+            # deciding on another change of the ring.
             if isinstance(result, Failure) and (result.missing or not attempts_left):
                 raise Failed(Failure("unavailable", result.message))
             if isinstance(result, Failure) or "becomes" in result.document:
@@ -239,7 +243,8 @@ class Catalog:
         """
         until_ms = session.database.clock.monotonic_ms() + copy_ms
         for _ in range(_BUCKET_CHANGE_ATTEMPTS):
-            # Read the epoch before the description. If a new table is created in between, the delete is then refused.
+            # Read the epoch before the description. Then, if a new table is created between the two reads, the delete
+            # is refused and the new table survives.
             delete = partial(self.node.delete_buckets, [bucket], if_live=self.node.bucket_epoch(bucket))
             table = await self.read(session, bucket)
             if table is None or not table.deleting:

@@ -8,12 +8,13 @@ them early.
 That key has a bounded size, so a busy item evicts records early. A retry that finds no record is applied only if none
 was evicted in the last ten minutes. Otherwise its outcome is unknown.
 
-A key for each request would leave a tombstone for a day, and records inside the item would be erased by a put.
+Rejected: a separate key for each request, which would leave a tombstone for a day. Also rejected: storing the records
+inside the item, where a put would erase them.
 
 A transaction commits together with a key in `TOKEN_BUCKET` instead, for its `ClientRequestToken`. A token can be reused
 after ten minutes. Its key also holds the id of the request and stays for a day, so a retry of that request is
-recognised even if a clock is wrong by hours. A transaction without a token gets one that is named after its request's
-id, and so stops only that request's retries.
+recognised even if a clock is wrong by hours. A transaction without a token gets one that is derived from its request's
+id. That token stops only the retries of the same request.
 """
 
 from __future__ import annotations
@@ -86,7 +87,7 @@ _COMPLETIONS_DECODER: Final = msgspec.json.Decoder(_Completions)
 
 
 def are_needed(write: Write) -> bool:
-    """True if a second run of the write could change the item again."""
+    """True if `write` needs a completion record, because running it a second time could change the item again."""
     return not all(map(_is_repeatable, write.actions))
 
 
@@ -126,7 +127,8 @@ class _UpdateOnceGuard:
         request_id, is_retry = self._attempt.request_id, self._attempt.is_retry
         self._completions = completions = await load(inside, self.key, _COMPLETIONS_DECODER) or _Completions()
         for completion in completions.kept:
-            # Two first attempts with the same id are different requests, from a client that reuses its ids.
+            # An equal id is a repeat only if one of the two attempts is a retry. Two first attempts with the same id
+            # are different requests, from a client that reuses its ids.
             if completion.request_id == request_id and (is_retry or completion.by_retry):
                 reply: Reply | None = msgspec.json.decode(completion.reply)
                 self.outcome = _REPLY_LOST if reply is None else reply
@@ -163,7 +165,8 @@ def _add_and_evict(completions: _Completions, new: _Completion) -> _Completions:
 
 
 class _TokenUse(msgspec.Struct, array_like=True):
-    """Records that a token was used. A request without an id stores only its digest instead, for ten minutes."""
+    """Records that a token was used. If a request has no id, only its digest is stored in place of this struct, for ten
+    minutes."""
 
     digest: str
     request_id: str
@@ -177,7 +180,8 @@ _TABLE_ID_DECODER: Final = msgspec.json.Decoder(str)
 
 
 class Token(NamedTuple):
-    """A `writes.RepeatGuard` that stops a transaction if its token was used. `TOKEN_BUCKET` must be prepared first."""
+    """Stops a transaction whose token was already used. Implements `writes.RepeatGuard`. `TOKEN_BUCKET` must be
+    prepared first."""
 
     name: bytes
     digest: str

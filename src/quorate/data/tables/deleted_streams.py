@@ -7,7 +7,8 @@ these keys, which expire:
     <table> <stream>.<shard>[.<page>]       the records, as in `streams`
     <table> <stream>.<shard>+               the number of the next page to copy
 
-Copying is idempotent, so any node can continue it after an interruption. Readers need the right to the deleted table.
+Copying is idempotent, so any node can continue it after an interruption. To read a copy, a user needs the right to read
+the deleted table.
 """
 
 from __future__ import annotations
@@ -56,8 +57,8 @@ def streams_to_keep(session: Session, table: Table) -> list[Stream]:
 
 
 async def archive_streams(session: Session, table: Table, until_ms: float) -> bool:
-    """Close and copy the streams of a table that is flagged as `deleting`. Returns False if the monotonic time
-    `until_ms` has come first, or if another node has finished the deletion."""
+    """Close and copy the streams of a table that is flagged as `deleting`. Returns False if the copy is unfinished at
+    the monotonic time `until_ms`, or if another node has finished the deletion."""
     session = privileged_session(session)
     for stream in streams_to_keep(session, table):
         for shard in range(stream.shards):

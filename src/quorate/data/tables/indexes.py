@@ -38,7 +38,8 @@ async def declare_indexes(node: Store, bucket: bytes, table: Table | None) -> No
     """Create and drop the replicas' indexes so that they match the table's description. If that fails, `upkeep` tries
     again."""
     wanted = [_index_declaration(index) for index in (table.indexes if table else ())]
-    if table is not None and table.ttl_attribute and node.level() >= LEVEL_0_12:  # Older nodes would drop the index.
+    # Older nodes would drop the TTL index.
+    if table is not None and table.ttl_attribute and node.level() >= LEVEL_0_12:
         wanted.append(_ttl_index_declaration(table))
     declared = [index for index in node.indexes.declared(bucket) if index.attributes]
     create = [index for index in wanted if not any(map(index.is_like, declared))]
@@ -59,7 +60,8 @@ async def indexes_being_created(session: Session, node: Store, table: Table) -> 
 
 
 def sort_position_of(table: Table, index: Index | None, item: Item) -> bytes:
-    """The bytes that order an item in its table, or in an index that holds it (see `KeyRange`)."""
+    """Return the byte string by which an item is sorted in its table or, if `index` is given, in that index
+    (`KeyRange`)."""
     return ((index and term_of(item, index.schema.attributes)) or b"") + table.key_of(item)[1]
 
 
@@ -104,7 +106,7 @@ def expiring_items(session: Session, node: Store, table: Table, first_s: int, la
 
 
 class ListedItems:
-    """A `reads.Source` of the items that the replicas' index finds."""
+    """Supplies the items that a query of the replicas' index finds. Implements `reads.Source`."""
 
     def __init__(self, session: Session, table: Table, walk: IndexWalk) -> None:
         self._session = session

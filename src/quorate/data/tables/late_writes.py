@@ -1,9 +1,9 @@
 """Adds stream records for writes that were in flight while the stream was enabled.
 
-A node writes without a record while its cached description has no stream. Enabling a stream waits until those caches
-have expired, but a write can take effect later: its node may stall, and a proposal that only one replica has can be
-decided at any time. A reader that has scanned the table since would never see that write. So the item gets a record
-afterwards:
+A node adds no stream record while its cached description of the table has no stream. Enabling a stream waits until
+those caches have expired, but a write can take effect later: its node may stall, and a proposal that only one replica
+has can be decided at any time. A reader that has scanned the table since would never see that write. So the item gets a
+record afterwards:
 
 - before the reply, if the write ends after its description has expired;
 - before the reply to a retry that finds its result already stored, because its first attempt may have been such a
@@ -13,7 +13,8 @@ afterwards:
 No record is added if the item's latest record already shows the current item. If the previous item is unknown, the
 record has the current item as both images.
 
-Checking the description in each commit would be simpler, but would make every put a transaction on two keys.
+Rejected: checking the description in each commit. That would be simpler, but would make every put a transaction on two
+keys.
 """
 
 from __future__ import annotations
@@ -36,8 +37,8 @@ IN_DOUBT_WRITES_MAX: Final = 10_000
 """The most writes with an unknown outcome that a node remembers. Further writes get their stream records only if their
 clients retry."""
 _SEARCHES_MAX: Final = 4
-"""How often a stream shard is searched for an item's latest record before the transaction starts. Each search covers
-the pages that writers filled during the previous search."""
+"""How many times a stream shard may be searched for an item's latest record before the transaction starts. Each search
+covers the pages that writers filled during the previous search."""
 _OUTCOME_UNKNOWN: Final = Failure(
     "unknown",
     "an earlier attempt may be missing from the table's new stream, because a node that runs an older release wrote "
@@ -108,7 +109,7 @@ async def _record_current_state(
     """
     key, head = table.key_of(item), streams.head_key_for_item(table, item)
     assert head is not None, "the table has a stream"
-    # Full pages never change, so the transaction need not read them.
+    # Search the stream's full pages before the transaction. They never change, so the transaction need not read them.
     earlier, searched = await _find_latest_record(session, catalog, table, head, key)
 
     async def body(inside: Session) -> None:

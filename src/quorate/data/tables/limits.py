@@ -36,7 +36,8 @@ RECORDS_MAX: Final = 1_000
 COUNT_INTERVAL_MS: Final = 6 * 3_600_000
 """How often the items of a table are counted."""
 EXPIRED_MS_MAX: Final = 5 * 365 * 86_400_000
-"""An item whose TTL attribute is further in the past is kept, because the number is probably not a Unix time."""
+"""An item does not expire if its TTL attribute is more than this far in the past, because the number is probably not a
+Unix time."""
 
 PARENTHESES_MAX: Final = 200
 """The maximum nesting depth of an expression. It keeps the parser within Python's recursion limit."""
@@ -52,9 +53,11 @@ LONG_JSON_BYTES: Final = 32 * KIB
 """JSON above this size is charged to the clients' memory budget, and decoded in its own iteration of the event loop."""
 REQUEST_VALUES_MAX: Final = 2_000_000
 REQUEST_DECODED_BYTES_MAX: Final = 448 * MIB
-"""The limit on the memory of a decoded request. It admits a 16 MiB batch that has only one-digit numbers."""
+"""The limit on the memory of a decoded request. It is high enough even for a 16 MiB batch that has only one-digit
+numbers."""
 REQUEST_MEMORY_BYTES_MAX: Final = REQUEST_DECODED_BYTES_MAX + 128 * MIB
-"""The memory limit for a request plus the items that it reads. A batch returns further items as unprocessed."""
+"""The memory limit for a request plus the items that it reads. A batch that reaches the limit returns its remaining
+items as unprocessed."""
 REQUEST_ELEMENTS_MAX: Final = 10_000
 """The limit on keys, names, conditions and updates in one request. Values inside attributes do not count."""
 RESERVED_BYTES_MAX: Final = 160 * MIB

@@ -52,7 +52,7 @@ def subtract(one: str, other: str) -> str:
 def _check_and_format(exact: Decimal) -> str:
     exact = _EXACT_CONTEXT.normalize(exact)
     if len(exact.as_tuple().digits) > DIGITS_MAX:
-        raise invalid(_OVERFLOW_ERROR)  # DynamoDB calls too many digits an overflow too.
+        raise invalid(_OVERFLOW_ERROR)  # DynamoDB also reports a number with too many digits as an overflow.
     return canonical_number(str(exact))
 
 

@@ -28,7 +28,7 @@ class Source(Protocol):
 
 
 class Listing:
-    """A `Source` that lists a range of a table's keys."""
+    """Supplies the items in a range of a table's keys, by listing them. Implements `Source`."""
 
     def __init__(self, session: Session, request: KeysRequest) -> None:
         self._session = session
@@ -95,7 +95,7 @@ async def read_page(session: Session, source: Source, table: Table, index: Index
             size += entry_size
             whole_size = entry_size if entry is item else item_size(item)
             filled += weight(whole_size, entry_size)
-            if whole_size > limits.LONG_JSON_BYTES // 8:  # An item's JSON can be eight times its size.
+            if whole_size > limits.LONG_JSON_BYTES // 8:  # An item's JSON can be eight times the item's size.
                 decoded_bytes += await reserve_decoded(session, item)
             if len(items) == limit or filled >= limits.PAGE_BYTES_MAX or decoded_bytes >= limits.PAGE_DECODED_BYTES_MAX:
                 return Page(items, size, full=True)

@@ -91,7 +91,8 @@ def split_by_sort_key(
 def _listed_ranges(
     table: Table, index: Index | None, where: Node | None, equalities: dict[str, KeyCondition]
 ) -> list[KeyRange] | None:
-    """The range of each listed value of the next sort attribute, in order, or None if the clause lists none."""
+    """Return one key range for each value that the clause lists for the next sort attribute, in order. Returns None if
+    it lists no values."""
     name = next((name for name, _ in (index or table).schema.sort if name not in equalities), None)
     if where is None or name is None or (values := _possible_values(where, name, equalities)) is None:
         return None

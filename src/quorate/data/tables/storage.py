@@ -36,12 +36,13 @@ _SLICE_BYTES: Final = 64 * KIB
 _DECODED_OBJECT_BYTES: Final = 184
 _DECODED_ARRAY_BYTES: Final = 64
 _DECODED_VALUE_BYTES: Final = 60
-"""The three constants above are CPython's memory for a small dict, an empty list, and a short string in a container."""
+"""The three constants above are the bytes that CPython needs for a small dict, an empty list, and a short string in a
+container."""
 
 
 class JsonSize(NamedTuple):
     values: int
-    """The number of commas outside strings, plus one. So {"N": "1"} counts as one value."""
+    """The number of values, estimated as the commas outside strings, plus one. So {"N": "1"} counts as one value."""
     decoded_bytes: int
     """An estimate of the memory that the decoded JSON takes."""
 

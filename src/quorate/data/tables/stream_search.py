@@ -3,7 +3,8 @@
 Full pages never change. So a node reads each of them once, and keeps a short hash of each record's key. Later searches
 read only the pages that have the item's hash.
 
-A pointer from each item to its latest record would be simpler, but would slow every write to benefit a few retries.
+Rejected: a pointer from each item to its latest record. It would be simpler, but would slow down every write for the
+benefit of a few retries.
 """
 
 from __future__ import annotations

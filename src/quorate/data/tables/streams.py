@@ -4,8 +4,9 @@ A change and its record commit in one transaction, so neither exists without the
 which holds its latest records. A full head becomes a numbered page, which expires after 24 hours. A record's position
 consists of its page number and its offset in that page, so a reader needs no listing.
 
-All writers of a shard change its head, and those that wait at one node commit together (`writes`). An outbox in each
-item would avoid that shared key, but every proposal, repair and restore would have to carry it.
+All writers of a shard change its head, and those that wait at one node commit together (`writes`). Keeping pending
+records inside each item would avoid that shared key, but every proposal, repair and restore would then have to transfer
+them.
 """
 
 from __future__ import annotations

@@ -214,7 +214,7 @@ def _has_valid_index_key(item: Item, attribute: Attribute, schema: KeySchema) ->
 
 
 def is_too_large(item: Item) -> bool:
-    # An item's JSON is never smaller than its size, and is much faster to measure.
+    # Measure the JSON first. That is much faster, and the JSON is never smaller than the item's size.
     return len(msgspec.json.encode(item)) > limits.ITEM_BYTES_MAX and item_size(item) > limits.ITEM_BYTES_MAX
 
 

@@ -40,8 +40,8 @@ _FINAL_PAUSE_MS_MAX: Final = 500
 _PASS_INTERVAL_MS: Final = 5_000
 """The time from the end of one pass over a table to the start of the next."""
 _ABSENT_MS_PER_BUCKET: Final = 50
-"""The interval for rechecking the bucket of a deleted table grows by this much for each bucket that the node
-maintains."""
+"""Spaces out the checks of buckets whose table was deleted. The interval between two checks of such a bucket grows by
+this much for each bucket that the node maintains."""
 _ABSENT_INTERVAL_MS_MAX: Final = 60_000
 _ARCHIVE_STEP_MS: Final = 200
 """How long one step copies the streams of a table that is being deleted."""
@@ -138,7 +138,8 @@ class TableUpkeep:
         return _PASS_INTERVAL_MS
 
     async def _activate_indexes(self, session: Session, table: Table) -> None:
-        """Record which added indexes are built, so that they stay active when a new node begins to build them."""
+        """Record in the table's description which new indexes are fully built. They then stay active even while a node
+        that joins later builds its own copy."""
         creating = await indexes.indexes_being_created(session, self._node, table)
         built = [
             index for index in table.indexes if CREATING_UNTIL_SETTING in index.settings and index.name not in creating
@@ -170,7 +171,7 @@ class TableUpkeep:
             if items is None:
                 return False, busy_ms
             if items:
-                # The table's TTL may have been disabled in the meantime.
+                # Read the description again, because the table's TTL may have been disabled during the scan.
                 current = await self._catalog.find(session, table.name)
                 if current is None or current.id != table.id or current.deleting:
                     return False, busy_ms
@@ -186,7 +187,7 @@ class TableUpkeep:
 
         async def expire(item: Item) -> None:
             write = writes.Write(table, writes.EXPIRE, table.key_attributes(item), is_expired)
-            with suppress(TableError):  # The item has changed since it was listed.
+            with suppress(TableError):  # Skip the item if it has changed since it was listed.
                 await writes.write_one(session, self._catalog, write, needs_old=True)
                 self._node.count("dynamodb_expired_items")
 

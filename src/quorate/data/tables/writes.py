@@ -201,7 +201,7 @@ class _Transaction:
         try:
             results = await transact(session, heads or self._keys, self._run_body)
         except TransactionCancelled:
-            if self._looks_done:  # The condition may fail only because the first attempt was applied.
+            if self._looks_done:  # The condition may have failed just because the first attempt was applied.
                 await self._add_missed_stream_records(session, None)
             raise
         await self._add_missed_stream_records(session, results)
@@ -243,7 +243,8 @@ class _Transaction:
                 record = streams.make_change_record(write.table, old, new, inside.now_ms(), write.kind == EXPIRE)
                 records.setdefault(head, []).append(record)
         if len(records) > 1:
-            # A closed shard raises after other shards may have received their records. The savepoint undoes those.
+            # Appending to a closed shard raises an error, possibly after records were added to other shards. The
+            # savepoint removes those records again.
             with inside.workspace.savepoint():
                 for head, appended in records.items():
                     await streams.append(inside, head, appended)
@@ -289,7 +290,7 @@ class _Transaction:
     async def _decode_large_item(self, inside: Session, key: Key, found: GetResult) -> Item | None:
         """Reserve the memory for a large item, and decode it. Raises `Failed` if there is no room."""
         await wait_to_decode(inside, found)
-        if key not in self._reserved_keys:  # The body may run several times.
+        if key not in self._reserved_keys:  # Reserve only once, although the body may run several times.
             size = await inside.database.long_steps.run(estimate_json_size(found.siblings[-1].value))
             inside.reserve(size.decoded_bytes)
             self._reserved_keys.add(key)
@@ -306,7 +307,7 @@ def _is_already_applied(write: Write, item: Item | None) -> bool:
 
 
 def _has_new_stream(session: Session, table: Table) -> bool:
-    """True if the first attempt at a retried write may be older than the stream."""
+    """True if the table's stream was enabled so recently that a retried write's first attempt may have preceded it."""
     was_enabled_later = table.stream is not None and table.settles_ms > 0
     return was_enabled_later and session.now_ms() < table.settles_ms + limits.TOKEN_TTL_MS
 

@@ -38,7 +38,8 @@ def run_program(workspace: LeaderWorkspace, operation: Operation[T]) -> T | None
 
 
 class _LeaderReads(Mapping[Key, GetResult]):
-    """A view of the leader's keys that contains every key, because the leader loads each one on first use."""
+    """The reads of a transaction that runs at the leader. This mapping claims to contain every key, because the leader
+    loads each key on first use."""
 
     def __init__(self, keys: LeaderKeys) -> None:
         self._keys = keys

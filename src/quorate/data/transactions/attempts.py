@@ -109,7 +109,8 @@ class Attempts:
         await self._session.pause(delay_ms)
 
     def only_speculates(self, among: int) -> bool:
-        """True if a transaction on `among` keys takes no locks, and first tries to read this node's local copies."""
+        """True if a transaction that uses `among` keys in total takes no locks, and first tries to read this node's
+        local copies."""
         return self._may_speculate and not self._ticket and self._locks_only_contended(among)
 
     @property
@@ -138,8 +139,8 @@ class Attempts:
         )
 
     async def read(self, key: Key, among: int, is_contended: bool = True) -> GetResult:
-        """Read a key. `among` is the attempt's number of keys. A small transaction at first locks only contended
-        keys."""
+        """Read a key. `among` is the number of keys that the attempt uses. In its first attempts, a small transaction
+        locks only the keys that are contended."""
         found = None
         is_thrifty = self._locks_only_contended(among)
         speculates = self._may_speculate and is_thrifty
@@ -151,7 +152,8 @@ class Attempts:
         return found or await self._session.get(key)
 
     async def _lock_and_read(self, key: Key, among: int, may_speculate: bool) -> GetResult | None:
-        """Lock and read a key. Keep waiting while a large transaction holds it, since an attempt would be refused."""
+        """Lock and read a key. Keep waiting while a large transaction holds the lock, because an attempt without it
+        would be refused."""
         self._locked_keys[key] = None
         while True:
             asked_ms = self._waited_ms()
@@ -163,11 +165,12 @@ class Attempts:
             self._queued_ms = self._waited_ms()
             if found is not None:
                 return found
-            await self._session.get(key)  # This raises if unavailable replicas, not a lock, caused the failure.
+            # If unavailable replicas caused the failure, and not a lock, this get raises their error.
+            await self._session.get(key)
 
     def _lease_ms(self, among: int) -> int:
-        """Return how long a lock lasts. A large transaction needs its locks until it commits, or competing transactions
-        would keep aborting each other."""
+        """Return how long a lock lasts. A large transaction must keep its locks until it commits. Otherwise competing
+        transactions would keep aborting each other."""
         if self.is_firm:
             return limits.FIRM_LOCK_MS
         least_ms = limits.TRANSACTION_LOCK_MS + among
@@ -251,7 +254,8 @@ class Attempts:
 
     async def _commit_labelled(self, writes: Sequence[PutRequest], reads: Mapping[Key, Context]) -> CommitResult:
         if not all(write.condition for write in writes):
-            return await self._commit(writes, reads)  # A stored reply would lack the outcomes of the other writes.
+            # Use no label: the reply stored for the primary would lack the other writes' outcomes.
+            return await self._commit(writes, reads)
         primary = primary_of(writes)
         labelled, close = self._transactions.label(primary)
         assert labelled.delivery is not None, "it has a label"

@@ -4,7 +4,7 @@ The commit has a unique label, and leaves a completion record in its key (`value
 is a write with the same label and a condition that never holds. It gets the commit's reply if that record exists.
 Otherwise it leaves a record of its own, which stops the commit if it is still in flight.
 
-Repeating the commit instead could make a pop take an element long after its client has left.
+The commit itself is not repeated, because a pop could then take an element long after its client has left.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class InDoubtCommit:
         """Send inquiries while `is_wanted()`. Returns the commit's result, a failure if the outcome can never be known,
         or None if it is still unknown."""
         transactions = self._database.store.transactions()
-        session = Session(self._database)  # The commit's own session may end first.
+        session = Session(self._database)  # Use a new session, because the commit's own session may end first.
         session.announces = False  # An inquiry looks like a delete, but changes nothing.
         while is_wanted():
             await session.pause(min(max(self._age_ms() / 4, _INQUIRY_DELAY_MS), _INQUIRY_DELAY_MS_MAX))

@@ -24,9 +24,10 @@ _ABSENT_KEY_RESULT: Final = got(None, 0, 0)
 class Lookahead:
     """Supplies speculative values for the keys that one run lacks. `misses` counts the earlier runs that lacked keys.
 
-    A miss is a key that `Workspace.load` cannot supply. The first miss ends the run, since there is usually no second.
-    Later runs continue, and assume that a key without a local copy is absent. A wrong assumption can send the script
-    down the wrong path, so the number of such assumptions starts small, and grows with each miss.
+    A miss is a key that `Workspace.load` cannot supply. In the first run, a miss ends the run, because usually only one
+    key is missing. Later runs continue after a miss, and assume that a key without a local copy is absent. A wrong
+    assumption can send the script down the wrong path, so the number of such assumptions starts small, and grows with
+    each miss.
     """
 
     def __init__(self, workspace: Workspace, misses: int) -> None:
@@ -69,8 +70,8 @@ class Lookahead:
         return session.fork(self._scratch_workspace)
 
     def _may_request(self, session: Session, keys: Sequence[Key]) -> bool:
-        """False if the runner would refuse these keys. A key found only by speculation must not fail the
-        transaction."""
+        """False if the runner would refuse these keys. They are then not requested, because the script may have reached
+        them only through a wrong assumption, which must not fail the transaction."""
         workspace = self._workspace
         count = len(workspace.reads) + len(workspace.missing_keys) + len(keys)
         return count <= session.database.transaction_keys_max and all(map(session.is_register, keys))

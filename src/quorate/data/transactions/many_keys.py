@@ -2,10 +2,11 @@
 
 They hold no values that the command does not return, and overwriting does not conflict with other writes.
 
-A *large* command has more than `ATOMIC_COMMAND_KEYS_MAX` keys. It outlasts the timeouts of other writers, so it avoids
-locking its keys, and may lose every race. An MSET is then refused, and so is one that exceeds `transaction_keys_max`:
-two MSETs that ran key by key could both succeed and leave a mix of their values. A read or DEL instead falls back to
-running key by key, as it does beyond `ISOLATED_KEYS_MAX`, because programs rely on these commands at any size.
+A *large* command has more than `ATOMIC_COMMAND_KEYS_MAX` keys. It would hold locks for longer than other writers wait.
+So it avoids locking its keys, and may lose every race. An MSET is then refused, and so is one that exceeds
+`transaction_keys_max`. It cannot fall back, because two MSETs that ran key by key could both succeed and leave a mix of
+their values. A read or DEL instead falls back to running key by key, as it does beyond `ISOLATED_KEYS_MAX`, because
+programs rely on these commands at any size.
 
 Every command runs key by key if one of its keys is in an always-writable bucket. If it then fails after its first
 write, its outcome is unknown.
@@ -41,11 +42,12 @@ _ABSENT_PRIMARY: Final = -1
 """Returned if the first key of a DEL is absent. Committing would give that key a new version, and so wrongly abort a
 WATCH on it. The DEL runs as an ordinary transaction instead, which reads all its keys."""
 _REREADS_MAX: Final = 3
-"""How many times a read of very many keys reads them again to check for concurrent changes."""
+"""How many times a large read may read all its keys again, to check for concurrent changes."""
 _LARGE_DELETE_MS: Final = limits.ISOLATED_MS_MAX // 2
 """If a DEL of very many keys still loses a race after this time, it deletes them one by one instead."""
 _LARGE_RETRY_MS: Final = 200
-"""How long a large write observes its keys to find those that others are writing. Also its longest backoff."""
+"""How long a large write observes its keys, to find those that other clients are writing. It is also the write's
+longest pause between attempts."""
 
 
 async def read_all(session: Session, keys: Sequence[Key], take: OnKeyRead) -> None:
@@ -193,7 +195,8 @@ async def _sort_busy_keys_last(session: Session, keys: list[Key]) -> None:
 
 
 def _needs_transaction(session: Session, keys: Sequence[Key]) -> bool:
-    """True if the keys need a transaction of their own. Inside another one, going key by key is already atomic."""
+    """True if the command must start a transaction for these keys. Inside a running transaction it need not, because
+    handling the keys one by one is already atomic there."""
     return len(keys) > 1 and session.workspace is None and session.spans(keys)
 
 

@@ -102,8 +102,8 @@ class Sequence:
         self._enqueue_if_ready()
 
     def set_paused(self, is_paused: bool) -> None:
-        """Pause or resume sending. A client that does not read its replies is paused, so that they cannot fill the
-        memory."""
+        """Pause or resume sending. A client that does not read its replies is paused, so that unread replies cannot
+        fill the memory."""
         self._is_paused, self.advanced_ms = is_paused, self.outbox.clock.monotonic_ms()
         self._enqueue_if_ready()
 
@@ -220,7 +220,7 @@ class Outbox:
         else:
             alone = batch.parts[0][1][0]
             result = await self._put_and_resolve(batch, transactions.label_program(alone.keys[0], alone.program))
-            # The leader named another key to store the reply in.
+            # If the leader has named another key in which to store the reply, send the program again under that key.
             if isinstance(result, PutResult) and not result.done and result.outcomes:
                 result = await self._put_and_resolve(
                     batch, transactions.label_program(cast(Key, result.outcomes), alone.program)
@@ -297,6 +297,7 @@ def _results_after_failure(failure: Failure, kind: int, count: int, stalled_ms: 
     all commands fail immediately instead of timing out one after the other.
     """
     if failure.kind in ("unavailable", "overloaded") and stalled_ms > limits.PIPELINE_PATIENCE_MS:
-        # Drop the retry hint. Otherwise all commands would retry at the same time, and lose their order.
+        # Copy the failure without its advice to retry. Otherwise all commands would retry at the same time, and lose
+        # their order.
         return [Failure(failure.kind, failure.message, failure.missing)] * count
     return [failure] * count if failure.kind == "unknown" and kind != PROGRAM_READS else [None]

@@ -1,7 +1,8 @@
 """Runs transactions optimistically: read the keys, run the body on copies, commit, and repeat after a lost race.
 
-Transactions of one node that wait for the same keys form a batch. Within a replica group, one shared key is enough.
-They run one after the other in one workspace, so a key that many clients change takes one write for all of them.
+Transactions of one node that wait for the same keys form a batch. If all their keys are in one replica group, sharing
+one key is enough. A batch's transactions run one after the other in one workspace, so a key that many clients change
+takes one write for all of them.
 """
 
 from __future__ import annotations
@@ -36,8 +37,9 @@ _KEEP_READS_MS: Final = limits.TRANSACTION_LOCK_MS // 2
 _UNCOUNTED_RERUNS_MAX: Final = 12
 """How many times a transaction may rerun to load more keys or pages before such reruns count as attempts."""
 _DECLARED_RACES_MAX: Final = 3
-"""A script with many undeclared keys locks only its declared keys, which is usually enough, until it has lost this many
-races. A long-running script gets only three attempts, so it locks all its keys one race earlier."""
+"""After this many lost races, a script with many undeclared keys locks them all. Until then it locks only its declared
+keys, which is usually enough. A long-running script gets only three attempts, so it locks all its keys one race
+earlier."""
 _GET_RETRIES_MAX: Final = 20
 _SHARED_KEYS_MAX: Final = limits.FAN_OUT_REQUESTS_MAX // 2
 """The most keys in a batch that combines transactions on different keys. It is low enough that the batch can still
@@ -246,7 +248,8 @@ class _Batch:
             self._database.check_transaction_bytes(workspace.string_bytes, "writes")
             writes = workspace.writes()
         except (WatchedKeyChanged, Failed, CallerError) as error:
-            # Confirm the error by a rerun without speculation, unless that would delay a size error by seconds.
+            # The error may come from an outdated speculative read, so run again without speculation. Skip that for a
+            # large transaction's size error, which the rerun would delay by seconds.
             if not attempts.has_speculated or (self._is_large() and isinstance(error, TransactionTooLarge)):
                 raise
         else:
@@ -315,8 +318,8 @@ class _Batch:
         return self._keys if (is_bulk and not attempts.has_ticket) or attempts.only_speculates(len(self._keys)) else ()
 
     def _expected_key_count(self) -> int:
-        """Return the number of keys by which to size the lock leases. A run that loads keys on demand may use many
-        more."""
+        """Return the number of keys that determines how long the locks last. It allows for a run that loads keys on
+        demand, which may use many more keys than are known yet."""
         return max(len(self._keys), limits.ISOLATED_KEYS_MAX) if self._loads_all() else len(self._keys)
 
     def _charge_read(self, found: GetResult) -> GetResult:
@@ -325,7 +328,7 @@ class _Batch:
         return found
 
     async def _get_with_retries(self, key: Key) -> GetResult:
-        """Get a key, and retry if a busy node refuses. Restarting a large script would cost more."""
+        """Get a key, and retry if a busy node refuses. That is cheaper than restarting a large script."""
         for _ in range(_GET_RETRIES_MAX):
             try:
                 return await self._session.get(key)
@@ -357,7 +360,8 @@ class _Batch:
     def _create_workspace(self, reads: dict[Key, GetResult], fetched: RerunState) -> Workspace:
         database = self._database
         database.workspaces += 1
-        # Only a key's proposer decides its expiry. This node's clock may be ahead.
+        # Set the workspace's clock before the expiry of every key that was read as live. Only a key's proposer may
+        # decide that it has expired, and this node's clock may be ahead.
         expiries = [(found.collection or found.siblings[-1]).expiry_ms for found in reads.values() if found.found]
         now_ms = min([database.clock.wall_ms(), *[expiry_ms - 1 for expiry_ms in expiries if expiry_ms]])
         workspace = Workspace(self._session.store, reads, self._listings, now_ms, database.workspaces, fetched)

@@ -40,7 +40,8 @@ def encode_in_steps(document: Any) -> Divided[bytes]:
 
 
 def decoded(data: bytes, items_max: int) -> Divided[Any]:
-    """Decode JSON. Items of the top-level array or object beyond `items_max` + 1 may be left out.
+    """Decode JSON in steps. If the top-level array or object has more than `items_max` items, only the first
+    `items_max` + 1 are certain to be returned.
 
     Raises `ValueError` or `RecursionError`.
     """

@@ -92,7 +92,8 @@ def _read_stream_part(members: Members, cursor: bytes) -> tuple[Elements, bytes]
 
 
 async def put(session: Session, request: PutRequest, members_before: int, is_retry: bool = False) -> bool:
-    """Add the members of a later part. Returns False if the coordinator could not check which collection it continues.
+    """Import a part after the first, by adding its members. Returns False if the coordinator could not check that the
+    key still holds the collection that the first part created.
 
     `members_before` counts the members of all earlier parts. `request.context` is the context of the first part, or
     None to continue whatever the key holds. A retry writes nothing if an earlier attempt was applied, because clients
@@ -139,7 +140,7 @@ def _time_of_first_part(session: Session, first: Context, found: GetResult) -> i
 
 
 async def _write_part(session: Session, whole: PutRequest, changes: tuple[Change, ...], is_retry: bool) -> bool:
-    """Write `changes`, and return True if the coordinator has checked the condition in the first of them."""
+    """Write `changes`, the first of which is a guard. Returns True if the coordinator was able to check that guard."""
     try:
         return (await session.put(replace(whole, changes=changes))).outcomes[0] == CONTINUED
     except Failed as error:
@@ -159,7 +160,8 @@ async def _read_and_check_size(session: Session, key: Key, kind: bytes, members_
 
     result = await judged(await session.get_before_write(key))
     if not result[1]:
-        with suppress(Failed):  # After a write with a low `w` or with fallbacks, few replicas may have the last part.
+        # Ask all replicas. After a write with a low `w` or with fallbacks, only a few may have the previous part.
+        with suppress(Failed):
             return await judged(await session.get(key, session.store.bucket_properties(key[0]).n))
     return result
 

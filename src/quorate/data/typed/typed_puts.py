@@ -40,8 +40,8 @@ _AGE_STEP_MS: Final = 100
 _LOOKUPS_PER_STEP: Final = 256
 _LARGE_MEMBERS: Final = 100
 _LARGE_BYTES: Final = 64 * KIB
-"""A value counts as large above either limit. The first part of a collection that is exported in parts is always
-large."""
+"""A value counts as large if it exceeds this size or `_LARGE_MEMBERS` members. The first part of a collection that is
+exported in parts is always large."""
 _REGION_UNREACHABLE: Final = (
     "cannot check whether an earlier attempt was applied, as another region is unreachable; retry later"
 )
@@ -50,7 +50,8 @@ _CHANGED_SINCE_ATTEMPT: Final = "an earlier attempt may have been done, and the 
 
 async def put(session: Session, request: PutRequest) -> PutResult:
     """Replace all that the key holds by the typed value in `request`."""
-    # A node that is not serving does not know the bucket's kind, and will refuse the put as unavailable.
+    # A node that is not serving does not know the bucket's mode. Assume `conflicts=none`, which allows all types, so
+    # that the put fails as unavailable instead of as invalid.
     is_register = session.is_register((request.bucket, request.key)) or not session.store.serves
     write = await _convert_to_changes(session, request, session.now_ms(), is_register)
     if not _may_undo_writes(request):
@@ -127,7 +128,8 @@ async def _has_grown_from(session: Session, request: PutRequest, found: GetResul
         other_times.extend(element.time for element in beside if element.name not in wanted and element.name != HEAD)
         return ()
 
-    # If the key has other members, one of them is among the first `len(names) + 2`.
+    # It is enough to read the first `len(names) + 2` members: if the key has any further member, one of them is among
+    # those.
     size, step = await paged_reads.read_fetching_pages(session.store, lambda: (len(stored), stored.chunk_members()))
     await paged_reads.read_in_parts(
         session, range(min(size, len(names) + 2)), min(step, _LOOKUPS_PER_STEP), compare, len
@@ -139,8 +141,8 @@ async def _has_grown_from(session: Session, request: PutRequest, found: GetResul
 
 
 def _start_of_ttl(session: Session, request: PutRequest, found: GetResult) -> int | None:
-    """Return the time at which this put would have given the key its current expiry, or None if no attempt could
-    have."""
+    """Return the time at which an attempt at this put must have arrived, if it set the key's current expiry. Returns
+    None if no attempt could have set that expiry."""
     now_ms = session.now_ms()
     if found.collection is None:
         return now_ms

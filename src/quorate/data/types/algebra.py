@@ -27,7 +27,7 @@ NONE_READ: Final[ReadEarlier] = {}
 
 
 _LOOKUP_COST: Final = 8
-"""Looking one member up costs about as much as reading this many in order."""
+"""Looking up one member by name costs about as much as reading this many members in order."""
 _COUNTED_PER_STEP: Final = 256
 """How many members `count_common` examines between two pauses."""
 _KEYS_PER_STEP: Final = 8
@@ -208,7 +208,8 @@ class InPlaceCombination(Generic[V]):
         raise NotImplementedError
 
     def merge(self, edit: in_place.Edit, member: bytes, own: Elements, value: V) -> None:
-        """Add the change for a member that has `value` in the other keys, and the versions `own` in the target."""
+        """Add to `edit` the change for one member of the other keys. `value` is its combined value there, and `own` are
+        its versions in the target."""
         raise NotImplementedError
 
     def keep(self, edit: in_place.Edit, member: bytes) -> None:
@@ -247,7 +248,7 @@ class InPlaceCombination(Generic[V]):
 async def _drain_in_steps(
     session: Session, held: dict[bytes, V], take: Callable[[list[tuple[bytes, V]]], None]
 ) -> None:
-    """Remove all items from `held`, last item first, and pass them to `take` in chunks."""
+    """Empty `held`, starting with its last item, and pass the items to `take` in chunks."""
     while held:
         take([held.popitem() for _ in range(min(len(held), slices.ITEMS_PER_STEP))])
         if held:

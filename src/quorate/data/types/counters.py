@@ -1,4 +1,5 @@
-"""Counters: strings that hold a number. Each node keeps its own sum, so concurrent increments all count."""
+"""Counters: strings that hold a number. Each node keeps its own sum of increments, so no concurrent increment is
+lost."""
 
 from __future__ import annotations
 

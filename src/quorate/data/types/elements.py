@@ -155,8 +155,8 @@ async def contains(session: Session, key: Key, kind: bytes, members: Sequence[by
 async def random_members(
     session: Session, key: Key, kind: bytes, count: int, before_write: bool = False
 ) -> list[Member]:
-    """Choose up to `count` distinct members at random. If `count` is negative, choose exactly `-count` members, which
-    may repeat."""
+    """Choose up to `count` distinct members at random. If `count` is negative, choose exactly `-count` members, and
+    allow duplicates."""
     seed, found = _draw_random_seed(session), await open_members(session, key, kind, before_write)
     size = await paged_reads.read_fetching_pages(session.store, partial(len, found))
     if count >= size:

@@ -68,8 +68,8 @@ async def delete(session: Session, keys: Sequence[Key]) -> int:
 
 
 async def delete_with_retries(session: Session, request: PutRequest) -> bool:
-    """Send one of very many deletes, and retry during the overload that they can cause. For a request with the
-    changes `DELETE`, returns whether the key existed."""
+    """Send one delete of a command that deletes very many keys. Such a command can overload the node, so retry if that
+    happens. For a request with the changes `DELETE`, returns whether the key existed."""
     attempts_left = _DELETE_ATTEMPTS_MAX
     while True:
         try:
@@ -102,8 +102,8 @@ async def _run_copy_or_rename(
     """Run a copy or rename (`body`) inside the transaction or locks that `run` provides. A large source takes two
     passes.
 
-    The first pass then returns None. The collection is then copied while no key is locked, and the second pass only has
-    to catch up.
+    In the first pass, `body` finds that the source is large, and returns None. The collection is then copied while no
+    key is locked. The second pass copies only what has changed since.
     """
     done = await run(lambda inside: body(inside, source, target, overwrite, None))
     if done is None:
@@ -145,7 +145,8 @@ async def _adopt_copied_tree(
 
 
 async def read_target(session: Session, target: Key) -> GetResult:
-    """Read the target without checking the user's rights. A write with `IF_ABSENT` needs no right to read either."""
+    """Read the target without checking the user's rights. This is allowed because a write with `IF_ABSENT` also reveals
+    whether a key exists, and needs no right to read."""
     reader = session.fork()
     reader.account = ADMIN_ACCOUNT
     return await reader.get_before_write(target)
@@ -159,7 +160,7 @@ def _require_type(session: Session, found: GetResult, target: Key) -> None:
     elif kind == STREAM:
         require_streams(session.database.store, [target])
     elif kind == HASH and found.collection and len(roots_of(found.collection.elements)) > 1:
-        require_field_ttls(session.database.store, target)  # A large hash has a second tree only for TTLs.
+        require_field_ttls(session.database.store, target)  # A second tree means that fields have TTLs.
 
 
 async def _copy(
@@ -291,7 +292,7 @@ def _copy_request(
 
 
 def _is_permanent_by_default(session: Session, key: Key, found: GetResult) -> bool:
-    """True if a string lacks a TTL only because its bucket has none. The first release stored such a string like one
-    that a client had made permanent."""
+    """True if a string lacks a TTL only because its bucket has none. Quorate's first release stored such a string in
+    the same way as one that a client had made permanent."""
     is_plain = bool(found.siblings) and found.siblings[-1].kind == VALUE
     return is_plain and not session.store.bucket_properties(key[0]).ttl

@@ -180,7 +180,8 @@ async def _read_best_squares(
     """Return hits that include the nearest `how.limit`, or the farthest, by a best-first search of the quadtree."""
     assert how.limit is not None
     hits, scores, visited = list[Hit](), as_sorted_set(members), 0
-    # A heap of squares, by the lowest cost that a member could have. Cost is the distance, negated for DESC.
+    # A heap of squares, ordered by the lowest cost that a member of each could have. A member's cost is its distance,
+    # negated for DESC.
     queue: list[tuple[float, int, int]] = []
     best: list[float] = []  # The lowest costs so far, negated, so that the heap begins with the highest.
     while True:
@@ -208,8 +209,8 @@ def _distance_bounds(center: Point, low: int, high: int) -> tuple[float, float]:
     """Return a lower and an upper bound for the distance from `center` to any point of a square."""
     (west, south), (east, north) = point_of(low), point_of(high - 1)
     middle = Point((west + east) / 2, (south + north) / 2)
-    # No point is farther from the middle than the path along its parallel and then a meridian. 1 m covers rounding
-    # errors.
+    # Bound the square's radius by a path from its middle along a parallel, and then along a meridian. No direct route
+    # is longer. The extra metre covers rounding errors.
     radius = 1 + _EARTH_RADIUS_M * radians((east - west) * cos(radians(middle.latitude)) + north - south) / 2
     away = distance(center, middle)
     return away - radius, away + radius

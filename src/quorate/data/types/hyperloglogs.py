@@ -31,7 +31,7 @@ async def merge(session: Session, target: Key, sources: Sequence[Key]) -> None:
 
     async def store(session: Session) -> None:
         found = await elements.get_all(session, keys, HYPERLOGLOG)
-        # Writing the target's own elements again would undo a concurrent DEL.
+        # Leave the target out of the merge, because writing its own elements again would undo a concurrent DEL.
         await _raise_registers(
             session, target, _merge_registers([one for key, one in zip(keys, found, strict=True) if key != target])
         )
@@ -44,5 +44,6 @@ async def _raise_registers(session: Session, key: Key, registers: bytes) -> bool
 
 
 def _merge_registers(found: list[GetResult]) -> bytes:
-    sketches = [value_of(one.collection.elements) for one in found if one.collection is not None]  # Never paged.
+    # HyperLogLogs are never stored in pages.
+    sketches = [value_of(one.collection.elements) for one in found if one.collection is not None]
     return bytewise_maximum([bytes(REGISTER_COUNT), *[sketch for sketch in sketches if isinstance(sketch, bytes)]])

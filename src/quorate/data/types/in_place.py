@@ -4,12 +4,12 @@ Replacing the key would lose what other clients write between the read and the w
 target: it adds or merges the members of the other sources, and removes the versions that it has read of members that
 must go. So the command merges with concurrent writes, as SADD and ZINCRBY do.
 
-Two such commands would not merge with each other, because each writes new scores as new versions, which the other has
-not read and so does not remove. So each holds a lock on the key from its read to its write, and retries if it loses the
-lock.
+Two such commands would not merge with each other: each writes its scores as new versions, and the other cannot remove
+versions that it has not read. So each command holds a lock on the key from its read to its write, and retries if it
+loses the lock.
 
 If one edit cannot express the result, the command replaces the key on condition that it is unchanged, and otherwise
-retries. That cannot be the only method, because it would starve on a busy key.
+retries. This is only a fallback, because on a busy key it might never succeed.
 """
 
 from __future__ import annotations
@@ -125,7 +125,7 @@ async def store(session: Session, target: Key, kind: bytes, kinds: bytes, source
             return await moves.with_lock(session, target, attempt, ends_ms)
         except Failed as error:
             if error.failure.code is Code.LOCK_EXPIRED:
-                last_read = None  # The lock expired before the write's condition was tested.
+                last_read = None  # The write failed before its condition was tested, so it does not count as refused.
             elif error.failure.code is not Code.KEY_CHANGED:
                 raise
         attempts += 1
@@ -173,11 +173,13 @@ async def _write_edit(session: Session, key: Key, kind: bytes, found: GetResult,
         # grants the bucket's leases.
         changes.insert(0, Change(REMOVE, changes[0].name[:1] if changes else kind, None, IF_ABSENT))
     has_own = found.own_expiry_ms != BUCKET
-    # Even without changes, the write restarts the bucket's `ttl`. A key that was created since the read keeps its TTL.
+    # Even without changes, the write restarts the bucket's `ttl`. If the key was absent at the read, leave the TTL
+    # alone, because another client may have created the key since.
     if expires or has_own or (found.found and session.store.bucket_properties(key[0]).ttl):
         changes.append(Change(ASSIGN, EXPIRY, BUCKET, IF_KEY_PRESENT))
     outcomes = await elements.change(session, key, changes)
-    if expires and edit.size and outcomes[-1] != CHANGED:  # The key may have expired since the read.
+    # If the key has expired since the read, the result's size is unknown.
+    if expires and edit.size and outcomes[-1] != CHANGED:
         session.progress = "the result is stored, but its size is not known"
         return await elements.look(session, key, kind, len)
     return edit.size

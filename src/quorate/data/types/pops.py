@@ -41,7 +41,7 @@ async def take(
         taken = session.database.taken if session.workspace is None else {}
 
         def reader(choose: Choose[T], found: Members) -> dict[bytes, T]:
-            # If other pops have chosen all members, compete for those, since the other pops may fail.
+            # If other pops have already chosen all members, choose among those anyway, because the other pops may fail.
             return choose(found, taken.get(key, frozenset())) or choose(found, frozenset())
 
         for _ in range(ATTEMPTS_MAX):

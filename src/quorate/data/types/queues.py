@@ -93,7 +93,8 @@ class Popped(NamedTuple):
         )
         request = PutRequest(*self.key, changes=tuple(await slices.collect_in_steps(session, members)))
         if not is_register:
-            # With an earlier timestamp, the requeued members could revive the key's previous, expired contents.
+            # If the key is absent, give the write at least the current time. With an earlier timestamp, the requeued
+            # members could revive the key's previous, expired contents.
             time = found.context.time if found.found else max(found.context.time, session.now_ms() << LOGICAL_BITS)
             request = replace(
                 request, context=Context({}, time), expiry_ms=max(0, found.own_expiry_ms), is_requeue=True
@@ -160,7 +161,7 @@ class PopRequest(NamedTuple):
     async def run(self, session: Session, will_undo: bool = True) -> Popped | Moved | None:
         for at, key in enumerate(self.keys):
             if at and not at % FAN_OUT_REQUESTS_MAX:
-                await session.pause()  # There may be many keys, and the store may answer each immediately.
+                await session.pause()  # Let other requests run, because all these pops may finish without waiting.
             if self.skips_other_types and not await holds_collection(session, key, self.kind):
                 continue
             if len(self.keys) > 1 and await _is_absent_at_leader(session, key):
@@ -190,7 +191,8 @@ async def holds_collection(session: Session, key: Key, kind: bytes) -> bool:
 async def take(
     session: Session, key: Key, kind: bytes, last: bool, count: int, will_undo: bool = True
 ) -> Popped | None:
-    """Pop up to `count` elements, or return None if there are none. Without `will_undo`, a list's TTL is not read."""
+    """Pop up to `count` elements, or return None if there are none. A list's TTL is read only if `will_undo` is set,
+    because only requeuing needs it."""
 
     async def body(inside: Session) -> Popped | None:
         if kind == SET:

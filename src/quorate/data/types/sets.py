@@ -59,7 +59,8 @@ async def _move(session: Session, source: Key, target: Key, member: bytes) -> bo
         return False
     present = bool(found)
     if not present or source == target:
-        elements.check_type(await session.get_before_write(target), SET)  # A target of another type is still an error.
+        # A target of another type is an error, even if nothing moves.
+        elements.check_type(await session.get_before_write(target), SET)
         return present
     moves.begin(session, source, target)
     await add(session, target, [member])
@@ -96,6 +97,6 @@ class _SetsInPlace(algebra.InPlaceCombination[ElementValue]):
         return await _combine_sets(self.session, self.keys, self.operator, earlier)
 
     def merge(self, edit: in_place.Edit, member: bytes, own: Elements, value: ElementValue) -> None:
-        # Add it even if the target has it, since the target may expire before the write.
+        # Add the member even if the target already has it, because the target may expire before the write.
         if self.operator is algebra.Operator.UNION:
             edit.add(Change(ASSIGN, SET + member))

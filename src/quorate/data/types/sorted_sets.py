@@ -201,7 +201,8 @@ def _size_of(entries: Sequence[Entry]) -> int:
 
 @read_modify_write
 async def remove_range(session: Session, key: Key, chosen: Range) -> int:
-    # Outside a transaction, a rewrite would remove what other clients have added since the read.
+    # Rewrite the whole set only inside a transaction. Outside one, that would remove what other clients have added
+    # since the read.
     if session.workspace is not None:
         members = await elements.open_members(session, key, SORTED_SET)
         found = as_sorted_set(members)
@@ -219,7 +220,8 @@ async def remove_range(session: Session, key: Key, chosen: Range) -> int:
     entries = await read_range(session, key, chosen, to_write=True)
     if not entries or not session.coordinates_edits(key) or (isinstance(chosen, Between) and chosen.by_name):
         return await elements.remove(session, key, SORTED_SET, [member for _, member in entries]) if entries else 0
-    # A member stays if another client has moved it out of the range since the read.
+    # Send the range of scores with each removal, so that a member stays if another client has moved it out of the range
+    # since the read.
     bounds = b"".join(map(encode_score, _scores_within(chosen, entries)))
     changes = (Change(REMOVE, SORTED_SET + member, bounds, IF_SCORE_WITHIN) for _, member in entries)
     return (await elements.change(session, key, await slices.collect_in_steps(session, changes))).count(1)
@@ -251,7 +253,7 @@ async def store_range(session: Session, target: Key, source: Key, chosen: Range)
 
 
 class _RangeInPlace(NamedTuple):
-    """The `in_place.Source` of a ZRANGESTORE into its own source."""
+    """Computes the result of a ZRANGESTORE whose target is also its source. Implements `in_place.Source`."""
 
     session: Session
     key: Key

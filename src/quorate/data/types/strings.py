@@ -257,7 +257,7 @@ async def edit(
         session.database.check_value(value)
         content_type = found.siblings[-1].content_type if found.siblings else ""
         if content_type == NUMBER_TYPE and value != old:
-            content_type = ""  # An edited number is unlikely to be JSON.
+            content_type = ""  # An edited number is unlikely to be valid JSON, so drop its content type.
         await session.put(string_put(key, value, content_type, found.own_expiry_ms, session.now_ms(), found.context))
     return len(value)
 

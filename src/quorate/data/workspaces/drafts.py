@@ -192,12 +192,13 @@ def _net_changes(changes: list[Change], before: Members, after: Members) -> Divi
             yield
         part = ordered[begin : begin + CHANGES_PER_STEP_MAX]
         written = after.all_named(part)
-        if len(ordered) > len(part):  # Reading a single part has checked its size already.
+        if len(ordered) > len(part):  # Add up the sizes only if there are several parts. A read limits a single part.
             size_bytes = _add_size_and_check(size_bytes, [element for elements in written for element in elements])
         any_exists = any_exists or any(written) or any(before.all_named(part))
         edits += [_element_change(elements, name) for name, elements in zip(part, written, strict=True)]
     if names and not any_exists:
-        # Every added member was removed again, but WATCH and the bucket's TTL must still see a write.
+        # Every added member was removed again. Rewrite one existing member, so that the transaction still aborts a
+        # WATCH and restarts the bucket's TTL.
         return list(assignments(after.slice(0, 1)))
     return edits
 

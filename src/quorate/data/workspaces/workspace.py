@@ -101,7 +101,7 @@ class _Savepoint:
 
 
 class Workspace:
-    """A `KeyStore` and a `Clock` for one attempt at a transaction."""
+    """Holds the private copies of the keys for one attempt at a transaction. Implements `KeyStore` and `Clock`."""
 
     at_leader = False
     """True if the transaction runs at its keys' leader (`data.transactions.at_leader`), where it must not pause."""
@@ -223,7 +223,7 @@ class Workspace:
         incremental = IncrementalWrite(
             record, request.changes, (*self._next_actor_and_time(record), self._now_ms), rules.linear
         )
-        with suppress(StorageError):  # The put meets the same error, and reports it.
+        with suppress(StorageError):  # The put itself will get the same error, and report it.
             yield from precompute_in_steps(pages, record, incremental, rules, PAGE_FANOUT)
             pages.incremental = incremental
 

@@ -3,8 +3,8 @@
 The coordinator then sends a follow-up write that removes the collection (`values.plain.second_round`). For that it
 needs each actor's increments (*counter shards*, `values.crdt.sums`), or each actor's first write. Finding either
 requires a scan of the collection's pages. The scan delays only the reply. If there are too many shards to list, the
-replica sends the roots of those trees instead. The coordinator keeps the trees to record which increments the put has
-reset (`reset_trees`).
+replica sends the roots of those trees instead. The coordinator stores those trees, because they show which increments
+the put has reset (`reset_trees`).
 """
 
 from __future__ import annotations
@@ -68,15 +68,15 @@ def conflict_report_with_trees(conflict: PagedConflict) -> ConflictReport | None
 
 
 def make_follow_up_record(sent: Record, told: Context, copies: list[Record]) -> Record:
-    """Build the follow-up write for the put `sent`: a record whose clock removes the members that replicas reported in
-    `told`. It stores the page trees of their `copies`, to record which increments it resets (`reset_trees`)."""
+    """Build the follow-up write for the put `sent`. Its clock removes the members that the replicas reported in `told`.
+    It also keeps the page trees of the replicas' `copies`, which show the increments that it resets (`reset_trees`)."""
     own = sent.siblings[0]
     clock = {actor: end_of_block(counter) for actor, counter in told.clock.items()}
     return Record(clock, [], reset_trees.reset_trees_for_copies(copies, own.dot, max(own.time, told.time)))
 
 
 def _may_have_sums(rows: Rows) -> bool:
-    """False if this leaf page has no counter shards. It decodes all rows in one call, which is much faster than
+    """False if this leaf page has no counter shards. The check decodes all rows in one call, which is much faster than
     building their elements."""
     try:
         _decode_assigned(b"".join([b"\xdd", len(rows).to_bytes(4, "big"), *[row[1] for row in rows]]))

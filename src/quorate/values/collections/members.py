@@ -64,7 +64,7 @@ class Members:
         return bisect_left(self._member_starts(), bisect_left(self.elements, name, key=_name))
 
     def slice(self, begin: int, end: int) -> Elements:
-        """The elements of the members at the positions 0 ≤ begin ≤ position < end."""
+        """Return the elements of the members whose positions satisfy 0 ≤ begin ≤ position < end."""
         starts = self._member_starts()
         return self.elements[starts[min(begin, len(starts) - 1)] : starts[min(max(begin, end), len(starts) - 1)]]
 
@@ -185,7 +185,7 @@ class PagedMembers(Members):
 
 
 def bounded(rows: Iterator[Row]) -> Iterator[Row]:
-    """Pass `rows` through, but raise `CallerError` once they exceed what one command may read."""
+    """Yield `rows`, but raise `CallerError` once their size exceeds the limit on one command's reads."""
     size_bytes = 0
     for row in rows:
         size_bytes += len(row[0]) + len(row[1])

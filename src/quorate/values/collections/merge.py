@@ -1,7 +1,7 @@
 """Merges two records, the *sides*, whose collections may be in trees of pages. Only pages that differ are read.
 
-A merge of very different copies takes many steps, during which both may change. A second merge catches up: it starts
-from the first one's result (`Merge`), and looks only at the members that have changed since.
+A merge of very different copies takes many steps, during which both may change. A second merge then picks up those
+changes: it starts from the first one's result (`Merge`), and looks only at the members that have changed.
 """
 
 from __future__ import annotations
@@ -182,7 +182,8 @@ def _plan_merge(
 ) -> tuple[Element | None, _Changes]:
     """Plan the merge of the collections of type `kind`. Returns the tree to start from, and the changes to apply."""
     for one, rest in ((base, other), (other, base)):
-        # If `one` has seen all members of `rest`, and `rest` has seen none of `one`, the result is `one`'s tree.
+        # If the side `one` has seen all members of the side `rest`, and `rest` has seen none of `one`'s members, the
+        # result is `one`'s tree.
         if _has_seen_all_members(one, rest, kind) and _has_seen_no_member(rest, one, kind):
             return one.trees.get(kind), iter(())
     if earlier is not None:
@@ -192,7 +193,8 @@ def _plan_merge(
         ]
         return earlier.trees.get(kind), _update_earlier_merge(pages, kind, earlier.trees, roots, sides, fanout)
     for one, rest in ((base, other), (other, base)):
-        # `rest` has deleted an earlier version of `one`'s tree. Only members that `one` has changed since can survive.
+        # If `rest` has deleted an earlier version of `one`'s tree, only the members that `one` has changed since can
+        # survive. So compare `one`'s tree with that deleted version.
         removed = reset_trees.oldest_removed_root(one.new_resets, kind)
         if removed and one.members(kind) > 2 * rest.members(kind):
             roots = [(removed, one.root(kind)), (tree.EMPTY, rest.root(kind))]
@@ -206,7 +208,7 @@ def _plan_merge(
 
 
 def _has_seen_all_members(side: _Side, owner: _Side, kind: bytes) -> bool:
-    """True if `side` has seen every element in the tree of `owner`."""
+    """True if the clock of `side` covers every element in `owner`'s tree of type `kind`."""
     writers = paged_in(owner.trees[kind]).writers if kind in owner.trees else ()
     return all(side.clock.get(actor, 0) >= owner.clock[actor] for actor, _, _ in writers)
 
@@ -238,8 +240,8 @@ def _update_earlier_merge(
     sides: tuple[_Side, _Side],
     fanout: int,
 ) -> _Changes:
-    """Yield the changes that update an earlier merge's `result`. Only members that differ between the two trees of a
-    pair in `roots` are merged again."""
+    """Yield the changes that update an earlier merge's `result`. `roots` holds pairs of an old and a new tree. Only the
+    members that differ within a pair are merged again."""
     left, right = sides
     done: set[bytes] = set()
     for old, now in roots:

@@ -4,9 +4,9 @@ It is the fast path for the usual write, which assigns or removes a few members.
 general code (`partial_records.RecordWrite`), which handles everything else: conditions, increments, changes of TTLs,
 and records with expired or hidden values.
 
-A write of a large collection copies and hashes a path of pages, however little it changes. So a leader collects the
-pushes, pops and XADDs of one batch here, and writes them together. Commands read an open value like any other
-collection.
+Each write to a large collection copies and hashes all pages from a leaf to the root, however little it changes. So a
+leader collects the pushes, pops and XADDs of one batch here, and writes them together. Commands read an open value like
+any other collection.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from quorate.values.pages import layout
 from quorate.values.pages.page_set import PageSet
 
 _EDITS_MAX: Final = 64
-"""The most buffered edits in an open value. Each read by position iterates over them, so they must stay few."""
+"""The most buffered edits in an open value. The limit is low, because each read by position iterates over all edits."""
 _BUFFERABLE_KINDS: Final = (HASH, LIST, SET, SORTED_SET, STREAM)
 _NO_RECORD: Final = Record({}, [])
 _NO_LIFETIME: Final = Expiry(0, 0)
@@ -141,7 +141,7 @@ class OpenValue(Members):
 
     def after(self, changes: tuple[Change, ...]) -> tuple[OpenValue, Outcomes] | None:
         """Apply `changes`, which must pass `are_simple`, and return the new value and their outcomes. Returns None if
-        they are for another type, are too many, or could exceed a size limit."""
+        the changes are for another type of collection, are too many, or could exceed a size limit."""
         if not changes[0].name.startswith(self.kind) or len(self._edits) + len(changes) > _EDITS_MAX:
             return None
         after = OpenValue(self._base, self.kind, self._edits.copy(), self._member_count_change, self._added_bytes)

@@ -52,7 +52,7 @@ def paged_if_large(pages: PageSet, record: Record, fanout: int, changes: Iterabl
         return record
     elements_max = fanout * fanout // 8  # 128 at the default fanout.
     if len(record.elements) <= elements_max:
-        # Adding up all sizes would slow down every write of a small collection.
+        # Measure the collection only after a large change. Measuring it every time would slow down all small writes.
         if changes is not None and not any(map(_is_large, changes)):
             return record
         if layout.size_of(record.elements) <= elements_max * _SMALL_ELEMENT_BYTES:
@@ -81,8 +81,8 @@ def refuse_oversized_pages(pages: PageSet, known: int) -> None:
 class PartialRecord:
     """A small excerpt of a paged record, with only the members that a write needs, and stand-ins for the rest.
 
-    Given several replicas' copies of a key, it makes one excerpt of each. They all use the first copy's stand-ins, and
-    also include the first few members in which the copies differ.
+    Given several replicas' copies of a key, this class makes one excerpt of each. All excerpts use the first copy's
+    stand-ins, and also include the first few members in which the copies differ.
     """
 
     def __init__(
@@ -118,7 +118,8 @@ class PartialRecord:
         wanted = list(changes)
         top = self._elements[-1] if self._elements else None
         if top is not None and top.name == HASH and type(top.value) is Paged and top.value.order:
-            # A write drops the expired fields that it loads. Load more of them than it can add, so they cannot pile up.
+            # A write drops the expired fields that it loads. Load more of them than the write can add, so that expired
+            # fields cannot pile up.
             limit = EXPIRED_FIELDS_MAX if wanted and wanted[0].action == DROP_EXPIRED else 2 * len(wanted)
             wanted += [Change(REMOVE, name) for name in layout.expired_fields(pages, top.value, now_ms, limit)]
         if len(records) == 1 and _is_plain(records[0], wanted, now_ms):
@@ -227,8 +228,8 @@ class PartialRecord:
         return {observed.name for observed in resets}
 
     def _expired_member_names(self, top: Element, before: int, names: set[bytes]) -> list[bytes]:
-        """List expired members older than `before`. A write counts them to limit how many pile up during a network
-        partition."""
+        """List the expired members that are older than `before`. A write counts them, to limit how many expired members
+        accumulate during a network partition."""
         found: list[bytes] = []
         for rows in tree.leaves(self._pages, paged_in(top).root, tree.EMPTY, Selection(before=before).may_match_under):
             found += [row[0] for row in rows if row[3] < before and row[0] not in names]
@@ -364,7 +365,8 @@ class PartialRecord:
         return others, trees
 
     def _has_removed(self, observed: ObservedReset, after: Elements) -> bool:
-        """True if the write has removed the increments that `observed` refers to, rather than only given them a TTL."""
+        """True if the write has removed the increments that `observed` refers to. False if it has only given them a
+        TTL."""
         is_named = observed.name in self._loaded_members_by_kind.get(observed.name[:1], ())
         return observed.reset and is_named and is_shard_gone(observed, after)
 
@@ -403,7 +405,7 @@ class RecordWrite:
             elif self._adoption.seen is not None and _may_get_ttl_extension(record, now_ms, rules):
                 raise CallerError(
                     adoption.KEY_CHANGED_ERROR
-                )  # RENAME then falls back to removing only the members it read.
+                )  # After this error, RENAME removes only the members that it has read.
         self._precomputed: Record | None = None
         incremental = pages.incremental
         if incremental is not None and incremental.fits(record, changes, actor, rules.linear):
@@ -459,7 +461,8 @@ def _observes_all_shards(change: Change) -> bool:
 
 
 def _is_plain(record: Record, changes: list[Change], now_ms: int) -> bool:
-    """True if `changes` only edit members of a live collection whose record has just an expiry and one tree."""
+    """True if `changes` only edit members, and `record` holds nothing but one unexpired tree, its expiry and any
+    tombstones."""
     elements = record.elements
     if len(elements) != 2:
         return False

@@ -1,10 +1,10 @@
 """Puts and deletes of a whole value, on a key that holds a paged collection (`values.pages.layout`) in an
 always-writable bucket.
 
-Usually they replace all members, and read no page. Pages are read (`values.pages.selections`) if the context covers
-only some members, or if the put removes counter shards, whose totals it must record (`values.crdt.sums`). The put then
-runs on a small *partial record*. It holds those shards, and a few *stand-ins*: dummy elements for the members that
-stay.
+Usually such a put replaces all members, and reads no page. Pages are read (`values.pages.selections`) if the context
+covers only some members, or if the put removes counter shards, whose totals it must record (`values.crdt.sums`). The
+put then runs on a small *partial record*. It holds those shards, and a few *stand-ins*: dummy elements for the members
+that stay.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def is_done(record: Record, request: PutRequest, last_write_wins: bool) -> bool:
 
 
 def clock_of_replaced(record: Record, context: Context | None, last_write_wins: bool) -> VersionVector:
-    """Return the vector clock that decides which elements a put with this context removes: those that it covers."""
+    """Return the vector clock that covers exactly the elements that a put with this `context` removes."""
     if context is None:
         return record.clock
     return context.clock if last_write_wins else with_all_attempts(record, context).clock
@@ -87,8 +87,8 @@ def without_older(pages: PageSet, record: Record, since: int) -> Record:
 
 
 def as_reset_tree(record: Record, kept: list[Element], actor: Actor) -> list[Element]:
-    """Choose which of the record's page trees to keep as a record of the removed counters (`reset_trees`), when `actor`
-    removes all members except those in `kept`."""
+    """Return those of the record's trees that must become reset trees (`reset_trees`) when `actor` removes all members
+    except those in `kept`. A reset tree shows which increments were removed."""
     held, left = reset_trees.trees_in(record.elements), {top.name: count_foreign_shards(top, actor) for top in kept}
     removed = [(top, count_foreign_shards(top, actor) - left.get(top.name, 0)) for top in trees_of(record)]
     return [top for top, count in removed if reset_trees.becomes_reset_tree(top, count, held, record.elements)]
@@ -126,8 +126,8 @@ def removed_sums(
 
 
 def load_elements_for_totals(pages: PageSet, record: Record, kept: list[Element], context: Context) -> list[Element]:
-    """Load the elements that `values.crdt.sums.lacks_totals` needs. It checks that `context` has the total of every
-    counter that has grown since the client's read. Raises `LongSelection`, `PagesMissing`."""
+    """Load the elements that `values.crdt.sums.lacks_totals` needs. That function checks that `context` has the total
+    of every counter that has grown since the client's read. Raises `LongSelection`, `PagesMissing`."""
     firsts = [(top, CONTEXT_SUMS_MAX + 1) for top in trees_of(record)]
     grown = Selection(seen=tuple(sorted(context.clock.items())), grown=True)
     for top in kept:
@@ -140,8 +140,8 @@ def load_elements_for_totals(pages: PageSet, record: Record, kept: list[Element]
 def load_members_with_resets(
     pages: PageSet, record: Record, kept: list[Element], sums: list[Element], more: Sequence[ObservedReset]
 ) -> list[Element]:
-    """Load the surviving members (in the trees `kept`) that have a counter reset in `more`. If the put may drop resets
-    that the record already holds, load the members of those resets too."""
+    """Load the members that survive the put (those in the trees `kept`) and for which `more` holds a counter reset. If
+    the put may drop resets that the record already holds, load the members of those resets too."""
     resets = (
         [*more, *observed_resets_in(record.elements)] if kept and may_drop_resets(record.elements, sums, 0) else more
     )

@@ -2,15 +2,16 @@
 
 A *counter shard* holds one actor's increments of a member. An *observed reset* records how much of a shard a DEL or
 overwrite saw (`values.crdt.sums`), and a *checkpoint* records the same for a new TTL. The collection's old tree of
-pages already says what the write saw, so the write keeps it as a *reset tree*. A write that removes single members adds
-their shards to a reset tree of its own actor.
+pages holds exactly the shards that the write saw, so the write keeps that tree as a *reset tree*. A write that removes
+single members adds their shards to a reset tree of its own actor.
 
 Only merges read these trees: they apply them to shards that were incremented concurrently
-(`values.elements.shard_resets`). So in every record, all shards reflect all of its reset trees.
+(`values.elements.shard_resets`). So a record's reset trees have always been applied to its shards already, and readers
+can ignore the trees.
 
 A tree of checkpoints merges like any element, and the next such tree replaces it unless the key has expired. A tree of
-resets must outlive later puts. So a merge drops it only for a newer version of itself, or if it is no newer than the
-*floor*: the time of the newest tree that any write has dropped.
+resets must outlive later puts. So a merge drops such a tree only if the other record has a newer version of it, or if
+the tree is no newer than the *floor*. The floor is the time of the newest tree that any write has dropped.
 
 Rejected: having readers look up the resets (ranks and scores would need a scan of the collection); having a merge add
 them to the record (their number is unbounded); storing a reset in each member's row (DEL would rewrite every page).
@@ -52,12 +53,12 @@ MANY_TREES: Final = 64
 """Once a key has this many reset trees, writes avoid adding more. They store resets inline instead, up to four times
 the usual limit (`inline_resets_max`)."""
 TREES_MAX: Final = 256
-"""A write is refused if it would leave the key with more reset trees than this. Merges and removals of single members
-may exceed it."""
+"""A write is refused if it would leave the key with more reset trees than this. Merges, and removals of single members,
+may exceed the limit."""
 LARGE_TREES_KEPT_MS: Final = 3_600_000
-"""How long large reset trees are kept. Within this time, replicas have merged even very different copies."""
+"""How long large reset trees are kept. This is long enough for replicas to merge even very different copies."""
 _CATCH_UP_MS: Final = 600_000
-"""The time that a returning replica has to catch up. After that, a key with many reset trees may drop trees that the
+"""The time allowed for a returning replica to catch up. After that, a key with many reset trees may drop trees that the
 replica has missed."""
 
 _TREE_NAME_PREFIX: Final = OBSERVED_RESET + b"\xff" * 8
@@ -161,7 +162,7 @@ def with_removals(
         if element.actor == dot[0] and element.name.startswith(_TREE_NAME_PREFIX + kind + _PURPOSE_REMOVALS)
     ]
     is_full = len(held) >= MANY_TREES
-    # Start a new tree now and then, because one that kept growing could never be dropped.
+    # Start a new tree once the last one is large. A tree that kept growing would never be old enough to drop.
     last = own[-1] if own and (is_full or _tree_in(own[-1]).tree.size_bytes < ELEMENTS_BYTES_MAX) else None
     top, seen = (None, {}) if last is None else (_as_collection_tree(last), dict(_tree_in(last).seen))
     before = {} if top is None else layout.look_up_elements(pages, top, sorted({observed.name for observed in resets}))
@@ -176,7 +177,7 @@ def with_removals(
                 [*[one for one in elements if shard_of(one) != shard_of(element)], element]
             )
         seen[observed.actor] = max(observed.counter, seen.get(observed.actor, 0))
-    # A reset tree needs no order by score, so those edits are never applied.
+    # A reset tree needs no second tree by score. So postpone the edits of that tree, and never apply them.
     top = LongEdit(pages, None, fanout).postponing(lambda: layout.changed(pages, top, before, after, fanout))
     assert top is not None, "it has the new resets"
     name = _make_tree_name(kind, _PURPOSE_REMOVALS, dot[1]) if last is None else last.name
@@ -187,8 +188,8 @@ def with_removals(
 def without_old_trees(held: Elements, now_ms: int, in_touch_ms: int | None) -> tuple[Elements, list[ObservedReset]]:
     """Drop old reset trees. Returns the remaining ones, and a marker with the time of the newest one dropped, if any.
 
-    `in_touch_ms` is how long all replicas have been reachable. If it is None, a replica may be cut off, so nothing is
-    dropped.
+    `in_touch_ms` is how long all replicas have been reachable. None means that a replica may be unreachable, and then
+    no tree is dropped.
     """
     if in_touch_ms is None:
         return held, []
@@ -213,7 +214,7 @@ def without_old_trees(held: Elements, now_ms: int, in_touch_ms: int | None) -> t
 def without_unneeded_trees(elements: Elements, horizon_ms: int) -> Elements:
     """Drop the unneeded reset trees from before `horizon_ms`. Returns `elements` itself if none is dropped.
 
-    Call this only if all replicas hold the same record: then none can still increment a shard that was reset.
+    Call this only if all replicas hold the same record: then no replica can still increment a shard that was reset.
     Checkpoint trees stay as long as their collection exists.
     """
     if not layout.are_paged(elements):
@@ -268,7 +269,7 @@ def with_resets_applied(pages: PageSet, members: Named, trees: Elements, known: 
 
 
 def paired_roots(before: Elements, now: Elements) -> list[tuple[bytes, bytes, bytes]] | None:
-    """The type, old root and new root of each reset tree. None unless `before` and `now` list the same trees."""
+    """Return (type, old root, new root) for each reset tree, or None if `before` and `now` list different trees."""
     if [_tree_identity(element) for element in before] != [_tree_identity(element) for element in now]:
         return None
     return [

@@ -1,10 +1,10 @@
 """Computes and applies binary diffs of encoded records, so that a replica need not receive the whole record.
 
-A command on a collection changes few bytes: one element, and the clock at the start of the record. The edits compare
-bytes, not elements, so they work for any record and the replica decodes nothing. It applies them, and the digest proves
-that its result equals the coordinator's.
+A command on a collection changes few bytes: one element, and the clock at the start of the record. The diff compares
+bytes, not elements, so it works for any record and the replica decodes nothing. The replica applies the edits, and a
+digest proves that its result equals the coordinator's.
 
-A general algorithm for shortest edits would take longer than sending the record.
+The diff need not be minimal: finding the shortest one would take longer than sending the whole record.
 """
 
 from __future__ import annotations
@@ -56,7 +56,8 @@ def edits_between(before: bytes, after: bytes) -> tuple[Edit, ...]:
 
 
 def _count_equal_bytes(one: bytes, other: bytes, at: int, at_other: int, direction: int) -> int:
-    """Count the equal bytes that follow, or precede, the offsets `at` and `at_other`."""
+    """Count the consecutive bytes that `one` and `other` share, going in `direction` from the offsets `at` and
+    `at_other`."""
     left = min(len(one) - at, len(other) - at_other) if direction == _FORWARDS else min(at, at_other)
     equal, step, grows = 0, 64, True
     while step >= _BLOCK_BYTES and equal < left:

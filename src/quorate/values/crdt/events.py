@@ -94,8 +94,8 @@ class ElementEvent:
         self.kept: KeptExpiry = NO_INHERITED_TTL
         """The TTL that the new string inherits from the value that it replaces."""
         self.restarts_ttl = True
-        """True if the event restarts the bucket's `ttl` for this key. False if it only undoes a write that should have
-        been refused."""
+        """True if the event restarts the bucket's `ttl` for this key. False if the event only undoes a write that
+        should have been refused."""
         self.reset_names: set[bytes] = set()
         """The names of the elements that the event has assigned or removed."""
         self.new_resets: list[ObservedReset] = []
@@ -156,8 +156,8 @@ class ElementEvent:
         self.found.siblings = [one for one in self.found.siblings if one.dot not in dots]
 
     def remove_copies(self, elements: list[Element]) -> list[tuple[bytes, Actor, int]]:
-        """Mark for removal any copies of `elements` that an earlier write put into an expired epoch
-        (`_copies_for_replaced`). Returns the sort keys that such copies have."""
+        """Mark the copies of `elements` that an earlier write put into an expired epoch (`_copies_for_replaced`), so
+        that `result` leaves them out. Returns the sort keys that such copies would have."""
         places = [(element.name, element.actor, element.counter + 2) for element in elements]
         if self.found.expired:
             self._removed_copies.update(places)
@@ -179,8 +179,8 @@ class ElementEvent:
         ]
 
     def require_room(self) -> None:
-        """Raise `CallerError` if the event recreates the key during a partition, and too many expired elements must
-        stay."""
+        """Raise `CallerError` if the event recreates the key during a network partition, and the record would have to
+        keep too many expired elements."""
         if self.rules.apart_since_ms and not self.found.lives and not self.cleared:
             require_room_for_elements(self._expired_elements_to_keep(self._oldest_kept_time()))
 
@@ -244,8 +244,8 @@ class ElementEvent:
         """If a GETSET has replaced a counter with `string`, return an element that records when the counter's epoch
         began. Otherwise return no elements.
 
-        The element expires immediately instead of carrying the string's TTL. Under last-write-wins the string can lose,
-        and its TTL must then stop applying.
+        The element expires immediately instead of carrying the string's TTL. The reason is that the string can lose
+        under last-write-wins, and its TTL must then stop applying.
         """
         if string is None or not self.merges or self.since >= self.time:
             return ()
@@ -284,8 +284,8 @@ class ElementEvent:
 
     def _with_taken_put_ids(self, siblings: list[Sibling]) -> list[Sibling]:
         """Return `siblings`, with the ids in `taken` added to their `ended` lists. If no sibling holds a value, return
-        a new tombstone with those ids instead. A tombstone is never added beside a value, because it could win over
-        it."""
+        a new tombstone with those ids instead. A tombstone is never added beside a value, because the tombstone could
+        win."""
         shown = without_losers(siblings)
         if all(one.kind == TOMBSTONE for one in shown):
             return [self._new_sibling(b"", "", TOMBSTONE, 0)]
@@ -312,7 +312,8 @@ class ElementEvent:
         return 0 if found.since and (self.rules.apart_since_ms or is_young) else self.time
 
     def _last_old_boundary(self) -> int:
-        """The HLC time before which epochs can be dropped, because no extension of their TTL can still arrive, or 0."""
+        """Return the HLC time before which epochs can be dropped, because no extension of their TTL can still arrive.
+        Returns 0 if there is no such time."""
         previous, old_before = self.found.previous, (self.now_ms - SUPERSEDED_KEPT_MS) << LOGICAL_BITS
         if previous < old_before:
             return previous
@@ -346,8 +347,8 @@ class ElementEvent:
 
     def _dropped_range(self) -> tuple[int, int]:
         """Return the range of HLC times whose expired epochs are dropped to save room during a partition, or (0, 0).
-        Earlier epochs stay because an unreachable replica may extend their TTL, and later epochs because a reachable
-        replica may."""
+        Epochs before the range stay, because an unreachable replica may extend their TTL. Epochs after the range stay,
+        because a reachable replica may extend theirs."""
         if not self._has_too_many_expired():
             return 0, 0
         end = self._last_old_boundary()
@@ -403,8 +404,8 @@ class ElementEvent:
         if not record.siblings:
             return []
         live = [one.dot for one in found.siblings]
-        # A retried put can have several siblings with one operation id. If one is live, keep them all, because another
-        # may yet replace it (`values.plain.second_round`).
+        # A retried put can have several siblings with one operation id. If one of them is live, keep them all, because
+        # one of the others may still replace the live one (`values.plain.second_round`).
         operations = [one.operation for one in found.siblings if one.operation]
         # Keep expired strings only if epochs separate them from the live values. Otherwise they would share the live
         # TTL, and reappear.
@@ -429,7 +430,8 @@ class ElementEvent:
             return with_own_expiry(string, expiry_ms, self.now_ms)
         outlives = expiry_ms and not 0 < string.expiry_ms <= expiry_ms
         if outlives and not self.own and own_expiry_ms(string.kind, string.expiry_ms) < 0:
-            return with_bucket_expiry(string, expiry_ms)  # The bucket's `ttl` is new, or shorter now.
+            # The bucket's `ttl` was set or shortened after this string was written.
+            return with_bucket_expiry(string, expiry_ms)
         return string
 
     def _own_expiry_elements(self, lives: bool, keeps_from: int) -> list[Element]:
@@ -507,5 +509,6 @@ def _has_changed_expiry(record: Record, found: KeyEpoch) -> bool:
     """True if a command has changed the TTL in this epoch."""
     if any(element.time >= found.since for element in elements_of(record.elements, EXPIRY)):
         return True
-    # `kind // EXPIRY_CHANGED` counts TTL changes. The count can start at 1, so only a higher one proves a change.
+    # `kind // EXPIRY_CHANGED` counts TTL changes. A new value can start with a count of 1, so only a higher count
+    # proves a change.
     return any(one.kind // EXPIRY_CHANGED > 1 for one in found.siblings)

@@ -1,9 +1,9 @@
 """Writes a counter or collection without reading first, and corrects the write if its coordinator had missed another.
 
 Increments, assignments and DEL have the same effect whatever the key holds, so they are sent immediately. This write is
-the *first event*. A replica that holds a write that the coordinator has missed returns its previous record. The
-coordinator then computes the replies again, and writes a *second event* that replaces the missed values and corrects
-the TTL. The second event skips members that another write has replaced or removed since.
+the *first event*. If a replica holds a write that the coordinator has missed, it replies with the record that it had
+before the first event. The coordinator then computes the replies again, and writes a *second event* that replaces the
+missed values and corrects the TTL. The second event skips members that another write has replaced or removed since.
 
 The reply to an assignment or DEL depends on which write came first, and clocks cannot tell a missed write from a
 concurrent one. So only the key's first replica skips the read for these commands, and counts the other write as
@@ -14,14 +14,15 @@ Special cases:
   keeps its reply. If that replica also held further writes, their order is unclear, so the outcome is unknown. A put's
   second round can be such a write, so the coordinator waits until the puts that it missed have finished
   (`node.available.merging.open_puts`).
-- A write that has read first can still race with a put. It then counts as later, and is corrected in the same way.
+- A write that has read first can still race with a put. The write then counts as later than the put, and is corrected
+  in the same way.
 - A request that should have been refused, such as an increment of text, is already stored, and a read may have seen it.
   So its outcome is unknown, and it loses to the write that it missed. This is rare, because a coordinator reads first
   after any sign of a failure.
 - A missed put with a context may hide the collection behind a string without removing it. The request then remains
   valid, and its reply comes from the hidden elements.
-- The first event may expire before the second, by a TTL that a missed write had removed. The outcome is then unknown,
-  because applying the requests again could count them twice.
+- The first event's elements may expire before the second event, because of a TTL that a missed write had removed. The
+  outcome is then unknown, because applying the requests again could count them twice.
 """
 
 from __future__ import annotations
@@ -87,8 +88,8 @@ def last_writer(record: Record | None, since: int) -> int:
 def put_writers(record: Record, known: VersionVector) -> list[int]:
     """Return the nodes that may have coordinated a put which is in the history of `record`, but not in `known`.
 
-    A put that has lost under last-write-wins leaves only an entry in the clock. So every actor whose counter has
-    advanced counts, unless it has written elements.
+    A put that has lost under last-write-wins leaves only an entry in the clock. So the result includes the node of
+    every actor whose counter has advanced, unless that actor has written elements.
     """
     actors = [one.actor for one in record.siblings if not covers(known, one.actor, one.counter)]
     of_elements = [element.actor for element in expiry_elements(record.elements)]
@@ -165,7 +166,7 @@ class UncorrectedWrite:
                 replies[place] = None if has_missed_more and not self.has_read else first
             elif isinstance(reply, tuple):
                 replies[place] = self._choose_outcomes(changes, first, reply, held, before)
-                # Repeat the changes to replace the missed values. A repeated DEL replies 1 if it removes anything.
+                # Apply the changes again to replace missed values. If a DEL now removes any, its reply becomes 1.
                 again = tuple([one for one in changes if one.name not in overtaken])
                 if replaces and again and apply_requests(second, [again]) == [(1,)] and changes == DELETE:
                     replies[place] = (1,)
@@ -181,8 +182,7 @@ class UncorrectedWrite:
         if requests[0] == DELETE:
             return replies
         if requests[0][0].action == RAISE and not withdrawn:
-            # The first event did not store items that left the HyperLogLog unchanged. Add those that do change it when
-            # the missed writes are taken into account.
+            # The first event skipped items that changed nothing. Add those that matter given the missed writes.
             apply_requests(second, [one for at, one in enumerate(requests) if self.replies[at] == (0,) != replies[at]])
         second.event.expiry_ms, second.event.own = informed.event.expiry_ms, informed.event.own
         second.event.restarts_ttl = withdrawn < len(requests)
@@ -292,8 +292,8 @@ class UncorrectedWrite:
 
         If two coordinators add the same member concurrently, each learns of the other's write, and both clients could
         be told that it already existed. So `first` is kept if all missed writes came after this write. Timestamps
-        decide that order only for other regions (`rivals`): with clock skew, a write in this region can have a later
-        timestamp and yet have finished earlier.
+        decide that order only for writes from other regions (`rivals`). They cannot be trusted otherwise: with clock
+        skew, a write in this region can have a later timestamp and yet have finished earlier.
         """
         outcomes = list(informed)
         for place, change in enumerate(changes):

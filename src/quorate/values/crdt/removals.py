@@ -1,9 +1,9 @@
 """Decides which writes must reach real replicas of their key, not only fallbacks, and how many replicas.
 
 A write replaces only the versions on the nodes that store it. If only fallbacks store a new value, it later becomes a
-sibling of the old value and hides that from readers, even after the new value has expired (`Sibling.hides_older`). But
-a removal leaves no value that could hide the old one. So it is refused if it reaches no replica, unless its context
-covers the old value.
+sibling of the old value, and hides the old value from readers, even after the new value has expired
+(`Sibling.hides_older`). But a removal leaves no value that could hide the old one. So a removal that reaches no replica
+is refused, unless its context covers the old value.
 
 One replica that holds the key is enough, so both sides of a partition stay writable. Writes that this replica has not
 received count as concurrent. A replica without the key may have missed the value, so more replicas are then needed

@@ -5,11 +5,13 @@ would survive. So a *reset*, such as that delete, records the time of the last a
 (`values.crdt.sums`). The sketch keeps a *log* of its recent additions, from which readers rebuild what the reset
 missed.
 
-The log covers the time for which a reset can be in flight. An unreachable replica may reset much later, but only what
-it had received. So when the actor loses contact with a replica, it freezes the sketch with its log, and begins another.
+The log covers the time for which a reset can be in flight. An unreachable replica may reset the key much later, but
+that reset covers only the additions that the replica had received. So when the actor loses contact with a replica, it
+stops changing the sketch and its log, and begins a new sketch.
 
-An addition leaves the log if a later one has raised the same register at least as high. The result stays exact, because
-a reset that saw the later addition also saw the earlier one. Only a few additions remain for each register.
+An addition is dropped from the log if a later one has raised the same register at least as high. The result stays
+exact, because a reset that saw the later addition also saw the earlier one. Only a few additions remain for each
+register.
 
 The encoding is the registers, `_HEADER_STRUCT`, and for each event an `_EVENT_STRUCT` followed by its additions.
 """
@@ -49,8 +51,8 @@ class Sketch(NamedTuple):
     run: int
     """Identifies the sketch. It is the actor's vector-clock counter at the write that created the sketch."""
     lost_ms: int
-    """The Unix time at which a replica became unreachable, if that is why this sketch began; else 0. It is only
-    compared for equality, because clocks can step back."""
+    """If this sketch began because a replica became unreachable, the Unix time of that loss of contact. Otherwise 0.
+    The time is only compared for equality, because clocks can step back."""
     logged_after: int
     """The log has all additions after this HLC time."""
     absorbed: int = 0
@@ -117,8 +119,8 @@ class Sketch(NamedTuple):
 
 
 def add(own: list[Element], added: Element, raises: bool, now_ms: int, rules: WriteRules) -> list[Element] | None:
-    """Add the registers of `added` to `own`, its actor's current sketches. Returns the sketches to store, with the
-    changed one last, or None if nothing has to be stored.
+    """Add the registers of `added` to `own`, which are the current sketches of the same actor. Returns the sketches to
+    store, with the changed one last, or None if nothing has to be stored.
 
     `raises` is True if the addition changes the key's merged HyperLogLog. Otherwise the addition matters only if
     another node resets the key concurrently.

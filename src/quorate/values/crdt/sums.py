@@ -2,8 +2,9 @@
 
 Each actor adds its increments to its own element, a *counter shard*. The shard holds the total of those increments
 since the actor last saw a reset. A reset (SET, DEL, HSET, ZREM, ...) removes the shards that it sees. But the actor may
-increment again before it receives the reset, and its new element then holds the whole total. So the reset stores an
-*observed reset*, which records how much of the shard it saw. Readers subtract the latest observed reset of each shard.
+increment again before it receives the reset, and its new element then holds the whole total. That would bring back the
+increments that were reset. So the reset stores an *observed reset*, which records how much of the shard it saw. Readers
+subtract the latest observed reset of each shard.
 
 A *sketch*, one actor's part of a HyperLogLog, is a shard too. Its observed resets have no amount: readers use its *log*
 of recent additions instead (`values.crdt.sketches`).
@@ -17,14 +18,14 @@ Observed resets are elements, so they merge like any other element. Their number
 - Some actors never write again. So of the resets older than `RESETS_KEPT_MS`, a write keeps only the latest
   `OLD_RESETS_MAX`, provided that all replicas have been reachable for `REPAIR_MS`.
 - Together they take at most `ELEMENTS_BYTES_MAX`. To make room, a write drops those older than `DELIVERY_MS`, or
-  `CATCH_UP_MS` if a replica may have missed them. If that is not enough, the write is refused. Readers need the reset
-  of a shard that the record still holds, so that is never dropped.
+  `CATCH_UP_MS` if a replica may have missed them. If that is not enough, the write is refused. The reset of a shard
+  that the record still holds is never dropped, because readers need it.
 
 A large collection keeps most of its observed resets in trees instead (`values.collections.reset_trees`).
 
-A context carries the shards' totals that its reader saw. If the totals do not fit, the context is flagged `PARTIAL`,
-and the coordinator takes them from its own record. The coordinator refuses the write if that record is older than the
-context, or a shard has grown since.
+A context includes each shard's total, as the client read it. If the totals do not fit, the context is flagged
+`PARTIAL`, and the coordinator takes them from its own record. The coordinator refuses the write if that record is older
+than the context, or a shard has grown since.
 
 A *register* (a key of a `conflicts=none` bucket) stores plain sums, which count as shard 0, and no observed resets. If
 the bucket becomes always writable, nothing shows how much of such a sum an earlier reader saw. So the sum is never
@@ -251,7 +252,8 @@ def may_drop_resets(elements: Elements, written: list[Element], now_ms: int) -> 
     fit."""
     resets = reset_elements(elements)
     old_before = (now_ms - RESETS_KEPT_MS // 2) << LOGICAL_BITS
-    # The size can at most double: each checkpoint may add a reset, and each shard a reset and a checkpoint.
+    # The write can at most double the size of the resets: each checkpoint may add a reset, and each shard a reset and a
+    # checkpoint.
     size_bytes = sum(map(_size_of, resets)) + sum([_RESET_BYTES + len(element.name) for element in written])
     return 2 * size_bytes > ELEMENTS_BYTES_MAX or any(element.time < old_before for element in resets)
 
@@ -363,8 +365,8 @@ def _includes_sketch_read(element: Element, record: Record, seen: Context) -> bo
     """True if the sketch `element` was written under `conflicts=none`, and may include a sketch that the client has
     read.
 
-    Those sketches have no log. A sketch from COPY has no log either, but it is excluded: its time equals the key's
-    creation time.
+    Such a sketch is recognised by having no log. A sketch from COPY has no log either, and is told apart by its time,
+    which equals the key's creation time.
     """
     if has_log(element):
         return False
@@ -386,8 +388,8 @@ def outgrows_log(record: Record, seen: Context) -> bool:
         sketch, observed, reset = sketch_in(element), read.get(shard_of(element)), resets.get(shard_of(element))
         if observed is None:
             if reset is None and 0 < sketch.absorbed <= end_of_block(seen.clock.get(element.actor, 0)) < sketch.run:
-                # This sketch began after the read, but includes an older one that was read. The two cannot be
-                # separated.
+                # This sketch began after the read, but includes an older one that was read. So the items that were read
+                # cannot be separated from the later ones.
                 return True
         elif (reset is None or reset.counter < observed.counter) and observed.time < sketch.logged_after:
             return True

@@ -44,8 +44,8 @@ def returns_or_moves_data(changes: Sequence[Change]) -> bool:
 
 
 def shows_increments(event: ElementEvent) -> bool:
-    """True if the value that `event` has read includes counter increments. They are ignored beside a non-numeric
-    string."""
+    """True if the value that `event` has read includes counter increments. Readers ignore increments if the key's
+    string is not a number."""
     if not without_reset_increments(elements_of(event.found.elements, COUNTER), event.resets):
         return False
     return all(number_of(one.value) is not None for one in event.found.siblings[-1:])
@@ -101,7 +101,7 @@ class TakeTracker:
                 replace(one, is_handed_out=not was_cleared and one.name not in self._removed_names) for one in found
             ]
         ranges = tuple(found)
-        if self._precomputed_versions is None:  # A write with `precomputed` has only one request.
+        if self._precomputed_versions is None:  # A precomputed write has no later request that needs these names.
             self._removed_names.update([one.name for one in ranges])
         return Take(ranges), False
 

@@ -10,11 +10,13 @@ node, or *origin node*, cannot tell whether a later holder of the lease missed t
   Its *share* is the data that no other record covers. It stores a record for that share, which supersedes its earlier
   ones, and then replies.
 
-No data is returned twice, because the later node has read the earlier one's record. No data is lost, because a node
-gives up only data that another record lists, and the last node in doubt reads the final records of all others.
+No data is returned twice, because a node that settles its take later has read the completion records of those that
+settled earlier. No data is lost, because a node gives up only data that another record lists, and the last node in
+doubt reads the final records of all others.
 
-Completion records inside the key's record would grow with the rate of pops. A reservation before the removal would
-double the cost of every pop, and block the data while its node is away.
+Rejected: storing completion records inside the key's record, which would then grow with the rate of pops. Also
+rejected: reserving the data before its removal, which would double the cost of every pop, and block the data while its
+node is away.
 """
 
 from __future__ import annotations

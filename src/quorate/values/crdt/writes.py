@@ -127,7 +127,7 @@ class ElementWrite:
         """`time` is an HLC time after everything in `record`. `size_bytes` is the record's encoded size (-1: unknown).
 
         For a collection that is stored in pages (`values.pages`), `record` holds only some members, and `beside` is the
-        number and size of the others. `beside` is None if the key cannot be stored in pages.
+        number and size of the others. `beside` is None if this key can never be stored in pages.
         """
         self._omitted_sizes = beside or (0, 0)
         self._limits = (ELEMENTS_MAX, ELEMENTS_BYTES_MAX) if beside is None else (MEMBERS_PAGED_MAX, BYTES_PAGED_MAX)
@@ -450,14 +450,15 @@ class ElementWrite:
         since = self.event.since
         if not self._visible_type or since > time or is_replaced_after(self._record, time):
             raise CallerError(NOT_CONTINUED_ERROR)
-        # Old records, and copies made by a transaction, have no creation time to check. The outcome is then None.
+        # Old records, and copies made by a transaction, have no creation time. Return None to show that the check was
+        # not possible.
         return CONTINUED if since else None
 
     def _meets_conditions(self, change: Change, elements: list[Element]) -> bool:
         conditions = change.conditions
         if conditions == IF_UNCHANGED:
             self._refuse_if_changed_since_read(change, elements)
-            return False  # The check has passed. It is encoded as a `REMOVE`, so return False to skip the removal.
+            return False  # The guard has passed. It is encoded as a `REMOVE`, so return False to skip that removal.
         if conditions & IF_KEY_PRESENT:
             return bool(self._siblings) or read.has_data_elements(self._current_elements())
         if (conditions & IF_ABSENT and elements) or (conditions & IF_PRESENT and not elements):
@@ -538,8 +539,8 @@ class ElementWrite:
         self._written_versions_by_name[name] = [*others, Element(name, self._actor, counter, event.time, value)]
 
     def _own_sum(self, elements: list[Element]) -> Element | None:
-        """Return this actor's counter shard among `elements`, or None if the actor must begin a new shard. That is also
-        the case if its shard was partly reset, or dates from when the bucket had `conflicts=none`."""
+        """Return this actor's counter shard among `elements`, or None if the actor must begin a new shard. The actor
+        also begins a new shard if its old one was partly reset, or dates from when the bucket had `conflicts=none`."""
         resets, merges = self.event.resets, self.event.merges
         for element in elements:
             value = element.value
@@ -595,7 +596,8 @@ class ElementWrite:
             self.changed |= event.expiry_after_write() != event.expiry_ms
             return 0
         self._last_counter = max(self._last_counter, after[-1].counter)
-        # Keep the stored form of the older sketches. Their copies in `after` lack the items that were reset.
+        # Keep the older sketches as they are stored. Do not store their copies in `after`, from which the reset items
+        # have been removed.
         staying = [element.dot for element in after[:-1]]
         self._written_versions_by_name[name] = [
             *[one for one in elements if one.actor != self._actor or one.dot in staying],
@@ -711,8 +713,8 @@ class ElementWrite:
             if shard not in shards or (earlier is not None and earlier.counter >= observed.counter):
                 continue
             amount = observed.amount
-            # In a collection, the amount that the client read excludes the earlier reset. The new reset must cover
-            # both.
+            # For a member of a collection, the earlier reset was already subtracted from the amount that the client
+            # read. Add it back, because the new reset must cover both amounts.
             if earlier is not None and name != read.COUNTER:
                 amount = amount_of(total([amount, earlier.amount]))
             resets.append(

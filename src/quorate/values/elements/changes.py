@@ -46,18 +46,19 @@ ADD: Final = 2
 """Add a number to the element. The outcome is the sum, as text unless both numbers are integers. Scores may be
 infinite, so a sorted set encodes both the increment and the outcome with `values.elements.elements.encode_score`."""
 RAISE: Final = 3
-"""Raise each register of a HyperLogLog to at least its byte in `value`. The outcome is 1 if any rose, else 0."""
+"""Raise each register of a HyperLogLog to the matching byte in `value`, if that is higher. The outcome is 1 if any
+register rose, else 0."""
 CLEAR: Final = 4
 """Remove the key's whole value, of any type. `Change.name` is ignored. The outcome is 1 if the key existed."""
 EXCHANGE: Final = 5
 """Replace the key's whole value with the string `value`, or delete the key if `value` is None. `Change.name` is empty,
-unless it carries a content type (`string_with_type`). The outcome is the previous string, or None."""
+or holds the string's content type (`string_with_type`). The outcome is the previous string, or None."""
 WITHDRAW: Final = 6
 """Remove `value` from the source key of a move, such as RENAME, after it has been copied to the target key.
 `Change.name` is the element, or `COUNTER` for a string. The outcome is 1 if anything was removed, else 0.
 
-Later increments stay, and so does a different value. But an equal value that was written later is removed too, so
-callers prefer `REMOVE_SEEN`.
+Later increments stay, and so does a value that differs from `value`. But this change also removes an equal value that
+was written later, so callers prefer `REMOVE_SEEN`.
 """
 REMOVE_SEEN: Final = 7
 """Remove only the versions that a client has read. `value` lists them (`values.crdt.seen`). The outcome is 1 if any was
@@ -154,7 +155,8 @@ ONLY_IF_ABSENT: Final = Change(REMOVE, LIST, None, IF_ABSENT)
 It is encoded as a removal from a list. That changes nothing, because always-writable buckets have no lists.
 """
 CONTINUED: Final = b""
-"""The outcome of an `only_if_continued` change whose check has passed. It is falsy, because nothing is removed."""
+"""The outcome of an `only_if_continued` guard that has passed. It is falsy, so that the guard does not count as a
+removal."""
 NOT_CONTINUED_ERROR: Final = (
     "this collection has expired, or clients have removed or replaced it, since its first part was written. The key "
     "may hold only some of its members; import the whole collection again to replace it"
@@ -187,7 +189,8 @@ def patch_arguments_in(change: Change) -> tuple[int, int]:
 
 
 def new_string(value: bytes, content_type: str) -> tuple[Change, ...]:
-    """The changes that create a string unless the key exists. Its TTL does not affect concurrently created strings."""
+    """Build the changes that create a string, unless the key exists. The new string's TTL does not affect concurrently
+    created strings."""
     return ONLY_IF_ABSENT, string_with_type(value, content_type)
 
 
@@ -202,10 +205,10 @@ def only_if_unchanged(name: bytes, read: VersionVector) -> Change:
 
 
 def only_if_continued(kind: bytes, time: int) -> Change:
-    """Build a guard for the later parts of a collection that is imported in several requests. It fails the request if
-    the collection created at the HLC `time` no longer exists.
+    """Build a guard that fails its request if the collection created at the HLC `time` no longer exists. A large
+    collection is imported in several requests, and each request after the first begins with this guard.
 
-    It writes nothing, but makes the request acquire the key's lease, and so wait for any running move.
+    The guard writes nothing, but makes the request acquire the key's lease, and so wait for any running move.
     """
     return Change(REMOVE, kind, time.to_bytes(8, "big"), IF_ABSENT)
 
@@ -252,7 +255,8 @@ def adopts_tree(changes: tuple[Change, ...]) -> bool:
 
 
 def are_well_formed(changes: tuple[Change, ...]) -> bool:
-    """True if a correct node could have sent these changes. Decoding a peer's message checks only their types."""
+    """True if a correct node could have sent these changes. This check is needed because decoding a peer's message
+    checks only their types."""
     if adopts_tree(changes):
         return changes[0] == DELETE[0] and all(one.name == EXPIRY and _is_well_formed(one) for one in changes[2:])
     if keeps_expiry(changes):

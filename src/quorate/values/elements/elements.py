@@ -11,7 +11,7 @@ without knowing their types. This module interprets the result:
 - A string and its counter are one value: INCR adds to the latest sibling.
 
 Readers see one type for each key. If two types were written concurrently, they see the one that changed last. The other
-stays hidden until the visible members are removed, or a write of the whole key replaces both.
+type stays hidden until the visible members are removed, or a write of the whole key replaces both.
 """
 
 from __future__ import annotations

@@ -5,8 +5,8 @@ A large collection stores its resets apart from its shards (`values.collections.
 reset and a concurrent increment, it copies the reset into the shard, so readers need only the shard. A *checkpoint* is
 a delayed reset: it removes the increments up to some point once they expire.
 
-A shard keeps its dot when it gains a reset. Resets are never removed, so a merge of two copies keeps the resets of
-both.
+A shard keeps its dot when it gains a reset, so two copies with the same dot can differ. Resets are never removed, so a
+merge of the copies keeps the resets of both.
 """
 
 from __future__ import annotations

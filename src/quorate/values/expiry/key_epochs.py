@@ -8,8 +8,8 @@ three sources. Each string has its own expiry. Commands such as EXPIRE and PERSI
 write sets the element `LATEST` to the expiry that it saw, or to the bucket's renewed TTL.
 
 Overlapping intervals belong to one epoch. The epoch ends with the longest interval that a command has set or, if there
-is none, with the longest of all. But a concurrent string with a later expiry does not expire early. Intervals merge
-like all siblings and elements, so replicas agree.
+is none, with the longest of all. The exception is a concurrent string with a later expiry, which extends the epoch.
+Intervals merge like all siblings and elements, so replicas agree.
 
 *Boundaries* separate a record's expired epochs, so that a later write can drop a whole epoch. They are `LATEST`
 elements with intervals of length zero.
@@ -159,8 +159,8 @@ def current_key_epoch(siblings: list[Sibling], heads: Elements, values: Elements
         while count < len(intervals) and (not expiry_ms or intervals[count].since < max(end, found.since + 1)):
             count += 1
             expiry_ms, own, end = _resolve_epoch_expiry(intervals[:count])
-        # Only the last epoch can be live. If a later epoch has begun, its writer saw this epoch expire, whatever this
-        # node's clock shows.
+        # Only the last epoch can be live. If a later epoch has begun, its writer saw this one expire. So this one has
+        # ended, whatever this node's clock shows.
         if not expiry_ms or (expiry_ms > now_ms and count == len(intervals)):
             found.expiry_ms, found.own = expiry_ms, own
             break
@@ -206,7 +206,7 @@ def _resolve_epoch_expiry(intervals: list[_Lifetime]) -> tuple[int, bool, int]:
         by_command = by_command or interval.by_command
     longest: _Lifetime | None = None
     for interval in intervals:
-        # If a command has set a TTL, ignore `LATEST`. Strings still count: one with another expiry was written
+        # If a command has set a TTL, ignore `LATEST`. Strings still count: a string with a different expiry was written
         # concurrently with the command, and must not expire early.
         if (interval.by_command or interval.is_string or not by_command) and (
             longest is None or interval.outlasts(longest)
@@ -223,7 +223,7 @@ def _resolve_epoch_expiry(intervals: list[_Lifetime]) -> tuple[int, bool, int]:
         return 0, own, 0
     end = expiry_ms << LOGICAL_BITS
     for interval in intervals:
-        # A write that carries this expiry belongs to the epoch, even if a fast clock gave it a timestamp past the
+        # A write that recorded this same expiry belongs to the epoch, even if a fast clock gave it a timestamp past the
         # expiry. So end the epoch after that write.
         if interval.expiry_ms == expiry_ms:
             end = max(end, interval.time + 1)

@@ -26,7 +26,8 @@ BOUNDARIES_MAX: Final = 16
 """The most markers that a record keeps between its recent expired epochs. They are spread evenly over the time for
 which an extension can be in flight (`WriteRules.in_flight_max_ms`)."""
 ALL_BOUNDARIES_MAX: Final = 64
-"""The most epoch boundaries in a record, including those kept for unreachable replicas. Every read must sort them."""
+"""The most epoch boundaries in a record, including those kept for unreachable replicas. They are limited because every
+read sorts them."""
 
 _CLOCK_SKEW_MS: Final = 500
 """The allowance for clock skew. A value dated up to this long after a replica became unreachable may still have reached
@@ -113,7 +114,8 @@ def _fraction_of_limit_used(expired: list[Sibling], new_bytes: int) -> float:
 
 
 def require_room_for_elements(expired: Elements) -> None:
-    """Raise `CallerError` if `expired` has too many counters or HyperLogLogs. Other types have their own limits."""
+    """Raise `CallerError` if `expired` has too many elements of a counter or a HyperLogLog. Other types have their own
+    limits."""
     sums, sketches = elements_of_type(expired, COUNTER), elements_of_type(expired, HYPERLOGLOG)
     if len(sums) > EXPIRED_SUMS_MAX or len(sketches) > EXPIRED_SKETCHES_MAX:
         raise CallerError(_TOO_MANY_EXPIRED_ERROR)

@@ -1,4 +1,5 @@
-"""The expiry of elements that were written at feature level 1: one number for all of them, and no key epochs.
+"""Reads the expiry of elements that were written at feature level 1. In that format, all elements of a key share one
+expiry, and there are no key epochs.
 
 Such records keep their bytes until a client writes the key, because replicas compare them by digest.
 """
@@ -23,8 +24,8 @@ def shared_expiry(elements: Elements) -> tuple[int, bool]:
 def counts_on_permanent_string(siblings: list[Sibling], elements: Elements) -> bool:
     """True if the elements are increments of a string that never expires.
 
-    The second release gave such increments the bucket's TTL. They must not expire, or the counter would revert to the
-    string's value.
+    Quorate's second release gave such increments the bucket's TTL. But they must not expire, or the counter would
+    revert to the string's value.
     """
     if not siblings or siblings[-1].expiry_ms:
         return False

@@ -1,8 +1,8 @@
 """The declarations of a bucket's indexes. They are part of the ring, and each replica derives the entries itself.
 
 Indexes belong to a bucket's name, not to its current contents. So they also cover the keys that a bulk load is still
-writing, and old keys kept for a rollback (`metadata.bucket_epochs`). Making either set of keys live therefore needs no
-new scan.
+writing, and old keys kept for a rollback (`metadata.bucket_epochs`). So finishing a bulk load, or rolling it back,
+needs no new scan.
 """
 
 from __future__ import annotations

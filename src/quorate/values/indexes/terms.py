@@ -28,7 +28,8 @@ from quorate.values.plain.results import got
 from quorate.values.transactions.intents import if_committed
 
 TEXT_BYTES_MAX: Final = 1_024
-"""Only this many bytes of a text are indexed. Query values must be shorter, so truncation changes no result."""
+"""Only this many bytes of a text are indexed. The values in a query must be shorter than this, so the truncation
+changes no result."""
 _EXPONENT_BIAS: Final = 1 << 62
 _COMPLEMENT: Final = bytes(range(255, -1, -1))
 _JSON_ERRORS: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)

@@ -81,7 +81,7 @@ def decode_and_check(change: Change, record: Record | None) -> Adoption:
 
 
 def _hides_a_value(record: Record) -> bool:
-    """True if a paged record holds values of several types, of which readers see only one."""
+    """True if a paged record holds values of several types, so that all but one are hidden from readers."""
     return len(value_elements(record.elements)) > 1 or any(sibling.kind != TOMBSTONE for sibling in record.siblings)
 
 
@@ -90,7 +90,7 @@ class NewTree(Protocol):
 
     pages: PageSet
     event: tuple[Actor, int, int]
-    """The actor, counter and HLC time of all its elements."""
+    """The actor, counter and HLC time that all elements of the tree share."""
 
     def save(self, roots: list[bytes], is_complete: bool, reply: Callable[[str], None]) -> None:
         """Store the new pages of these trees, and offer them to the key's replicas.
@@ -108,8 +108,8 @@ class Builder(Protocol):
         """Start a tree for the storage key `key`, which was just read with this clock and HLC time."""
 
     def discard(self, key: bytes, refused: Adoption) -> None:
-        """Let the next tree reuse the dot of a tree whose write was refused. A new actor would lengthen the key's
-        clock."""
+        """Let the next tree reuse the dot of a tree whose write was refused. Otherwise the next tree would need a new
+        actor, which would lengthen the key's clock."""
 
     def keep(self, pages: PageSet) -> None:
         """Protect the trees that a reader of `pages` uses from garbage collection for a few more seconds."""

@@ -57,7 +57,7 @@ class IncrementalWrite:
 
 
 class NeedsSteps(Exception):
-    """Raised by a long write that must first be computed in steps. It can be repeated afterwards."""
+    """Raised by a long write that must first be computed in steps. The write can be repeated after that."""
 
     def __init__(self, incremental: IncrementalWrite, rules: WriteRules) -> None:
         super().__init__()

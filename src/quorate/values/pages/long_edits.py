@@ -63,7 +63,7 @@ class LongEdit:
             self._pages.backlog = outer
 
     def change(self, before: Named, after: Named) -> Iterator[None]:
-        """Replace the elements `before` by those `after`, as `layout.changed` does. It yields after each step."""
+        """Replace the elements in `before` with those in `after`, like `layout.changed`, but yield after each step."""
         self.top = self.postponing(lambda: layout.changed(self._pages, self.top, before, after, self._fanout))
         if self.top is None:
             self.backlog.clear()
@@ -83,7 +83,8 @@ class LongEdit:
         while backlog:
             edits = {key: backlog.pop(key) for key in islice(keys, 2 * scattered_per_step(self._fanout))}
             if self._pages.upcoming is not None and self.top is not None:
-                # Removing the last row of a page joins that page with the next one.
+                # Also prefetch the page after each key, because removing a page's last row joins that page with the
+                # next one.
                 self._pages.upcoming[paged_in(self.top).order] = [*edits, *[key + b"\0" for key in edits]]
                 yield
             self.edit_score_tree(edits)

@@ -1,5 +1,5 @@
-"""Errors after which an operation on pages can be retried. They have their own module because compiled modules cannot
-define them."""
+"""Errors after which an operation on pages can be retried. They have their own module because a compiled module cannot
+define these exception classes."""
 
 from __future__ import annotations
 

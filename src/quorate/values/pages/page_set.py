@@ -39,7 +39,8 @@ _EDITS_MAX: Final = 8
 """The most edits in the patch of one page."""
 _NO_EDITS: Final[list[Edit]] = []
 _NEAR_ROWS: Final = 4
-"""The byte offset of a row this close to either end of its page is found by encoding the rows in between."""
+"""If a row is at most this many rows from either end of its page, its byte offset is found by encoding the rows in
+between."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(tuple[int, Rows]).decode
@@ -77,7 +78,8 @@ def id_of(encoded: bytes) -> bytes:
 
 
 def is_page(encoded: bytes) -> bool:
-    """True for an encoded page, and False for an encoded record, whose second byte begins a map."""
+    """True for an encoded page, and False for an encoded record. They differ in the second byte, which in a record
+    begins a map."""
     return len(encoded) > 1 and encoded[1] < 0x80
 
 
@@ -102,7 +104,7 @@ def _splices_to_edits(encoded: bytes, rows: Rows, splices: list[Splice], count: 
     """Translate row changes (`splices`) into byte edits of the encoded page. `count` is the new number of rows. None if
     a row cannot be located.
 
-    Patching is used because encoding all rows again would take several times as long, as they are scattered in memory.
+    Editing the bytes is several times faster than encoding all rows again, because the rows are scattered in memory.
     """
     edits: list[Edit] = []
     head_end = 2 + len(_array_header(len(rows)))
@@ -129,7 +131,8 @@ def _encode_rows(rows: Rows) -> bytes:
 
 
 def _unique_offset(encoded: bytes, part: bytes) -> int:
-    """Return the offset of `part` if it occurs exactly once, else -1. It can occur twice if data looks like a row."""
+    """Return the offset of `part` in `encoded` if it occurs exactly once, else -1. An encoded row can occur twice if a
+    user's data contains the same bytes."""
     at = encoded.rfind(part)  # On rows that resemble each other, `rfind` is several times faster than `find`.
     return -1 if at < 0 or encoded.rfind(part, 0, at + len(part) - 1) >= 0 else at
 
@@ -233,7 +236,8 @@ class PageSet:
         return rows
 
     def get_all(self, ids: Sequence[bytes]) -> Iterator[Rows]:
-        """Like `get` for each id, but the error names all missing pages, so that one round trip can fetch them."""
+        """Call `get` for each id. If pages are missing, one error names them all, so that one round trip can fetch
+        them."""
         for at, page in enumerate(ids):
             rows = self.find(page)
             if rows is None:
@@ -303,7 +307,7 @@ def page_key(key: bytes, page: bytes = b"") -> bytes:
 
 
 def count_of(rows: Rows) -> int:
-    """How many leaf rows are among or below `rows`."""
+    """Return the number of leaf rows that `rows` stand for, including those in their subtrees."""
     count: int = sum(map(_count_in_row, rows))
     return count
 

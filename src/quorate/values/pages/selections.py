@@ -131,7 +131,7 @@ def _fits_one_step(pages: PageSet, top: Element, selection: Selection, earlier: 
         pairs = tree.differences(pages, paged_in(earlier[0]).root, paged.root)
         return next(islice(pairs, scattered_per_step(paged.fanout), None), None) is None
     except PagesMissing:
-        return False  # Garbage collection has removed the earlier tree.
+        return False  # Garbage collection has removed the earlier tree, so the trees cannot be compared.
 
 
 def filter_tree_in_steps(
@@ -151,7 +151,8 @@ def filter_tree_in_steps(
         except PagesMissing as missing:
             yield missing
             continue
-        pages.is_cold = None  # The edit cannot be repeated, so it cannot wait for a page.
+        # The edit below cannot be repeated, so it must not stop for a page that is on a slow disk.
+        pages.is_cold = None
         if not pairs:
             break
         old: Named = {}

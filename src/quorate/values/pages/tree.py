@@ -23,8 +23,8 @@ EMPTY: Final = b""
 _LEAF_BYTES: Final = 8_192
 """Large rows end a leaf sooner, so that it rarely exceeds this size. It is part of the stored format."""
 _LONG_KEY_BYTES: Final = SHORT_NAME_BYTES_MAX + 8
-"""A parent page repeats its children's keys, so it gets fewer children if the keys are longer than this. The extra 8
-bytes allow for a score in the key."""
+"""Keys longer than this count as long. A parent page repeats its children's keys, so it gets fewer children if those
+keys are long. The extra 8 bytes allow for a score in the key."""
 _FAST_PATH_EDITS_MAX: Final = 128
 """The most edits for which the fast path, `_edit_subtree`, is tried."""
 _oldest_time_in_row: Final = itemgetter(3)
@@ -42,8 +42,8 @@ def is_page_boundary(level: int, row: Row, fanout: int) -> bool:
 
 
 def _search_rows(rows: Rows, key: bytes, low: int, high: int) -> int:
-    """Find the index of `key` by binary search. `bisect_left` would compare each key twice. The cast keeps compiled
-    code from unpacking whole rows."""
+    """Find the index of `key` by binary search. `bisect_left` is not used, because it would compare each key twice. The
+    cast keeps compiled code from unpacking whole rows."""
     keyed = cast("list[tuple[bytes, ...]]", rows)
     while low < high:
         middle = (low + high) >> 1
@@ -238,7 +238,7 @@ def _edit_level(pages: PageSet, root: bytes, level: int, edits: Edits, fanout: i
                 _set_row(rows, may_end[-1], edits[may_end[-1]])
             if end == last_key or not rows or is_page_boundary(level, rows[-1], fanout):
                 break
-            start = end + b"\0"  # The page has lost the row that ended it, so it is joined with the next.
+            start = end + b"\0"  # The page's last row no longer marks a boundary, so join the page with the next one.
         places = sorted({_search_rows(rows, key, 0, len(rows)) for key in may_end} - {len(rows)})
         for row in _split_into_pages(pages, level, rows, places, fanout):
             above[row[0]] = row
@@ -269,7 +269,7 @@ def _edit_subtree(
     last = splices[-1]
     if last.end == len(rows):
         is_ended = is_page_boundary(level, after[-1], fanout)
-        if not (is_ended or is_last):  # Only the last page of a level may end at any row.
+        if not (is_ended or is_last):  # Every page but the last of its level must end at a boundary row.
             return None
         if last.new:
             ends -= is_ended

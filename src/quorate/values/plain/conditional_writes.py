@@ -10,8 +10,8 @@ has not seen:
 
 So whatever the wall clocks show, a SET either is seen by the read in step 2, or gets a later time.
 
-Backdating the write by a fixed amount would not work. A replica with a slow clock would still lose its SET, and the
-write would lose to a delete that another region acknowledged before.
+Backdating the conditional write by a fixed amount would not work. It could still beat a SET from a replica with a slow
+clock, and it would lose to a delete that another region had acknowledged earlier.
 """
 
 from __future__ import annotations

@@ -27,8 +27,8 @@ OUTCOME_FORGOTTEN_ERROR: Final = (
 AGE_ASSUMED: Final = AGE_MAX_MS + AGE_MAX_MS // 2
 """The placeholder `age_ms` for a retry from a release 2 client, which sends no age. It exceeds all real ages.
 
-Such a retry is treated as recent, not as of unknown age. That release's importer flags every row as a retry, and could
-otherwise never overwrite a key that was written twice before the node started.
+Such a retry is treated as recent, instead of as having an unknown age. That release's importer flags every row as a
+retry, so it could otherwise never overwrite a key that was written twice before the node started.
 """
 
 

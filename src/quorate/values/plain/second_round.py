@@ -14,8 +14,9 @@ coordinator then sends one of these (`node.available.plain.replacing`):
 - *Nothing*, if a write has ended another attempt at the put, or a node held the put beside collection elements that may
   be newer. The put's outcome is then unknown, as it is if the second round fails.
 
-A new write keeps the put's id (`name_of_put`). Commands that read or remove a value end that id, so they hide the new
-write in whatever order the two arrive. A second round never rewrites another put, which may be replaced elsewhere.
+A new write keeps the put's id (`name_of_put`). A command that reads or removes the put's value ends that id. So the
+command hides the new write, whichever of the two arrives first. A second round never rewrites another put, because that
+put may already have been replaced on another node.
 
 A write is only ever replaced by a later one, so two puts cannot remove each other. One second round is enough: a value
 that none of the W nodes held in the first round was not acknowledged when the put began, and is concurrent with it. For
@@ -108,7 +109,8 @@ def conflict_report(
 
 
 def _may_be_built_on(own: Sibling, held: Record, last_write_wins: bool) -> bool:
-    """True if elements in `held` may have been written after the put `own` took effect, so it must not remove them."""
+    """True if elements in `held` may have been written after the put `own` took effect, so that the put must not remove
+    them."""
     if has_operation(held, own.operation) is not None:
         return True
     if not last_write_wins and covers(held.clock, *own.dot) and all(one.dot != own.dot for one in held.siblings):

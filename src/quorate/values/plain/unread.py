@@ -53,8 +53,8 @@ def context_without_unread(context: Context, record: Record, now_ms: int, rules:
         context, end = _narrow_to_read(context, read), max([one.time for one in unread]) + 1
         is_last = all(one.counter == record.clock[one.actor] for one in unread)
         if not is_last and all(one.time >= end or one.kind == TOMBSTONE for one in read):
-            # An expired string's writer has made later writes, which a lowered clock would not cover. Use `since`
-            # instead.
+            # The writer of an expired string has also made later writes. Lowering the clock would spare those too, so
+            # protect the expired strings by time (`since`) instead.
             return replace(context, time=max(context.time, end), since=end)
         return replace(context, unread=tuple([one.actor for one in unread]))
     found = key_epoch_of(record, now_ms)
@@ -71,7 +71,7 @@ def context_without_unread(context: Context, record: Record, now_ms: int, rules:
 
 def _narrow_to_read(context: Context, read: list[Sibling]) -> Context:
     """Narrow `context` to the siblings that the client has `read`. This drops the ids of replaced puts (`ended`) that
-    only unread siblings list, because a put that carried those ids could hide the unread siblings."""
+    only unread siblings list, because a put that listed those ids could hide the unread siblings."""
     return replace(with_shown(context, read), ended=context_of(Record(context.clock, read)).ended)
 
 

@@ -6,8 +6,8 @@ stops responding, the sender repeats the write at another replica, with the same
 
 Each delivery also has a *floor*: the number of the sender's oldest unanswered write of the key. The register drops the
 completion records below the floor, and refuses those numbers from then on. So it keeps about one record per sender, and
-needs no clock. The idea comes from RIFL (Lee et al., SOSP 2015). A list of the last N replies would not do: a busy key
-overruns any N before the sender gives up on a silent proposer.
+needs no clock. The idea comes from RIFL (Lee et al., SOSP 2015). A list of the last N replies would not work: however
+large N is, a busy key could receive N further writes before the sender gives up on an unresponsive proposer.
 
 If a repeated write is refused, it leaves a completion record without a reply, which stops an earlier attempt that is
 still in flight.
@@ -46,7 +46,7 @@ _REPLY_LOST: Final = Failure("unknown", "the write was done, but its reply was l
 
 
 def is_final(failure: Failure) -> bool:
-    """True if repeating the write again cannot reveal whether it was applied."""
+    """True if, after this `failure`, further retries cannot reveal whether the write was applied."""
     final = (_SUPERSEDED.message, _REPLY_LOST.message, OUTCOME_FORGOTTEN_ERROR, Code.BUCKET_REPLACED.value)
     return any(message in failure.message for message in final)
 

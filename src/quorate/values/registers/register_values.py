@@ -8,7 +8,8 @@ bring the value back.
 
 The register remembers the operation ids of recent writes. A retry of such a write is answered as done, even if its
 condition no longer holds. The proposer refuses older retries (`replica.retries.recent_operations`). The id of a refused
-retry is remembered too, because an earlier attempt may still arrive when the condition holds.
+retry is remembered too. Otherwise a delayed earlier attempt could arrive once the condition holds, and be applied after
+the client was told that it failed.
 """
 
 from __future__ import annotations
@@ -355,7 +356,8 @@ def _is_client_request(request: Request) -> bool:
 
 
 def _unmatchable_context(context: Context) -> Context:
-    """Return `context`, altered to match no version of the key. It answers a retried write that was since overwritten.
+    """Return `context`, altered to match no version of the key. The result is the reply to a retried write that has
+    been overwritten since.
 
     Its time is 0, because clients derive lock tokens from the time and must not get the current lock holder's token.
     """

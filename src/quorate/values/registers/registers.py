@@ -37,7 +37,7 @@ Merge = Callable[[Record, Record], Record]
 """Merges two records by their version vectors: `sync`, or a variant that can read the pages of large collections."""
 
 ROUND_MAX: Final = 1 << 48
-"""The highest valid round of a ballot. It is never reached, because rounds restart at 1 with each ring version."""
+"""The highest valid round of a ballot. No ballot reaches it, because rounds restart at 1 with each ring version."""
 CLOCK_ENTRIES_MAX: Final = 64
 
 
@@ -66,7 +66,8 @@ def encode_register(
 
 
 def prune_clock(record: Record) -> Record:
-    """Drop the oldest actors from a version vector that has too many. Registers are never merged, so this is safe.
+    """Drop the oldest actors from a version vector that has too many. This is safe because copies of a register are
+    compared by ballot, and never merged.
 
     Each member's newest actors stay: a proposer looks for its own dot to learn whether an interrupted write was
     decided.

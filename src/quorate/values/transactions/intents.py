@@ -108,7 +108,8 @@ def if_committed(
     if names is not None and intent.write and is_long((write := _decode_put(intent.write)).changes):
         changes = tuple([one for one in write.changes if one.name in names or one.action == CLEAR])
         intent = replace(intent, write=_encode(replace(write, changes=changes)) if changes else b"")
-    # Write as an actor that no member has. It depends only on the transaction, so every restore gives the same version.
+    # Write as an actor that belongs to no member. The actor depends only on the transaction's id, so every restore
+    # produces the same version.
     actor = ACTOR_MAX - (intent.transaction & EPOCH_MASK)
     return _value_after_commit(record, intent, key, lambda _: (actor, 0), (pages, PAGE_FANOUT)).record or record
 
@@ -175,7 +176,8 @@ def _prepare(value: RegisterValue, request: PutRequest, step: Step) -> Result:
             return trial
         intent, outcomes = replace(intent, write=_encode(write)), trial.outcomes[:1]
     if value.record is None:
-        value.record = Record({}, [])  # The intent needs a record. An empty one has the same version as an absent key.
+        # An intent must be stored in a record. An empty record keeps the absent key's version.
+        value.record = Record({}, [])
     _set_pending(value, intent, pending.commit_records)
     return replace(DONE, outcomes=outcomes)
 
@@ -204,8 +206,8 @@ def _commit(value: RegisterValue, request: PutRequest, step: Step) -> Result:
 
 
 def _verdict(value: RegisterValue, request: PutRequest, step: Step) -> int:
-    """Return `COMMITTED`, `ABORTED` or `OPEN` for the transaction whose primary key is `value`. Any step but `CHECK`
-    aborts an open transaction."""
+    """Return `COMMITTED`, `ABORTED` or `OPEN` for a transaction. `value` is the state of its primary key. Any step but
+    `CHECK` aborts an open transaction."""
     if has_commit_record(value.pending, step.transaction):
         return COMMITTED
     record, expected = value.record, (request.context or EMPTY_CONTEXT).clock

@@ -2,12 +2,14 @@
 
 1. `PREPARE` or `GUARD` stores an *intent* in every key but one, if the key is still as it was read. An intent names the
    transaction, its remaining key (the *primary*), and the version that the primary must have.
-2. `COMMIT` writes the primary on the same condition, and adds a *commit record*. This write decides the transaction.
+2. `COMMIT` writes the primary if it too is still as it was read, and adds a *commit record*. This write decides the
+   transaction.
 3. `APPLY` or `DISCARD` removes the intents. Then `FORGET` removes the commit record.
 
-So the primary always has the *verdict*. With the commit record, the transaction is committed. Without it, it is open
-while the primary has the expected version, and aborted afterwards. Any node can `ABORT` it by giving the primary a new
-version. `intents` implements each step, and docs/internals/transactions.md gives the reasons.
+So the primary always has the *verdict*. If it holds the commit record, the transaction is committed. Otherwise the
+transaction is open while the primary has the expected version, and aborted afterwards. Any node can `ABORT` a
+transaction by giving the primary a new version. `intents` implements each step, and docs/internals/transactions.md
+gives the reasons.
 """
 
 from __future__ import annotations
@@ -82,8 +84,8 @@ the disk or for another transaction."""
 
 
 def refused_put(bucket: bytes, key: bytes) -> PutRequest:
-    """Build a put whose condition never holds. Its refusal goes through consensus, which also decides any earlier
-    writes that are still undecided."""
+    """Build a put whose condition never holds. It writes nothing, but its refusal goes through consensus, and so
+    decides any earlier writes of the key that are still undecided."""
     return PutRequest(bucket, key, context=Context(NO_VERSION), delete=True, condition=IF_UNCHANGED)
 
 
@@ -240,16 +242,16 @@ class Transactions(Protocol):
     def label_batch(
         self, group: Group, slot: int, batch: Batch, uses: Sequence[tuple[KeyName, bool]], waits: bool
     ) -> tuple[PutRequest, Callable[[], None]]:
-        """Build the put that carries a batch to the leader, numbered as by `label`. No other unanswered batch may have
-        this `slot`.
+        """Build the put that sends a batch to the leader. It is numbered for retries, as in `label`. No other
+        unanswered batch may have this `slot`.
 
         `uses` lists each program's first key, and whether it may write. `waits` is True if the batch is a single
         blocking pop.
         """
 
     def label_program(self, key: KeyName, program: bytes) -> tuple[PutRequest, Callable[[], None]]:
-        """Build the put that carries a program to the leader of its first key, numbered as by `label`. If that put
-        succeeds, its only outcome is the program's result."""
+        """Build the put that sends a program to the leader of its first key. It is numbered for retries, as in `label`.
+        If that put succeeds, its only outcome is the program's result."""
 
     def serve_programs(self, run: RunProgram) -> None: ...
 
@@ -264,8 +266,8 @@ class Transactions(Protocol):
     ) -> None:
         """Lock a key and read it. Other writers wait until the holder writes the key, or for `lease_ms`.
 
-        `ticket` identifies the holder, and the lowest ticket gets the lock first. On a failure the reply is None, and a
-        plain get shows the reason.
+        `ticket` identifies the holder, and the lowest ticket gets the lock first. On a failure the reply is None, and
+        the caller can find the reason with a plain get.
         """
 
     def release(self, keys: Sequence[KeyName], ticket: int) -> None:
@@ -277,8 +279,8 @@ class Transactions(Protocol):
     def inquiry(self, labelled: PutRequest) -> PutRequest:
         """Build a put that checks whether the earlier put `labelled` was applied. `label` must have numbered that put.
 
-        If so, its result has `done` set. If not, it ensures that `labelled` never runs. To repeat the question, call
-        this method with the returned put.
+        If `labelled` was applied, the new put's result has `done` set. Otherwise the new put ensures that `labelled`
+        never runs. To repeat the question, call this method with the returned put.
         """
 
     def bucket_epoch(self, bucket: bytes) -> int:

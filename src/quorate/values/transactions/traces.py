@@ -4,8 +4,8 @@ When members are lost, `interface.partial_transactions` must tell which buckets 
 an intent (pending write) or a commit record (`protocol`) sets the trace, and every later version of the key inherits
 it. Each node notes the buckets in which it has stored a trace (`replica.registers.traced_buckets`).
 
-A flag in the ring would make a bucket's first transaction need a majority of all members. Looking for intents and
-commit records would miss a replica that got only the final value, by repair.
+Rejected: a flag in the ring, because a bucket's first transaction would then need a majority of all members. Also
+rejected: looking for intents and commit records, which would miss a replica that got only the final value, by repair.
 """
 
 from __future__ import annotations
@@ -39,8 +39,8 @@ class Traces(msgspec.Struct, frozen=True, array_like=True):
     """Every bucket whose epoch (`metadata.bucket_epochs`) is below this number is assumed to have all kinds of
     traces."""
     emptied: Count = 0
-    """A ring version at which the sender had lost its disk, or 0 (`node.consistent.transactions.emptied_check`). It is
-    set only in replies."""
+    """If the sender has lost its disk, a ring version from that time. Otherwise 0
+    (`node.consistent.transactions.emptied_check`). It is set only in replies."""
 
 
 UNKNOWN_TRACES: Final = Traces({}, COUNT_MAX)
@@ -49,7 +49,8 @@ UNKNOWN_TRACES: Final = Traces({}, COUNT_MAX)
 def trace_left_by(pending: Pending, key: bytes) -> int:
     """Return the trace that `pending` leaves in `key`. A transaction that writes only one key leaves none.
 
-    An intent knows only its transaction's primary key. So some keys may lack `ACROSS_BUCKETS`, but the primary gets it.
+    An intent names only its transaction's primary key, not the other keys. So a key with an intent may lack the flag
+    `ACROSS_BUCKETS`, but the primary always gets it.
     """
     others = [name[0] for commit_record in pending.commit_records for name in commit_record.keys]
     if pending.intent is not None and pending.intent.write:

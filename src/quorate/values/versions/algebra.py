@@ -86,8 +86,8 @@ def _has_expiry_origin(siblings: list[Sibling]) -> bool:
 def _choose_copy(sibling: Sibling, twin: Sibling) -> Sibling:
     """Choose between two copies of one write. The copy with the later TTL change wins, then the one that expires later.
 
-    If either copy is flagged as having lost under last-write-wins (`losers`), so is the result. The other fields only
-    break ties, so that all replicas agree.
+    If either copy is flagged as having lost under last-write-wins (`losers`), the result gets that flag too. The other
+    fields only break ties, so that all replicas agree.
     """
     if is_loser(sibling) != is_loser(twin):
         return _choose_copy(as_loser(sibling), as_loser(twin))
@@ -214,8 +214,8 @@ def _cap_ttls_of_older_writes(siblings: list[Sibling]) -> None:
 def resolve_last_write_wins(record: Record, keeps_losers: bool = False) -> Record:
     """`record` with only its latest sibling, or the same object if nothing changes.
 
-    The clock stays, so the others count as overwritten on every replica. Pass `keeps_losers` if the result is stored or
-    sent: siblings whose operation ids are still needed then stay, flagged as `losers`.
+    The clock is unchanged, so the dropped siblings count as overwritten on every replica. Pass `keeps_losers` if the
+    result is stored or sent: siblings whose operation ids are still needed then stay, flagged as `losers`.
     """
     siblings = record.siblings
     # A write to the collection has removed the winning sibling, so drop the siblings that lost to it too.

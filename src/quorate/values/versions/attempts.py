@@ -53,9 +53,9 @@ def expiry_rank(sibling: Sibling) -> tuple[int, bool, int]:
 def latest_of(ended: tuple[int, ...]) -> tuple[int, ...]:
     """The newest entries of `ended` that fit into a sibling's list, without duplicates.
 
-    Clients' ids have priority over names, because a retry can arrive much later than a second round. Entries that
-    record when a retry happened (`retention`) are reduced to the latest, which goes last. If there is one, the list may
-    exceed its usual length to keep all clients' ids.
+    Clients' ids have priority over names, because a retry can arrive much later than a second round. Of the entries
+    that record the time of a retry (`retention`), only the latest stays, at the end of the list. A list with such an
+    entry may exceed its usual length to keep all clients' ids.
     """
     entries = dict.fromkeys(ended)
     entries.pop(LOSER, None)
@@ -103,8 +103,8 @@ def hash_of_dot(actor: Actor, counter: int) -> int:
 
 
 def name_of_operation(operation: int) -> int:
-    """Hash an operation id into a *name*. In an `ended` list, the name hides retries just as the id does, but never
-    pushes clients' ids out of a full list."""
+    """Hash an operation id into a *name*. In an `ended` list, the name hides retries just as the id does. Unlike an id,
+    it never displaces clients' ids from a full list."""
     return _OPERATION_HASH_PREFIX << _HASH_BITS | xxh3_64_intdigest(b"", operation) >> 64 - _HASH_BITS
 
 
@@ -181,8 +181,8 @@ def representatives(siblings: list[Sibling]) -> list[Sibling]:
     - For an ended operation, it is the sibling that has ended it.
     - For a sibling that has lost under last-write-wins, it is the winner.
 
-    Concurrent retries may have ended each other. So later siblings are considered first, and an ended one cannot end
-    its own representative. At least one sibling always represents itself.
+    Concurrent retries may have ended each other. To break such a cycle, later siblings are considered first, and an
+    ended sibling cannot end its own representative. At least one sibling always represents itself.
     """
     standing = without_losers(siblings)
     found = _compute_representatives(standing)

@@ -1,13 +1,14 @@
 """Context tokens: the opaque form in which clients receive a `Context`, and pass it back with a put.
 
 A token is base64url, without padding, of: version (1 byte) ‖ msgpack of the context ‖ xxh32 of both. The checksum
-detects truncated tokens, and is not a signature. The empty context is the empty token. A get of an absent key returns a
-token that is not empty, because some HTTP clients drop empty headers, and a put without a context replaces everything.
+detects truncated tokens, and is not a signature. The empty context is the empty token. A get of an absent key still
+returns a token that is not empty. Some HTTP clients drop empty headers, and the put would then have no context, and
+replace everything.
 
 Invariants:
 - Every token that is encoded can be decoded, and its length is checked before decoding.
-- A context that is too large loses its oldest actors and operation ids. A put with it may leave a sibling, but cannot
-  lose a write.
+- A context that is too large loses its oldest actors and operation ids. A put with such a context may leave an extra
+  sibling, but cannot lose a write.
 
 Rejected: keeping contexts on the node, because every node must accept every context, even after a restart.
 """

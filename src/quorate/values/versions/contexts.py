@@ -123,8 +123,8 @@ def context_after(record: Record, seen: VersionVector, own: Sibling | None, key_
     """The context that a put returns. `seen` is the clock of the put's own context, and `own` is the sibling that the
     put wrote (None: already replaced).
 
-    The result covers all of `record` except the siblings that the writer has never read, so that the next put leaves
-    them too. A version vector can express this because each sibling is its actor's latest write
+    The result covers all of `record` except the siblings that the writer has never read, so that the writer's next put
+    does not replace them either. A version vector can express this because each sibling is its actor's latest write
     (`actor.reusable_actor`).
     """
     if own is not None:
@@ -140,7 +140,8 @@ def context_after(record: Record, seen: VersionVector, own: Sibling | None, key_
         clock.pop(alias_of(sibling.actor, sibling.counter), None)
         if not before:
             clock.pop(sibling.actor, None)
-        # Never raise the entry. In data format 1, another sibling of this actor may have lowered it further.
+        # Only ever lower the actor's counter. In data format 1, an actor can have several siblings, and another of them
+        # may have lowered the counter further already.
         elif clock.get(sibling.actor, 0) > before:
             clock[sibling.actor] = before
     if record.elements:

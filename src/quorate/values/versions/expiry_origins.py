@@ -6,9 +6,9 @@ began. It also inherits the count of TTL changes (`Sibling.kind`). A merge gives
 count for that origin, unless that expiry had passed when the edit was written.
 
 A third write can overwrite the new TTL on one replica, while another replica has already merged it into the edit. The
-next EXPIRE on the first replica must still win, without knowing the count to beat. So a merge that finds the origin
-overwritten records the edit's time as its *floor* (`Stamp`). From then on, TTL changes of the edit beat those of values
-older than the floor, whatever their counts.
+next EXPIRE on the first replica must still win, although that replica no longer has the count that it must exceed. So a
+merge that finds the origin overwritten records the edit's time as its *floor* (`Stamp`). From then on, TTL changes of
+the edit beat those of values older than the floor, whatever their counts.
 
 Replicas converge, because a merge only raises a stamp, and with equal stamps only raises the expiry
 (`_expiry_sort_key`).
@@ -45,7 +45,7 @@ counter."""
 
 _TTL_CHANGES_MAX: Final = KIND_MAX // EXPIRY_CHANGED - 1
 _CHANGES_PER_MS: Final = 1_024
-"""The TTL changes that one millisecond is worth when a time is used as the count of changes (`next_change_count`)."""
+"""The factor that converts a time in milliseconds into a count of TTL changes (`next_change_count`)."""
 _NEVER_MS: Final = 1 << 43
 """Stands for "never expires" in `next_change_count`. Real expiries are capped just below it."""
 
@@ -55,7 +55,7 @@ class Stamp(NamedTuple):
     written, not at which their TTLs changed."""
 
     changed_on: int = 0
-    """When the newest edited value that has had its TTL changed was written, or 0 if there is no such value."""
+    """The write time of the newest edited value whose TTL was changed, or 0 if there is no such value."""
     floor: int = 0
     """TTL changes of values older than this HLC time may have been lost in a merge; 0: none was lost."""
 
@@ -103,8 +103,9 @@ def may_get_earlier_change(value: Sibling) -> bool:
 def next_change_count(origin: Origin, changes: int, now_ms: int, expiry_ms: int) -> int:
     """The new count of TTL changes, after the expiry is set to `expiry_ms` (0: never).
 
-    The count jumps to at least the new expiry. So if both sides of a partition extend a TTL, the later expiry wins,
-    however often the other side has changed it. A counter uses the current time instead.
+    The count is raised to at least the new expiry time, scaled by `_CHANGES_PER_MS`. So if both sides of a partition
+    extend a TTL, the later expiry wins, however often the other side has changed it. For the TTL of a counter, the
+    current time takes the place of the expiry.
     """
     counts_by_time = bool(origin) and not origin[0]
     ends_ms = min(expiry_ms, _NEVER_MS - 1) if expiry_ms else _NEVER_MS

@@ -5,7 +5,8 @@ two effects. A late retry of a write that the loser replaced could win over a la
 a fast clock. And a retry of the loser itself would be treated as replaced, although it lost only by timestamp and may
 really be the newer write.
 
-Rejected: letting the winner inherit the ids. They would be lost if another replica had already replaced the winner.
+Rejected: letting the winner inherit the loser's ids, because they would be lost if another replica had already replaced
+the winner.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Remembers when this node lost contact with each member, for as long as writes from that time may still arrive.
 
 A member that is cut off keeps accepting writes. Hints and anti-entropy can deliver those writes only after contact
-returns. So each such event, a *loss*, is forgotten only once the member has been connected again for long enough.
-Separate periods of connection add up.
+returns. So each *loss* of contact is forgotten only once the member has been connected again for long enough. Separate
+periods of connection add up.
 """
 
 from __future__ import annotations
@@ -29,7 +29,8 @@ class _LossRecord(NamedTuple):
     first_ms: int
     last_ms: int
     absent: frozenset[int]
-    """The member that became unreachable, and all others that were unreachable then, for which it may hold hints."""
+    """The member that became unreachable, and all others that were unreachable at that time. That member may hold hints
+    for those others."""
     monotonic_ms: float
     """The monotonic time at which the loss was recorded."""
     earlier_contact_ms: float

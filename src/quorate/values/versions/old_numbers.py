@@ -4,8 +4,9 @@ Format 1 numbered an actor's writes 1, 2, 3. Now each put takes a block of count
 counter covers its block. So each old write gets its own block, or an old context would replace siblings that it has not
 seen.
 
-Format 1 also derived epochs from the clock at a higher rate, which puts them about two months ahead of format 2's
-epochs. They are moved back, because a member's later epochs must be higher, even if it has lost its disk.
+Format 1 also derived actors' epochs from the clock at a higher rate, which puts them about two months ahead of format
+2's epochs. So the old epochs are moved back, because a member's later epochs must be higher, even if it has lost its
+disk.
 """
 
 from __future__ import annotations

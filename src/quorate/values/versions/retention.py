@@ -17,7 +17,8 @@ from quorate.dynamo.versions.record import Record
 from quorate.values.versions.write_rules import WriteRules
 
 SHORT_LIST_MAX: Final = ENDED_MAX + READ_OPERATIONS_MIN
-"""The most entries of an `ended` list that is in a context token, or that has no timestamp."""
+"""The usual length limit of an `ended` list. It applies to lists in context tokens, and to lists without the timestamp
+of a retry."""
 TOO_MANY_RETRIES_ERROR: Final = (
     f"an earlier attempt may have been done. This retry was refused, because the key already tracks {RETRIES_MAX:,} "
     "retries for a node that is or was unreachable. Read the key, and send a new write if needed"
@@ -26,7 +27,8 @@ _MINUTE_BITS: Final = 26
 _TIME_PREFIX: Final = 0x1E_847B_D5A7
 """The prefix of a list entry that holds a time in Unix minutes. It is too long to match an id by chance."""
 _NOTICED_WITHIN_MINUTES: Final = 2
-"""A node that cannot deliver a write is detected as unreachable within this time, allowing for clock skew."""
+"""The time within which a node that cannot deliver a write is detected as unreachable. It includes an allowance for
+clock skew."""
 
 
 def retry_time_entry(now_ms: int) -> int:

@@ -1,7 +1,8 @@
 """Parses expressions into trees. Placeholders are not replaced here, so one cached tree serves all requests with the
 same text. Size, operators and nesting are bounded before parsing.
 
-A parser generator would not do, because errors must quote the neighbouring tokens as DynamoDB's do.
+The parser does not use a parser generator, because its errors must quote the neighbouring tokens exactly as DynamoDB's
+errors do.
 """
 
 from __future__ import annotations

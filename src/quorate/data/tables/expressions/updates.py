@@ -58,7 +58,8 @@ def apply_actions(item: Item, actions: Sequence[Action]) -> Item:
 
 
 def _copy_parent_container(item: Item, parts: tuple[Any, ...]) -> Any:
-    """The map or list that contains the path's last part. Values are shared, so it and its parents are copied."""
+    """Return the map or list that contains the path's last part, ready to be changed. That container and its parents
+    are copied first, because items share their values."""
     container: Any = item
     for part in parts[:-1]:
         ((kind, content),) = container[part].items()
@@ -81,7 +82,7 @@ def _value_after_action(action: Action, before: Value | None, item: Item) -> Val
         raise WrongOperandType
     if kind == "N":
         return {kind: numbers.add(before[kind], operand[kind])}
-    if kind == "L":  # Only `AttributeUpdates` adds to lists.
+    if kind == "L":  # Only the legacy parameter `AttributeUpdates` can `ADD` to a list.
         return {kind: before[kind] + operand[kind]}
     if action.verb == "ADD":
         return make_set_value(kind, before[kind] + operand[kind])

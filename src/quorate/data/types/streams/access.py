@@ -42,7 +42,8 @@ async def _run_on_stream(session: Session, key: Key, function: StreamFunction[T]
         try:
             stream = Stream(members, session.now_ms())
             result = function(stream)
-            # `isinstance` with the abstract class is slow, and most results are tuples or numbers.
+            # Rule out tuples and numbers first. They are the usual results, and `isinstance` is slow for the abstract
+            # class `Generator`.
             if not isinstance(result, (tuple, int)) and isinstance(result, Generator):
                 return await slices.run_in_steps(session, result), stream
             return result, stream

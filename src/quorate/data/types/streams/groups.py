@@ -48,7 +48,8 @@ class GroupProgress:
 
     def advanced(self, group: Group, entry_id: Id) -> Group:
         """Return the group's state after it has read its next entry, `entry_id`."""
-        # A trim may have removed entries that the group has not read.
+        # The count can simply be incremented only if it is exact, and no trim has removed entries that the group has
+        # not read.
         counts = group.last >= self.first and self._is_read_count_exact(group.read, group.last)
         return Group(entry_id, group.read + 1 if counts else self._count_added_until(entry_id))
 
@@ -160,7 +161,7 @@ def _note_active(stream: Stream, group: bytes, name: bytes) -> None:
 
 
 def deliver(stream: Stream, name: bytes, consumer: bytes, count: int, acknowledged: bool) -> Divided[Delivery | None]:
-    """Give a consumer up to `count` new entries. If they are `acknowledged`, they do not become pending.
+    """Give a consumer up to `count` new entries. If `acknowledged` is set (NOACK), the entries do not become pending.
 
     As in Redis 7.0, a read that finds nothing writes nothing, not even a new consumer.
     """

@@ -1,4 +1,5 @@
-"""Returns the entries of an XREADGROUP to their consumer group, if its client has left before it got them."""
+"""Puts the entries of an XREADGROUP back into their consumer group, if the client disconnected before receiving
+them."""
 
 from __future__ import annotations
 
