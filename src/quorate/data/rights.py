@@ -29,7 +29,7 @@ def require(account: Account, need: Need, bucket: bytes = b"") -> None:
     if account.everything or need is Need.NOTHING:
         return
     if need not in (Need.READ, Need.WRITE):
-        raise Forbidden(f"user '{account.name}' is no admin, and this is for admins")
+        raise Forbidden(f"user '{account.name}' is no admin, and only admins may do this")
     if not (account.reads(bucket) if need is Need.READ else account.writes(bucket)):
         shown = bucket[:_BUCKET_BYTES_SHOWN].decode(errors="backslashreplace")
         advice = "An admin can allow it with `quorate user set`"

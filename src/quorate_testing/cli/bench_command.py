@@ -198,7 +198,9 @@ bench_command = BenchGroup(
 
 def _refuse_conflicting_options(options: dict[str, Any], given: set[str], is_ycsb: bool) -> None:
     if any((name in YCSB) != is_ycsb for name in options["workload"]):
-        raise click.UsageError("the workloads a to f use other keys than put, get and mixed; run them separately")
+        raise click.UsageError(
+            "YCSB's workloads (a to f) cannot be combined with put, get or mixed; run them separately"
+        )
     for name in sorted(given.intersection(NON_YCSB_OPTIONS if is_ycsb else YCSB_OPTIONS)):
         workloads = "put, get and mixed" if is_ycsb else "a to f"
         raise click.UsageError(f"--{name.replace('_', '-')} is only for the workloads {workloads}")

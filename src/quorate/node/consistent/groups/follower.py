@@ -21,7 +21,9 @@ from quorate.values.pages.layout import may_be_paged
 from quorate.values.registers.register_types import Ballot
 from quorate.values.registers.registers import ROUND_MAX
 
-UNCONFIRMED_PUT: Final = Failure("unknown", "this node could not store the write that the leader made for it")
+UNCONFIRMED_PUT: Final = Failure(
+    "unknown", "this node forwarded the write to the leader, but could not store its own copy"
+)
 UNCONFIRMED_GET: Final = Failure("unavailable", "this node could not confirm the leader's answer")
 """If a follower cannot store a log entry, it discards the replies that the leader sent with the entry, and returns
 these failures instead. The request is then retried.

@@ -194,7 +194,7 @@ class _RescuePass(Component):
         try:
             late = written_in(span, storage.pages.of(copy.key), decode_record(copy.body), bucket_epoch_of(stored))
         except (DamagedRecord, PagesMissing, msgspec.DecodeError) as error:
-            log.error("cannot look for late writes in key %r: %s", copy.key, error)
+            log.error("cannot read key %r to recover writes made after its bucket was deleted: %s", copy.key, error)
             return
         if late is None:
             return

@@ -39,7 +39,9 @@ def kv_user(connection: RespConnection, arguments: list[bytes]) -> None:
         password = _parse_password_hash(arguments[4]) if len(arguments) == 5 else None
         connection.store.set_user(name, change, password, connection.pending_reply().tell)
     else:
-        raise CallerError("KV.USER takes SET name change [kind:salt:digest], DELETE name, or ACCESSKEY name")
+        raise CallerError(
+            "expected KV.USER SET <name> <rights as JSON> [<password hash>], DELETE <name> or ACCESSKEY <name>"
+        )
 
 
 def _describe_access_key(connection: RespConnection, name: str) -> dict[str, str]:
