@@ -32,7 +32,7 @@ JOIN = MembershipChange("join", "n4")
 class MembershipCluster(SmallCluster):
     """A cluster in which nodes can wait to join. They start as members as soon as a ring includes them."""
 
-    in_haste = True
+    reports_plan_progress = True
     """If false, members do not report their progress in a plan, so that its stages last for a while."""
     starts_newcomers = True
     """If false, an accepted candidate runs only after the test has called `join`."""
@@ -46,7 +46,7 @@ class MembershipCluster(SmallCluster):
         self.refused: dict[str, str] = {}
 
     def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
-        if self.in_haste or not isinstance(message, StandingReply) or message.id != UNSOLICITED_REPORT_ID:
+        if self.reports_plan_progress or not isinstance(message, StandingReply) or message.id != UNSOLICITED_REPORT_ID:
             super().transmit(sender, target, message)
 
     # --- candidates ---

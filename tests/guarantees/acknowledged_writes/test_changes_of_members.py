@@ -96,7 +96,7 @@ def test_writes_delayed_by_several_stages_reach_a_quorum_of_the_new_replicas(
     begun: str, arriving: str, turn: int
 ) -> None:
     cluster = strict_cluster(5)
-    cluster.in_haste = False
+    cluster.reports_plan_progress = False
     cluster.stock()
     cluster.wait_to_join(NEWCOMER)
     puts: HeldPuts | None = None
@@ -411,12 +411,12 @@ def test_removed_members_that_return_during_a_later_join_exit_once_that_join_end
     force_and_wait(cluster)
     cluster.run_until(lambda: all(cluster.stage(number) is None for number in (1, 2)), "the two are steady")
     cluster.wait_to_join(6)
-    cluster.in_haste = False
+    cluster.reports_plan_progress = False
     cluster.begin(1, MembershipChange("join", "n6"))
     cluster.run_until(lambda: cluster.stage(1) == stage, "the plan is under way", step_ms=1)
     reconnect(cluster)
     cluster.run_until(lambda: all(cluster.stage(number) == stage for number in LOST), "they hear of it", step_ms=1)
-    cluster.in_haste = True
+    cluster.reports_plan_progress = True
     cluster.run_until(lambda: sorted(cluster.ended) == list(LOST), "they hand over, and end")
     assert cluster.stage(1) is None
     for key in KEYS:

@@ -228,7 +228,7 @@ def test_no_read_misses_a_write_while_quorums_change(before: str, after: str, de
     promised = sum(int(number) for number in before.split()[1:]) > int(before.split(maxsplit=1)[0])
     written, prefix = write_all(cluster, 3, b"0-"), b"0-"
     assert all(isinstance(answer, PutResult) for answer in written.values())
-    cluster.in_haste = False
+    cluster.reports_plan_progress = False
     cluster.drops = ring_messages_of(deaf)
     results: list[Admin | Failure] = []
     cluster.nodes[1].set_bucket(b"b", parse_quorums(after), results.append)

@@ -237,7 +237,7 @@ def test_a_single_writer_creates_no_siblings_during_a_membership_change(change: 
 
 def _write_during_change(change: MembershipChange, seed: int) -> SlowNetwork:
     cluster = SlowNetwork(5, seed)
-    cluster.in_haste = False
+    cluster.reports_plan_progress = False
     cluster.wait_to_join(6)
     contexts: dict[bytes, Context | None] = dict.fromkeys(KEYS)
     stages: dict[Stage | None, int] = {}

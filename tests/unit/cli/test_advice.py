@@ -124,7 +124,7 @@ def test_the_suggested_commands_succeed_if_a_plan_would_wait_for_two_dead_nodes(
 def test_the_suggested_commands_succeed_if_a_plan_can_no_longer_be_aborted() -> None:
     cluster = MembershipCluster(6, partitions=64)
     cluster.stock()
-    cluster.in_haste = False
+    cluster.reports_plan_progress = False
     cluster.begin(1, MembershipChange("leave", "n3"))
     cluster.until_stage(Stage.READ_NEW)
     for number in (3, 5):

@@ -124,7 +124,7 @@ def test_a_plan_interrupted_by_the_migration_finishes_and_keeps_every_write(regi
     written = [(bucket, key) for bucket in (b"b", b"locks") for key in KEYS[:10]]
     for bucket, key in written:
         assert isinstance(cluster.put(1, key, key, bucket=bucket), PutResult)
-    cluster.in_haste = False
+    cluster.reports_plan_progress = False
     cluster.begin(1, MembershipChange("leave", "n3"))
     cluster.until_stage(stage)
     stop_at(cluster, level)
@@ -134,7 +134,7 @@ def test_a_plan_interrupted_by_the_migration_finishes_and_keeps_every_write(regi
     for bucket, key in written[::2]:
         assert isinstance(cluster.put(1, key, b"new", bucket=bucket), PutResult)
         values[bucket, key] = b"new"
-    cluster.in_haste = True
+    cluster.reports_plan_progress = True
     cluster.run_until(lambda: 3 in cluster.ended, "n3 has left")
     assert common_ring(cluster).ring.transition is None
     for bucket, key in written:

@@ -32,7 +32,7 @@ SMALL, MEMBERS_PER_KEY = 10, 10
 GROWTH_MAX, DEEPER_BYTES = 2.5, 4_000
 """How much a read's cost may grow: a factor, plus some bytes, because the larger tree is up to two levels deeper."""
 
-ANY_BUCKET = """
+ANY_BUCKET_READS = """
 KV.GET b:k00005; KV.WHERE b:k00005; KV.KEYS b LIMIT 3; KV.KEYS b PREFIX k00005; KV.RANGE b:{t} FROM 00005 LIMIT 3 VALUES
 KV.RANGE b:{t} REV LIMIT 3; KV.QUERY b n EQ 5; KV.QUERY b n FROM 5 LIMIT 3 VALUES; KV.QUERY b n REV LIMIT 3
 KV.CHANGES b LIMIT 3; KV.CHANGES b CURSOR now; KV.INDEX LIST b
@@ -59,7 +59,7 @@ OBJECT IDLETIME b:h; MEMORY USAGE b:h; SORT_RO b:few ALPHA; SORT_RO b:z BY nosor
 SCAN 0 COUNT 3; SCAN 0 MATCH b:k00005*; KEYS b:k00005*; KEYS b:k00005
 ZRANGE b:drained 0 2; ZRANK b:drained m00000; ZRANDMEMBER b:drained; HGETALL b:emptied; HSCAN b:emptied 0
 """
-WITHOUT_CONFLICTS = """
+CONFLICTS_NONE_READS = """
 LLEN b:l; LINDEX b:l -5; LRANGE b:l -3 -1; LPOS b:l m00005; LPOS b:l absent MAXLEN 5; SORT_RO b:l BY nosort LIMIT 0 3
 HTTL b:timed FIELDS 1 m00005; HPTTL b:timed FIELDS 1 m00005; HEXPIRETIME b:timed FIELDS 1 m00005; HLEN b:timed
 HPEXPIRETIME b:timed FIELDS 1 m00005; HGET b:timed m00005; HRANDFIELD b:timed; EXISTS b:timed; XRANGE b:trimmed - +
@@ -221,7 +221,9 @@ def pair() -> list[DataSet]:
 
 
 def test_the_cost_tests_cover_every_read_command() -> None:
-    checked = {line.split()[0].lower() for line in split_commands(ANY_BUCKET) + split_commands(WITHOUT_CONFLICTS)}
+    checked = {
+        line.split()[0].lower() for line in split_commands(ANY_BUCKET_READS) + split_commands(CONFLICTS_NONE_READS)
+    }
     assert {one.name for one in ALL_COMMANDS.values() if "readonly" in one.flags} - checked == set(UNCHECKED)
     assert {one.name for one in ROUTES if one.method == "GET" and "/v1/buckets/" in one.path} == set(PATHS)
 
@@ -231,12 +233,12 @@ def check_commands(pair: list[DataSet], commands: list[str]) -> None:
 
 
 def test_redis_reads_do_not_slow_down_with_unrelated_data(pair: list[DataSet]) -> None:
-    check_commands(pair, split_commands(ANY_BUCKET) + split_commands(WITHOUT_CONFLICTS))
+    check_commands(pair, split_commands(ANY_BUCKET_READS) + split_commands(CONFLICTS_NONE_READS))
 
 
 @pytest.mark.extended
 def test_redis_reads_in_an_always_writable_bucket_do_not_slow_down_with_unrelated_data() -> None:
-    check_commands([DataSet("siblings", keys) for keys in (SMALL, 10 * SMALL)], split_commands(ANY_BUCKET))
+    check_commands([DataSet("siblings", keys) for keys in (SMALL, 10 * SMALL)], split_commands(ANY_BUCKET_READS))
 
 
 def test_a_geo_search_that_stops_early_still_skips_members_outside_its_area(pair: list[DataSet]) -> None:

@@ -48,7 +48,7 @@ def kubernetes_start_arguments() -> list[str]:
     return [argument.replace("/etc/quorate", str(DEPLOY)) for argument in arguments]
 
 
-def by_install_page() -> list[str]:
+def docker_run_start_arguments() -> list[str]:
     page = (ROOT / "docs" / "operate" / "containers.md").read_text().replace("\\\n", " ")
     (line,) = re.findall(r"^docker run .*$", page, re.MULTILINE)
     words = shlex.split(line)
@@ -56,7 +56,8 @@ def by_install_page() -> list[str]:
 
 
 @pytest.mark.parametrize(
-    "started", [systemd_start_arguments, compose_start_arguments, kubernetes_start_arguments, by_install_page]
+    "started",
+    [systemd_start_arguments, compose_start_arguments, kubernetes_start_arguments, docker_run_start_arguments],
 )
 def test_a_node_accepts_the_start_command_of_each_deployment_file(
     started: Any, monkeypatch: pytest.MonkeyPatch

@@ -51,7 +51,7 @@ CONNECTED_VOTER_WAIT_MS: Final = 30_000.0
 """How long a node that has only rebooted waits for a voter that is connected, and so will probably vote soon."""
 CHECK_INTERVAL_MS: Final = 100.0
 RENEWAL_INTERVAL_MS: Final = 2_000.0
-_EVERY_VERSION: Final = -1
+_UNKNOWN_VERSION: Final = -1
 """Stands for the newest ring version whose votes were forgotten, until recovery replaces it with the current one."""
 _END_OF_KEYS: Final = b"\xff\xff\xff"
 
@@ -78,7 +78,7 @@ class RegisterVotes:
         """True if the store started empty, so this node may be founding a new cluster."""
         self._is_founder = False
         self._seen_members: set[int] = set()
-        self._forgotten_version: int | None = load_number(node.ports.engine, FORGOTTEN_KEY, _EVERY_VERSION)
+        self._forgotten_version: int | None = load_number(node.ports.engine, FORGOTTEN_KEY, _UNKNOWN_VERSION)
         """The newest ring version whose votes this node may have forgotten; None if it remembers all."""
         self._damaged_partitions: dict[int, bool] | None = None
         """The partitions to bootstrap again, if damaged records are the only reason to abstain. None means all."""
@@ -164,9 +164,9 @@ class RegisterVotes:
         self._begin_abstaining(False)
 
     def _begin_abstaining(self, is_intact: bool) -> None:
-        self._forgotten_version, self._is_intact = _EVERY_VERSION, is_intact
+        self._forgotten_version, self._is_intact = _UNKNOWN_VERSION, is_intact
         save_number(self._ports.engine, INTACT_KEY, 1 if is_intact else None)
-        self._save_forgotten(_EVERY_VERSION)
+        self._save_forgotten(_UNKNOWN_VERSION)
         self._begin_recovery()
 
     def abstains(self, key: bytes) -> bool:
@@ -223,7 +223,7 @@ class RegisterVotes:
         if self._has_just_founded() or not self._view.has_registers:
             self._is_founder, self._may_be_new = self._has_just_founded(), False
             self._save_forgotten(None)
-        elif self._forgotten_version == _EVERY_VERSION:
+        elif self._forgotten_version == _UNKNOWN_VERSION:
             self._save_forgotten(version)
         elif version > self._forgotten_version:
             self._waiting_since_ms = self._ports.clock.monotonic_ms()

@@ -107,7 +107,7 @@ def test_clients_of_all_nodes_make_progress_on_a_contended_key() -> None:
     assert min(done.values()) > sum(done.values()) / 10, done
 
 
-def without_conflicts() -> Session:
+def conflicts_none_session() -> Session:
     session = Session()
     session.call("KV.DEFAULTS", "conflicts=none")
     return session
@@ -129,7 +129,7 @@ def test_concurrent_unions_into_one_of_their_own_sources_lose_no_member(add: str
 @pytest.mark.parametrize("refused", [False, True])
 def test_conditional_commands_that_wait_for_the_same_key_share_one_write(refused: bool) -> None:
     """With `refused`, the store refuses the shared write, so each command is retried alone."""
-    sessions = [without_conflicts()]
+    sessions = [conflicts_none_session()]
     sessions += [Session(server=sessions[0].server) for _ in range(3)]
     store = sessions[0].store
     store.mode = "held"
@@ -164,7 +164,7 @@ def reply_when_interrupted(session: Session, change: PutRequest, *arguments: str
 
 
 def test_a_concurrent_write_between_a_commands_read_and_its_write_is_detected() -> None:
-    session = without_conflicts()
+    session = conflicts_none_session()
     session.call("SET", "k", "a")
     other = PutRequest(b"default", b"k", b"b")
     assert reply_when_interrupted(session, other, "APPEND", "k", "c") == 2
@@ -178,7 +178,7 @@ def test_a_concurrent_write_between_a_commands_read_and_its_write_is_detected() 
 
 
 def test_keepttl_keeps_the_ttl_of_the_replaced_value() -> None:
-    session = without_conflicts()
+    session = conflicts_none_session()
     session.call("SET", "k", "a")
     assert (
         reply_when_interrupted(session, PutRequest(b"default", b"k", b"x", ttl_ms=50_000), "SET", "k", "b", "KEEPTTL")
@@ -188,7 +188,7 @@ def test_keepttl_keeps_the_ttl_of_the_replaced_value() -> None:
 
 
 def test_conditional_commands_compare_by_value_or_by_digest() -> None:
-    session = without_conflicts()
+    session = conflicts_none_session()
     session.call("SET", "k", "v")
     digest = session.call("DIGEST", "k")
     assert len(digest) == 16
@@ -236,7 +236,7 @@ def test_an_always_writable_bucket_refuses_conditional_commands(arguments: list[
 def test_a_conditional_command_gives_up_if_other_clients_change_the_key_at_every_attempt(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    session = without_conflicts()
+    session = conflicts_none_session()
     store, put = session.store, session.store.put
 
     def after_another(request: PutRequest, reply: Any) -> None:

@@ -143,7 +143,7 @@ def test_a_region_that_is_lost_for_good_is_removed_as_a_whole() -> None:
 
 def test_a_bucket_that_moves_to_another_region_reports_the_move_until_it_is_complete() -> None:
     cluster = MembershipCluster(6, regions=["eu", "us"])
-    cluster.in_haste = False
+    cluster.reports_plan_progress = False
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"carts", {"regions": "us"}, reply))
     assert cluster.call(cluster.nodes[1].transfers).document["buckets"] == [
         {
@@ -154,7 +154,7 @@ def test_a_bucket_that_moves_to_another_region_reports_the_move_until_it_is_comp
     ]
     now, after = (cluster.nodes[1].bucket_properties(b"carts", after=after) for after in (False, True))
     assert now.with_pending_change(after)["becomes"] == {"n": 3, "r": 2, "w": 2, "regions": "us"}
-    cluster.in_haste = True
+    cluster.reports_plan_progress = True
     cluster.until_steady()
     assert "becomes" not in now.with_pending_change(now)
 

@@ -255,7 +255,7 @@ def test_a_second_region_gets_copies_of_conflicts_none_keys_and_serves_them_afte
 @pytest.mark.slow
 def test_no_write_is_lost_when_the_deciding_region_leaves() -> None:
     cluster = cluster_with_values()
-    cluster.in_haste = False
+    cluster.reports_plan_progress = False
     cluster.begin(2, MembershipChange("leave", region="eu"))
     for stage in (Stage.READ_OLD, Stage.READ_NEW, None):
         cluster.until_stage(stage)
@@ -272,7 +272,7 @@ def test_a_lost_region_that_a_bucket_names_can_be_rebuilt(named: str, aborted: b
     cluster = cluster_with_values(10, ("eu", "us", "ap") * 3 + ("af",), named)
     kill_and_force_out(cluster, 2, (*EU, 10))
     write_all_keys(cluster, 2, b"second")
-    cluster.in_haste = False
+    cluster.reports_plan_progress = False
     cluster.begin(2, add_region(cluster, "eu"))
     cluster.until_stage(Stage.READ_OLD)
     assert [cluster.values(3, key) for key in KEYS[:3]] == [[b"second"]] * 3

@@ -42,7 +42,7 @@ _UNRESOLVED_FAILURE: Final = Failure(
 log = logging.getLogger(__name__)
 
 
-class OriginNodes:
+class PendingTakes:
     """This node's role as an origin node: it tracks its clients' pops and GETDELs, and answers their prepares."""
 
     def __init__(self, node: NodeContext, completions: Completions) -> None:

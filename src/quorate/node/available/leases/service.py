@@ -5,7 +5,7 @@ from __future__ import annotations
 from quorate.node.available.leases.completions import Completions
 from quorate.node.available.leases.first_region import FirstRegion
 from quorate.node.available.leases.move_locks import MoveLocks
-from quorate.node.available.leases.origin_nodes import OriginNodes
+from quorate.node.available.leases.origin_nodes import PendingTakes
 from quorate.node.available.leases.quorum_lease import Grantor
 from quorate.node.available.leases.requeue import Requeuer
 from quorate.node.common.context import NodeContext
@@ -20,5 +20,5 @@ class Leases:
         self.completions = Completions(node)
         self.first_region = FirstRegion(self.grantor, self.completions)
         self.locks = MoveLocks(self.first_region)
-        self.origin_nodes = OriginNodes(node, self.completions)
+        self.origin_nodes = PendingTakes(node, self.completions)
         self.requeuer = Requeuer(node)

@@ -76,7 +76,7 @@ def test_a_ring_from_an_unknown_peer_is_trusted_by_a_node_that_reaches_no_member
 def test_a_node_answers_a_peer_that_joined_and_left_while_the_node_was_down() -> None:
     """Otherwise the peer could not hand over its data, and would never exit."""
     cluster = MembershipCluster(5)
-    cluster.in_haste = False
+    cluster.reports_plan_progress = False
     cluster.kill(5)
     cluster.begin(1, MembershipChange("join", cluster.wait_to_join(6).name))
     cluster.until_stage(Stage.READ_OLD)

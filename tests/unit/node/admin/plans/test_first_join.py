@@ -75,7 +75,7 @@ def test_the_log_advises_an_abort_if_the_newcomer_dies_after_it_has_connected(ca
     """The joining node may already hold a write, so the plan is not aborted automatically."""
     cluster = begin_first_join()
     cluster.run_until(lambda: cluster.starting == 2, "it is told")
-    cluster.in_haste = False
+    cluster.reports_plan_progress = False
     cluster.join(2, newborn=True)
     cluster.until_stage(Stage.READ_OLD)
     cluster.kill(2)

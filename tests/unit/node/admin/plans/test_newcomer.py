@@ -107,7 +107,7 @@ def test_reports_from_before_a_newcomer_was_wiped_do_not_advance_the_plan() -> N
     """The node had reported a finished bootstrap, which gossip still shows, and loses its disk before the next
     stage."""
     cluster = cluster_during_join()
-    cluster.in_haste = False
+    cluster.reports_plan_progress = False
     cluster.run_until(
         lambda: any(gossip_shows_bootstrapped(cluster, number) for number in (1, 2, 3)), "it is filled", step_ms=1
     )

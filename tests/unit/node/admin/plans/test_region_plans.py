@@ -128,7 +128,7 @@ def test_a_write_reaches_every_region_even_while_clients_move_to_another_region(
     cluster.begin(1, MembershipChange("join", "n7"))
     cluster.until_steady()
     set_bucket(cluster, b"b", w="each")
-    cluster.in_haste = False
+    cluster.reports_plan_progress = False
     remove_region(cluster, 4, [1, 2, 3])
     cluster.until_stage(Stage.READ_OLD)
     cluster.muted = {5, 6}

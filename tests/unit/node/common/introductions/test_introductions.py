@@ -11,7 +11,7 @@ from quorate.node.common.introductions.messages import Introduction, Introductio
 from tests.unit.small_cluster import SmallCluster
 
 
-def usability_by_peer(cluster: SmallCluster, number: int) -> dict[int, bool]:
+def links_usable_with(cluster: SmallCluster, number: int) -> dict[int, bool]:
     """Map each other node to whether it can use node `number`, and `number` to whether it can use the others."""
     others = [other for other in cluster.nodes if other != number]
     used = {other: cluster.nodes[other].peers.usable(number) for other in others}
@@ -31,12 +31,12 @@ def test_a_peer_is_used_only_after_exchanging_store_state_and_a_lost_exchange_is
     cluster.sent.clear()
     cluster.join(3)
     cluster.world.run(10_000)
-    assert not any(usability_by_peer(cluster, 3).values())
+    assert not any(links_usable_with(cluster, 3).values())
     assert isinstance(cluster.put(1, b"k", b"v"), PutResult)
     assert not any(3 in (source, target) and isinstance(m, (Read, Write)) for source, target, m in cluster.sent)
     cluster.transmit = transmit  # type: ignore[method-assign]
     cluster.world.run(10_000)
-    assert all(usability_by_peer(cluster, 3).values())
+    assert all(links_usable_with(cluster, 3).values())
     assert cluster.values(3, b"k", r=3) == [b"v"]
 
 

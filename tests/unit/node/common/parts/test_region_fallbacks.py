@@ -18,7 +18,7 @@ def test_keys_deleted_while_a_bucket_moved_do_not_return() -> None:
     set_bucket(cluster, b"b", regions="ap")
     cluster.until_steady()
     cluster.put(AP[0], b"key", b"value")
-    cluster.in_haste = False  # This keeps the plan at its first stage.
+    cluster.reports_plan_progress = False  # This keeps the plan at its first stage.
     cluster.nodes[US[0]].set_bucket(b"b", {"regions": "us"}, lambda reply: None)
     cluster.world.run(20)
     for one in AP:
@@ -26,7 +26,7 @@ def test_keys_deleted_while_a_bucket_moved_do_not_return() -> None:
             if other not in AP:
                 cluster.cut(one, other)
     deleted = cluster.delete(US[0], b"key", None)
-    cluster.in_haste = True
+    cluster.reports_plan_progress = True
     cluster.heal()
     cluster.until_steady()
     assert isinstance(deleted, Failure) and deleted.kind == "unavailable"

@@ -404,7 +404,7 @@ def test_the_first_write_to_an_empty_bucket_survives_a_conversion_during_another
 @pytest.mark.parametrize(("before", "after"), DIRECTIONS)
 def test_an_empty_bucket_can_be_converted_during_a_join(before: str, after: str) -> None:
     cluster = converted_cluster(3, before)
-    cluster.in_haste = False
+    cluster.reports_plan_progress = False
     cluster.wait_to_join(4)
     cluster.begin(1, MembershipChange("join", "n4"))
     cluster.until_stage(Stage.READ_OLD)
