@@ -50,7 +50,7 @@ def test_lifetimes():
     assert cache.touch("touched", 60) is False
 
 
-def counters():
+def test_counters():
     cache.set("visits", 1)
     assert cache.incr("visits") == 2
     assert cache.incr("visits", 10) == 12

@@ -228,7 +228,7 @@ def test_the_where_command_reports_the_copies_in_all_regions() -> None:
     found = nodes.call(lambda reply: nodes.nodes[US[0]].where(b"b", b"key", reply)).document
     assert sorted(row["node"] for row in found["replicas"]) == [f"n{number}" for number in range(1, 10)]
     assert {row["region"] for row in found["replicas"][:3]} == {"us"}
-    assert {row["state"] for row in found["replicas"]} == {"holds it"} or {str(row) for row in found["replicas"]}
+    assert {row["state"] for row in found["replicas"]} == {"holds"}
 
 
 @pytest.mark.extended
