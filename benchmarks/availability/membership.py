@@ -133,7 +133,7 @@ class ChangingCluster:
 
 
 class Steps:
-    """The start and end time of each step."""
+    """Runs the benchmark's steps, and records when each began and ended."""
 
     def __init__(self) -> None:
         self.finished_steps: list[tuple[str, float, float]] = []
@@ -254,11 +254,11 @@ class CheckedLoad:
         self._address = address
 
     def wait_until_it_runs(self) -> None:
-        """Wait until the load generator has written its keys, and begins to measure."""
+        """Sleep long enough for the load generator to write its keys and begin to measure."""
         time.sleep(15)
 
     def finish(self) -> tuple[list[Window], dict[str, Any], dict[str, Any]]:
-        """Return the results of each second, of the whole run, and of the final read of every key."""
+        """Stop the load. Return the results of each second, of the whole run, and of the final read of every key."""
         self._process.terminate()
         out, err = self._process.communicate()
         lines = [json.loads(line) for line in out.splitlines()]

@@ -105,7 +105,7 @@ class LargeCluster:
         self.stop(*self.nodes, kill=True)
 
     def command(self, *arguments: str) -> Callable[[], bool]:
-        """Start a command. Returns a function that tells whether it has ended."""
+        """Start a `quorate` command. Return a function that is true once the command has succeeded."""
         with (self.path / "log").open("ab") as log:
             process = subprocess.Popen(
                 [*self._quorate_command, *arguments, "--node", node_address(1)], stdout=log, stderr=log
@@ -114,7 +114,7 @@ class LargeCluster:
         return lambda: process.poll() == 0
 
     def wait(self, is_done: Callable[[], object], limit_s: float) -> bool:
-        """Return False if `is_done` has not become true in time."""
+        """Wait until `is_done()` is true. Return False if that takes longer than `limit_s`."""
         ends = time.monotonic() + limit_s
         while time.monotonic() < ends:
             if any(process.poll() for process in [*self.nodes.values(), *self._command_processes]):

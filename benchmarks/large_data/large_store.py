@@ -179,8 +179,7 @@ class Scenarios:
         )
 
     def _measure(self, name: str, is_done: Callable[[], object], cold: Clients | None = None) -> float:
-        """Print the time and cost until `is_done()`, and return the request rate of the `cold` clients, which read
-        random keys."""
+        """Print the time and cost until `is_done()`. Return the request rate of `cold`, the clients on random keys."""
         cluster, options, disk = self._cluster, self._options, self._cluster.disk
         if cold is None and options.rate:
             cold = Clients(CLIENTS, options.keys, options.rate, nodes=(1, 2))  # The third node may be starting.

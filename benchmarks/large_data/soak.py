@@ -42,7 +42,7 @@ Sample = dict[str, float]
 
 
 class Sessions:
-    """Writes keys that were never used before."""
+    """Simulates new user sessions: each put writes a new key with a short TTL."""
 
     def __init__(self, bucket: Any, options: argparse.Namespace) -> None:
         self._bucket = bucket

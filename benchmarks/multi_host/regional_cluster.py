@@ -88,7 +88,7 @@ class RegionalCluster(Hosts):
             store.close()
 
     def wait_equal(self, regions: Sequence[str], timeout_s: float) -> float:
-        """Seconds until all stores are equal; infinite if they are not within `timeout_s`."""
+        """Wait until all stores are equal. Return the seconds that this took, or infinity after `timeout_s`."""
         began = shown = time.monotonic()
         while (waited_s := time.monotonic() - began) < timeout_s:
             try:
@@ -140,7 +140,7 @@ class RegionalLoad:
                 wait_until(lambda bucket=bucket: key_exists(bucket, f"user{keys - 1:012}"))
 
     def finish(self, timeout_s: float) -> dict[str, list[dict[str, Any]]]:
-        """Return the output lines of each load generator."""
+        """Wait until the load generators exit, and return the output lines of each, by region."""
         lines = {}
         try:
             for region, (process, output) in self._generators_by_region.items():

@@ -161,7 +161,7 @@ def check_traffic(bench: Bench) -> None:
 def measure_traffic(
     cluster: RegionalCluster, regions: list[str], act: Callable[[], object]
 ) -> dict[str, tuple[Traffic, float]]:
-    """Return the traffic of each region during an action, and its duration in seconds."""
+    """Call `act`. Return each region's traffic during the call, with the call's duration in seconds."""
     before, began = {region: cluster.net.traffic(region) for region in regions}, time.monotonic()
     act()
     return {

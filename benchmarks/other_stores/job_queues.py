@@ -68,7 +68,7 @@ def redis_server(folder: Path) -> Iterator[int]:
 
 
 def wake_times_ms(ports: list[int], count: int) -> list[float]:
-    """Return `count` times from the start of a push until a blocked worker has the element, over all pairs of nodes."""
+    """Measure the time from a push until a blocked worker has the element, `count` times, on varying nodes."""
     workers, producers = [[Connection(host="127.0.0.1", port=port) for port in ports] for _ in range(2)]
     times_ms = []
     for turn in range(count):
@@ -112,7 +112,7 @@ def run_and_count_jobs(queue: JobQueue, jobs: int) -> int:
 
 
 def measure(title: str, servers: dict[str, Server], options: argparse.Namespace) -> list[str]:
-    """Return the table's row for one queue."""
+    """Measure the job queue `title` on all servers, and return its row of the results table."""
     program, factor = QUEUES[title]
     jobs = factor * options.jobs
     with ExitStack() as stack:

@@ -76,8 +76,7 @@ IDLE_WAIT_S: Final = 5
 WINDOW_S: Final = 15
 WARM_UP_WINDOWS: Final = 3
 WARM_UP_GAIN_MIN: Final = 1.05
-"""Warm-up ends when the median rate of the last `WARM_UP_WINDOWS` windows exceeds that of the windows before by less
-than this factor."""
+"""Warm-up ends when the rate grows by less than this factor. The rate is the median of `WARM_UP_WINDOWS` windows."""
 
 
 def main() -> None:

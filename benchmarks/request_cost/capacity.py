@@ -38,7 +38,7 @@ KEYS = 2_048
 RATES = (100, 300, 1_000, 3_000, 10_000)
 SMALL_BYTES, MEDIUM_BYTES, LARGE_BYTES = 100, 1_000, 10_000
 LARGE_RATE = 1_000
-"""The rate at which large values are compared with small ones."""
+"""The request rate for comparing the cost of large and small values."""
 SETTLE_S = 0.15
 """A pause before each measurement, in which the nodes finish the previous one and accept the new connections."""
 MIX_FACTOR = 1.15

@@ -56,7 +56,7 @@ clocks run at `START_CLOCK_RATE`."""
 WAIT_S = 300
 
 Case = Callable[[int, Any], tuple[Any, ...]]
-"""Builds a request from a key's number and the last reply for that key. Redis's commands have upper-case names."""
+"""Builds a request from a key's number and that key's last reply. In `CASES`, upper-case names are Redis commands."""
 CASES: dict[str, Case] = {
     "put": lambda key, _: ("KV.PUT", f"plain:{key}", VALUE, *operation_id_option(), *timeout_option()),
     "get": lambda key, _: ("KV.GET", f"plain:{key}", *timeout_option()),

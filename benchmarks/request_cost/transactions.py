@@ -106,7 +106,7 @@ def consensus_cluster(python: str) -> Iterator[Cluster]:
 
 
 async def run_client(address: str, request: Request, client: int, ends_s: float) -> tuple[int, int]:
-    """Return the numbers of successes and errors."""
+    """Send requests one at a time until `ends_s`. Return the numbers of successes and errors."""
     host, _, port = address.rpartition(":")
     reader, writer = await asyncio.open_connection(host, int(port))
     parser, turns, errors = hiredis.Reader(), 0, 0

@@ -36,7 +36,7 @@ class Nodes:
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
 
     def start(self, *numbers: int) -> None:
-        """Start nodes (default: all), and wait until each serves."""
+        """Start nodes (default: all), and wait until each is ready."""
         numbers = numbers or tuple(member.number for member in self.members)
         for number in numbers:
             member = self.members[number - 1]
@@ -79,7 +79,7 @@ class Nodes:
         self._processes[number].send_signal(signal.SIGCONT)
 
     def slow_down(self, number: int, seconds: float, run_ms: float, stop_ms: float) -> None:
-        """Let a node run `run_ms` of every `run_ms + stop_ms`, for `seconds`."""
+        """Slow a node down for `seconds`, by repeatedly pausing it for `stop_ms` and running it for `run_ms`."""
         until = time.monotonic() + seconds
         while time.monotonic() < until:
             self.pause(number)

@@ -583,7 +583,7 @@ class Bucket(Generic[Written, Read]):
                 return
 
     async def _fetch_ring_versions(self) -> frozenset[int | None]:
-        """The versions of the ring that the nodes use, with None for nodes that do not answer."""
+        """Return the ring versions that the nodes use. The set includes None if a node does not answer."""
         try:
             members = (await document(self._calls, commands.read_command("KV.STATUS")))["members"]
         except QuorateError:

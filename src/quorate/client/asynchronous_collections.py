@@ -75,7 +75,7 @@ class _TypedKey:
             raise PeerError(f"the node's reply to {command.verb} is malformed") from None
 
     async def _run_counted_write(self, verb: str, arguments: list[bytes]) -> int:
-        """Run the write command `verb` with `arguments`, and return its count. Without arguments, send nothing."""
+        """Run the write `verb`, and return the count in its reply. Without `arguments`, send nothing and return 0."""
         return (
             await self._run_command(self._build_command(verb, *arguments, safety=Safety.REPEATABLE), int)
             if arguments
@@ -298,7 +298,7 @@ def _decode_field(codec: Codec | None, data: bytes) -> Any:
 
 
 def _encode_member(name: object) -> bytes:
-    """The bytes of a field or member; raises `CallerError`."""
+    """Encode the name of a field or member. Raises `CallerError` unless it is text or bytes."""
     if isinstance(name, str):
         return name.encode("utf-8", "surrogateescape")
     if isinstance(name, bytes):

@@ -238,7 +238,7 @@ def unrepeated(rows: list[Any], repeats: DuplicateFilter) -> list[Any]:
 
 
 async def set_feed(calls: Calls, bucket: bytes, on: bool) -> None:
-    """Turn a feed on or off, and wait while it lists the bucket's keys."""
+    """Turn a bucket's change feed on or off, and wait until a new feed has indexed the existing keys."""
     state = await _run_admin_command(calls, "KV.FEED", "ON" if on else "OFF", bucket)
     while state.get("feed") == "building":
         await calls.sleep(POLL_MS / 1000)

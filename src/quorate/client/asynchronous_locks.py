@@ -140,7 +140,7 @@ class Lock:
         self._expires_s = began_s + self._ttl_s
 
     async def _change_if_held(self, change: Callable[[str], Awaitable[object]]) -> None:
-        """Change the lock unless another client has taken it."""
+        """Call `change` with the lock's context. Raises `LockNotHeld` if another client has taken the lock."""
         if not self._token:
             raise CallerError("the lock is not held: acquire it first")
         for _ in range(_OWN_CONFLICT_RETRIES_MAX):

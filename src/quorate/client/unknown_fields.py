@@ -94,7 +94,7 @@ def _agree_on_shared_fields(one: Any, other: Any) -> bool:
 
 
 def _fingerprint(item: Any) -> Hashable:
-    """A key that is equal for equal items. It ignores the order of lists, since a set is stored in any order."""
+    """Return a hashable form of `item`. It ignores the order of lists, because a set is stored in any order."""
     if isinstance(item, dict):
         return frozenset((name, _fingerprint(value)) for name, value in item.items())
     if isinstance(item, list):

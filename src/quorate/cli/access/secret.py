@@ -118,7 +118,7 @@ def _wait_for_acceptance(link: ClusterLink, document: dict[str, Any], timeout_s:
 
 
 def nodes_needing_old_secret(document: dict[str, Any]) -> list[str]:
-    """The nodes that would be disconnected if the old secret were dropped now."""
+    """Return the nodes that could not reconnect if the old secret were dropped now."""
     return [*document.get("missing", []), *([REMOVED_NODE_TEXT] if document.get("owes") else [])]
 
 

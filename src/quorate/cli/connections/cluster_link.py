@@ -17,7 +17,7 @@ from quorate.base.errors import QuorateError, Unavailable
 from quorate.cli.connections.link import Link, PasswordRefused
 
 RECONNECT_TIMEOUT_S = 60.0
-"""How long a command that follows a change waits while no node responds."""
+"""How long a command keeps polling the progress of a change while no node responds."""
 POLL_INTERVAL_S = 0.5
 ANSWER_TIMEOUT_S = 20.0
 
@@ -53,8 +53,8 @@ class ClusterLink(Link):
     def learn_members(self) -> dict[str, Any]:
         """Fetch and return the member list, and use these members as alternatives to the current node from now on.
 
-        The link returns to the current node after each member that it tries, because behind port forwarding only that
-        node is reachable.
+        The current node is tried again after each other member, because behind port forwarding it is the only
+        reachable one.
         """
         document: dict[str, Any] = self.ask_any_member("KV.MEMBERS")
         here = self._addresses_to_try[0]

@@ -1,9 +1,9 @@
 """One connection to one node, for commands that send a few requests and end.
 
-These commands use only the client's connection and errors, not its routing: fetching the ring costs more than a
+These commands use the Python client's connection and errors, not its routing: fetching the ring costs more than a
 forwarded request, and `--node` must mean exactly that node. If it names several, the first that responds is used.
 
-A command with a time limit retries, until that limit, every request that the node certainly did not execute.
+If a command has a time limit, requests that the node certainly did not execute are retried until that limit.
 """
 
 from __future__ import annotations

@@ -216,7 +216,7 @@ def _batches_to_verify(rows: Rows) -> Iterator[list[Row]]:
 
 
 class BlockLoader:
-    """Writes and verifies rows with one small value in blocks of many rows, which is faster than single puts.
+    """Writes and verifies small rows in blocks of many rows, which is faster than one put for each.
 
     Collections, siblings and large values are written with single puts. A block cannot overwrite such a put, so later
     rows with the same key use puts too. If the cluster refuses a block or a replica misses one, all remaining rows use

@@ -172,7 +172,7 @@ class BucketSink:
         """Add `part` to the collection at `key`. `context` is that of the first part, or empty if that part was in
         another file."""
         words = [b"%d" % part.members_before, part.content_type.encode(), part.data, *_expiry_option(part.expires_ms)]
-        if is_retry and not self._staged_epoch:  # A staged bucket needs no check, because clients cannot write to it.
+        if is_retry and not self._staged_epoch:  # Clients cannot write to a staged epoch, so it needs no check.
             words.append(b"RETRY")
         if context:
             words += [b"CTX", context.encode()]

@@ -212,6 +212,7 @@ def _journal_base_path(file: Path) -> Path:
 
 
 async def _announce_ttl(access: ClusterAccess, bucket: bytes, file: Path) -> None:
+    """Warn that the values of `file` will get the bucket's `ttl`, if it has one."""
     # Ignore errors here: the import itself will find and report them.
     with contextlib.suppress(CallerError, Unavailable):
         if ttl := (await access.bucket(bucket).properties())["ttl"]:

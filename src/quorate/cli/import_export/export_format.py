@@ -14,10 +14,10 @@ A very large collection takes several lines, each with some of its members. All 
 A value without `expires` never expires. Exports of format 1 had the same fields but no expiries, and their values get
 the bucket's `ttl`. Quorate 0.1 refuses unknown fields, so the marker of format 2 is a space at the end of each line.
 The exports of 0.1 itself lack the marker, and `shows_expiries` recognises them by what format 1 could not contain. A
-later format has to name itself in the field `export_format` of its first line.
+later format must be declared in the field `export_format` of its first line.
 
 Format 3 adds `"bucket_ttl": true` to a value whose `expires` comes from its bucket's `ttl`. Only the export of a bucket
-with a `ttl` names this format, so earlier versions can read the others.
+with a `ttl` declares format 3, so earlier versions can still read all other exports.
 """
 
 from __future__ import annotations

@@ -42,7 +42,7 @@ _NO_SNAPSHOTS_MESSAGE: Final = (
 
 
 def can_split_transactions(properties: dict[str, Any]) -> bool:
-    """True if transactions can write to a bucket with these properties, now or after the change in progress."""
+    """True if transactions can write to this bucket, now or after its pending change, so exports need a snapshot."""
     kinds = (properties["conflicts"], properties.get("becomes", {}).get("conflicts"))
     return "none" in kinds and not properties.get("read_only")
 
@@ -205,7 +205,7 @@ class SnapshotExport:
             return self._command("KV.SNAPSHOT", self.bucket, *arguments)
 
     def _command(self, *arguments: bytes | str | int) -> Any:
-        """Send a command to the same node as before while it answers, because only that node has the snapshot."""
+        """Send a command to the node that has the snapshot. Without a connection, use the first node that answers."""
         if self._link is not None:
             try:
                 return self._link.command(*arguments)

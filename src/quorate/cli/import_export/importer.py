@@ -195,6 +195,7 @@ class Importer:
         return FirstPart(row.key, row.values[0].expires_ms, is_rejected, self.journal.progress.sent_ms, context)
 
     async def _put_first_row(self, row: Row) -> str:
+        """Store a row that replaces its key. Return the context for later parts, or "" if it is no collection."""
         if len(row.values) == 1 and row.values[0].content_type.startswith(COLLECTION_TYPE_PREFIX):
             context = await self._put_part(row, self._first_part_of(row))
             has_ended = b'"expires_at_ms"' in row.values[0].data and await self._is_absent(row.key)

@@ -114,7 +114,7 @@ class Rows(ABC):
         return self._file.tell()
 
     def seek(self, offset: int, line: int) -> None:
-        """Continue at `offset`, before which there are `line` lines."""
+        """Continue reading at byte `offset`. `line` is the number of lines before it."""
         self.line = line
         self._file.seek(offset)
         if offset == 0 and self._file.read(len(BYTE_ORDER_MARK)) != BYTE_ORDER_MARK:
@@ -178,8 +178,8 @@ class ExportRows(LineRows):
         return values
 
     def has_expiries(self) -> bool:
-        """Return False if the export may have format 1, which had no expiry times. Reads until a line shows a later
-        format, and then rewinds."""
+        """True if some line proves that the export has format 2 or later, which records expiry times. Rewinds the
+        file afterwards."""
         found = any(map(shows_expiries, iter(self._next_line, b"")))
         self.seek(0, 0)
         return found
@@ -263,7 +263,7 @@ class CsvRows(Rows):
         return document
 
     def _find_empty_columns(self) -> set[int]:
-        """The columns that have neither a name nor a value in any row."""
+        """Return the indexes of the unnamed columns that are empty in every row."""
         empty = {index for index, name in enumerate(self._columns) if not name}
         records = self._read_records()
         while empty and (record := next(records, None)):

@@ -179,7 +179,7 @@ def _transcode_to_utf_8(encoding: str, source: BinaryIO, out: BinaryIO) -> None:
 
 
 def _check_utf_8(file: BinaryIO) -> None:
-    """Refuse a file in another encoding. A few damaged rows in a UTF-8 file are rejected one by one instead."""
+    """Refuse a file that is not UTF-8. A UTF-8 file with a few damaged rows passes: those are rejected later."""
     file.seek(0)
     decoder = codecs.getincrementaldecoder("utf-8")("surrogateescape")
     valid = invalid = lines = first_line = 0

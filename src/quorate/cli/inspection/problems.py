@@ -62,7 +62,7 @@ def problems_of(document: Document) -> list[str]:
 
 
 def backup_age_s(document: Document) -> float | None:
-    """Return the time since the last good backup began, or None if no node knows of one."""
+    """Return the time since the last good backup began, or None if no node has recorded one."""
     began_s = max(member["report"].get("last_backup_s", 0) for member in document["members"])
     return max(0.0, time.time() - began_s) if began_s else None
 

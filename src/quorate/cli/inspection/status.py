@@ -223,7 +223,7 @@ def status_row(
 
 
 def _request_counts(reports: list[Document], kind: str) -> tuple[int, int] | None:
-    """Return how many requests of this `kind` succeeded and failed in `reports`, or None if there are no figures."""
+    """Return the numbers of successful and failed requests of this `kind`, or None if no report has them."""
     results = [found[kind] for found in _reported_values(reports, "requests")]
     if not results:
         return None

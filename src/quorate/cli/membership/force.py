@@ -1,8 +1,8 @@
 """`force`: continue without a majority that is permanently lost.
 
 This is the only change without consensus. If the lost nodes are in fact running, two clusters continue under one name,
-and the writes of the other one are discarded. So the command explains the risk, and the operator must type an unusual
-word to confirm.
+and the writes on the lost nodes' side are discarded. So the command explains the risk, and the operator must type an
+unusual word to confirm.
 """
 
 from __future__ import annotations

@@ -46,7 +46,7 @@ def transfers_command(watch: bool, cluster: Cluster, as_json: bool) -> None:
 
 
 def watch_plan(link: ClusterLink, document: dict[str, Any]) -> dict[str, Any]:
-    """Show progress until the plan of `document` has ended; returns the final document.
+    """Show the progress of the plan in `document`, a KV.TRANSFERS reply, until it ends. Return the last reply.
 
     On Ctrl-C it reports that the plan continues, and raises `KeyboardInterrupt`.
     """
@@ -113,7 +113,7 @@ def _member_progress_row(member: dict[str, Any]) -> list[object]:
 
 
 def change_text(document: dict[str, Any]) -> str:
-    """The nodes that join and leave in a plan: "n4 joins, n1 leaves"."""
+    """Describe the members or buckets that a plan changes, such as "n4 joins, n1 leaves"."""
     parts = [f"{name} joins" for name in document["joining"]]
     parts += [f"{name} leaves" for name in document["leaving"]]
     parts += [bucket_text(change) for change in document.get("buckets", [])[:BUCKETS_SHOWN_MAX]]

@@ -205,6 +205,7 @@ class AttachedCluster(Supervisor):
             await asyncio.sleep(_POLL_INTERVAL_S)
 
     async def _has_caught_up(self) -> bool:
+        """True if all nodes are ready, and have delivered all their hints."""
         addresses = [member.http_address for member in self._members.values()]
         for address in addresses:
             await _http_get(address, "/readyz")
@@ -214,7 +215,7 @@ class AttachedCluster(Supervisor):
         return not report["hints"] and None not in report["nodes"].values()
 
     async def _has_no_change_pending(self) -> bool:
-        """True if all nodes have the same ring version, and no change is in progress."""
+        """True if all nodes have the same ring version, and no change of members or buckets is in progress."""
         addresses = [member.http_address for member in self._members.values()]
         reports = [json.loads(await _http_get(address, "/v1/cluster/transfers")) for address in addresses]
         return all(one["plan"] is None and one["ring_version"] == reports[0]["ring_version"] for one in reports)

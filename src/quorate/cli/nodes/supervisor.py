@@ -139,6 +139,7 @@ class Supervisor:
             return await self._stop_nodes()
 
     def nodes_to_start(self) -> list[NodeSpec]:
+        """Return the nodes that have not left the cluster, and report those that have."""
         staying = []
         for spec in self.specs:
             retired = read_retirement(spec.data_path)
@@ -159,7 +160,7 @@ class Supervisor:
         return bool(living) and all(child.ready and names <= child.peers | {child.spec.name} for child in living)
 
     def _nodes_waiting_to_join(self) -> list[Child]:
-        """The nodes that are waiting to join, once all others are ready; empty before that."""
+        """Return the nodes that are waiting to join, or an empty list while any node is still starting."""
         living = self._running_children()
         if not all(child.ready or child.join_address for child in living):
             return []
@@ -378,7 +379,7 @@ class FaultControl:
     print_notice: Callable[[str], None]
 
     async def answer(self, asker: Child, question: dict[str, Any]) -> None:
-        """Carry out `question`, and reply to the node that sent it."""
+        """Apply the action in `question`, if any. Reply to `asker` with the nodes' states, or with a refusal."""
         name, action = question.get("node"), question.get("action")
         result: LocalNodes | LocalRefusal = self.nodes()
         if name is not None or action is not None:

@@ -66,7 +66,7 @@ _UNINHERITED_SETTINGS = frozenset(
 
 
 def has_workers(configuration: NodeConfiguration) -> bool:
-    """True if the host runs several workers. Raises `StartupError` if its directory has several, but `workers` is 1."""
+    """True if the host runs several workers. Raises `StartupError` if `workers=1` contradicts its data directory."""
     known = read_host_file(Path(configuration.data)) if configuration.data else None
     if known is not None and configuration.workers == 1:
         raise _worker_count_error(Path(configuration.data), known.name, known.workers)

@@ -64,8 +64,8 @@ class NoBackup(QuorateError):
 
 @contextmanager
 def _unavailable_as_error() -> Iterator[None]:
-    """Make the command exit with code 1 if a node or the object store is unreachable. The usual code for that, 5, means
-    a good backup here, and would mislead scheduled jobs."""
+    """Make the command exit with code 1 if a node or the object store is unreachable. The usual code, 5, would mislead
+    scheduled jobs: for `backup`, it means that the backup is good but lacks some nodes."""
     try:
         yield
     except Unavailable as error:
@@ -359,7 +359,7 @@ def verify_command(folder: Path | ObjectStore, backup_id: str | None, as_json: b
 def verified_backup(place: Path | ObjectStore, backup_id: str | None, needs_all: bool = True) -> Iterator[Backup]:
     """Verify and yield the backup `backup_id`, or the latest. A backup in S3 is downloaded to a temporary folder.
 
-    Unless `needs_all` is set, redundant parts are not downloaded if there is no room for them.
+    If disk space is short and `needs_all` is false, redundant parts are not downloaded.
     """
     if isinstance(place, Path):
         backup = chosen_backup(place, backup_id)

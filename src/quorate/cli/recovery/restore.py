@@ -236,7 +236,7 @@ class _Restore:
         return all(state["empty"] for state in self._prepare_members(bucket))
 
     def _check_target(self, empty: bool) -> None:
-        """Decide which buckets to load and how. Refuse if that could revive deleted keys, or tear transactions."""
+        """Decide which buckets to load, and how. Refuse if deleted keys could return, or transactions be split."""
         backup, source, target, resumes = self.backup, self.source, self.target, bool(self.hold_writes)
         if not (empty or self.merge or self.replace):
             what = f"bucket {target.decode(errors='replace')}" if target else "the cluster"
@@ -308,6 +308,8 @@ class _Restore:
 
 
 class _RecordLoader:
+    """Sends the records of a backup to the cluster in batches, and counts the outcomes."""
+
     def __init__(self, reader: BackupReader, job: _Restore, staged: int) -> None:
         self._job = job
         self._restore_mode_of = lru_cache(BUCKETS_LISTED_MAX)(

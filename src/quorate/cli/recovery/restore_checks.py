@@ -94,8 +94,8 @@ class SkippedBuckets:
 def check_no_bucket_is_revived(backup: Backup, state: dict[str, Any], bucket: bytes) -> None:
     """Raise `CallerError` if a resumed restore would load a bucket that was deleted or replaced after the backup.
 
-    Skipping that bucket instead of refusing would also be wrong, because the interrupted restore may have started after
-    the delete.
+    The bucket cannot simply be skipped: the interrupted restore may have started after the delete, and would then
+    stay unfinished.
     """
     backed_up = backup.newest.cluster()
     left_out = SkippedBuckets(backed_up, state, resumes=False)
@@ -148,6 +148,7 @@ class MergeSources:
         self._needs_merge_checks = bool(states)
 
     def had_registers(self, bucket: bytes) -> bool:
+        """True if `bucket` had `conflicts=none` in any part of the backup."""
         return any(table.properties(bucket).serialised for table in self._bucket_tables)
 
     def of(self, source: bytes, target: bytes) -> Source | None:

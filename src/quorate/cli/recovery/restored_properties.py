@@ -124,7 +124,7 @@ def _affects_keys(settings: BucketSettings, present: Mapping[str, Any]) -> bool:
 
 
 def _effective_settings(table: BucketTable, bucket: bytes, defaults: Mapping[str, Any]) -> BucketSettings:
-    """The settings that give `bucket` the properties it had, in a cluster with these `defaults`."""
+    """Return the settings that give `bucket` its backed-up properties in a cluster with these `defaults`."""
     settings, had = table.settings(bucket), table.properties(bucket)
     names = [name for name in _OTHER_PROPERTIES if getattr(had, name) != defaults[name]]
     # With `conflicts=none`, `strict` is implied and cannot be set.

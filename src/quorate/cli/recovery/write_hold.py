@@ -20,7 +20,7 @@ _RENEW_INTERVAL_S: Final = 1.0
 """The interval at which the request to refuse writes is repeated. It is short, because a node accepts writes again
 after a restart."""
 _HELD_BUCKETS_MAX: Final = 32
-"""If a restore needs to hold more buckets than this, it holds all buckets instead."""
+"""If a restore must block writes to more buckets than this, it blocks writes to all buckets instead."""
 
 
 def fetch_conflict_modes(backup: Backup, target: bytes, link: Link) -> dict[bytes, str]:

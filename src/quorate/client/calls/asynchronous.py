@@ -400,6 +400,7 @@ class AsyncCalls:
         return session.execute(command, bucket, total_ms)
 
     def apart(self) -> AsyncCalls:
+        """Return a copy with its own connections and latency estimates, for long polls."""
         other = AsyncCalls(self._seeds, self._password, self.timeout_ms, self._tls)
         other._session.router = self._session.router.unconnected_copy()
         return other

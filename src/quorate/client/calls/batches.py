@@ -18,7 +18,7 @@ read."""
 
 
 async def read_all(calls: Calls, commands: Sequence[Command], bucket: bytes, timeout_ms: float | None) -> list[Reply]:
-    """Return the reply to each command, or raise the first error."""
+    """Run the read `commands` in batches. Return the reply to each, or raise the first error."""
     replies: list[Reply] = []
     for batch in _split_into_batches(commands):
         for reply in await calls.execute_many(batch, bucket, timeout_ms):
@@ -29,7 +29,7 @@ async def read_all(calls: Calls, commands: Sequence[Command], bucket: bytes, tim
 
 
 async def write_all(calls: Calls, commands: Sequence[Command], bucket: bytes, timeout_ms: float | None) -> list[Reply]:
-    """Return the reply to each command, or its error.
+    """Run the write `commands` in batches. Return the reply to each, or its error.
 
     After `_BATCH_COMMANDS_MAX` consecutive failures, the remaining commands are not sent. Otherwise, during an outage,
     every batch would wait for its full time limit.

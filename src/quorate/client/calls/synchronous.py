@@ -231,6 +231,7 @@ class SyncCalls:
         self._own_session().close()
 
     def apart(self) -> SyncCalls:
+        """Return a copy with its own connections and latency estimates, for long polls."""
         other = SyncCalls(self._seeds, self._password, self.timeout_ms, self._tls)
         other._session.router = self._session.router.unconnected_copy()
         return other
@@ -242,7 +243,7 @@ class SyncCalls:
         return self.run(command, bucket, timeout_ms)
 
     def run(self, command: Command, bucket: bytes, timeout_ms: float | None) -> Reply:
-        """Do the same as `execute`, but as a plain function instead of a coroutine."""
+        """Run `command` with retries, and return its reply. This is `execute` without the coroutine."""
         total_ms = self.timeout_ms if timeout_ms is None else commands.check_timeout(timeout_ms)
         session = self._session
         if session.process != getpid():

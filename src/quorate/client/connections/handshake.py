@@ -1,7 +1,7 @@
 """The first commands on a new connection, which log in and check the node's cluster.
 
 Another cluster may have taken over a node's address, and would acknowledge the client's writes. So a connection carries
-no command until its node has named the expected cluster.
+no command until its node has reported the expected cluster id.
 
 The check also sends the client's clock, which the node uses to refuse late writes (`Command.dated`). A node that reads
 the check after a delay would misjudge that clock, so the client repeats the check after a slow reply.
@@ -9,7 +9,7 @@ the check after a delay would misjudge that clock, so the client repeats the che
 Invariants:
 - Both commands are sent in one write, so the handshake normally costs one round trip.
 - If the handshake fails, the caller's command has not been sent, and the failure reports that.
-- A node that cannot name its cluster is refused like one that names another.
+- A node that does not report its cluster id is refused, like a node of another cluster.
 - Nodes check passwords slowly, and count wrong ones. So a PING first confirms that the node responds. The first login
   may then take up to `LOGIN_PATIENCE_MS`.
 - A refused password becomes a `CallerError` only if all nodes refuse it, since a new password may not have reached

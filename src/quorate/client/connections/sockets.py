@@ -6,7 +6,7 @@ locks and no counters:
   has arrived, so a late reply never reaches the next call. An interrupted call closes its connection.
 - Sockets are counted in a weak set, so an interrupted call cannot leave the count wrong.
 
-`SocketNode` bounds the sockets of a node, and a thread waits if none is free. That wait does not count towards its
+`SocketNode` limits the sockets to a node, and a thread waits if none is free. That wait does not count towards its
 call's time limit while the node answers other calls.
 """
 

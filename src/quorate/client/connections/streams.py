@@ -150,7 +150,7 @@ class Traffic:
         self._sweep_was_delayed = False
         """True if the last sweep ran late because the event loop was busy, and therefore skipped the timeout checks."""
         self.plain = isinstance(self.loop, asyncio.BaseEventLoop)
-        """True for asyncio's own event loops, which need `check_run`. uvloop does not."""
+        """True if the event loop is asyncio's own, not uvloop. Only such a loop needs `check_run`."""
         self._loop_run_marker: object = None
         for other in list(_all_traffic):
             if other.loop.is_closed():
@@ -320,7 +320,7 @@ class Connection:
         self.node = node
         self.pending: deque[Pending] = deque()
         self.blocked = False
-        """True while the socket's send buffer is full."""
+        """True while the socket's send buffer is full, and after the connection has closed."""
         self.ending = False
         """True if the connection takes no new requests, and will close after its last pending reply."""
         self._traffic = traffic
@@ -348,7 +348,7 @@ class Connection:
             traffic.check_run()
         try:
             future: asyncio.Future[Reply] = self._loop.create_future()
-            if self.blocked:  # The send buffer has filled up since this connection was chosen.
+            if self.blocked:  # The connection has closed or filled up since it was chosen.
                 future.set_result(AttemptFailure(FailureKind.NOT_SENT, "the connection was closed"))
                 return future
             self.pending.append((future, now, now + attempt_ms))

@@ -57,7 +57,7 @@ class HousekeepingSchedule:
 def learn_ring(
     router: Router[NodeT], seeds: Sequence[str], to_close: list[NodeT]
 ) -> Generator[tuple[NodeT, Command], Reply, None]:
-    """Yields (node, command) pairs, receives their replies, and installs the first ring that arrives.
+    """Fetch and install the ring. Yields each (node, command) to send, and the caller sends back the reply.
 
     The caller must close the nodes in `to_close` afterwards, or pass them to another call to reuse their connections.
 

@@ -117,14 +117,14 @@ class UpdateTime:
                 del _running_updates[name]
 
     def failed_from_contention(self, now_ms: float) -> bool:
-        """Return True if competing updates may have caused a timeout, and give the update more time. It returns True at
-        most once."""
+        """Return True if competing updates may have caused a timeout. The update then gets more time, but only once."""
         if not self._is_contended or self._context is not None or now_ms >= self._renews_until_ms:
             return False
         self._context = ""
         return True
 
     def left_ms(self, now_ms: float) -> float:
+        """Return the time limit for the update's next request."""
         if self._context is not None and now_ms < self._renews_until_ms:
             return max(self._time_limit_ms, CONTENDED_REQUEST_MS)
         return min(self._time_limit_ms, max(ATTEMPT_TIMEOUT_MIN_MS, self._began_ms + self._time_limit_ms - now_ms))

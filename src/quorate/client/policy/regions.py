@@ -41,7 +41,7 @@ _NODES_MEASURED_PER_REGION: Final = 2
 _SWITCH_DISTANCE_RATIO: Final = 0.5
 """A client switches to another region only if its distance is below this fraction of the current region's."""
 _NEARER_MS: Final = 2
-"""A region must be at least this much nearer before a client prefers it to the region of its seeds."""
+"""A further margin for switching regions, so that noise in very short distances does not cause a switch."""
 _CONNECT_ROUND_TRIPS: Final = 3
 """How many round trips it takes to connect to a node and get its first reply."""
 _UNMEASURED_DISTANCE_MS: Final = 300.0
@@ -93,7 +93,7 @@ class Regions(Generic[NodeT]):
         self.farthest_ms = max(known_ms if len(known_ms) == len(others) else [*known_ms, _UNMEASURED_DISTANCE_MS])
 
     def to_measure(self, number: int) -> list[NodeT]:
-        """Return two nodes of each region whose distance is unknown. `number` varies the choice between clients.
+        """Return two nodes to measure in each unmeasured region. `number` makes clients choose different nodes.
 
         Raises `CallerError` if the program has chosen a region that does not exist.
         """

@@ -195,7 +195,7 @@ class Operation(Generic[NodeT]):
         return self._final_error()
 
     def _final_error(self) -> QuorateError:
-        """The error for the whole operation, which may differ from that of its last attempt."""
+        """Return the error that ends the call. It may differ from the error of the last attempt."""
         verb, failure = self._command.verb, self._last_failure
         reasons = list(self._reasons.values())
         trail = (

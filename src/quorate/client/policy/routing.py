@@ -15,7 +15,7 @@ Time limits depend on a node's *distance*, which is its shortest round trip so f
 latency never decays below it. Such a node also starts as suspected, so that a probe connects to it before a call needs
 it.
 
-Behind port forwarding, a seed is reachable and the advertised addresses are not. That seed becomes the *gateway*: it
+Behind port forwarding, a seed is reachable but the advertised addresses are not. That seed becomes the *gateway*: it
 gets all requests while all members are suspected. Members known only from such a seed start as suspected, and are
 probed one at a time.
 
@@ -51,7 +51,7 @@ _IN_FLIGHT_OFFSET: Final = 8
 FAR_MS: Final = 100
 """The client connects in advance to nodes whose round trip exceeds this, so that no call waits for the connection."""
 _PROBE_TIMEOUT_DOUBLINGS: Final = 2
-"""The time limit of a probe doubles for this many consecutive failures."""
+"""How many times the time limit of a probe doubles while a node keeps failing."""
 _DECAY_INTERVAL_MS: Final = 1_000
 """How often the latency estimate of an unused node is halved."""
 _LATENCY_SAMPLE_WEIGHT: Final = 1 / 16
@@ -139,6 +139,7 @@ class Node:
         self.suspected = False
 
     def suspect(self, now_ms: float) -> None:
+        """Mark the node as suspected, and schedule its next probe with exponential backoff."""
         self.suspected = True
         delay_ms = min(RECONNECT_DELAY_MAX_MS, RECONNECT_DELAY_MIN_MS << min(self.failures, 16))
         self.failures += 1
@@ -196,14 +197,14 @@ class Router(Generic[NodeT]):
     ) -> None:
         self.make_node = make_node
         self._allowed_addresses = only
-        """The addresses to which the client is restricted, or none if it may use all members."""
+        """The only addresses that the client may use. Empty if it may use all members."""
         self.regions: Regions[NodeT] = Regions(region)
         self.nodes: Mapping[str, NodeT] = {}
         """The members by client address. The mapping is replaced, never mutated, so that threads can read it."""
         self.ring_wanted = False
         """True if a failure suggests that the ring has changed, and should be fetched again."""
         self.ring_questions = 0
-        """The number of ring polls so far, which rotates the node that is asked first."""
+        """The number of ring polls so far. It is used to start each poll at a different node."""
         self.gateway: NodeT | None = None
         """A seed whose address belongs to no member, such as a forwarded port. It gets all requests while no member is
         reachable."""
@@ -319,7 +320,7 @@ class Router(Generic[NodeT]):
                 self._build_tables(self._view.ring, self._view.by_number)
 
     def settle(self) -> None:
-        """Choose the nearest region again, after a distance may have been measured."""
+        """Choose the client's region again, because new distances may have been measured."""
         if self._view is not None and len(self.regions.nodes) > 1:
             self.regions.settle()
             self._reserve_ms, self._farthest_ms = self.regions.next_ms, self.regions.farthest_ms
@@ -457,6 +458,7 @@ class Router(Generic[NodeT]):
             node.samples = 0
 
     def next_probe_ms(self) -> float | None:
+        """Return the time at which the next probe is due, or None if no node is suspected."""
         return min((node.probe_at_ms for node in self.nodes.values() if node.suspected), default=None)
 
 

@@ -232,12 +232,13 @@ def page_of_reply(reply: list[Any]) -> tuple[list[str], str]:
 
 
 def entry_of(key: bytes, reply: list[Any], codec: Codec | None) -> tuple[str, Got]:
-    """Return a listed key as text, and what it holds."""
+    """Return a listed key as text, together with its decoded values."""
     text = key_text(key)
     return text, got_of_reply(reply, codec, text)
 
 
 def range_of_reply(reply: list[Any], codec: Codec | None) -> tuple[list[tuple[str, Got]], str]:
+    """Return the keys with their values, and the next cursor, from a reply to KV.RANGE."""
     try:
         cursor, entries, *_ = reply
         found = [entry_of(split_name(name)[1], got, codec) for name, got, *_ in entries]
@@ -247,6 +248,7 @@ def range_of_reply(reply: list[Any], codec: Codec | None) -> tuple[list[tuple[st
 
 
 def where_command(bucket: bytes, key: object) -> Command:
+    """Build the command that asks for a key's replicas, and what each of them stores."""
     name = name_of(bucket, key)
     return Command("KV.WHERE", encode(b"KV.WHERE", name), bytes, Safety.READ, slot_of_name(name))
 

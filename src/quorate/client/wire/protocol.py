@@ -18,7 +18,7 @@ Reply = Any
 """A reply: bytes, int, list, None or `hiredis.ReplyError` from a node, or an `AttemptFailure` from the client."""
 
 NO_SLOT: Final = -1
-"""The slot of commands that any node answers equally well."""
+"""The slot of a command that has no key, and can therefore go to any node."""
 
 
 class Safety(Enum):
@@ -207,7 +207,7 @@ def sent_at(payload: bytes, now_ms: float) -> bytes:
 
 
 def limit_ms(attempt_ms: float) -> int:
-    """Return the time limit to send to the node, which is a tenth less than the client waits.
+    """Return the time limit to send to the node: 90% of `attempt_ms`, the time that the client waits.
 
     A working node therefore always answers in time, if only with an error, and silence means that it is in trouble.
     """

@@ -236,6 +236,7 @@ def _size_queries(kind: Any, key: bytes) -> list[Command]:
 
 
 def _plan_read(kind: Any, replies: list[Any], room: ReplyLimits) -> ReadPlan:
+    """Plan how to read a key of type `kind`. `replies` are the replies to its `_size_queries`."""
     if not replies:
         return ReadPlan(PageSizer())
     if not all(isinstance(reply, int) for reply in replies):  # Some hosted services disable MEMORY.

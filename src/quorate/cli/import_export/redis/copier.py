@@ -63,7 +63,7 @@ class Copier:
         return [key for key in keys if not self._are_identical(original[key], copied[key])]
 
     def remove_deleted(self, keys: list[bytes]) -> int:
-        """Delete those of `keys` that Redis no longer has. Returns how many the cluster still had."""
+        """Delete the copies of those `keys` that Redis no longer has. Return how many copies were deleted."""
         exists = self._retry_remaining_keys(keys, partial(_run_on_each_key, self.shard.server, b"EXISTS"))
         gone = [key for key in exists if not exists[key] and not self._names_another_database(key)]
         if gone:
@@ -120,7 +120,7 @@ class Copier:
             raise writes.failure
 
     def _request_with_retries(self, request: Callable[[], T]) -> T:
-        """Like `_retry_remaining_keys`, for one request without a key."""
+        """Return the result of `request`. While a server is unavailable, retry for up to `patience_s`."""
 
         def step(_: list[bytes], results: dict[bytes, T]) -> None:
             results[b""] = request()
@@ -150,6 +150,7 @@ class Copier:
 
 
 def _refuse_name() -> Command:
+    """Refuse a key whose name begins with the prefix that Quorate uses for another Redis database."""
     raise KeyRefused("in Quorate, this name refers to a key in another database. Rename the key in Redis")
 
 

@@ -63,7 +63,7 @@ class Position(msgspec.Struct):
     """The SCAN cursor of each shard, or None once the shard is copied."""
     copied: int = 0
     names_bytes: int = 0
-    """The valid length of the file with the names of the copied keys."""
+    """The length of the file that lists the copied keys. Bytes after it are from an interrupted write."""
 
 
 class Journal:

@@ -22,7 +22,7 @@ from quorate.server.directory.json_files import reason
 Command = Sequence[bytes]
 Info = dict[str, str]
 READ_WINDOW_BYTES = 32 * 1024
-"""The most bytes of pipelined reads. They must fit the socket's buffer, or both sides could block on writing."""
+"""The size limit of pipelined read commands. They must fit the socket's buffer, or both sides could block writing."""
 REPLY_TIMEOUT_S = 90.0
 _RECEIVE_BYTES = 256 * 1024
 # The alias has a wider type, because hiredis's type stub allows only commands of one word.

@@ -33,7 +33,7 @@ CONNECT_TIMEOUT_S = 5.0
 FREE_BYTES_MIN = 512 * KIB
 PAGE_BYTES_MIN = 32 * KIB
 HEARTBEAT_WAIT_S_MIN = 15.0
-"""The shortest wait for a replica to hear from its primary, which sends a ping every 10 seconds by default."""
+"""The shortest wait for a heartbeat from a replica's primary. By default, Redis sends one every 10 seconds."""
 Address = tuple[str, int]
 _HASHES_WITH_TTLS = ("subexpiry", "keys_with_volatile_items")
 """The INFO fields in which Redis and Valkey count the hashes whose fields expire."""
@@ -181,7 +181,7 @@ class ReplyLimits(NamedTuple):
     """The limits on reply sizes that keep a Redis within its `maxmemory`."""
 
     page_bytes: int = PAGE_BYTES
-    """The most bytes that the replies in flight on one connection should have."""
+    """The limit on the total size of the replies in flight on one connection."""
     element_bytes_max: float = inf
     """The size of the largest string or member that can be read without the risk that Redis evicts keys."""
 
