@@ -26,6 +26,7 @@ class Code(Enum):
     KEEPS_CHANGING = "other clients keep changing the data; nothing was taken"
     LOCK_EXPIRED = "another command has taken the key's turn, and nothing was written; repeat the command"
     NO_OBSERVED_RESETS = "the bucket or the feature level has changed since the key was read"
+    """A write removes only the increments that were read, but the bucket cannot reset part of a counter."""
     OTHER_SEGMENT = "the key to begin after is in another segment"
     PREPARING = "nothing was done yet: this write needs a pass over the whole collection; repeat it"
     TAKEN_BY_ANOTHER = "another client has taken the data first; nothing was taken"

@@ -29,7 +29,7 @@ MIGRATING_LEVEL: Final = 9
 FEATURE_LEVEL_MIN: Final = 10
 """The lowest level whose formats this version writes."""
 LEVEL_0_12: Final = 11
-"""The level that the messages and formats of Quorate 0.12 need."""
+"""The feature level from which nodes may use the messages and formats of Quorate 0.12."""
 FEATURE_LEVEL_MAX: Final = 11
 
 UPGRADE_ADVICE: Final = (

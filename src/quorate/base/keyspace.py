@@ -1,4 +1,4 @@
-"""Key names: in RESP, as Redis Cluster slots, and in storage.
+"""Converts between a key's name in RESP, its Redis Cluster slot, and its name in storage.
 
 A RESP name is `bucket:key` if a valid bucket name precedes its first colon. Any other name, such as `alice` or
 `:1:alice`, is a key of the default bucket. If a key of the default bucket looks like `bucket:key`, its name has
@@ -128,7 +128,7 @@ def check_tag(bucket: bytes, prefix: bytes) -> int:
 
 
 def storage_key(partition: int, bucket: bytes, key: bytes) -> bytes:
-    """partition (2 bytes, big-endian) ‖ length of bucket (1 byte) ‖ bucket ‖ key."""
+    """Build a storage key: partition (2 bytes, big-endian) ‖ length of bucket (1 byte) ‖ bucket ‖ key."""
     return b"%b%b%b%b%b" % (
         _SINGLE_BYTES[partition >> 8],
         _SINGLE_BYTES[partition & 255],

@@ -1,8 +1,8 @@
 """Counts the outcomes and latencies of the requests that a node coordinates.
 
 Latency is judged at the 99.9th percentile (SOSP 2007, §2.2), so it is kept in a histogram. Each doubling of latency is
-split into `BUCKETS_PER_DOUBLING` buckets, which bounds the error at 25%. Rejected: an HDR histogram, which costs twenty
-times as much in Python; and a sample of recent requests, which would miss the rare slow ones.
+split into `BUCKETS_PER_DOUBLING` buckets, which bounds the error at 25%. An HDR histogram would cost twenty times as
+much in Python, and a sample of recent requests would miss the rare slow ones.
 
 Histograms are never reset. Recent quantiles are computed on request, by subtracting an earlier copy.
 """

@@ -227,6 +227,7 @@ class BucketEpochs(msgspec.Struct, frozen=True):
         return self if (found.shared, found.buckets) == (self.shared, self.buckets) else replace(found, swapped=version)
 
     def with_closed(self, names: list[bytes], version: int) -> BucketEpochs:
+        """Close the empty buckets `names` to writes, so that their entries can be removed."""
         return replace(self, closed=names, closed_at=version)
 
     def without(self, names: Collection[bytes]) -> BucketEpochs:

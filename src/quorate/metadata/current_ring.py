@@ -275,7 +275,8 @@ class CurrentRing(LocalRing):
             self._ports.transport.send(member, Announcement(self.ring_for_member(member, ring)))
 
     def ask(self, member: int, wanted: int = 0) -> None:
-        """Ask `member` for its ring, expecting version `wanted` (0: any newer one), unless it was asked just now."""
+        """Ask `member` for its ring, unless this node has just done so. `wanted` is the version that this node needs,
+        or 0 for any newer one."""
         now_ms = self._ports.clock.monotonic_ms()
         asked_ms, asked_for = self._asked_versions.get(member, (-RING_REQUEST_INTERVAL_MS, 0))
         if now_ms - asked_ms < RING_REQUEST_INTERVAL_MS and wanted <= asked_for:

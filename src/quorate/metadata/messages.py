@@ -23,9 +23,7 @@ from quorate.net.messages import PeerMessage
 class StandingReply(PeerMessage, frozen=True, tag=43):
     """The sender's progress in the running ring change (a *plan*).
 
-    `confirmed` is the newest ring that the sender has stored. `bootstrapped` identifies the last plan for which it has
-    finished copying data, by the ring that began that plan, or is (0, 0). Both are given as (number of forced changes,
-    ring version). `id` is 0 if the report answers no `StandingAsk`.
+    A ring's *rank* is (number of forced changes, ring version). `id` is 0 if the report answers no `StandingAsk`.
     """
 
     id: Count
@@ -93,8 +91,8 @@ class CandidacyReply(PeerMessage, frozen=True, tag=45):
     """A member's answer to a *candidate*, a node that wants to join.
 
     `ring` is the member's newest ring. The candidate has joined once the ring contains its id. The ring includes the
-    cluster's secrets only if the candidate has joined and has proved its id. `refused` says why the candidate can never
-    join; if it is empty, the candidate waits for an operator. `grace_s` is how long the cluster keeps tombstones.
+    cluster's secrets only if the candidate has joined and has proved its id. Until it has joined or is refused, the
+    candidate waits for an operator.
     """
 
     ring: RingValue

@@ -114,7 +114,7 @@ class Identity(msgspec.Struct, frozen=True):
     wall_ms: int = 0
     """The node's wall clock at the start of the handshake, or 0. It is used only to diagnose wrong clocks."""
     admits_lower_levels: bool = False
-    """If True, admit a peer that still runs below `FEATURE_LEVEL_MIN`, provided that its release supports our level.
+    """If True, admit a peer whose ring is still below `FEATURE_LEVEL_MIN`, if its release supports this node's level.
 
     Such a peer may just have missed the raising of the level. This must be False while this node is migrating:
     the peer would keep its ring, and write `conflicts=none` keys by a protocol that this version lacks.

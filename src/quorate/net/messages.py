@@ -21,7 +21,8 @@ LIGHT_BYTES: Final = 5 * KIB
 ABSENT_DIGEST: Final = 0
 """The digest of a key that has no record."""
 NO_PREVIOUS: Final = -1
-"""The `previous_digest` of a write that does not say which record it replaces. 0 would mean "no record"."""
+"""The `previous_digest` of a write that does not name the record that it replaces. It is not 0, which means that there
+was no record."""
 
 assert KEY_BYTES_MAX + BUCKET_NAME_BYTES_MAX + 256 < LIGHT_BYTES
 

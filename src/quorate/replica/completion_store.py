@@ -38,8 +38,8 @@ class _CompletionRow(NamedTuple):
 
 
 class CompletionStore:
-    """Holds the completion records, which list what recent pops have returned. They exist only in the minutes after a
-    failure or membership change."""
+    """Holds the completion records, which list what recent pops have returned. Pops write them only in the minutes
+    after a failure or membership change."""
 
     def __init__(self, ports: Ports, commits: CommitQueue) -> None:
         self._ports = ports

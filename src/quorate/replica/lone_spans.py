@@ -21,8 +21,8 @@ from quorate.storage.documents import add_checksum, load_if_intact
 
 SPANS_KEY: Final = b"lone spans"
 NEW_ACTORS_MAX: Final = 8
-"""Only this many spans get a new actor id; later ones reuse the last. The limit exists because each actor lengthens the
-vector clocks of the keys that it writes."""
+"""Only this many spans get a new actor id; later spans reuse the last id. The limit exists because each actor lengthens
+the vector clocks of the keys that it writes."""
 
 
 class LoneSpans:

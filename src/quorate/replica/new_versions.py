@@ -129,6 +129,7 @@ def _is_one_value(record: Record) -> bool:
 
 
 def _keeps_expired_strings(change: Change) -> bool:
+    """True if `change` leaves the key's expired strings in the record."""
     return change.action == PATCH or (change.action == EXCHANGE and bool(change.name))
 
 
@@ -182,8 +183,8 @@ def _with_elements(
     event: tuple[Actor, int, int],
     rules: WriteRules,
 ) -> Record:
-    """Add to the put's record `new` those elements and expired strings of `old` that survive the put. Also record how
-    much of each counter the put removes (`values.crdt.sums`)."""
+    """Return the put's record `new`, plus the elements and expired strings of `old` that survive the put. Also record
+    how much of each counter the put removes (`values.crdt.sums`)."""
     actor, time, now_ms = event
     dot, before = (actor, new.clock[actor]), () if old is None else old.elements
     if old is not None and keeps_elements is not None:
@@ -298,6 +299,7 @@ class NodeVersions(NewVersions):
         return PutResult(seen, 1), encode_record(Record(clock, [write])), marker, digest, True
 
     def _kind_and_expiry(self, key: bytes, request: PutRequest, ttl_ms: int, replaces_all: bool) -> tuple[int, int]:
+        """Return the `Sibling.kind` and the expiry time of the sibling that `request` creates."""
         if request.delete:
             # While the bucket's `conflicts` is changing, a delete with a context must not win over concurrent values.
             # So `_add_sibling` gives it an early timestamp, and `expiry_ms` keeps the current time

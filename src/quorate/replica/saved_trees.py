@@ -44,7 +44,7 @@ class _JournalHead(msgspec.Struct, frozen=True):
 
     first_row: int
     unused: list[int]
-    """The partitions that need no checkpoint, because they had no record before `first_row`."""
+    """The partitions that need no checkpoint, because they were empty before the journal's row `first_row`."""
 
 
 class _Checkpoint(msgspec.Struct, frozen=True, array_like=True):

@@ -59,7 +59,7 @@ class NodeStorage(Storage):
             engine, self.commits, self.records, self.pages, self.recent, view, ports.options.sync_transactions
         )
         self.on_merged: Callable[[bytes], None] | None = None
-        """Called with each key whose value was changed by a record from repair, a restore or another region."""
+        """Called with a key when a record from repair, a restore or another region has changed its value."""
         self.tails = TailStore(ports, view, self.commits, self.records, self.registers, self.cold_reads)
         self.emptied = EmptiedNote(engine, view)
         self.withheld = WithheldRecords(ports, view, self.registers.traced)

@@ -84,7 +84,7 @@ class Chunk:
         self.damaged: list[bytes] = []
         """The storage keys whose record or hint does not match its checksum."""
         self.absent: list[bytes] = []
-        """The keys given to `read_keys` that have no intact record."""
+        """The keys that were passed to `read_keys`, but have no intact record."""
         self.size_bytes = 0
 
     def add(self, key: bytes, stored: bytes) -> bool:

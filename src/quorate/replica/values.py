@@ -62,8 +62,9 @@ class NodeValues(Values):
     def conflict(
         self, key: bytes, mine: Record, body: bytes, theirs: Record, merged: Record, flags: int, last_write_wins: bool
     ) -> object | None:
-        """The local versions that the writer of `theirs` had not seen and must still overwrite, or None. If finding
-        them needs a scan of a large collection, returns a `PagedConflict` so that the caller can scan later."""
+        """Return the local versions that the writer of `theirs` has not seen, and must still overwrite. None if there
+        are none. If finding them needs a scan of a large collection, returns a `PagedConflict` so that the caller can
+        scan later."""
         known_before = self._arrivals.known_before(key, theirs) if mine.elements else None
         found = conflict_report(flags, theirs, merged, body, last_write_wins, mine, known_before)
         return None if found is None else conflict_if_paged(key, merged, flags, found)

@@ -27,7 +27,7 @@ RowFinder = Callable[[], list[Row]]
 others."""
 
 _ROUNDS_MAX: Final = 16
-"""How many times in a row one piece of work may find further rows to read, before it runs anyway."""
+"""The most rounds of background reads for one piece of work. After that it runs, even if rows are still uncached."""
 _ROWS_IN_FLIGHT: Final = READ_THREADS_MAX // 2
 """The most concurrent reads for one piece of work, so that a large request cannot occupy all reader threads."""
 WARM_REQUESTS: Final = 50_000

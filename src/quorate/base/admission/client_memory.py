@@ -8,8 +8,8 @@ below `CLIENT_UNCOUNTED_BYTES` is not counted, so small requests are served even
 - If there is no room, the connection that has freed nothing for the longest time is closed. But if even that connection
   has freed memory within `CLIENT_STALLED_MS`, the connection that needs the room is closed instead.
 
-Rejected: closing the largest client, as Redis does, because under overload that is the one whose upload is nearly done.
-Also rejected: making all connections wait, which could deadlock because incomplete commands can fill the memory.
+Redis closes the largest client instead, but under overload that is the one whose upload is nearly done. Making all
+connections wait could deadlock, because incomplete commands can fill the memory.
 """
 
 from __future__ import annotations

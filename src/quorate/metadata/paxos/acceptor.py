@@ -26,6 +26,8 @@ from quorate.metadata.paxos.protocol import (
 
 
 class Acceptor:
+    """Answers proposers, and records its promise and its vote in the ledger."""
+
     def __init__(self, number: int, ledger: Ledger) -> None:
         self.number = number
         self._ledger = ledger

@@ -50,6 +50,8 @@ Outgoing = tuple[int, Prepare | Accept]
 
 
 class AttemptEnd(IntEnum):
+    """The ways in which an attempt to decide a ring can end."""
+
     DECIDED = 0
     """`Outcome.ring` was decided. It may be another proposer's value."""
     OUTBID = 1

@@ -184,6 +184,8 @@ class RecoveryQuestion(PeerMessage, frozen=True, tag=36):
 
 
 class RecoveryAnswer(PeerMessage, frozen=True, tag=37):
+    """Answers a `RecoveryQuestion` with the sender's ring and the state of its votes."""
+
     base: RingId
     nonce: Hash
     blank: bool

@@ -101,7 +101,7 @@ class RecoveryRound:
 
     @property
     def has_result(self) -> bool:
-        """True if the round has a result to store: an outcome (`memory`), or that no other voter knows of any vote."""
+        """True if the round has a result to store: it has an outcome (`memory`), or all other voters are quiet."""
         return self.memory is not None or self.all_are_quiet
 
     @property

@@ -66,8 +66,10 @@ class Plan(msgspec.Struct, frozen=True):
     id: str
     kind: Kind
     version: int
+    """The version of the ring for which the plan was computed."""
     after: Side
     stopped: list[int]
+    """The members that the operator has declared permanently lost."""
     moves: list[Move]
     fewest_moves: int
     """The fewest partitions that must change owner to balance the ring. The list `moves` may have a few more."""

@@ -44,7 +44,7 @@ def is_renaming(ring: Ring, after: Side) -> bool:
 
 
 def with_deciding_region(metadata: ClusterMetadata, before: Side, after: Side) -> Side:
-    """Return the ring `after`, with its regions reordered if the first one becomes too small.
+    """Return the ring `after`, with another region first if the current first region becomes too small.
 
     The first region decides the writes of `conflicts=none` buckets. It stays first unless it leaves, or shrinks below
     the n of those buckets. It is then replaced by the next region with enough nodes, or else by the largest.

@@ -46,7 +46,7 @@ def count_hosts(members: Sequence[Member]) -> int:
 
 
 def plan_with_bucket_table(present: ClusterMetadata, wished: MemberPlanner) -> tuple[Plan, BucketTable]:
-    """Return the plan that the function `wished` builds, and the bucket properties that apply after it. Raises
+    """Build a plan by calling `wished`. Return the plan, and the bucket properties that apply after it. Raises
     `CallerError`.
 
     If the plan adds enough hosts to raise the default n, it is built again with the higher n.
@@ -129,6 +129,7 @@ def begin_conversion(present: ClusterMetadata, buckets: BucketTable, bucket: byt
 
 
 def begin_conflicts_switch(present: ClusterMetadata, bucket: bytes) -> ClusterMetadata:
+    """Return the next metadata, which begins to change the `conflicts` mode of the empty `bucket`."""
     return replace(present.next_version(), used_switching={bucket: present.ring.version + 1, **present.switching})
 
 

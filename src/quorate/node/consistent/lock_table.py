@@ -119,6 +119,7 @@ class LockTable:
         return max(least_ms, write.ends_ms - min(INTENT_PATIENCE_MS, timeout_ms // 2))
 
     def _passes_backup_freeze(self, one: WaitingRequest, step: Step) -> bool:
+        """True if `step` may run. Otherwise a backup has paused transactions, and `one` is answered with a failure."""
         if self._node.storage.registers.frozen and step.action not in (CHECK, RESERVE, RELEASE, WRITE):
             one.answer(_BACKUP_RUNNING_FAILURE)
         return not one.answered

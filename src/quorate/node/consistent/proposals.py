@@ -114,8 +114,8 @@ def encoded(
     ballot: Ballot,
     trace: int = 0,
 ) -> tuple[Register, bytes]:
-    """Encode `record`, the successor of `base`. Its flags show whether a multi-key transaction has ever written the key
-    (`values.transactions.traces`)."""
+    """Encode `record`, the successor of `base`. The new record's flags show whether a multi-key transaction has ever
+    written the key (`values.transactions.traces`)."""
     pending, senders = value.pending, value.senders(view.names)
     trace |= trace_of(base)
     if pending is not None:

@@ -52,7 +52,7 @@ CONNECTED_VOTER_WAIT_MS: Final = 30_000.0
 CHECK_INTERVAL_MS: Final = 100.0
 RENEWAL_INTERVAL_MS: Final = 2_000.0
 _UNKNOWN_VERSION: Final = -1
-"""Stands for the newest ring version whose votes were forgotten, until recovery replaces it with the current one."""
+"""Means that votes were forgotten up to an unknown ring version. Recovery replaces it with the current version."""
 _END_OF_KEYS: Final = b"\xff\xff\xff"
 
 

@@ -9,10 +9,10 @@ closes its watch. So clients of different nodes are served in order of arrival, 
 Watches live only in memory, and their messages are not repeated. A watching node therefore also reads the key every
 `WATCH_RENEWAL_MS`, so a lost watch only delays its client.
 
-In Redis, a blocked pop has happened when the push is acknowledged. So a node that has pushed asks the replica to wait
-for the woken clients, and only then replies. It asks only about *awaited* keys, which the watching nodes announce to
-all members. The leader cannot simply delay the push's reply, because the pushing transaction holds locks that the pop
-needs.
+In Redis, a blocked pop has already taken its element when the push is acknowledged. So a node that has pushed asks the
+replica to wait for the woken clients, and only then replies. It asks only about *awaited* keys, which the watching
+nodes announce to all members. The leader cannot simply delay the push's reply, because the pushing transaction holds
+locks that the pop needs.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ _Reply = Callable[[None], None]
 
 
 class Watches:
-    """The watches that this node has opened."""
+    """Tracks the watches that this node has opened for its clients, and the keys that have blocked pops."""
 
     def __init__(self, node: NodeContext, groups: Groups) -> None:
         self._node = node
@@ -230,6 +230,7 @@ class _Watchers:
             self._ports.scheduler.call_soon(partial(reply, None))
 
     def _release_served(self, key: bytes, register: Register | None) -> None:
+        """Release the delayed reply of each push whose version of `key` all blocked pops have read."""
         pops = [entry.seen.clock for entry in self._watches_by_key.get(key, {}).values() if entry.since_ms]
         has_intent = register is not None and register.pending is not None and register.pending.intent is not None
         pushes = self._delayed_push_replies[key]

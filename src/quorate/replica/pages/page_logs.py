@@ -30,8 +30,8 @@ _ENTRY_OVERHEAD_BYTES: Final = 150
 _PAGE_OVERHEAD_BYTES: Final = 110
 """Python's memory overhead for one log entry (`_ENTRY_OVERHEAD_BYTES`), and for each page in it."""
 _BUSY_WRITES: Final = 4
-"""A key's page changes are logged once it has had this many writes since the logs were last emptied. With fewer writes,
-a log would save little."""
+"""A key gets a page log after this many writes since the logs were last emptied. With fewer writes, a log would save
+little."""
 _OWN_BYTES_MAX: Final = PAGE_LOGS_BYTES_MAX // 4 * 3
 """How much of the page logs' memory this node's own writes may use. The rest is reserved for entries from peers, for
 which logging saves more work."""

@@ -62,8 +62,8 @@ _CACHED_PAGE_BYTES: Final = 300
 """The memory that Python needs for a cache entry, in addition to the page."""
 _YOUNG_ROWS_MAX: Final = 8_192
 _URGENT_WRITTEN_BYTES: Final = 1 << 62
-"""Stored in `PageStore.written` to make the garbage collector check a key's pages soon. It is larger than any real byte
-count."""
+"""A byte count larger than any real one. Storing it in `PageStore.written` makes the garbage collector check a key's
+pages soon."""
 _FETCH_WAITS_MAX: Final = 4
 """How many times `PageStore.fetched` waits for a record's missing pages before it gives up."""
 _WARMED_PAGES_MAX: Final = 1_024
@@ -192,7 +192,7 @@ class PageStore:
         self._fetch_missing_pages(key, [page])
 
     def restore(self, error: StorageError) -> None:
-        """Call this when a write fails. If pages were missing, this fetches them from peers, and schedules a check of
+        """If a write has failed with `error` because pages are missing, fetch them from peers, and schedule a check of
         the key's other pages."""
         if isinstance(error, PagesMissing):
             self._fetch_missing_pages(error.pages.key, error.ids)
@@ -405,6 +405,7 @@ class PageStore:
         return dict(self._selections.get(key, {})) if _LAST_SELECTION_HOLDER in self._holders_of(key) else {}
 
     def keep_selections(self, key: bytes, selections: Selections, roots: list[bytes]) -> None:
+        """Cache the key's `selections`, and protect their trees `roots` from garbage collection."""
         self._selections.pop(key, None)
         self._selections[key] = selections
         self.hold(key, _LAST_SELECTION_HOLDER, roots)

@@ -31,8 +31,8 @@ class Entry(msgspec.Struct, array_like=True, frozen=True, gc=False):
     contains this ballot too."""
     records: dict[StorageKey, Body]
     needs_sync: bool = False
-    """True if the entry must always be synced to disk before it is applied. Otherwise the sync may be skipped in a
-    group so small that a majority needs all its voters."""
+    """True if the entry must be synced to disk before it is applied. Other entries must be too, except in a group so
+    small that a majority needs all its voters."""
     has_transaction: bool = False
     """True if the entry has writes of a multi-key transaction. Such entries wait while a backup pauses transactions."""
 

@@ -132,6 +132,7 @@ class TailStore:
         return not self.forgot or tail.last.ring_version > self.forgot
 
     def counts_in_takeover(self, tail: Tail) -> bool:
+        """True if this voter's promise counts towards a new leader's majority."""
         return self.remembers(tail) or self.may_vote_despite_loss(tail.voters)
 
     def may_lack(self, key: bytes) -> bool:

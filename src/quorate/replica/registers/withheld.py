@@ -1,5 +1,5 @@
-"""Decides which `conflicts=none` keys a node *withholds* after the operator has *given it up*: removed it as lost, with
-`force` or `--stopped`.
+"""Decides which `conflicts=none` keys a node must not hand over (*withholds*) after the operator has removed the node
+as lost, with `force` or `--stopped`.
 
 These keys may hold transactions that the cluster has lost. Handing them over key by key could apply half of one, if
 other lost nodes have the remaining keys or the cluster has overwritten them. So the node neither serves nor removes any

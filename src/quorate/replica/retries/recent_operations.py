@@ -33,7 +33,7 @@ from quorate.values.versions.attempts import has_ended, is_derived
 from quorate.values.versions.contexts import context_of
 
 GENERATION_ENTRIES_MAX: Final = 32_768
-"""The most entries in the newer table of operation ids, and in the older. Together they take about 7 MB."""
+"""The most entries in each of the two tables of operation ids. Together they take about 7 MB."""
 
 _hash: Final[Callable[..., Any]] = xxh3_64_intdigest  # Typed `Any`, or mypyc would convert each hash twice.
 _DELETE_SENTINEL: Final = 1

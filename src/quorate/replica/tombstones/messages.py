@@ -33,8 +33,8 @@ def check_stamp(checks: Checks, stamp: int) -> None:
 
 
 class CollectReply(PeerReply, frozen=True, tag=26):
-    """Lists the positions in the request's `entries` of the records that the member has confirmed (`CollectAsk`) or
-    purged (`Collect`)."""
+    """Lists the records that the member has confirmed (`CollectAsk`) or purged (`Collect`), as indexes into the
+    request's `entries`."""
 
     places: Places
     latest_ms: Count = 0

@@ -78,9 +78,7 @@ def may_commit_together(node: NodeContext, live_buckets: LiveBuckets, key: bytes
 def result_without_running(
     node: NodeContext, ring_version: int, delivery: Delivery | None, primary: RegisterValue
 ) -> Result | Blocked | None:
-    """Return the result of a commit or program that has already run, or that cannot run now. None means that the caller
-    must run it.
-    """
+    """Return the result of a commit or program that has already run, or cannot run now. None if it must run."""
     if delivery is None:
         return Failure("caller", "a commit has no number")
     if may_have_dropped_completion(node.view, ring_version, delivery):

@@ -71,6 +71,7 @@ class Election:
         return min(max(LEADER_SILENCE_MS, SILENCE_LATENCY_FACTOR * usual_ms), float(PEER_SILENCE_TIMEOUT_MS))
 
     def is_leader_stuck(self) -> bool:
+        """True if the group's log has made no progress for too long, even if the leader still sends messages."""
         patience_ms = self._silence_ms() + self._peers.patience_ms(self._tail.voters)
         return self._ports.clock.monotonic_ms() - self._last_progress_ms > 2 * patience_ms
 
@@ -78,6 +79,7 @@ class Election:
         return bool(self._tail.entries) and self.is_leader_stuck()
 
     def on_deposed(self) -> None:
+        """Note that this voter has lost the lead. Its backoff doubles if that has also happened recently."""
         now_ms = self._ports.clock.monotonic_ms()
         was_calm = now_ms - self._deposed_ms > BACKOFF_RESET_MS
         self._backoff_factor = 1 if was_calm else min(2 * self._backoff_factor, BACKOFF_FACTOR_MAX)

@@ -88,6 +88,7 @@ class Job:
 
 
 def fail(node: NodeContext, requests: list[WaitingRequest], kind: FailureKind, message: str) -> None:
+    """Answer each unanswered request with a failure. A put gets `kind`, and a get always gets "unavailable"."""
     for one in requests:
         if one.answered:
             continue
@@ -111,6 +112,8 @@ def _multi_key_request(one: WaitingRequest) -> PutRequest | None:
 
 
 class Executor:
+    """Runs jobs on the latest records, and passes their writes and replies to the group's leader."""
+
     def __init__(
         self,
         node: NodeContext,
@@ -326,6 +329,7 @@ class Executor:
         self._programs_ms = 0.0
 
     def _open(self, leader: Leader, job: Job, request: PutRequest, name: KeyName, keys: GroupKeys) -> KeyWrite | None:
+        """Prepare the key `name` for a program. Returns None if the program cannot use that key now."""
         node, view = self._node, self._node.view
         bucket = view.bucket_epochs.live(name[0]) if view.has_bucket_epochs else name[0]
         key = storage_key(node.place(view.bucket(bucket), bucket, name[1])[0], bucket, name[1])
@@ -354,6 +358,7 @@ class Executor:
         synced: bool,
         keys: list[bytes] | None = None,
     ) -> None:
+        """Make the leader hold the reply to `one` until a majority has accepted the entries that it depends on."""
         request, origin = one.request, 0
         one.outcome = result
         if not isinstance(request, PutRequest) or isinstance(result, Blocked):

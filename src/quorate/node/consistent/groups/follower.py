@@ -91,9 +91,7 @@ class Follower:
         return True
 
     def answer(self, member: int, message: Accept, tail: Tail) -> None:
-        """Drop the log entries that the leader has dropped (up to `message.floor`), and acknowledge the accepted
-        `message`.
-        """
+        """Acknowledge the accepted `message`. First drop the log entries that the leader has dropped."""
         if tail.has(message.floor):
             self._store.raise_floor(tail, message.floor)
         is_whole = tail.last.step >= message.previous.step + len(message.entries)

@@ -19,7 +19,7 @@ from quorate.values.registers.registers import is_being_written
 
 
 class RegisterGet(GetOperation):
-    """Replies if a majority agrees on a decided value, and otherwise hands the get to the leader."""
+    """Replies if a majority of the replicas has the same decided value, and otherwise passes the get to the leader."""
 
     def __init__(
         self,

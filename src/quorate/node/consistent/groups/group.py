@@ -40,6 +40,8 @@ _FATE_UNKNOWN: Final = "the key's leader changed during the write"
 
 
 class Group:
+    """This voter's part in one replica group: its tail, its term as leader if it has one, and the waiting requests."""
+
     def __init__(
         self,
         node: NodeContext,
@@ -143,6 +145,7 @@ class Group:
         node.ports.scheduler.call_soon(lambda: node.queues.resume(reply.key, [reply.request]))
 
     def unpark(self, is_due: Callable[[Job], bool] = lambda job: True) -> None:
+        """Resume the parked jobs for which `is_due` is true."""
         jobs = [job for job in self.parked if is_due(job)]
         self.parked = [job for job in self.parked if not is_due(job)]
         for job in jobs:
@@ -202,6 +205,7 @@ class Group:
         return replies
 
     def _report_if_drained(self, leader: Leader) -> None:
+        """Notify the members that wait for this group's handover, once it has dropped all entries of earlier terms."""
         node = self._node
         if self._drain_waiters and self.tail.floor.step >= leader.first and not node.view.joint.reads_before:
             members, self._drain_waiters = self._drain_waiters, set()
@@ -235,9 +239,8 @@ class Group:
                 )
 
     def _may_still_be_lost(self, ballot: Ballot, key: bytes) -> bool:
-        """True if a decided write may still be lost. There are two cases. Its bucket may have been replaced, perhaps
-        before the write. Or the write was made during a change of `conflicts`, which copies only earlier writes, so it
-        may not have reached every replica."""
+        """True if a decided write may still be lost, because its bucket has been replaced, or because it was made
+        during a change of `conflicts`. Such a change copies only earlier writes to every replica."""
         view = self._node.view
         if view.bucket_epochs.is_retired(bucket_of_storage_key(key)):
             return True

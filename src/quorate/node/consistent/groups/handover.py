@@ -75,6 +75,7 @@ class EntryCopier:
         """
 
     def go_on(self) -> None:
+        """Start to copy the stable entries that are not copied yet, unless a copy is already running."""
         tail = self._leader.tail
         self.copied = max(self.copied, tail.floor.step)
         if not self._is_running and self.copied < tail.stable:
@@ -101,6 +102,7 @@ class EntryCopier:
         return last
 
     def _may_give_up(self, key: bytes) -> bool:
+        """True if the copy of `key` may fail without holding up the group (`given_up`)."""
         bucket = self._node.view.bucket_of(key)
         return bucket.converting and not bucket.placement_of(key).sides
 

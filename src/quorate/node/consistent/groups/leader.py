@@ -51,7 +51,7 @@ along with the entries. Checkpoints renew the period.
 """
 EARLY_REPLY_BYTES_MAX: Final = 1 * MIB
 READ_ONLY_MS: Final = 1_000.0
-"""For this long after a follower has said that its disk is full, it is sent no new records."""
+"""For this long after a follower has reported a full disk, the leader sends it no new records."""
 
 
 class Reply:
@@ -95,8 +95,7 @@ class _Follower:
         self.sent_ms = self.updated_ms = 0.0
         """When the follower was last sent a message that needs an answer, and when it was last sent any message."""
         self.restarted_serial = 0
-        """The follower's refusals of rounds below this number are ignored, because the leader has since sent the
-        missing entries."""
+        """The round in which the leader last resent missing entries. Refusals of earlier rounds are ignored."""
         self.refusals = 0
         self.wanted = 0
         """The number of the entry that readers on the follower are waiting for. The follower is notified when that
@@ -215,6 +214,7 @@ class Leader:
 
     @property
     def has_room(self) -> bool:
+        """True if this node has taken the lead, and its tail has room for more writes."""
         if not self.first or len(self.tail.recent) + len(self.records) >= UNAPPLIED_KEYS_MAX:
             return False
         return self.tail.size_bytes + self._records_bytes < TAIL_BYTES_MAX
@@ -229,6 +229,7 @@ class Leader:
         return full if 1 + len(others) < self.majority else []
 
     def write(self, key: bytes, body: bytes, push: PagesPush | None, needs_sync: bool, in_transaction: bool) -> None:
+        """Add the record `body` of `key` to the next log entry."""
         self.records[key] = body
         self._records_bytes += len(body)
         self._needs_sync |= needs_sync

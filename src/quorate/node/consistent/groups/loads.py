@@ -30,6 +30,8 @@ _HEDGE_MS: Final = 10.0
 
 
 class Loads:
+    """Reads keys from a majority for a leader, and tracks which keys and partitions no longer need that."""
+
     def __init__(self, node: NodeContext) -> None:
         self._node = node
         self._registers = node.storage.registers

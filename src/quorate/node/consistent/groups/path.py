@@ -6,9 +6,9 @@ voter that is waiting for its answer takes over. The client's node may then safe
 
 A get needs no leader if a majority stores the same record, and none of them has a later one in its tail.
 
-A get with r=n makes the leader load the key, even if the leader has a record of it. A restore sends such a get when its
-record has not reached every voter. The leader appends a restored record to the tail when it first reads it, so every
-later leader has that record too.
+A get with r=n makes the leader read the key from a majority, even if it has its own record. A restore sends such a get
+when its record has not reached every voter. The leader appends a restored record to the tail when it first reads it, so
+every later leader has that record too.
 """
 
 from __future__ import annotations
@@ -44,7 +44,8 @@ _LEADER_BUSY_FAILURE: Final = Failure("overloaded", "the leader of the key's rep
 
 
 class KeyLocks(Protocol):
-    """The locks of commands such as RENAME. Such a command may have begun while its bucket was always writable."""
+    """The key locks of commands such as RENAME. They matter here because such a command may have begun while its bucket
+    was still always writable."""
 
     def following_up(self, request: PutRequest, timeout_ms: int, reply: PutReply) -> PutReply: ...
 

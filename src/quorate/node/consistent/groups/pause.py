@@ -24,6 +24,8 @@ _DRAIN_TIMEOUT_MS: Final = PAUSE_MS // 4
 
 
 class LeaderPause:
+    """Makes requests wait at this node's leaders, and asks other members to do the same."""
+
     def __init__(self, node: NodeContext, groups: dict[tuple[int, ...], Group]) -> None:
         self._node = node
         self._groups = groups

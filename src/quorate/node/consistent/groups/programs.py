@@ -58,6 +58,8 @@ class _UndoEntry:
 
 
 class _StoppedClock:
+    """A clock that always returns the time at which the batch began."""
+
     def __init__(self, now_ms: int) -> None:
         self._now_ms = now_ms
 
@@ -88,7 +90,7 @@ class GroupKeys:
         """The undo log of the running program."""
         self._records_bytes = self._values_bytes = 0
         self.first: KeyWrite | None = None
-        """The key that the programs were sent to, which keeps their replies."""
+        """The key of the put that carried the programs. Its record stores their replies, for retries."""
         self.has_written = False
         """True if a program has changed a key, and was not undone."""
         self.is_declined = False

@@ -39,6 +39,8 @@ _NEEDS_ALL_REPLICAS: Final = "conflicts is being changed, so every replica is ne
 
 
 class Groups:
+    """Holds this node's replica groups, and routes requests and messages to them."""
+
     def __init__(self, node: NodeContext, live_buckets: LiveBuckets, lock_table: LockTable) -> None:
         self._node = node
         self._view = node.view
@@ -117,7 +119,7 @@ class Groups:
         return 0
 
     def answering_leader(self, placement: Placement) -> int:
-        """The other voter that leads a partition's group, if it still answers; otherwise 0."""
+        """The leader of a partition's group, if that is another voter and still answers; otherwise 0."""
         voters = self.voters_of(placement)
         leader = self.known_leader(voters)
         return leader if leader and self._group_of(voters).election.leader_answers() else 0
@@ -159,6 +161,7 @@ class Groups:
         return is_forwarded or self.route(voters)[:1] == [own]
 
     def _is_due_to_lead(self, group: Group, key: bytes) -> bool:
+        """True if this node is the group's preferred leader, and is ready to take the lead back."""
         node, voters = self._node, group.tail.voters
         if in_leader_order(voters)[0] != node.ports.number or node.read_only_mode.no_growth_reason or self._is_stopping:
             return False
@@ -227,6 +230,7 @@ class Groups:
             load.in_flight += 1
 
     def _serve_job(self, job: Job) -> bool:
+        """Return True if the job has ended, and False if it has paused."""
         node, view, key = self._node, self._view, job.key
         job.requests = [one for one in job.requests if not one.answered]
         bucket = view.bucket_of(key)
@@ -295,6 +299,7 @@ class Groups:
         return missing if len(members) - len(missing) < needed else []
 
     def _serves_key(self, leader: Leader, key: bytes) -> bool:
+        """True if `key` belongs to the group of `leader`, and no running plan prevents a write of it."""
         placement = self._view.placement_of(key)
         if self.voters_of(placement) != leader.tail.voters:
             return False
@@ -516,7 +521,8 @@ class Groups:
         belongs to an earlier ring version.
         """
         tail, version, leader = group.tail, message.ring_version, self.known_leader(group.tail.voters)
-        # A leader that can no longer vote sends no term. If it sends an older term, the request predates its takeover.
+        # A leader that can no longer vote sends `NO_BALLOT`. If the leader sends an older term instead, it sent the
+        # request before it took the lead.
         has_no_leader = leader in (0, self._node.ports.number) or (leader == member and message.term == NO_BALLOT)
         has_no_leader |= member in tail.voters and tail.promised.ring_version < version
         if group.leader is not None or has_no_leader or message.term >= tail.promised:

@@ -35,6 +35,8 @@ class _WaitingPop:
 
 
 class WaitingPops:
+    """Holds the blocking pops that wait at this leader for a push."""
+
     def __init__(self, node: NodeContext) -> None:
         self._node = node
         self.pops: list[_WaitingPop] = []

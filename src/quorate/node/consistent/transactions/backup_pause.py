@@ -10,10 +10,10 @@ these stages:
 2. `freeze`: the node accepts no change of an intent or commit record, and finishes those in progress.
 3. `seal`, just before the copy: the node applies all entries that its groups have accepted. From now on it accepts no
    transaction, even from a leader that the command did not reach.
-4. `end`, when all have made their copies.
+4. `end`, when all nodes have made their copies.
 
-A pause expires unless it is renewed. If backups overlap, it lasts until the last one ends. `interface.snapshots` pause
-transactions too, but neither renew nor end the pause of a backup.
+A pause expires unless it is renewed. If backups overlap, it lasts until the last one ends. Snapshots
+(`interface.snapshots`) pause transactions too, but neither renew nor end the pause of a backup.
 """
 
 from __future__ import annotations

@@ -139,8 +139,8 @@ class Committer:
 
     def group_for(self, keys: Sequence[KeyName]) -> Group:
         """The replica group that can commit all these keys in one round, or () if there is none."""
-        # Run no programs during a backup's pause. They would have to wait, even for single-key commands that a backup
-        # need not stop.
+        # During a backup's pause, report no group. Commands sent to a leader as programs would have to wait, even
+        # single-key commands, which a backup need not stop.
         if len(keys) > limits.ONE_ROUND_KEYS_MAX or self._backup_pause.holds:
             return ()
         return self._one_round.group_of([self._in_live_epoch(key) for key in keys])
@@ -404,10 +404,12 @@ def _start_stopwatch(node: NodeContext) -> Callable[[], float]:
 
 
 def _name_sizes(writes: Sequence[PutRequest]) -> list[int]:
+    """Return the length of each write's bucket name plus key."""
     return [len(write.bucket) + len(write.key) for write in writes]
 
 
 def _candidates_for_primary(writes: Sequence[PutRequest]) -> list[PutRequest]:
+    """Return the write that would be the primary among `writes`, as a list of one. Empty if none is conditional."""
     return [primary_of(writes)] if any(write.condition for write in writes) else []
 
 

@@ -166,8 +166,8 @@ class EmptiedCheck(Component):
                 self._traced_buckets.note_all_before(min(max([one.all_before for one in notes]), note.version + 1))
 
     def _relevant_losses(self, lost: LostDisks) -> LostDisks:
-        """Return `lost` without the changes since the last check that all members answered. Unless another disk was
-        lost, newer traces and newly silent members cannot matter."""
+        """Return `lost`, ignoring what has changed since all members last answered. Unless another disk was lost since
+        then, newer traces and newly silent members cannot matter."""
         if self._was_clear and len(lost.emptied) == 1:
             return LostDisks()
         if (
@@ -194,6 +194,7 @@ class EmptiedCheck(Component):
                     self._traced_buckets.note(storage_key(0, bucket, b""), trace)
 
     def _announce_losses(self, lost: LostDisks) -> None:
+        """Update the warning about lost disks in `quorate status`, and log it if it has changed."""
         if lost == self._announced_losses:
             return
         self._announced_losses, note, metadata = lost, self._emptied_note, self._view.metadata

@@ -48,7 +48,7 @@ class GuardedDeletes:
         tails.when_applied(ALL_BUCKETS, lambda is_applied: reply(position if is_applied else 0))
 
     def _only_group(self) -> Group:
-        """The group that has all `conflicts=none` keys, or () if there is none."""
+        """The replica group that stores all `conflicts=none` keys, or () if no single group does."""
         view = self._node.view
         buckets = [view.bucket(DEFAULTS), *view.named().values()]
         if any(bucket.converting for bucket in buckets):

@@ -40,16 +40,18 @@ class OneRoundCommits:
         label: Callable[[PutRequest], tuple[PutRequest, Callable[[], None]]],
         inquiry: Callable[[PutRequest], PutRequest],
     ) -> None:
-        """`label` numbers a put, and `inquiry` asks for its outcome (`values.transactions.protocol.Transactions`)."""
+        """`label` numbers a put, so that its retries count as one write. `inquiry` builds the request that asks for
+        such a put's outcome."""
         self._node = node
         self._groups = groups
         self._label_put = label
         self._make_inquiry = inquiry
         self._refused_primaries: set[KeyName] = set()
-        """The primaries of commits that a leader has refused to do in one round. Their next attempt uses intents."""
+        """The primary keys of the commits that a leader has refused to run in one round. The next commit of such a key
+        uses intents."""
 
     def group_of(self, keys: list[KeyName]) -> Group:
-        """The group that has all these keys, or () if there is none."""
+        """The replica group that stores all these keys, or () if no single group does."""
         node, found = self._node, set()
         for name, key in keys:
             bucket = node.view.bucket(name)

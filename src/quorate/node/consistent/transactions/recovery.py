@@ -42,8 +42,8 @@ from quorate.values.transactions.protocol import (
 
 CHECK_INTERVAL_MS: Final = 1_000
 _CHECKED_KEYS_PER_MS: Final = 25
-"""The interval of the background check grows by 1 ms for this many open keys, because it visits every intent. Blocked
-requests do not wait for this check."""
+"""The background check visits every key with an unfinished transaction, so its interval grows by 1 ms for this many
+such keys. Blocked requests do not wait for this check."""
 _ASK_AFTER_MS: Final = 4
 """Wait this long before asking the primary, because a healthy coordinator usually resolves its intent sooner."""
 _ASK_INTERVAL_MS_MAX: Final = 50
@@ -65,7 +65,8 @@ class TransactionRecovery:
         """When the background check first saw a transaction's intent, under (transaction, False), or its commit record,
         under (transaction, True)."""
         self._final_verdicts: dict[int, int] = {}
-        """The outcomes of recent large transactions, whose commit records are too large to read for each intent."""
+        """Caches the outcomes of recent large transactions. Their commit records are too large to read once per
+        intent."""
         lock_table.on_blocked = self._on_blocked
         node.ports.tasks.add(
             "transaction-recovery",

@@ -204,6 +204,7 @@ class SnapshotReader:
         return copies | {key: self._disputed_copies[key] for key in within if not last or key <= last}, last
 
     def _keep_disputed_commits(self, copies: CopiesByKey) -> None:
+        """Cache the copies of each key that has a commit record and on which the replicas disagree."""
         for key, bodies in copies.items():
             if key in self._disputed_copies or not any(
                 (pending := pending_in(one)) and pending.commit_records for one in bodies

@@ -46,7 +46,7 @@ _NO_RING: Final = Failure("unavailable", "this node does not know the cluster's 
 
 
 class SnapshotService:
-    """Opens, renews and closes snapshots. `interface.snapshots.Snapshots` describes the methods."""
+    """Opens, renews and closes snapshots. Implements `interface.snapshots.Snapshots`."""
 
     def __init__(self, node: NodeContext, pause: BackupPause) -> None:
         self._node = node
@@ -98,6 +98,7 @@ class SnapshotService:
             self._send_stage(self._open_readers.pop(number).members, number, CLOSE)
 
     async def may_have_traces(self, bucket: bytes) -> bool:
+        """True if `bucket` may have had multi-key transactions, or if too few replicas answer to rule that out."""
         node, view = self._node, self._view
         if not view.serves:
             return True

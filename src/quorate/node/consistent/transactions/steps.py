@@ -44,8 +44,7 @@ async def convert_in_slices(
 
 
 def keys_per_chunk(writes: Sequence[PutRequest]) -> int:
-    """Return how many keys may be sent a step at the same time. Too many large values together would overload their
-    leader."""
+    """Return how many of `writes` to send at a time. Too many large values together would overload the leader."""
     size_bytes = sum([len(write.value) for write in writes])
     return max(1, min(FAN_OUT_REQUESTS_MAX, _CHUNK_BYTES * len(writes) // max(1, size_bytes)))
 

@@ -1,4 +1,4 @@
-"""Asks which buckets have had multi-key transactions, before lost members are removed
+"""Asks the members which buckets have had multi-key transactions, before an operator removes lost members
 (`interface.partial_transactions`)."""
 
 from __future__ import annotations
