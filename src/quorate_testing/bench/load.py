@@ -89,7 +89,7 @@ class Bench:
         self._stopped = True
 
     async def preload(self) -> PhaseRecorder | None:
-        """Write each of this process's keys once. Returns None. Only the YCSB subclass measures this phase.
+        """Write each of this process's keys once. Only the YCSB subclass returns measurements of this phase.
 
         Raises the `QuorateError` of a key that fails `PRELOAD_ATTEMPTS` times.
         """

@@ -1,4 +1,4 @@
-"""Caps on the processor time of one iteration of the event loop, and on the growth of the process."""
+"""Limits on the processor time of one iteration of the event loop, and on the process's memory growth."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from quorate_testing.fuzz.findings import Findings
 
 
 class Caps:
-    """Reports a finding if an iteration of the event loop takes too long, or the process grows too much.
+    """Reports a finding if an iteration of the event loop takes too long, or memory use grows too much.
 
     It wraps a `Scheduler` to detect where each iteration ends.
     """

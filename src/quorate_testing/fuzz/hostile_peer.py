@@ -76,6 +76,7 @@ class HostilePeer:
         self.world = FuzzCluster(self._seed * 1_000 + self._clusters_created, self._findings)
         self.world.network.on_deliver = self._record_real_message
         self._meant = PeerValues(self.world, self._rng)
+        """Generates plausible field values, and holds the current message's sender and receiver."""
         self._values = TypedValues(self._rng, self._meant.named, TRUSTED_FIELDS)
         self.world.check([])
 

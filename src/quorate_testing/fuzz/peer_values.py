@@ -29,8 +29,8 @@ for old copies, which takes minutes. So the fuzzer sends only invalid or empty v
 
 
 class PeerValues:
-    """Generates values for messages from `source` to `victim`. The method `of_NAME` generates values for message fields
-    called NAME."""
+    """Generates field values for messages from `source` to `victim`. Each method `of_NAME` serves the fields called
+    NAME."""
 
     def __init__(self, world: FuzzCluster, rng: SeededRng) -> None:
         self.world = world

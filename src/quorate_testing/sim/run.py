@@ -75,6 +75,7 @@ REPAIR_LIMIT_MS = 90_000
 DRAIN_MS = 2_500
 """Time for all requests in flight to end, and for lost writes to other regions to become hints."""
 READ_SWEEPS_MAX = 6
+"""Maximum number of times that all keys are read at the end, until their replicas agree."""
 READ_SWEEP_PAUSE_MS = 1_500
 VIOLATIONS_MAX = 50
 PLAN_LIMIT_MS = 180_000
@@ -87,6 +88,7 @@ CLEAR_LIMIT_MS = 60_000
 """Time limit for nodes to delete the records that they no longer replicate, once replicas have converged."""
 POLL_STEP_MS = 50
 COLLECTION_LIMIT_MS = 120_000
+"""Time limit for nodes to collect all tombstones, once `grace` has elapsed."""
 REPAIR_STEP_MS = 500
 
 
@@ -362,6 +364,7 @@ class Simulation:
         return "no member is running"
 
     def _set_buckets(self) -> None:
+        """Give each bucket the settings that the seed has chosen."""
         node = self.cluster.machines[1].node
         assert node is not None
         registers = [BUCKET_REGISTERS] if self.choices.register_clients else []
@@ -383,6 +386,7 @@ class Simulation:
                 self._report_violation("heal", f"a healthy cluster failed to change a bucket: {answers}")
 
     def _check_quorums(self) -> None:
+        """Run the handover check for a new ring, while clients are sending requests."""
         if self.planning and self.workload.issuing:
             self.violations += check_quorums(self.cluster, self.workload.history)
 

@@ -86,7 +86,8 @@ async def _repair_pass(node: RealNode, password: str) -> dict[str, Any]:
 
 
 async def report(cluster: RealCluster, about: RealNode, asked: RealNode | None = None) -> dict[str, Any]:
-    """Return the status of node `about` as node `asked` sees it (by default itself), or why there is none."""
+    """Return the status of the node `about`, or why there is none. The node `asked` reports it, and defaults to
+    `about`."""
     document = await ask((asked or about).member.client_address, cluster.password, "KV.STATUS")
     found: dict[str, Any] = next(member["report"] for member in document["members"] if member["number"] == about.number)
     return found

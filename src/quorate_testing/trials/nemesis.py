@@ -33,7 +33,9 @@ from quorate_testing.trials.workload import Workload
 
 LOST_HOST: Final = "lost-host"
 FENCE_LIMIT_S: Final = 30.0
+"""Time limit for a node with a full disk to report that it refuses writes."""
 WRITES_REQUIRED: Final = 20
+"""Number of writes that the other nodes must acknowledge during a fault, to count as available."""
 WRITES_RESUME_LIMIT_S: Final = 30.0
 POLL_INTERVAL_S: Final = 0.1
 PAUSES_PER_SLOW_CYCLE: Final = 4

@@ -7,7 +7,7 @@ stored. Each append is one `write` call, so a killed process loses at most part 
 Invariants:
 - A side file has every change of DATA and HINTS that the engine may hold, in order.
 - A new process checks whether its predecessor's last batch was stored, before it writes anything. The answer is the
-  first entry of its own file. A marked batch that is missing counts as lost.
+  first entry of its own file. A batch that was marked as stored, but is missing, counts as lost.
 - Times come from CLOCK_MONOTONIC, which all processes share, and are taken before the batch is stored. So a replicated
   write has a later time on the receiver than on the sender.
 

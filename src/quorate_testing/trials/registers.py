@@ -103,7 +103,7 @@ class RegisterLoad:
         self._start_task(wait())
 
     def any_node(self, client: int, rng: SeededRng) -> int:
-        """Return 0 to let the library choose the node, or 1 for a random node that forwards the request."""
+        """Choose the routing, not a node: 0 lets the library route, and 1 uses a random node, which forwards."""
         return rng.below(2)
 
     def send(self, client: RegisterClient, node: int, request: GetRequest | PutRequest, entry: None) -> None:

@@ -145,8 +145,7 @@ class Protocol:
     """The correct protocol. Each planted bug overrides one of its methods."""
 
     def steps(self) -> list[Step]:
-        """Return all steps. A step may exceed the scenario's faults: the search drops states with a negative
-        `faults_left`."""
+        """Return all steps. They need not check `faults_left`, because the search drops states where it is negative."""
         sender = [self.send, self.time_out, self.run_declined, self.requeue, self.close_connection]
         return [*sender, self.arrive, self.resume_pop, self.drop_pop, self.decide, self.take_over, self.split]
 
@@ -295,9 +294,11 @@ class Protocol:
         return self.conclude(state, request, written, tuple(reply))
 
     def may_use(self, state: State, request: Request, key: str) -> bool:
+        """True if the batch may run a program on `key`, because it is in the group of the batch key."""
         return state.group_of(key) == state.group_of(request.batch_key)
 
     def ends_sequence(self, outcome: str) -> bool:
+        """True if the leader skips the connection's remaining programs after this outcome."""
         return outcome != EMPTY
 
     def conclude(self, state: State, request: Request, written: dict[str, Programs], reply: Reply | None) -> State:
@@ -310,6 +311,7 @@ class Protocol:
         return self.append(state, Entry(state.group_of(request.batch_key), tuple(writes.items()), effects, answer))
 
     def needs_record(self, request: Request, has_written: bool) -> bool:
+        """True if the batch must store a completion record."""
         return has_written or request.attempt > 0
 
     # --- the log ---

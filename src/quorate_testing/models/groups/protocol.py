@@ -154,6 +154,7 @@ class Promise(NamedTuple):
     term: Term
     tail: Tail
     remembers: bool
+    """True if the replica cannot have lost its tail in a failure."""
 
 
 class Accept(NamedTuple):
@@ -342,7 +343,7 @@ class Node:
         return max(group.since, self.replica(group).tail.term.ring) > self.last_distrusted_version()
 
     def suffice(self, group: Group, answers: Mapping[int, bool]) -> bool:
-        """True if all replicas have answered, or if those that answered with an intact disk are a majority.
+        """True if enough replicas have answered: all of them, or a majority with intact disks.
 
         `answers` has an entry for each replica that has answered: True if its disk has lost no writes.
         """
@@ -350,6 +351,7 @@ class Node:
         return sum(found) >= group.majority or len(found) == len(group.replicas)
 
     def on_promise(self, sender: int, message: Promise) -> None:
+        """Count a promise. Once there are enough, adopt the latest tail and replicate it."""
         group = message.group
         lead = self.leading.get(group)
         if lead is None or lead.serial or not lead.term == message.term == self.replica(group).promised:
@@ -396,7 +398,7 @@ class Node:
         return next(group for group in self.ring.groups if key in group.keys)
 
     def run(self, request: Request, records: Records) -> tuple[Records, Values | None]:
-        """Return the records that a request writes, and its reply; None if its origin no longer waits for one.
+        """Return the records that a request writes, and its reply. The reply is None for an outdated request.
 
         The completion record is part of the first key's record, as with per-key consensus. So it needs no rule of its
         own to survive a checkpoint, a plan or the upgrade.
@@ -494,6 +496,7 @@ class Node:
     # --- checkpoints ---
 
     def checkpoint(self, group: Group) -> None:
+        """Apply the group's durable entries to ordinary storage."""
         self.apply(group, self.durable.get(group, 0))
 
     def apply(self, group: Group, last: int) -> None:
@@ -508,10 +511,12 @@ class Node:
         return group.majority_reached(one.applied for one in lead.accepted.values())
 
     def raise_floor(self, group: Group, floor: int) -> None:
-        """Drop the entries that a majority has applied and synced, and close a former group once its tail is empty.
+        """Drop the log entries that a majority has applied and synced.
 
-        Even a tail that the takeover found empty is closed only when a majority has synced it in the new term. Until
-        then, another takeover could find an undecided entry on a third replica.
+        If a plan has replaced the group and no entries remain, send `Closed` to the new groups' replicas.
+
+        Even if the takeover found no entries, `Closed` waits until a majority has synced in the new term. Until then,
+        another takeover could find an undecided entry on a third replica.
         """
         tail = self.replica(group).tail
         if floor > tail.floor:
@@ -528,6 +533,7 @@ class Node:
         self.comparing.pop(group, None)
 
     def is_complete(self, group: Group) -> bool:
+        """True if this node's storage holds every record below the group's floor."""
         replica = self.replica(group)
         return replica.compared > self.forgot and not replica.has_gap
 
@@ -540,6 +546,7 @@ class Node:
         }
 
     def predecessors(self, group: Group) -> list[Group]:
+        """Return the former groups from which `group` takes over keys."""
         return [one for one in self.ring.former if one.since < group.since and not set(one.keys).isdisjoint(group.keys)]
 
     def may_fetch(self, group: Group, peer: Node) -> bool:

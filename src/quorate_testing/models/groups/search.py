@@ -43,6 +43,7 @@ class World:
         self.overlap = rng.choice([0, 0.05, 0.15])
         """The probability that the next step runs before a pending message is delivered."""
         self.planned = False
+        """True while a plan copies data, before it switches to its groups."""
         self.filled: set[tuple[Group, int]] = set()
         """The (group, replica) pairs that have reported copying the former groups' records. They may have lost those
         records since.
@@ -328,6 +329,7 @@ class World:
         self.seen["power failures"] += 1
 
     def time_out_waits(self, _: Node) -> None:
+        """Let some restarted nodes stop waiting for absent replicas."""
         for node in self._random_nodes():
             self.stop_waiting(node)
 

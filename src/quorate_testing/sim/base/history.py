@@ -34,7 +34,7 @@ class Ack(msgspec.Struct):
     completed_us: int
     clock: VersionVector
     write_replicas: int = 0
-    """Number of replicas that held the write durably when it was acknowledged, regardless of w."""
+    """Number of replicas that held the write durably when it was acknowledged. It may differ from w."""
 
 
 class WriteEntry(msgspec.Struct):

@@ -103,7 +103,7 @@ class Process:
         self._scheduled_fault: Callback | None = None
 
     def call_before_callback(self, callbacks: int, explosion: Callback) -> None:
-        """Call the fault `explosion` just before this process runs its callback number `callbacks`, counted from 1.
+        """Schedule a fault: call `explosion` just before the process's nth callback from now, where n is `callbacks`.
 
         Iterations of the loop take no virtual time. So a crash at a random time never falls between two of them, but a
         crash after a random number of callbacks does.

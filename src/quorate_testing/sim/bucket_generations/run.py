@@ -295,6 +295,7 @@ class BucketSimulation:
                 self.cluster.start(number)
 
     def _heal(self) -> None:
+        """End all faults, and wait until every member runs and uses the newest ring."""
         cluster = self.cluster
         self._end_faults()
         self._wait_until(

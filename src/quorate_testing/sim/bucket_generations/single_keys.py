@@ -21,8 +21,8 @@ OTHER_BUCKETS: Final = 8
 ANSWERED_WITHIN_MS: Final = 250
 """A write that takes longer may overlap the bucket change that should remove it, so its key is not checked."""
 FREEING_MS: Final = (5.0, 20.0, 80.0)
-"""Possible upper bounds for the delay before a write to a *closed* bucket: a deleted one whose entry is being removed
-from the ring. How long a bucket stays closed varies by seed.
+"""Possible maximum delays of a write to a *closed* bucket: a deleted one whose entry is being removed from the
+ring. How long a bucket stays closed varies by seed.
 """
 
 WaitFor = Callable[[Callable[[], bool], str], None]
@@ -43,7 +43,7 @@ class SingleKeyChecker:
         cluster.rings.on_newest.append(lambda *_: self._write_to_closed_buckets())
 
     def write_alone(self, members: list[int], bucket: bytes, key: bytes, stays: bool) -> None:
-        """Write one key with w=1 at each of these members. `stays` says whether the keys must survive."""
+        """Write one key with w=1 at each of these members. The keys must survive if `stays`, or else vanish."""
         for number in members:
             self._write(number, PutRequest(bucket, b"%b at %d" % (key, number), b"v", w=1), [b"v"] * stays)
 

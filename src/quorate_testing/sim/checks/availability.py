@@ -26,8 +26,8 @@ class Availability:
         return node != self.victim or self._cluster.whole()
 
     def check_failure(self, node: int, w: int, was_sound: bool, failure: Failure) -> list[Violation]:
-        """Check the failure of a sloppy put at `node`. `was_sound` is true if the node was healthy when the put was
-        sent."""
+        """Check that `node` was allowed to fail a sloppy put. `was_sound` is true if the node was healthy when the put
+        was sent."""
         if failure.kind not in ("unavailable", "overloaded"):
             return []
         enough = len(self._cluster.machines) - 1 >= self._cluster.defaults.n + 1

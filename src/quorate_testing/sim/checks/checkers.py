@@ -57,7 +57,8 @@ def group_writes_by_key(writes: Sequence[WriteEntry]) -> dict[bytes, list[WriteE
 
 
 def contexts_of(write: WriteEntry, observer: Observer) -> list[VersionVector]:
-    """Return clocks that cover what `write` should replace: its context, or else what its coordinators had seen.
+    """Return clocks that cover the versions that `write` should replace. Without a context, it replaces all that its
+    coordinators had seen.
 
     A client that uses the context from its own earlier put has seen only that put and what it replaced. So that context
     must not make the write replace anything else.
@@ -84,8 +85,8 @@ def check_no_loss(
 ) -> list[Violation]:
     """Check that no acknowledged write of one key is lost. Writes with a w below `w_min` are exempt.
 
-    `last_write_wins` does not apply to writes that began after `siblings_since_us`. A change of `conflicts` was last
-    in progress at `converting_until_us`.
+    `last_write_wins` does not apply to writes that began after `siblings_since_us`. `converting_until_us` is the last
+    time at which the bucket's `conflicts` was changing.
     """
     violations = []
     standing = {sibling.dot for sibling in final.siblings}

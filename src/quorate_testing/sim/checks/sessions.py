@@ -15,8 +15,8 @@ hold.
 
 Monotonic-writes and writes-follow-reads mean that a record which covers a dot also covers the dot's causal past. This
 is required of every reply and every final record, without exemptions, because records are written, lost, sent and
-merged whole. A clock that covers an actor's fifth event covers the first four, so their pasts are required too. This
-finds an actor that issued a dot twice, or claimed events that it had lost.
+merged whole. A clock that covers an actor's fifth event covers the first four, so their pasts are required too. The
+check thus finds an actor that issued a dot twice, or claimed events that it had lost.
 
 Read-your-writes and monotonic-reads have the exemptions of `checkers.check_quorum_reads`: permitted losses and
 collected tombstones. A dot that was read before it was synced may also be lost with its machine. During membership
@@ -259,6 +259,7 @@ class _QuorumGuarantees:
             )
 
     def _check_read_of_all_replicas(self, read: ReadEntry, sure: VersionVector) -> None:
+        """Check that a read with r=n covers `sure`: all that its session has read since the last data loss."""
         self._findings.pairs[MONOTONIC_READS] += 1
         missed = self._missed_dots(read, sure)
         if missed:

@@ -105,6 +105,7 @@ class Machine:
         return self.ready and self.node is not None and not self.node.read_only_mode.reason
 
     def is_emptied(self) -> bool:
+        """True if the disk was wiped, and the node still stores the marker of that wipe."""
         if self.emptied and self.up and self.ready and self.node is not None:
             self.emptied = bool(self.node.storage.emptied.version)
         return self.emptied
@@ -453,7 +454,8 @@ class Cluster:
         return not machine.ring_votes_lost
 
     def bootstrap(self) -> dict[int, int]:
-        """Return, for each member that is bootstrapping or fenced, its number of unfilled partitions (at least 1)."""
+        """Return the members that are still bootstrapping or are fenced, each with its number of unfilled partitions
+        (at least 1)."""
         found: dict[int, int] = {}
         for number in self.awaited_members():
             machine = self.machines[number]
@@ -520,7 +522,7 @@ class Cluster:
         return self.rings.ring
 
     def _stored_clock(self, number: int, stored_key: bytes) -> VersionVector | None:
-        """Return the clock of a key on this member's disk. None if the disk has recently lost data."""
+        """Return the version vector of a key on this member's disk. None if the disk has recently lost data."""
         return None if self.lost_recently(number, stored_key) else self.copies.clock_on_disk(number, stored_key)
 
     def lost_recently(self, number: int, stored_key: bytes) -> bool:

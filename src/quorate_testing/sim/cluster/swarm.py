@@ -164,7 +164,7 @@ def _choose_layout(rng: SeededRng, nodes: int, wants_workers: bool) -> Layout:
 
 
 def durability_of(streams: Streams, options: SimOptions) -> Durability:
-    """Choose the durability for the mixed and buckets workloads.
+    """Choose the durability for the workloads `mixed` and `buckets`.
 
     With blackouts, prefer `fsync`: only in that mode do these workloads let a blackout drop unsynced writes.
     """

@@ -171,7 +171,7 @@ class FaultContext:
         return not lost or len(machines) - len(lost) >= majority(everyone)
 
     def _another_disk_is_wiped(self, victim: int) -> bool:
-        """True if transactions have run, and a disk other than the victim's is still marked as wiped.
+        """True if transactions have run, and a disk other than the victim's has not yet recovered from a wipe.
 
         Recovering from a second lost disk would then need an operator, even if the two nodes share no keys.
         """
@@ -207,7 +207,7 @@ class FaultContext:
         return True
 
     def can_lose(self, victim: int, wiped: bool, others_may_lose_unsynced: bool, only_key: bytes | None = None) -> bool:
-        """True if `victim` may lose its copy of `only_key`, or of all keys (see `Copies.can_lose`)."""
+        """True if all acknowledged writes would survive the loss of the victim's copy of `only_key`, or of all keys."""
         if not self._registers_keep_majority(victim, only_key):
             return False
         clocks = self.promised()

@@ -58,7 +58,8 @@ class DaySkipper:
         self.running = False
         """True while a scenario is running."""
         self.skipping = False
-        """True while time is being skipped. Other faults must wait."""
+        """True while the clients pause for a jump of the clocks, or tombstones are collected. Other faults must
+        wait."""
 
     def begin(
         self, rng: SeededRng, note: Callable[[str, str], None], afterwards: Callable[[], None] | None = None

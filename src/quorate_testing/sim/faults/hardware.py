@@ -97,7 +97,7 @@ class HardwareFaults:
         ]
 
     def _may_damage(self, number: int, stored_key: bytes) -> bool:
-        """True if a fault may corrupt this copy: it is neither the key's only replica, nor a write's last copy."""
+        """True if a fault may corrupt this member's record: the key has other replicas, and no write would be lost."""
         if all(len(side) == 1 for side in self._fault_context.cluster.rings.newest.placement(stored_key).sides):
             return False
         only_synced_data_counts = self._fault_context.only_synced_data_counts

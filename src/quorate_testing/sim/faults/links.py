@@ -45,6 +45,7 @@ class LinkFaults:
         self._fault_context.block(pairs, rng.uniform(50.0, 6_000.0) if for_ms is None else for_ms)
 
     def _inject_partition(self, fault: FaultInstance) -> str:
+        """Split the cluster into two random sides."""
         rng = fault.rng
         numbers = self._fault_context.cluster.present_machines()
         side = sorted(rng.sample(numbers, 1 + rng.below(len(numbers) - 1)))

@@ -330,7 +330,7 @@ class MembershipChanges:
         self._schedule_step(fault.rng.uniform(200.0, 4_000.0), lambda: self._remove_lost(fault, victim))
 
     def _remove_lost(self, fault: FaultInstance, victim: int) -> None:
-        """Retry the removal until the victim is no longer a member."""
+        """Remove or replace a permanently killed member, and retry until the ring no longer lists it."""
         ring = self._cluster.ring
         names = {member.number: member.name for member in ring.members}
         if victim not in names:
@@ -358,8 +358,8 @@ class MembershipChanges:
         return f"`quorate force --lost {lost}`" in refusal.message
 
     def _force_removal(self, fault: FaultInstance, change: MembershipChange) -> None:
-        """Remove the lost member with `force`, as a refusal advised. That is needed if a blackout has left no majority
-        that can vote.
+        """Remove the lost member with `force`, as the error for the normal removal advised. That is needed if a
+        blackout has left no majority that can vote.
         """
         number, node = self._any_ready_node(fault)
         if node is None or not self._lost_member:
@@ -544,7 +544,7 @@ def _is_deciding_ring(node: Node) -> bool:
 
 
 def _membership_plan(transition: Transition | None) -> Transition | None:
-    """Return the plan, unless it changes only bucket settings (`bucket_settings.py`)."""
+    """Return `transition` if it changes the membership. None if it changes only bucket settings."""
     return transition if transition is not None and transition.before != transition.after else None
 
 

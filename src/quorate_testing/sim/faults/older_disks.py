@@ -1,7 +1,7 @@
 """Injects faults that roll a store back to an older state.
 
-- *Set back*: a node's disk is copied, and restored later. The node notices if its machine stayed up. After a reboot,
-  the other members must notice. If the membership also changes, they need longer than a run lasts to notice (see
+- *Set back*: a node's disk is copied, and restored later. If the machine stayed up, the node detects the restore. After
+  a reboot, the other members must detect it. If the membership also changes, that takes longer than a run lasts (see
   `node.admin.forks`), so in such runs the machine does not reboot.
 - *All set back*: snapshots of all nodes are taken one by one, and restored together.
 - *Detached volume*: the directory of a running process disappears. Its later writes are lost when the volume returns,

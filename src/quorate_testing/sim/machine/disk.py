@@ -161,6 +161,7 @@ class Disk:
         return self.free < DEFAULT_FREE_SHARE
 
     def failure(self, operation: Operation) -> StorageError | None:
+        """Return the error that `operation` currently fails with, or None if it works."""
         return self._errors_by_operation.get(operation)
 
     def open(self, process: Process) -> SimEngine:
@@ -206,7 +207,7 @@ class Disk:
         return len(self._undo)
 
     def without_unsynced(self, touched_space: Space = Space.DATA) -> dict[bytes, bytes | None]:
-        """Return the value that each key with unsynced writes would have if they were all lost."""
+        """Return, for each key with unsynced writes, the value that it would have if those writes were lost."""
         before: dict[bytes, bytes | None] = {}
         for batch in self._undo:
             for space, key, value in batch:
@@ -264,7 +265,7 @@ class Disk:
             raise failure
 
     def mark_suspect(self) -> None:
-        """Record that an engine has failed, so some of its writes may be missing."""
+        """Record that an engine has failed, so the next process is warned that writes may be missing."""
         self._suspect = True
 
     def mark_clean(self) -> None:

@@ -52,6 +52,7 @@ def with_page_fanout(options: NodeOptions, small_pages: bool) -> NodeOptions:
 
 
 def with_all_elements(pages: PageSet, result: GetResult) -> GetResult:
+    """Return `result` with all elements of its collection read from `pages`, if the collection is paged."""
     if result.collection is None or not result.collection.is_paged:
         return result
     return replace(

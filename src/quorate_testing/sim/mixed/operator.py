@@ -114,8 +114,8 @@ class Operator:
         self.order(give)
 
     def seal_stores(self) -> None:
-        """Apply the replica groups' logs, as a real backup does before it copies a store. An acknowledged write may
-        be only in a log.
+        """Apply the replica groups' logs to the stores, as a real backup does first. Otherwise, the copy of a store
+        could miss an acknowledged write that is only in a log.
         """
 
         def seal(node: Node, _: Node, reply: Reply) -> None:

@@ -54,7 +54,7 @@ FAULTS: Final = (
     *("reset", "slow node", "loss", "duplication", "reordering", "region cut", "region cut"),
     *[BLACKOUT, BLACKOUT, BLACKOUT, REBOOT_TWO, SLOW_HOST] * 2,
 )
-"""The faults that destroy no acknowledged data and move no clocks. The storage workload has the others."""
+"""This workload's faults, which destroy no acknowledged data and move no clocks. Repeated ones are more likely."""
 RACING_WRITES_MAX: Final = 4
 """Maximum number of concurrent writes to one key in one round."""
 SIZES: Final = ((3,), (3,), (4,), (5,))
@@ -396,7 +396,7 @@ class MixedSimulation:
         return set(filter(node.peers.usable, node.view.other_numbers)) if node else set()
 
     def _send_and_expect(self, steps: carts.Steps, numbers: list[int], rng: SeededRng) -> None:
-        """Send each command to any of these nodes, and compare its reply."""
+        """Send each command to a random one of these nodes, and report a violation for an unexpected reply."""
         for words, expected in steps:
             replies = self._call(rng.choice(numbers), [words])
             self._wait_until(partial(bool, replies), "a request was never answered")
@@ -670,7 +670,8 @@ class MixedSimulation:
             step_us = min(2 * step_us, 100_000)
 
     def _settle(self, decided_too: bool = False) -> None:
-        """Wait until the cluster is healthy, no operator's change is in progress, and all replicas are equal."""
+        """Wait until the cluster is healthy, no operator's change is in progress, and all replicas are equal. Replicas
+        of `conflicts=none` keys are compared only with `decided_too`."""
         cluster, operator = self.cluster, self._operator
         try:
             self._wait_until(lambda: not operator.pending, "an operator's change did not finish")

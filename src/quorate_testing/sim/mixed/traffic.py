@@ -96,7 +96,7 @@ class Traffic:
         return Request((("APPEND", KEY, self._unique_value()),), ("string", "race"))
 
     def renewal_and_put(self) -> tuple[list[Request], Request, Request]:
-        """Return the requests that make the key a counter, and then a TTL change and a put that will race."""
+        """Return (requests that make the key a counter, a TTL change, a put). The last two are sent concurrently."""
         counter = [
             Request((("DEL", KEY),), ("reset",)),
             Request((("INCRBY", KEY, self._draw_increment()),), ("counter",)),
@@ -106,7 +106,7 @@ class Traffic:
         return counter, Request((renewal,), ("expire", "race")), Request((put,), ("reset", "race"))
 
     def late_repeat(self, others: int) -> list[Request]:
-        """Return a put, `others` further puts, and then a retry of the first put with the same operation id."""
+        """Return a put, as many further puts as `others` specifies, and a retry of the first with its operation id."""
         puts = [("KV.PUT", KEY, self._unique_value(), "OP", str(next(self._unique_numbers))) for _ in range(1 + others)]
         return [Request((put,), ("repeat", "string")) for put in (*puts, puts[0])]
 

@@ -3,7 +3,7 @@
 Concurrent writes merge by one rule: a fact holds if some write added it and none removed it. So every increment counts
 until a reset has seen it, and a member that was added concurrently survives its removal.
 
-Where the clocks decide between concurrent facts, the model allows each of them.
+Where timestamps choose a winner among concurrent facts, the model allows any of them to win.
 """
 
 from __future__ import annotations
@@ -111,7 +111,7 @@ def unexpired_facts(facts: list[Fact], now: Moment, choose: Chooser) -> list[Fac
 
 
 def without_expired_keys(facts: frozenset[Fact], now: Moment) -> frozenset[Fact]:
-    """Return the facts without those of keys that have certainly expired since their last write."""
+    """Return `facts` without the keys that have certainly expired since their last write."""
     left: list[Fact] = []
     for key in {fact.key for fact in facts}:
         own = [fact for fact in facts if fact.key == key]

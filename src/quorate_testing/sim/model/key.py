@@ -57,8 +57,9 @@ class Step:
     """The number of this round's first write. All replicas have the writes with lower numbers."""
     facts: set[Fact]
     unseen: list[Fact]
-    """Siblings that the command has not seen, and may overrule under last-write-wins because they may be older."""
+    """Siblings that the command has not seen. Under last-write-wins it may discard them, because they may be older."""
     overruled: set[Fact]
+    """The `unseen` siblings that the command has discarded."""
     choose: Chooser
     drained: set[Fact] = field(default_factory=set)
     """The increments that this command, a GETSET or GETDEL, has returned and reset."""
@@ -85,6 +86,7 @@ class Key:
         self.lifetime = lifetime_of(self.live, step.now, choose) if types else None
 
     def _without_stray_lifetimes(self) -> list[Fact]:
+        """Return the key's facts without TTL changes that applied only to a value which a put has replaced."""
         values = [fact for fact in self.all if fact.type != LIFETIME]
         if not values or not all(is_text(fact) and not self._step.is_edit(fact.write) for fact in values):
             return self.all
@@ -208,8 +210,8 @@ class Key:
             self.add(LIFETIME, "", fact.value._replace(since=before.since))
 
     def restart_concurrent_ttl(self) -> None:
-        """Explore both outcomes: a removal restarts the bucket's `ttl`, or does not. It can, because its second step
-        counts as a write to any value that was created after its first step."""
+        """Explore both outcomes: a removal restarts the bucket's `ttl`, or does not. A restart is possible because the
+        removal's second step counts as a write to any value that was created after its first step."""
         step = self._step
         if step.ttls_ms[self.name] and not step.alone and step.conflicts != "none" and self.choose.maybe():
             self.add(LIFETIME, "", Expiry(step.now, self._bucket_ttl_expiry(), False, FROM_EXISTING_KEY, step.write))

@@ -279,7 +279,7 @@ def _may_reappear(put: Operation, history: Sequence[Operation]) -> bool:
 
 
 def _replaces_what_it_read(write: Operation) -> bool:
-    """True for a DEL or a TTL change that found a value."""
+    """True for a DEL or a TTL change whose reply shows that the key existed."""
     has_found = any(reply == 1 or isinstance(reply, str) for reply in write.replies or ())
     return has_found and write.commands[0][0] in ("DEL", *_LIFETIME_COMMANDS)
 
@@ -320,7 +320,7 @@ def _inherits_ttl(operation: Operation, history: Sequence[Operation]) -> bool:
 
 
 def _may_fallbacks_answer(operation: Operation, view: State) -> bool:
-    """True if fallbacks that hold only the writes in `view` may answer `operation`."""
+    """True if fallbacks may answer `operation` without a replica, when they hold only the writes in `view`."""
     name, _, *members = operation.commands[0]
     if name in _ELEMENT_REMOVALS:
         return any(fact.name == members[0] for fact in view.facts)
@@ -341,8 +341,7 @@ class _Search:
     def __init__(
         self, history: Sequence[Operation], all_stages: bool = False, forgets: bool = False, least_first: bool = False
     ) -> None:
-        """With `all_stages`, the first step of a write may also remove only some of the writes that are concurrent with
-        it.
+        """With `all_stages`, also consider writes whose first step removes only some of the concurrent writes.
 
         With `forgets`, a key that has certainly expired leaves no facts. That is stricter, and makes the search much
         smaller.

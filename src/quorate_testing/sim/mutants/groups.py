@@ -49,7 +49,7 @@ WHY_ONLY_A_SCENARIO_FINDS_IT: Final = "it needs faults within milliseconds of a 
 def a_voter_follows_a_deposed_leader(patches: Patches) -> None:
     def on_accept(self: Any, member: int, message: Any, tail: Tail, age_ms: float) -> bool:
         if message.entries and not tail.has(message.entries[-1].ballot):
-            tail.promised = message.term  # Only for new entries: otherwise the bug would just trip the log's own check.
+            tail.promised = message.term  # Only for new entries, or the log's own check would fail first.
         return bool(genuine(self, member, message, tail, age_ms))
 
     genuine = patches.replace(Follower, "on_accept", on_accept)

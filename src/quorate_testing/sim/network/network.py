@@ -93,8 +93,8 @@ class Network:
         self._close(self._transports[member].connections[peer], member, peer, tell=True)
 
     def process_died(self, member: int, silently: bool) -> None:
-        """End the connections of a dead process. Peers get a reset, or, if it died `silently` in a power cut, time
-        out."""
+        """End the connections of a dead process. Peers get a reset. If it died `silently`, in a power cut, they time
+        out instead."""
         for pair, connection in self._connections.items():
             if member not in pair or connection.state[member] == CLOSED:
                 continue
@@ -312,7 +312,7 @@ class Network:
             self._notice_end(connection, member, peer, self.links[member, peer].blocked)
 
     def _notice_end(self, connection: Connection, member: int, peer: int, silently: bool) -> None:
-        """Let `peer` notice that `member` has closed the connection: by a reset, or if `silently`, by a timeout."""
+        """Make `peer` notice that `member` has closed the connection. It gets a reset, or times out if `silently`."""
         pair = _ordered_pair(member, peer)
         link = self.links[member, peer]
         when_us = self._loop.now_us + self._silence_timeout_us(pair) if silently else link.arrival_us(self._loop.now_us)

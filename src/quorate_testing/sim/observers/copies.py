@@ -100,7 +100,7 @@ class Copies:
         }
 
     def hinted_clock(self, member: int, stored_key: bytes, except_home: int) -> VersionVector:
-        """Return the joined clock of this member's hints for a key, except those for `except_home`."""
+        """Return the joined clock of this member's hints for a key, except its hint for the replica `except_home`."""
         known: VersionVector = {}
         for home in self._disks:
             stored = self._disks[member].values[Space.HINTS].get(hint_key(home, stored_key))

@@ -113,7 +113,7 @@ class Rings:
         self._ring_position_by_member.pop(number, None)
 
     def recent_replicas_without(self, number: int, stored_key: bytes) -> list[tuple[int, ...]]:
-        """Return the key's replicas in each recent ring in which this member is not one of them."""
+        """Return the key's replicas in each recent ring that does not place the key on member `number`."""
         found = [known.placement(stored_key).all_replicas for known in self.recent()]
         return [write_replicas for write_replicas in found if number not in write_replicas]
 

@@ -36,7 +36,7 @@ def dead_since_ms(sibling: Sibling) -> int:
 
 
 def _operation_ids(sibling: Sibling) -> tuple[int, int]:
-    """Return the operation ids by which another write can replace this sibling."""
+    """Return the operation ids that another write may list in order to replace this sibling."""
     return sibling.operation, name_of_operation(sibling.operation) if sibling.operation else 0
 
 

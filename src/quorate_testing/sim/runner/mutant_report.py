@@ -38,7 +38,7 @@ class MutantReport(msgspec.Struct, frozen=True):
 
 
 def found(mutant: Mutant, hunts: Sequence[SearchResult]) -> MutantResult:
-    """Summarize the searches for one mutant. `hunts` is empty if there were none."""
+    """Summarize `hunts`, the searches for one mutant. It is empty if the mutant was not searched for."""
     return MutantResult(
         name=mutant.name,
         bug=mutant.bug,

@@ -90,7 +90,7 @@ class Shrinker:
         return ShrinkResult(self.options, self.outcome, self.runs, complete)
 
     def _first_failing(self, candidates: Sequence[SimOptions]) -> int:
-        """Adopt the first candidate that fails the same check. Returns its index, or -1."""
+        """Run the candidates, and continue with the first that fails the original check. Returns its index, or -1."""
         outcomes = self._evaluate(candidates)
         try:
             for index, outcome in enumerate(outcomes):

@@ -163,7 +163,7 @@ class Dispatcher:
         self.resting = True
 
     def quorum_for(self, bucket: bytes, quorum: int) -> int:
-        """Return `quorum` (an r or w), or 0 for the bucket's own setting if that changes during the run."""
+        """Return `quorum` (an r or w). If the bucket's settings change during the run, return 0 to use those."""
         return 0 if bucket in self.changing else quorum
 
     def wall_time_reached(self, attempt: Attempt) -> int:
@@ -319,7 +319,7 @@ class Dispatcher:
                 self._check_hosts(entry, dots)
 
     def _check_hosts(self, entry: WriteEntry, dots: list[Dot]) -> None:
-        """If the key's replicas are on different hosts, the write must be on more than one host."""
+        """Check that the write is on several hosts, if the key's replicas are all on different hosts."""
         cluster, key = self.cluster, entry.storage_key
         machines, replicas = cluster.machines, cluster.replicas(key)
         if cluster.ring.transition is not None or cluster.count_damaged_copies(key):

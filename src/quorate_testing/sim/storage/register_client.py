@@ -234,7 +234,7 @@ class RegisterClient:
         return replace(operation, kind=CAS, value=value, expected=expected, completed_us=now_us, outcome=OK)
 
     def _previous_value(self, result: GetResult) -> Value:
-        """Return the previous value that the reply reports."""
+        """Return the value that a read or a refused write found, and remember it with its context."""
         value = value_of(result)
         self._latest_seen[self._key] = (result.context, value)
         return value

@@ -182,9 +182,7 @@ class Ledger:
                 await self._sdk.call(rng, "DescribeTable", named)
 
     async def follow(self, rng: SeededRng) -> bool:
-        """Read the next pages of the stream and the feed, for one caller at a time. Returns True if neither has
-        more.
-        """
+        """Read the next pages of the stream and the feed. Returns True if neither has more. Calls must not overlap."""
         has_all = self._stream is None or await self._stream.read(rng)
         return await self._feed.read(rng) and has_all
 

@@ -66,7 +66,7 @@ class BackupRun:
         self._timeout = cluster.loop.after_ms(DRAIN_LIMIT_MS, self._freeze_nodes)
 
     def _run_at(self, number: int, delay_ms: float, step: Callable[[], None]) -> None:
-        """Run `step` in a node's process. A node that is down or paused is left out."""
+        """Run `step` on a node after `delay_ms`. If the node is then down or paused, leave it out of the backup."""
 
         def do() -> None:
             machine = self._cluster.machines[number]

@@ -61,7 +61,7 @@ class Bursts(ABC):
 
     @abstractmethod
     def touch(self, key: str, rng: SeededRng) -> None:
-        """Write a key without changing its value, which aborts any transaction that has locked the key for too long."""
+        """Write a key without changing its value. The write aborts any transaction that has locked it for too long."""
 
     def workload_data(self) -> WorkloadData:
         return WorkloadData(History(), dict, self.names(), lambda rng: rng.choice(self.names()))

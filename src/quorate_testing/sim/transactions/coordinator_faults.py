@@ -39,6 +39,7 @@ class CoordinatorFaults:
         self._fault_count = 0
         self.counts: dict[str, int] = {}
         self.on_fault_after_commit: Callable[[FaultInstance], None] = lambda fault: None
+        """Called when a fault hits a coordinator whose transaction has committed, but still has intents."""
 
     def on_transaction(self, number: int) -> None:
         """Called just before a request reaches node `number`."""

@@ -66,7 +66,8 @@ class Scenario(Protocol):
 
 
 class Table:
-    """The state that all clients share: the time, unique numbers, counts of outcomes, and violations."""
+    """The state that all clients share: the time, unique numbers, counts of outcomes, and violations. It is not a
+    database table."""
 
     def __init__(self, now_us: Callable[[], int], backup_began_us: int | None = None) -> None:
         """If `backup_began_us` is set, the keys come from a restored backup that began at that time."""
@@ -81,8 +82,8 @@ class Table:
         self.violations: list[Violation] = []
 
     def must_be_present(self, began_us: int, ended_us: int) -> bool:
-        """True if an acknowledged write of one key must be present now. It need not be if it came after a restored
-        backup began, or before a blackout.
+        """True if an acknowledged write of one key must be present now. The write may be missing if it came after a
+        restored backup began, or before a blackout.
         """
         return began_us > self.blackout_us and (self.backup_began_us is None or ended_us < self.backup_began_us)
 

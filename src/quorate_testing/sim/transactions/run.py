@@ -149,8 +149,8 @@ class TransactionSimulation(Phases[Load]):
         self._force(survivor, lost, [key.replace(":", f"{FORCE_BUCKET_SUFFIX}:") for key in keys])
 
     def _force(self, survivor: int, lost: list[int], keys: list[str]) -> None:
-        """Force out the `lost` members, after deleting all other buckets. The force must be refused, or else leave
-        either all of `keys` or none."""
+        """Remove the `lost` members with `force`, which also deletes all other `conflicts=none` buckets. Check that it
+        is refused, or else keeps all of `keys` or none."""
         cluster, replies = self.cluster, list[Admin | Failure]()
         for number in lost:
             cluster.machines[number].is_removed = cluster.copies.removed_members[number] = True
