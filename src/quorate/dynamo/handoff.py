@@ -262,6 +262,7 @@ class Handoff:
             self._continue_delivery(delivery)
 
     def _finish_delivery(self, delivery: Delivery) -> None:
+        """End a pass. If it began in the middle of the hints and did not fail, start another for the skipped ones."""
         replica, offered_all = delivery.replica, not (delivery.failed or delivery.redirected)
         del self._deliveries[replica]
         if offered_all and replica not in self._replicas_fully_tried:

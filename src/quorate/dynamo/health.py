@@ -51,7 +51,7 @@ class _ProbeOperation:
         pass
 
     def on_time(self) -> None:
-        """Handle the probe's timeout."""
+        """Report the unanswered probe to the failure detector, but accept a late answer until `PROBE_TIMEOUT_MS`."""
         now_ms = self._ports.clock.monotonic_ms()
         waited_ms = now_ms - self._sent_ms
         if waited_ms >= PROBE_TIMEOUT_MS:
@@ -73,6 +73,7 @@ class HealthMonitor:
         self._suspects_at_last_tick: dict[int, bool] = {}
         self._next_tick_ms: float | None = None
         self.tick_lag_ms = 0.0
+        """How late the last tick ran."""
         ports.tasks.add("failure-detector", self._tick, TICK_INTERVAL_MS)
 
     def _tick(self) -> float:

@@ -41,6 +41,7 @@ class Load:
         self.sampling_period = 1
         """The node measures the latency of one in this many requests (`dynamo.quorum.request_outcomes`)."""
         self.measures = RequestStatistics(now_ms)
+        """The counts and latencies of clients' gets and puts, for the metrics."""
         self.traffic = TrafficSampler(now_ms)
         self.memory = ClientMemory(ports.clock, ports.options.clients_held_bytes_max)
         self.concurrency = ConcurrencyLimit(ports.options.in_flight_requests_max, now_ms)

@@ -293,6 +293,7 @@ class NodeProcess:
         node.stop()  # Stop the node last, so that no write changes the store after it has saved its hash trees.
 
     def _watch_store(self, node: Node) -> None:
+        """Start the tasks that check a RocksDB store for damage, and throttle writes if it falls behind."""
         if self._store is not None and self.healing is not None:
             self.healing.begin(node)
             self.healing.watch(node, self._store, self._stopping)
@@ -404,6 +405,7 @@ class NodeProcess:
         return BackupService(self._standing.identity, node, self._store.copy_to, self.directory, self._scheduler)
 
     def _make_interfaces(self, node: Node, backups: BackupService | None) -> tuple[RespServer, HttpServer]:
+        """Create the Redis and HTTP servers."""
         own, clock, scheduler = self._standing.own, self.clock, self._scheduler
         logins = make_logins(node, clock, scheduler, self._standing.cluster.password)
         resp = RespServer(
@@ -412,7 +414,7 @@ class NodeProcess:
             scheduler,
             logins=logins,
             value_bytes_max=self.configuration.value_bytes_max,
-            # With a low limit on open files, clients get half of the descriptors, and connections that are being
+            # With a low limit on open files, Redis clients get half of the descriptors, and connections that are being
             # refused get a quarter. That leaves enough for the store.
             connections_max=min(CLIENT_CONNECTIONS_MAX, self._files // 2),
             backups=backups,
@@ -437,8 +439,8 @@ class NodeProcess:
             assets=load_assets(),
             local=self._supervision,
             value_bytes_max=self.configuration.value_bytes_max,
-            # HTTP gets half of the remaining quarter of the descriptors, which leaves the rest for the store and the
-            # peers.
+            # With a low limit on open files, HTTP clients get an eighth of the descriptors. That leaves another eighth
+            # for the store and the peers.
             connections_max=min(HTTP_CONNECTIONS_MAX, self._files // 8),
             memory=node.load.memory,
         )
@@ -516,6 +518,7 @@ class NodeProcess:
             )
 
     def _on_departed(self, node: Node) -> None:
+        """Retire the data directory and stop, because this node is no longer a member."""
         if node.storage.withheld.buckets:
             self._stop_with_withheld_buckets(sorted(node.storage.withheld.buckets))
             return

@@ -8,7 +8,7 @@ Invariants:
 - A callback that is scheduled during a wake-up waits for the next one, so a timer cannot monopolise the loop. The
   exception is `call_last`, whose callbacks get one extra pass.
 - A callback that raises does not prevent the others from running.
-- At most about half of the timers in the heap are cancelled ones.
+- Cancelled timers take up at most about half of the heap.
 - No callback runs after `close`, so a stopped node's timers never reach its closed store.
 """
 

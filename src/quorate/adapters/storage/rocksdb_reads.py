@@ -66,6 +66,7 @@ class RocksDbReads:
         on_speed(self._is_slow_at_first)
 
     def misses_cache(self, row: Row) -> bool:
+        """True if `row` may exist, but is not in RocksDB's memory. This does not read the disk."""
         with suppress(Exception):  # The caller's own read reports the failure.
             found = self._families[row[0]].key_may_exist(row[1], True)
             # For some cold rows, the binding returns an empty value instead of None. So treat both as a miss.

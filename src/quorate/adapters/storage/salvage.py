@@ -78,6 +78,7 @@ def refuse_lossy_log_truncation(store: Path) -> None:
 
 
 def _log_has_hole(store: Path) -> bool:
+    """True if intact writes follow a damaged record in the write-ahead log."""
     database = store / DATABASE_NAME
     with (
         suppress(StorageError),
@@ -201,6 +202,7 @@ def _write_pairs(database: Rdict, space: Space, pairs: Iterator[tuple[bytes, byt
 
 
 def _keep_damaged_files(store: Path, gaps: list[Gap]) -> None:
+    """Hard-link the damaged database into a new folder under `damaged/`, and store the list of `gaps` there."""
     kept = store / DAMAGED_FOLDER_NAME
     folder = kept / str(1 + max((int(one.name) for one in kept.glob("*") if one.name.isdecimal()), default=0))
     folder.mkdir(parents=True)

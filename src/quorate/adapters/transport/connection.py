@@ -212,7 +212,7 @@ class PeerConnection:
         return self._handshake.peer_greeting
 
     def admit(self, number: int, counters: PeerCounters, far: bool = False) -> None:
-        """Admit the peer as member `number`. If it is `far`, in another region, frames are compressed."""
+        """Admit the peer as member `number`. `far` means that it is in another region, so frames are compressed."""
         welcome, self._welcome_frame = self._welcome_frame, None
         if welcome is not None:
             self._write_frame(welcome)

@@ -64,11 +64,12 @@ class Roster:
 
     @property
     def expected_members(self) -> dict[int, Member]:
+        """The peers whose identity is known: the members, and former members that may still hand over data."""
         return {**self._recently_removed, **self.members}
 
     @property
     def removed(self) -> list[Departed]:
-        """The former members that are refused and told of their removal."""
+        """The former members that may no longer connect. The handshake informs them of their removal."""
         return [gone for gone in self.departed if gone.number not in self._recently_removed]
 
     def admits(self, peer: Member) -> bool:
@@ -96,6 +97,7 @@ class Roster:
         return member is not None and self.own is not None and member.region != self.own.region
 
     def _is_newcomer(self, peer: Member) -> bool:
+        """True if `peer` must have joined in a newer ring than this node's."""
         return self._highest_member_number < peer.number <= NUMBER_MAX and peer.id not in self._departed_ids
 
 

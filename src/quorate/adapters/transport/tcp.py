@@ -1,7 +1,7 @@
 """The `Transport` port over TCP and TLS: one listener, one dialer for each member, and one connection for each peer.
 
-`roster` says who is admitted. A node whose address differs from the one in the ring dials all members eagerly, because
-they cannot reach it.
+`roster` decides which peers are admitted. A node whose address differs from the one in the ring dials all members
+eagerly, because they cannot reach it.
 
 Invariants:
 - `on_connected` and `on_disconnected` alternate for each member.
@@ -304,7 +304,8 @@ class TcpTransport:
     def _close_duplicate_connections(
         self, newcomer: PeerConnection, older: PeerConnection, peer: Member, answered: bool
     ) -> None:
-        """Choose between two processes that claim to be `peer`. The older stays if it has `answered` a probe."""
+        """Choose between two processes that claim to be `peer`. The one that connected first stays if it has answered a
+        probe."""
         if newcomer.ended:
             return
         if older.ended or not answered:

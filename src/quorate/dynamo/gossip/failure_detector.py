@@ -15,8 +15,8 @@ average would not do, because a peer that slows down would just appear to move a
 Healthy, near peers exchange no heartbeats, because requests are better evidence than an idle link. Probes go only to
 the peers that reads avoid. Timeouts during a stall of this node are not counted.
 
-Every put reports three answers, so reporting must be cheap: it only updates a few numbers. `tick` decays the statistics
-of all peers.
+Recording an answer is on the path of every request, so it only updates a few numbers. `tick` decays the statistics of
+all peers.
 """
 
 from __future__ import annotations
@@ -102,7 +102,7 @@ class FailureDetector:
         self._window_began_ms = 0.0
         self._silence = SilenceDetector()
         self.silent: dict[int, bool] = self._silence.peers
-        """The peers that have stopped responding, or have only just resumed. This dictionary is updated in place."""
+        """The peers that have stopped responding, or have only just resumed. The dictionary is updated in place."""
         self.bootstrapping: dict[int, float] = {}
         """Maps each bootstrapping peer to the time until which reads avoid it."""
         self.slow: dict[int, int] = {}
@@ -139,6 +139,7 @@ class FailureDetector:
         self._reset_peer_state(peer)
 
     def _reset_peer_state(self, peer: int) -> None:
+        """Stop treating `peer` as suspected, slow or silent."""
         self.suspects.pop(peer, None)
         self.slow.pop(peer, None)
         self._silence.forget(peer)
@@ -160,6 +161,7 @@ class FailureDetector:
                 self._clear_suspicion(peer, state)
 
     def _lower_distance(self, peer: int, state: _PeerHealth, distance_ms: float) -> None:
+        """Record a new shortest round trip to `peer`."""
         if state.distance_ms < inf:
             # The peer's distance has dropped. Its average latency still includes the old distance, so subtract the
             # difference.

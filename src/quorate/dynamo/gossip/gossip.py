@@ -18,7 +18,7 @@ Invariants:
 - Only a member itself writes its state. If it sees a greater state of its own, left from before it lost its disk, it
   moves to a higher generation.
 - States are relayed as the bytes that arrived, so an older release passes on fields that it does not know.
-- A message carries the rank of the ring that its sender holds, so the receiver can fetch a newer ring from the sender.
+- A message carries the rank (`RingRank`) of its sender's ring, so the receiver can fetch a newer ring from the sender.
 - A message carries at most `STATES_BYTES_MAX` of states. The rest follows in later rounds.
 
 A state may be out of date. So a decision that affects correctness may rely only on facts that stay true once they are
@@ -282,7 +282,7 @@ class Gossip:
     """One node's side of the gossip protocol: it holds the members' states, and answers gossip messages."""
 
     def __init__(self, number: int, id: str, generation: int, facts: MemberFacts) -> None:
-        """Create the gossip state of member `number`. Raises `CallerError` if `facts` are too long.
+        """Create the gossip state of this node, member `number`. Raises `CallerError` if `facts` are too long.
 
         The caller gets `generation` from `next_generation`, and must call `set_ring` before the first round.
         """

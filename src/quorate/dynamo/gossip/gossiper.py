@@ -117,6 +117,7 @@ class GossipRounds:
         return ROUND_INTERVAL_MS
 
     def _next_generation(self) -> int:
+        """Choose and store the gossip generation for this start of the node."""
         # A damaged stored generation reads as None. The new generation then comes from the wall clock alone.
         raw = load_if_intact(self._ports.engine, GENERATION_KEY)
         previous = 0 if raw is None else int.from_bytes(raw, "big")

@@ -40,7 +40,7 @@ class SilenceDetector:
         """Update `peers`, and return those that have fallen silent since the last call.
 
         `quiet_ms` says how long each peer has sent nothing while a request was outstanding, and `usual_ms` how long its
-        answers usually take. `others` is the number of other members, excluding those that are `far`.
+        answers usually take. `others` is the number of peers, not counting the distant ones in `far`.
         """
         until_ms = self._avoided_until_ms
         if not quiet_ms and not until_ms:

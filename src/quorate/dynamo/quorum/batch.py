@@ -1,12 +1,12 @@
 """A *batch*: the gets, or the puts, that one iteration of the event loop sends to one peer.
 
-A put joins one batch for each of its other replicas. Batching by peer needs far fewer messages than batching by
+A put joins one batch for each other replica of its key. Batching by peer needs far fewer messages than batching by
 preference list, because there are many more lists than peers.
 
 Batches handle only the usual case, in which the replicas confirm a request in time. In any other case the request is
 *separated*: it continues as its own `GetOperation` or `PutOperation`, from the state that it has reached, and its
 batches pass their replies on to that operation. So hedges, fallbacks, hints and repair stay in those classes.
-The request continues instead of restarting, because on a busy key later puts would overtake a restarted put.
+The request continues instead of restarting, because later puts of a busy key would overtake a restarted put.
 
 Request i of a batch has the id `id + 1 + i`. The peer uses that id if the request needs a reply of its own.
 """
@@ -46,6 +46,7 @@ class BatchedRequest:
         """The id of the operation that continues this request outside its batches, or 0 if there is none."""
 
     def on_confirmed(self, parts: Parts, member: int) -> None:
+        """Count the confirmation of `member` towards the request's quorum."""
         self.lacking -= 1
 
     def awaited(self) -> Sequence[int]:

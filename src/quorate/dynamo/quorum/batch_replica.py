@@ -45,6 +45,7 @@ class BatchReplica:
         }
 
     def _can_serve_ring(self, ring_version: int) -> bool:
+        """True if this node uses the ring `ring_version`, accepts requests, and has no outdated, restored partition."""
         return ring_version == self._view.version and self._view.serves and not self._bootstrap.held_back
 
     def on_reads(self, member: int, message: ReadBatch, age_ms: float) -> None:

@@ -6,9 +6,11 @@ fallback (§4.6), so w=1 needs only that node. A *strict* request fails instead:
 
 Bad arguments, overload and too few reachable nodes are detected before any write, so those failures mean "not done".
 
-Terms: this node has several ids in version vectors, and a record's *marker* shows which of them the next write may use
-(`dynamo.versions.actor`). *Sides* are a partition's old and new replicas during a ring change. A partition is *held
-back* while this node's copy, restored from an old state, may contain deleted values.
+Terms:
+- A record's *marker* shows which of this node's ids in version vectors the next write may use
+  (`dynamo.versions.actor`).
+- *Sides* are a partition's old and new replicas during a ring change.
+- A partition is *held back* while this node's copy, restored from an old state, may contain deleted values.
 """
 
 from __future__ import annotations
@@ -134,6 +136,7 @@ class Coordinator:
         return True
 
     def _count_write(self, put: Put) -> None:
+        """Add the put to the statistics of traffic by partition and key."""
         request = put.request
         self.load.traffic.note_write(put.partition, request.bucket, request.key, put.size_bytes, False)
 
@@ -175,6 +178,7 @@ class Coordinator:
         return Failure("unavailable", f"the request was forwarded to {name}, which cannot serve it: {why}")
 
     def _put_as_fallback(self, put: Put) -> None:
+        """Coordinate a put that no replica has accepted, if this node may act as a fallback."""
         refusal = self._refusal_as_fallback(put)
         if refusal is None:
             self.coordinate_put(put)

@@ -24,8 +24,8 @@ from quorate.dynamo.quorum.messages import ForwardGet, ForwardReply
 from quorate.dynamo.quorum.repeat_policy import GIVE_UP, HANDLE_AS_USUAL, RESTART, RepeatPolicy
 
 FORWARDS_SEEN_MAX: Final = 65_536
-"""How many forwarded writes are remembered to detect duplicates. Fewer than this can arrive within one request's time
-limit."""
+"""How many forwarded writes are remembered to detect duplicates. It exceeds the number that can arrive within one
+request's time limit."""
 
 
 def reachable_replicas(peers: Peers, replicas: list[int], or_suspects: bool) -> list[int]:
@@ -60,7 +60,7 @@ class ForwardOperation:
         self.started_ms = self.sent_ms = parts.ports.clock.monotonic_ms()
         self.target = 0
         self.is_target_reported = False
-        """True once the failure detector has been told that the target is late."""
+        """True once the target's timeout has been reported to the failure detector."""
         self.may_have_arrived = False
         """True if an earlier target may have served the request, although no result came."""
         self.is_only_attempt = True
@@ -100,6 +100,7 @@ class ForwardOperation:
             self._finish(result)
 
     def _on_failure(self, failure: Failure) -> None:
+        """Handle a failure that the target has reported, as the `RepeatPolicy` directs."""
         step = self.policy.step_after(failure)
         if step == HANDLE_AS_USUAL:
             self._on_usual_failure(failure)
@@ -116,6 +117,7 @@ class ForwardOperation:
             self._finish(failure)
 
     def _on_usual_failure(self, failure: Failure) -> None:
+        """Handle a failure for which the `RepeatPolicy` has no special rule."""
         kind = failure.kind
         if kind == "unknown":
             self._finish(failure)
@@ -168,6 +170,7 @@ class ForwardOperation:
         self._on_late_target()
 
     def _on_late_target(self) -> None:
+        """Choose the next step for a target that is late: stop forwarding, try the next replica, or keep waiting."""
         remaining_ms, requests = self._remaining_ms(), self.parts.peers.requests
         is_last_third = remaining_ms < 1.5 * self.attempt_ms
         policy, detector = self.policy, self.parts.peers.detector

@@ -1,6 +1,6 @@
 """Batches of gets with R=2: this node reads its own records, and one other replica confirms their digests.
 
-The gets of one iteration of the event loop ask the same replica where they can, which takes the fewest messages. The
+Where possible, all gets in one iteration of the event loop go to the same replica, which saves messages. The
 next iteration prefers another replica, to spread the load.
 """
 

@@ -81,7 +81,7 @@ class GetOperation:
         self.is_far = False
         """True if the replicas are in another region. They then send whole records, and are not repaired."""
         self.fetching: list[int] = []
-        """The members that were asked for their record after they had sent a digest."""
+        """The members that sent only a digest, and were then asked for the whole record."""
         self.merged = b""
         """The encoded merge of all answers."""
         self.digest = ABSENT_DIGEST
@@ -165,6 +165,7 @@ class GetOperation:
         return self._on_own_record(own, digest, body)
 
     def _on_own_record(self, own: int, digest: int, body: bytes) -> int:
+        """Count the local record as an answer, allowing for writes that it may lack. Returns the get's next step."""
         if not self.parts.bootstrap.may_lack_writes(self.key):
             return self.tally.on_answer(own, digest, body)
         if self.bucket.strict or self._is_held_back():
@@ -231,6 +232,7 @@ class GetOperation:
             self._apply_verdict(self.tally.on_failed(member))
 
     def _apply_verdict(self, verdict: int) -> None:
+        """Take the next step that `GetTally` has returned."""
         if verdict == DONE:
             verdict = self._finish()
         if verdict == FETCH:
@@ -450,6 +452,7 @@ class GetOperation:
     # --- Read repair ---
 
     def _on_late_answer(self, member: int) -> None:
+        """Handle an answer that arrives after the client's reply: repair `member` if its record differs."""
         digest = self.tally.answers.get(member)
         if digest is not None and digest != self.digest and self.merged:
             self._repair([member])

@@ -29,7 +29,8 @@ ASK_ANOTHER: Final = 4
 
 
 class GetTally:
-    """Collects the answers to one get. `unasked` lists the members that can still be asked, nearest first."""
+    """Collects the answers to one get. `needed` is R. `unasked` lists the members that can still be asked, nearest
+    first."""
 
     __slots__ = (
         "answers",
@@ -102,12 +103,13 @@ class GetTally:
         return FAIL
 
     def skip_replica(self, digest: int) -> list[int]:
-        """Reopen a finished get, because the record with `digest` is unreadable. Returns the members that sent it."""
+        """Discard the unreadable record with `digest`, and reopen the get. Returns the members that sent it."""
         self.decided = False
         del self.bodies[digest]
         return [member for member, answered in self.answers.items() if answered == digest]
 
     def on_deadline(self) -> int:
+        """Handle the get's timeout. Returns FAIL, unless the get already has its outcome."""
         if self.decided:
             return WAIT
         self.decided = True

@@ -1,4 +1,4 @@
-"""A client's request together with its place on the ring, as the coordinator passes it from step to step."""
+"""A *job* is a client's request with its key's partition and replicas. The coordinator passes it from step to step."""
 
 from __future__ import annotations
 

@@ -30,7 +30,8 @@ class Conflict(PeerReply, frozen=True, tag=56):
     that they replaced. The coordinator then sends a second write that replaces them (`values.plain.second_round`)."""
     held: Body = b""
     """For a write to a counter or collection: the replica's record before the write. For a put that overwrote a large
-    collection: a reference to its pages, if its counters do not fit in `others` (`values.collections.conflicts`)."""
+    collection whose counters do not fit in `others`: a reference to the collection's pages
+    (`values.collections.conflicts`)."""
 
 
 class Write(PeerRequest, frozen=True, tag=1):

@@ -22,7 +22,7 @@ from quorate.dynamo.requests import PutResult
 
 
 class BatchedPut(BatchedRequest):
-    """A put in a batch, with its new record. It has all that is needed to create its `PutOperation`."""
+    """A put in a batch. It holds the new record, and all else that it needs to continue as a `PutOperation`."""
 
     def __init__(
         self, put: Put, plan: PutPlan, body: bytes, flags: int, previous_digest: int, result: PutResult
@@ -107,8 +107,8 @@ class PutBatches:
         self._timeout_min_ms = int(parts.ports.options.retry_ms)
 
     def takes(self, put: Put, plan: PutPlan, body: bytes) -> bool:
-        """True if `put` should join a batch. Call this only for a put that is complete once w nodes have acknowledged
-        it."""
+        """True if `put` should join a batch. Do not call this for a put that has further steps after its w
+        acknowledgements."""
         placement = put.placement
         if put.bucket.synced or len(body) > BATCHED_RECORD_BYTES_MAX:
             return False

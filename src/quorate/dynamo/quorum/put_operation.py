@@ -117,8 +117,8 @@ class PutOperation:
     def start(self, marker: int, replaced: int) -> None:
         """Store the record locally (as a hint, if this node is a fallback), and then send it to the other nodes.
 
-        `marker` says under which id this node may write the key again (`dynamo.versions.actor`). `replaced` is the
-        digest of the old record.
+        `marker` is the oldest version-vector id that this node may reuse for the key (`dynamo.versions.actor`).
+        `replaced` is the digest of the old record.
         """
         storage, synced = self.parts.storage, self.bucket.synced
         # Send the record before the slow fsync. That is safe: after a power cut this node uses a new id in version
@@ -132,6 +132,7 @@ class PutOperation:
             storage.commits.wait(True, PutOperation.on_committed, self)
 
     def _store_as_hint(self, marker: int, done: CommitCallback) -> bool:
+        """Store this fallback's own copy as a hint. Returns False if that fails."""
         hints, replica = self.parts.storage.hints, self.plan.own_replica
         try:
             hints.keep(replica, self.key, self.body, self.flags, marker, done, self, synced=False)
@@ -321,7 +322,7 @@ class PutOperation:
         if verdict == WAIT and not self.tally.awaited and not self.tally.decided:
             verdict = (
                 self.tally.on_deadline()
-            )  # Fail now: all nodes have answered, but after a ring change they are fewer than w.
+            )  # Fail now: all nodes have answered, but a ring change has left fewer than w of them.
         if verdict == SUCCEED or self.waits:
             self._on_quorum(timed_out is not None)
         elif verdict == FAIL:
@@ -348,6 +349,7 @@ class PutOperation:
         self.reply(result)
 
     def _close(self) -> None:
+        """Unregister the operation, and store a hint for each replica that still needs one."""
         if self.parts.peers.requests.pending.pop(self.id, None) is None:
             return
         self.parts.load.in_flight_bytes -= len(self.body)
@@ -402,5 +404,6 @@ class PutOperation:
 
 
 def _on_written_and_committed(operation: PutOperation, durable: bool) -> None:
+    """Handle the local write in a bucket without fsync, where a write is committed as soon as it is written."""
     operation.on_written(durable)
     operation.on_committed(durable)

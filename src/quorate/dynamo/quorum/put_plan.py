@@ -1,8 +1,8 @@
 """The sloppy quorum: which nodes get a put (SOSP 2007, §4.6).
 
-Each usable replica gets it directly. For each other replica, the next usable node on the ring gets it with a hint. If
-no such fallback is left, the coordinator keeps the hint itself, which does not count towards W. A strict put uses no
-fallbacks.
+Each usable replica gets the put directly. For each unreachable replica, the next usable node on the ring gets it as a
+hint. If no such fallback is left, the coordinator keeps the hint itself, which does not count towards W. A strict put
+uses no fallbacks.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
-"""Decides whether a forwarded request may be sent again, if the replica that received it (the *target*) may already
-have served it (`forward`)."""
+"""Decides whether a forwarded request (`forward`) may be sent again. The risk is that the *target*, the replica that
+received it, has already served it."""
 
 from __future__ import annotations
 
@@ -32,7 +32,8 @@ class RepeatPolicy:
         """The type that a successful result must have."""
         self.is_repeatable = not is_put
         self.measures_load = False
-        """True if slow replies lower this node's concurrency limit. Set if only the target can serve the request."""
+        """True if slow replies lower this node's concurrency limit. That applies if only the target can serve the
+        request."""
         self.may_take_over = False
         """True if this node may coordinate the request itself, even though a target may already be coordinating it."""
         self.target_may_wait = False

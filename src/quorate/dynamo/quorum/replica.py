@@ -27,7 +27,7 @@ _READ_ONLY: Final = int(Status.FENCED)
 
 
 def is_current(parts: Parts, member: int, message: PeerRequest, age_ms: float, reply: Callable[..., Any]) -> bool:
-    """True if a peer's request is to be served now.
+    """True if this node should serve a peer's request now.
 
     It is dropped if its deadline has passed, and refused with `reply(id, status)` if it was sent under an older ring.
     """

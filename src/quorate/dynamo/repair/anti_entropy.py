@@ -1,8 +1,8 @@
 """Schedules the exchanges in which this node compares its data with each peer (SOSP 2007, §4.7).
 
-One exchange runs at a time, because concurrent ones would move the same records twice. The peer whose last exchange is
-the oldest comes next, and one that has just connected comes first: with a random choice it might wait for minutes.
-While replicas agree there is one exchange in each interval. While many records differ, the next follows immediately.
+One exchange runs at a time, because concurrent ones would move the same records twice. Peers take turns, and one that
+has just connected goes first. If peers were chosen at random, it might wait for minutes. While replicas agree there is
+one exchange in each interval. While many records differ, the next follows immediately.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ MANY_RECORDS_MOVED: Final = 32
 
 
 class AntiEntropy:
-    """Begins this node's exchanges, counts their results, and answers those of peers."""
+    """Starts this node's exchanges, counts their results, and responds to the exchanges that peers start."""
 
     def __init__(self, parts: Parts, delivers_to: Callable[[int], bool]) -> None:
         """`delivers_to(peer)` is true while hints are being sent to `peer`. Exchanges with that peer are postponed,

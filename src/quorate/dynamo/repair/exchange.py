@@ -73,7 +73,8 @@ REMOTE_WORKERS: Final = 32
 BOOTSTRAP_WORKERS: Final = 4
 """The number of partitions that a bootstrap copies concurrently, so that the sender reads while the receiver writes."""
 LISTED_KEYS_MIN: Final = 16
-"""Key lists are shortened to fit the peer's replies, but their limit never falls below this many keys."""
+"""An exchange lists fewer keys in each request if the peer's replies are full, but never lowers its limit below
+this."""
 REMOTE_RECHECKS: Final = 4
 """How many times differing roots are rechecked with a peer in another region, because writes arrive there later."""
 EXCHANGE_TIMEOUT_MS: Final = 10_000
@@ -95,6 +96,7 @@ class PartitionProgress:
     whole: bool
     """False if the peer's own copy is still bootstrapping."""
     is_transfer: bool = False
+    """True if this node is bootstrapping the partition, and so fetches it in large blocks."""
     received: int = 0
     """The number of records received from the peer."""
     sent: int = 0
@@ -119,6 +121,7 @@ class ExchangeStats:
     """The number of partitions that were skipped because a tree is being rebuilt on either node."""
     failed: int = 0
     equal_except_unrepairable: list[PartitionProgress] = field(default_factory=list)
+    """The partitions that now differ only in records that are unreadable or too large to send."""
     received: int = 0
     """The number of records received from the peer."""
     sent: int = 0
@@ -266,6 +269,7 @@ class Exchange:
         return [partition for partition in ready if partition in differing and not self._is_left_to_peer(n, partition)]
 
     def _is_left_to_peer(self, n: int, partition: int) -> bool:
+        """True if the peer is bootstrapping the partition, so that it will fetch the records itself."""
         return self._is_periodic and partition in self._incomplete_at_peer and not self._needs_transfer(n, partition)
 
     def _new_partition_progress(self, n: int, partition: int) -> PartitionProgress:
@@ -293,7 +297,7 @@ class Exchange:
             after, used = await self._reconcile_next_range(
                 found, [] if every_leaf else leaves, keys, after, limit, keys_max
             )
-            # The peer's reply was full after `used` of the listed keys. List at most twice that many next time, because
+            # The peer's reply covered only `used` of the listed keys. List at most twice that many next time, because
             # keys beyond the reply's end are read in vain.
             if found.is_transfer or keys:
                 keys_max = min(EXCHANGE_KEYS_MAX, max(LISTED_KEYS_MIN, 2 * used))
@@ -311,6 +315,7 @@ class Exchange:
         return self._storage.trees.tree(found.partition, found.n)
 
     async def _find_differing_leaves(self, found: PartitionProgress) -> list[int]:
+        """Descend the Merkle tree level by level, and return the leaves whose hashes differ from the peer's."""
         above, nodes = 1, [0]
         for width in level_widths(self._leaf_count):
             asked = child_indexes(nodes, above, width)
@@ -488,6 +493,7 @@ class Exchange:
     # --- requests ---
 
     def _check_still_valid(self) -> None:
+        """Raise `_ExchangeGivenUp` or `_PartitionGivenUp` if this node can no longer continue."""
         if self._ports.tasks.stopped:
             raise _ExchangeGivenUp("this node is stopping")
         if self._parts.read_only_mode.reason:

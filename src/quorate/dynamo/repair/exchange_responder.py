@@ -1,7 +1,7 @@
 """Answers the requests of an anti-entropy exchange: compares a peer's Merkle hashes and key lists with this node's.
 
-It keeps no state between messages, so a peer that dies or asks twice leaves nothing behind. No request can make it scan
-more than one partition, or reply with more than `EXCHANGE_BYTES_MAX` and one record.
+It keeps no state between messages, so a peer that dies or asks twice leaves nothing behind. A request makes it scan at
+most one partition. A reply exceeds its limit in bytes (usually `EXCHANGE_BYTES_MAX`) by at most one record.
 """
 
 from __future__ import annotations
@@ -138,6 +138,7 @@ class ExchangeResponder:
             self._ports.transport.send(member, RecentKeysReply(message.id, status, [], []))
 
     def _record_read_status(self, message: KeyList | RecentKeys) -> Status:
+        """Return OK if this node can read its records for `message`, and otherwise the status that refuses it."""
         status = self._exchange_status(message)
         if status == Status.OK and not self._is_replica(message.n, message.partition):
             status = Status.NOT_REPLICA

@@ -168,7 +168,7 @@ class RecentKeysReply(PeerReply, frozen=True, tag=238):
 
 
 class RecentKeys(PeerRequest, frozen=True, tag=237):
-    """Lists up to `depth` of the sender's most recently changed keys in each of `leaves` (`recent_changes`)."""
+    """Lists the sender's most recently changed keys: up to `depth` for each of `leaves` (`recent_changes`)."""
 
     n: Count
     """The scheme of the tree: the group of buckets that it covers."""

@@ -216,7 +216,7 @@ class BucketTable(msgspec.Struct, frozen=True):
     """The settings of all buckets, and the cluster's defaults."""
 
     copies: int = DEFAULT_N_MAX
-    """The N that applies where no operator has set one (see `copies_for`)."""
+    """The N that applies where no operator has set one. It follows the number of hosts (`copies_for`)."""
     defaults: BucketSettings = EMPTY_SETTINGS
     """The settings that apply to every bucket that does not override them."""
     buckets: dict[bytes, BucketSettings] = {}
@@ -265,11 +265,11 @@ class BucketTable(msgspec.Struct, frozen=True):
         return table
 
     def with_quorums_of(self, other: BucketTable, several_regions: bool = False) -> BucketTable:
-        """Return the table to use while a plan runs: this (new) table, with the n, r, w, regions and placement of the
-        old table `other`.
+        """Return the table to use during a ring change: this new table, but with the n, r, w, regions and placement of
+        the old table `other`.
 
-        A bucket also keeps its old `conflicts` if it is `other.converts`, or if it changes to `conflicts=none` and
-        either had an R or W below a majority or spans several regions.
+        The bucket that `other.converts` names also keeps its old `conflicts`. So does a bucket that changes to
+        `conflicts=none`, if it had an R or W below a majority, or if the cluster has several regions.
         """
 
         def settings(name: bytes, mine: BucketSettings, theirs: BucketSettings) -> BucketSettings:
@@ -293,7 +293,8 @@ class BucketTable(msgspec.Struct, frozen=True):
 
 
 def needs_consensus_message(bucket: bytes, feature: str = "conditions need") -> str:
-    """Return the error message for a `feature`, such as "lists need", that an always-writable bucket refuses."""
+    """Return the error message for a feature that needs `conflicts=none`. The message begins with `feature`, such as
+    "lists need"."""
     return (
         f"{feature} a conflicts=none bucket. Run `quorate bucket set {quote_operands(bucket)} conflicts=none`, or "
         "start a new cluster with --as-redis"

@@ -70,8 +70,8 @@ class Layout:
     def reduce_crowding(self, before: Sequence[int] | None, extra_moves: int) -> None:
         """Swap owners to reduce crowding.
 
-        `before` has the owners in the previous ring, if there is one. The swaps then move at most `extra_moves` more
-        tokens away from those owners, because each such move transfers data.
+        `before` has the owners in the previous ring, if there is one. Taking a token from its previous owner transfers
+        data, so the swaps add at most `extra_moves` such moves.
         """
         tries_left = SWAPS_TRIED_MAX
         size = len(self.owners)

@@ -33,8 +33,8 @@ ANCHOR_DISTANCE = 32
 """The distance between *anchors*, the partitions whose order of members is precomputed. A larger distance saves memory,
 but makes each preference list slower to build."""
 FEW_MEMBERS_MAX = 6
-"""In a cluster up to this size, many partitions have the same order of members, and share one cached preference
-list."""
+"""In a cluster with at most this many members, many partitions have the same order of members, and share one cached
+preference list."""
 
 Replicas = tuple[int, ...]
 

@@ -86,6 +86,7 @@ def has_one_replica(scheme: Scheme) -> bool:
 
 
 def is_scheme_unchanged(scheme: Scheme) -> bool:
+    """True if no running ring change alters the scheme's N, regions or pinned partition."""
     return all(before == after for before, after in (replica_counts_of(scheme), regions_kept(scheme), pins_of(scheme)))
 
 
@@ -160,7 +161,8 @@ def sources_awaited(
 
 
 def sources_needed(before: Sequence[int], living: Sequence[int], quorum: Quorum) -> int:
-    """How many `living` replicas to copy from, so that every write acknowledged by the replicas `before` is seen.
+    """Return how many `living` replicas a new one must copy from to get every acknowledged write. `before` lists all
+    the old replicas, including lost ones.
 
     That is N − W + 1, or all of `living` if there are fewer.
     """

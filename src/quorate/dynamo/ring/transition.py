@@ -33,6 +33,7 @@ class Stage(IntEnum):
     READ_OLD = 1
     """Reads use the old replicas. From this stage on, writes go to both the old and the new ones."""
     READ_NEW = 2
+    """Reads use the new replicas. Writes still go to both, for the nodes that still read the old ones."""
 
 
 class Side(msgspec.Struct, frozen=True, omit_defaults=True):

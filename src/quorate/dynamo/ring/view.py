@@ -58,8 +58,8 @@ class Placement:
         self.copies: Replicas = ()
         """For a `conflicts=none` bucket whose consensus runs in another region: this region's non-voting replicas."""
         self.first_sides: tuple[Replicas, ...] = ()
-        """The replicas, before and after any ring change, in the bucket's first region, which grants its leases
-        (`node.available.leases.first_region`). Empty if only one region stores the bucket."""
+        """The replicas in the bucket's first region, which grants its leases (`node.available.leases.first_region`),
+        both before and after any ring change. Empty if only one region stores the bucket."""
         self.spans_regions = False
         """True if the read replicas are in more than one region."""
         self.is_changing_region = False

@@ -83,7 +83,7 @@ class Bootstrap:
         """The partitions restored from an old copy that may contain deleted values. Anti-entropy skips them, so that
         those values do not spread (`node.upkeep.tombstones`)."""
         self.introduce: Callable[[int], None] = lambda peer: None
-        """Asks a peer whether its store is empty, and for whom it holds hints. The answer goes to `on_state`."""
+        """Asks a peer whether its store is empty, and for which members it holds hints. `on_state` gets the answer."""
         self.wake: Callable[[], None] = lambda: None
         """Makes anti-entropy begin its next exchange without waiting for its interval."""
         self._replica_wait_task = ports.tasks.add("power-failure-recovery", self._stop_waiting_for_replicas)
@@ -294,6 +294,7 @@ class Bootstrap:
         return found
 
     def _unreachable_replicas(self) -> list[int]:
+        """The peers that are disconnected or suspected, or whose last exchange with this node failed."""
         return [
             peer for peer in self._view.other_numbers if not self._peers.usable(peer) or peer in self._failing_peers
         ]

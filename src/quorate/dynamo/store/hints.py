@@ -158,9 +158,9 @@ class HintStore:
     def held(self, replicas: Sequence[int], key: bytes, actor_of: int = 0) -> tuple[Record | None, int]:
         """Return the merge of this node's hints of `key` for `replicas`, and the actor that a put may reuse (0: none).
 
-        An actor is this node's id in a version vector (`dynamo.versions.actor`). Only the actor in the hint for the
-        replica `actor_of` is reused. Other hints may lack some of that actor's writes, so a put based on them could
-        repeat a version number.
+        An actor is this node's id in a version vector (`dynamo.versions.actor`). The actor comes only from the hint for
+        the replica `actor_of`. Other hints may lack some of that actor's writes, so a put based on them could repeat a
+        version number.
         """
         if not self.backlog_by_replica:
             return None, 0

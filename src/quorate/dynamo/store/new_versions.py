@@ -62,7 +62,7 @@ class NewVersions:
     def coordinate(
         self, key: bytes, found: PreviousRecord, request: PlainPutRequest, ttl_ms: int, last_write_wins: bool
     ) -> PreparedPut:
-        """Apply `request` to the record that was `found`, without storing anything. `ttl_ms` is the bucket's TTL.
+        """Apply `request` to the key's current record, `found`, and store nothing. `ttl_ms` is the bucket's TTL.
 
         Raises `Overloaded` if no epoch is reserved, and `CallerError` for another key's context or too many siblings.
         """

@@ -171,7 +171,8 @@ class Trees:
         self._schedule_rebuild()
 
     def on_record_damaged(self, key: bytes) -> bool:
-        """Take a damaged record out of the trees by rebuilding its partition. False if the damage was already known."""
+        """Take a damaged record out of the trees by rebuilding its partition. Returns False if the damage was already
+        known."""
         if key in self._damaged_keys:
             return False
         self._remember_damaged(key)
@@ -252,7 +253,8 @@ class Trees:
             self._default.update(key, delta)
 
     def _update_during_walk(self, key: bytes, delta: int) -> None:
-        """Apply a record's change to its tree, unless a running rebuild has yet to reach the key."""
+        """The slow path of `update`, for several schemes, a rebuild or known damage. It skips a key that a running
+        rebuild has yet to reach."""
         if self._damaged_keys and key in self._damaged_keys:
             del self._damaged_keys[key]
         partition = key[0] << 8 | key[1]

@@ -43,6 +43,7 @@ never runs out of epochs."""
 FIRST_EPOCH_RANDOM_BITS: Final = 7
 """The number of random low bits in a new store's first epoch (`first_epoch`)."""
 _FIRST_EPOCH_MS_MAX: Final = EPOCH_GIVEN_MAX >> FIRST_EPOCH_RANDOM_BITS
+"""The latest time at which a new store can be created, in milliseconds since 2020."""
 _UNIX_MS_2020: Final = 1_577_836_800_000
 
 
@@ -77,8 +78,7 @@ def may_reuse_marker(local_actor: Actor, floor_epoch: int, member: int) -> bool:
 
 
 def includes_own_writes(marker: Actor, known: VersionVector, told: VersionVector) -> bool:
-    """True if the local clock `known` covers all of this node's writes that `told`, a peer's or a client's clock,
-    covers.
+    """True unless `told`, a peer's or a client's clock, has a write by this node that the local clock `known` lacks.
 
     Only `marker` and this node's later actors are compared. If the result is False, reusing them could repeat a dot.
     """
@@ -92,7 +92,8 @@ def includes_own_writes(marker: Actor, known: VersionVector, told: VersionVector
 def reusable_actor(marker: Actor, record: Record, seen: VersionVector) -> Actor:
     """Return an actor that a put may reuse, or 0 if there is none.
 
-    It is `marker` or a later actor of the same member, and the writer has `seen` all of its writes in `record`.
+    It is `marker` or a later actor of the same member. The writer's context `seen` must cover all of that actor's
+    writes in `record`.
     """
     obstructed = [s.actor for s in record.siblings if end_of_block(seen.get(s.actor, 0)) < s.counter]
     if record.elements:

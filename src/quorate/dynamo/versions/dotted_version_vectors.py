@@ -52,7 +52,7 @@ def has_seen(seen: VersionVector, sibling: Sibling) -> bool:
 
 
 def update(record: Record | None, seen: VersionVector, write: Sibling) -> Record:
-    """Add `write` to `record`. It replaces the siblings that its writer has `seen`, and the others stay."""
+    """Add `write` to `record`. It replaces the siblings that its writer's context `seen` covers. The others stay."""
     siblings = [write]
     if record is None or seen is record.clock:
         clock = dict(seen)

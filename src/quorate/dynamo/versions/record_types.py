@@ -42,6 +42,7 @@ VersionVector = dict[Actor, Counter]
 Operations = Annotated[tuple[Hash, ...], Meta(max_length=ENDED_MAX + READ_OPERATIONS_MIN)]
 """Operation ids: numbers that clients attach to writes, so that retries can be recognised."""
 Ended = Annotated[tuple[Hash, ...], Meta(max_length=ENDED_CEILING)]
+"""The operation ids of replaced writes, whose retries readers must ignore."""
 
 VALUE: Final = 0
 TOMBSTONE: Final = 1
@@ -151,8 +152,8 @@ class Context(msgspec.Struct, array_like=True, frozen=True, gc=False):
     key_hash: Hash = 0
     """The hash of the key that the context belongs to, or 0 if that is unknown."""
     ended: Ended = ()
-    """The operation ids that the siblings which the client read have ended (`Sibling.ended`). A put with this
-    context inherits them."""
+    """The operation ids in `Sibling.ended` of all siblings that the client read. A put with this context inherits
+    them."""
     marks: Annotated[tuple[ObservedReset, ...], Meta(max_length=CONTEXT_MARKS_MAX)] = ()
     """For a counter: the amount that the client read from each node's share. A put with this context subtracts it."""
     shown: Annotated[tuple[Actor, ...], Meta(max_length=CONTEXT_ENTRIES_MAX)] | None = None

@@ -119,6 +119,7 @@ class S3Archive:
             pool.shutdown(cancel_futures=True)
 
     def require_cluster(self, cluster_id: str) -> None:
+        """Raise `BackupFailed` if another cluster has claimed this prefix."""
         if others := ", ".join({name.partition("/")[0] for name, _ in self.store.sizes("cluster")} - {cluster_id}):
             raise BackupFailed(f"{self} is for backups of another cluster, {others}. Choose another prefix")
 
@@ -178,6 +179,7 @@ class S3PartWriter(Writer[ObjectStore]):
         return {}
 
     def _share_unchanged_file(self, file: StoredFile) -> bool:
+        """Copy nothing: the new part's list of files refers to the object that is already stored."""
         return True
 
     def _store(self, file: StoredFile, content: Iterable[bytes]) -> StoredFile:

@@ -97,7 +97,7 @@ class Part(msgspec.Struct, frozen=True):
     def noted_traces(self) -> Traces:
         """Return the node's list of buckets that have had transactions. Raises `CallerError`.
 
-        The list also covers keys whose records are not flagged as written by a transaction."""
+        A bucket is listed even if its records lack the flag that marks a transaction's writes."""
         if may_lack_traces(self.cluster().level, self.feature_level):
             return UNKNOWN_TRACES
         try:
@@ -193,7 +193,7 @@ class Backup(msgspec.Struct):
 
 
 def _gaps_by_nodes(gaps: dict[str, list[Gap]], partitions: int) -> dict[frozenset[str], set[int]]:
-    """Group the partitions that have unreadable keys by the set of nodes whose parts all lack the same key.
+    """Map each set of nodes to the partitions in which some key is unreadable in all of those nodes' parts.
 
     A gap (an unreadable key range) in only some parts may do no harm, because another part can have the key.
     """

@@ -66,6 +66,7 @@ _KEYS_LISTED_MAX: Final = 20
 
 
 def _resolve_siblings(body: bytes) -> bytes:
+    """Reduce an encoded record to its latest sibling, for a last-write-wins bucket."""
     try:
         record = decode_record(body)
     except msgspec.DecodeError:
@@ -74,6 +75,7 @@ def _resolve_siblings(body: bytes) -> bytes:
 
 
 def _may_have_deduplication(snapshot: Snapshot) -> bool:
+    """True if the part has entries for detecting retried writes, or cannot be read to find out."""
     try:
         return next(iter(snapshot.scan(Space.META, ENTRY_ROW_PREFIX, prefix_end(ENTRY_ROW_PREFIX))), None) is not None
     except StorageError:
@@ -189,6 +191,7 @@ class BackupReader:
         return merge_encoded(bodies, lambda left, right: left) if bodies else None
 
     def _is_register(self, key: bytes) -> bool:
+        """True if the storage key belongs to a `conflicts=none` bucket."""
         return self._newest_bucket_table.properties(bucket_name(bucket_of_storage_key(key))).serialised
 
     def _is_last_write_wins(self, bucket: bytes) -> bool:
@@ -201,6 +204,7 @@ class BackupReader:
             snapshot.close()
 
     def _hinted_replicas(self, node: str) -> Iterator[bytes]:
+        """Yield the key prefix of each replica for which the part of `node` holds hints."""
         snapshot, start = self._snapshots[node], b"\0\0"
         while first := next(readable_pairs(snapshot, Space.HINTS, start, END, partial(self._record_gap, node)), None):
             yield first[0][:2]

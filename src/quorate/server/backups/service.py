@@ -61,6 +61,7 @@ class _PartState:
         self.unfilled = sorted(range(node.view.ring.partitions) if lacks_transactions else node.bootstrap.partitions)
         """The partitions in which this node may lack writes."""
         self.traces = node.storage.registers.traced.traces()
+        """The buckets that have had transactions."""
         self.receives_hints = bool(node.bootstrap.peers_with_hints)
         self.paused = node.backup_pause.is_paused_for_backup
         """True if transactions were paused when the backup began. They must stay paused until the store is copied."""
@@ -103,7 +104,7 @@ class BackupService:
         except StartupError as error:
             log.warning("%s", error)
         else:
-            if last is not None and last.cluster_id == identity.cluster_id:  # Ignore the original cluster's backup.
+            if last is not None and last.cluster_id == identity.cluster_id:  # Ignore one from before `quorate detach`.
                 node.inspection.last_backup_s = last.began_s
 
     def start(

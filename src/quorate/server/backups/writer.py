@@ -257,7 +257,7 @@ class PartWriter(Writer[Path]):
 
 
 def _own_parts(folder: Path, node: str) -> dict[str, Path]:
-    """Return the folder for the part of `node` in each backup, by id and the oldest first. It may not exist."""
+    """Map each backup's id, oldest first, to the path of the part of `node`. Some of these paths may not exist."""
     return {backup_id: folder / backup_id / folder_of(node) for backup_id in BackupFolder(folder).ids()}
 
 

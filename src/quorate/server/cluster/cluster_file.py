@@ -106,7 +106,7 @@ class ClusterFile(msgspec.Struct, frozen=True):
             raise StartupError(f"the cluster file's ring cannot be used: {error}") from None
 
     def decided_ring(self) -> RingValue:
-        """Decode `decided`, without validating the ring in it. Raises `ValueError`."""
+        """Decode the field `decided`, without validating the ring in it. Raises `ValueError`."""
         return _decode_ring_value(bytes.fromhex(self.decided))
 
     def first_metadata(self) -> ClusterMetadata:

@@ -49,7 +49,7 @@ log = logging.getLogger("quorate.server")
 
 
 class Conversion(NamedTuple):
-    """The information that the conversion of a directory needs."""
+    """The node's identity, new cluster file and secret, which `convert` needs."""
 
     identity: Identity
     cluster: ClusterFile
@@ -133,6 +133,7 @@ def correct_secret(configuration: NodeConfiguration, directory: DataDirectory) -
 
 
 def _has_upgrade_key(cluster: ClusterFile) -> bool:
+    """True if the membership key is still the one that the upgrade derived from the cluster secret."""
     return has_derived_key(cluster.founding(), decode_secret(cluster.secret))
 
 

@@ -17,10 +17,10 @@ If a node fails:
     the founder, before another node has the cluster   it resumes its cluster, and the others find it
     the founder's disk, before another node has it     it founds another; the first stored nothing
     the founder's disk, after that                     the other members give it its identity back
-    another node's disk                                the same
+    another node's disk                                the other members give it its identity back
 
-Rejected: electing a founder among the nodes that are present. A subset of the nodes, or a node that lost its disk,
-could then found a second cluster.
+The nodes that are present do not elect a founder. If they did, a subset of the nodes, or a node that lost its disk,
+could found a second cluster.
 """
 
 from __future__ import annotations
@@ -48,6 +48,7 @@ class Founders:
         self._own_candidacy = own
         self._present_candidates: dict[str, _PresentCandidate] = {}
         self._announced_first_s = -inf
+        """When this node last answered the founder, which is the first node on the list."""
 
     def on_asked(self, candidacy: Candidacy, now_s: float) -> None:
         """Record that this node, while still a candidate, has answered another candidate's request."""

@@ -67,7 +67,7 @@ class StartupIdentity(msgspec.Struct, frozen=True):
     cluster: ClusterFile
     """The cluster file that the node starts with and stores, with the configured password and addresses applied."""
     own: Member
-    """This node as a member, with its configured addresses, and the host, zone and weight that the ring has."""
+    """This node as a member. Its addresses come from the configuration, and its host, zone and weight from the ring."""
     listen: dict[str, str]
     """The host:port to listen on for `client`, `http` and `peer`."""
     warnings: list[str]

@@ -201,8 +201,8 @@ def prepare_application(configuration: NodeConfiguration, directory: DataDirecto
 
 
 class JoinWaiter:
-    """Contacts the cluster for a candidate until it becomes a member. Once it has contacted all reachable members, it
-    reports that with `emit(event, **fields)`."""
+    """Sends this node's candidacy to the cluster until the node is a member. Once it has contacted all reachable
+    members, it reports the event "waiting" through `emit(event, **fields)`."""
 
     def __init__(self, application: JoinApplication, emit: Callable[..., Any]) -> None:
         self._application = application
@@ -368,12 +368,14 @@ class JoinWaiter:
                 self._found_cluster(agreed)
 
     def _found_cluster(self, founders: list[Candidacy]) -> None:
+        """Create a new cluster of `founders`, the first of which is this node."""
         members = [as_member(found, number) for number, found in enumerate(founders, 1)]
         cluster = found_cluster(new_id(), members, self._application.settings)
         log.info("creating cluster %s with %s", cluster.cluster_id, ", ".join(member.name for member in members))
         self._become_member(members[0], cluster, newborn=True)
 
     def _log_founders(self) -> None:
+        """Report what prevents the cluster from being founded or joined, as long as no member has answered."""
         if self._has_answer or self._finished:
             return
         if self._wrong_secret_addresses:
@@ -421,6 +423,7 @@ class JoinWaiter:
         self._stop_waiting()
 
     def _announce_join_command(self) -> None:
+        """Log the command with which an operator admits this node, and emit the event "waiting"."""
         self._has_announced = True
         candidacy = self._application.candidacy
         up = [member for member in self._members if member.peer_address not in self._silent_addresses]

@@ -52,13 +52,13 @@ _DUMMY_NODE_ID: Final = "0" * 32
 
 
 def needs_upgrade(directory: DataDirectory) -> bool:
-    """True if `directory` holds a member of a lower level, or one whose migration was interrupted."""
+    """True if `directory` holds a member whose feature level is too low, or whose migration was interrupted."""
     identity = directory.identity()
     return identity is not None and (identity.feature_level < FEATURE_LEVEL_MIN or format_1.holds_format_1(directory))
 
 
 def upgrade_directory(configuration: NodeConfiguration, directory: DataDirectory, ask_peers: bool = True) -> None:
-    """Migrate the locked `directory`, if it has a lower level. Raises `StartupError`."""
+    """Migrate the locked `directory`, if its feature level is too low. Raises `StartupError`."""
     if directory.identity() is None:
         check_newcomer(configuration)
         _upgrade_candidate(directory)
@@ -139,6 +139,7 @@ def _check_peer_levels(configuration: NodeConfiguration, peers: Mapping[str, str
 
 
 def _refuse_unsafe_plan(path: Path) -> None:
+    """Raise `StartupError` if the cluster stopped during a change of regions that this version would misread."""
     stored = stored_cluster_file(path)
     if stored is None or stored.has_format_1 or not stored.decided:
         return

@@ -181,6 +181,7 @@ class StoreHealing:
         return ""
 
     def _check_rebuild_rate(self) -> None:
+        """Forbid further rebuilds if the store has needed too many of them recently."""
         if len(self._rebuild_times_s) >= REBUILDS_MAX and time.time() - self._rebuild_times_s[0] < REBUILDS_PERIOD_S:
             self._rebuild_obstacle = f"it was damaged {REBUILDS_MAX} times within an hour, so the disk needs replacing"
 

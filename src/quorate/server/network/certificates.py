@@ -186,6 +186,7 @@ class ClientTls:
         reloading.reread_callbacks.append(self.reload)
 
     def _warn_of_optional(self) -> None:
+        """Log a warning if `tls_optional` lets clients bypass the check of client certificates."""
         if self.optional and self._configuration.tls_client_ca:
             log.warning(
                 "tls_optional lets clients connect without TLS, and so bypass tls_client_ca. Remove tls_optional when "

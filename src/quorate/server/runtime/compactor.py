@@ -77,6 +77,7 @@ class Compactor:
             self._thread.join(STOP_TIMEOUT_S)
 
     def on_sweep(self, record_bytes: int) -> None:
+        """Record that a scrub of the whole store has finished, and has found `record_bytes` of records."""
         self._latest_scrub = (self._latest_scrub[0] + 1, record_bytes)
 
     def request(self) -> None:
@@ -163,6 +164,7 @@ def _initial_progress(usage: Usage) -> dict[str, Any]:
 
 
 def limit_writes(node: Node, backlog: float) -> None:
+    """Throttle or refuse writes according to RocksDB's write `backlog`, which ranges from 0 to 1."""
     node.load.transfers.share.disk_is_behind = backlog >= SLOW_TRANSFERS_BACKLOG
     node.coordinator.write_holds.slow_down(backlog >= SLOW_DOWN_BACKLOG)
     if backlog >= READ_ONLY_BACKLOG:

@@ -46,6 +46,7 @@ def with_derived_addresses(configuration: NodeConfiguration, is_new: bool) -> No
 
 
 def _with_interface_to_members(configuration: NodeConfiguration) -> NodeConfiguration:
+    """Return `configuration` with the local address that reaches the members as its default listen address."""
     hosts = [address for peer in configuration.join for address in _resolve_host(parse_address(peer, "join")[0])]
     own = next(filter(None, map(_source_address, hosts)), "")
     return configuration if not own or is_loopback(own) else _with_default_listen(configuration, own, PEER_PORT, own)
