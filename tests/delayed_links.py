@@ -64,7 +64,7 @@ class _LinkEnd(asyncio.Protocol):
 
 
 class DelayedLinks:
-    """A context manager that opens delayed links with `to`, and closes all of them on exit."""
+    """A context manager for TCP proxies that add latency. `to()` opens one, and exiting closes them all."""
 
     def __enter__(self) -> Self:
         self._loop = asyncio.new_event_loop()

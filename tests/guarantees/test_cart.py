@@ -50,9 +50,7 @@ def is_refused(reply: object) -> bool:
         ("ZADD b:k 1 {}", "ZREM b:k {}", "ZCARD b:k"),
     ],
 )
-def test_the_side_of_a_partition_without_replicas_can_remove_only_its_own_additions(
-    conflicts, add, remove, count
-) -> None:
+def test_fallbacks_in_a_partition_can_remove_only_their_own_additions(conflicts, add, remove, count) -> None:
     cluster = outcome_cluster(5, conflicts)
     execute(cluster, 1, add.format("milk"))
     one, other = split(cluster, 0)
@@ -68,7 +66,7 @@ def test_the_side_of_a_partition_without_replicas_can_remove_only_its_own_additi
     assert execute(cluster, one, remove.format("milk")) == 1
 
 
-def test_hdel_keeps_increments_of_the_field_that_only_the_other_side_of_a_partition_holds() -> None:
+def test_hdel_keeps_unseen_increments_from_across_a_partition() -> None:
     cluster = outcome_cluster(5, "siblings")
     execute(cluster, 1, "HINCRBY b:k eggs 2")
     side = split(cluster, 0)
@@ -78,7 +76,7 @@ def test_hdel_keeps_increments_of_the_field_that_only_the_other_side_of_a_partit
     assert read_everywhere(cluster, "HGET b:k eggs") == b"2"
 
 
-def test_a_node_cut_off_from_the_replicas_refuses_only_removals_of_fields_that_it_lacks() -> None:
+def test_a_cut_off_node_can_remove_only_the_fields_that_it_holds() -> None:
     cluster = outcome_cluster(5, "siblings")
     execute(cluster, 1, "HSET b:k milk 1")
     side = split(cluster, 0)
@@ -112,9 +110,7 @@ def test_a_node_cut_off_from_the_replicas_refuses_only_removals_of_fields_that_i
         "HSET b:k f v;EXPIRE b:k 600",
     ],
 )
-def test_the_expiry_of_a_value_written_to_fallbacks_does_not_revive_the_older_value_on_the_replicas(
-    conflicts: str, old: str
-) -> None:
+def test_an_overwritten_value_does_not_return_when_a_hinted_write_expires(conflicts: str, old: str) -> None:
     cluster = outcome_cluster(5, conflicts)
     for line in old.split(";"):
         execute(cluster, 1, line)

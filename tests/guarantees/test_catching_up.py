@@ -156,7 +156,7 @@ def test_a_request_that_waited_for_catch_up_sees_the_write_that_was_in_flight(co
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("line", ["GET @", "HDEL @ f", "SCAN 0 MATCH b:*", "KV.QUERY b n", "KV.CHANGES b"])
-def test_a_request_that_times_out_while_replicas_catch_up_does_not_report_them_as_down(line: str) -> None:
+def test_a_timeout_error_does_not_report_lagging_replicas_as_down(line: str) -> None:
     cluster = five_nodes()
     collect_hints_while_away(cluster)
     come_back_slowly(cluster, 4_000)

@@ -40,7 +40,7 @@ def test_a_batched_write_does_not_use_a_fallback_on_its_own_host():
 
 
 @pytest.mark.parametrize(("hosts", "suffices"), [("abca", False), ("abcd", True), ("aaaa", True)])
-def test_a_write_during_a_plan_needs_acknowledgements_from_two_hosts_unless_there_is_only_one(hosts, suffices):
+def test_a_write_during_a_plan_needs_two_hosts_if_the_cluster_has_several(hosts, suffices):
     tally = JointPutTally((2, 2), [(1, 2, 3), (4, 2, 3)], {1: 1, 4: 4}, [2, 3], dict(enumerate(hosts, 1)))
     assert tally.suffice([1, 4]) == suffices
 
@@ -49,9 +49,7 @@ def test_a_write_during_a_plan_needs_acknowledgements_from_two_hosts_unless_ther
     ("size", "level", "missing", "is_covered"),
     [(6, 11, (1, 2), True), (6, 11, (2, 3), False), (6, 10, (1, 2), False), (4, 11, (1, 2), False)],
 )
-def test_a_backup_covers_all_partitions_without_one_of_three_hosts_from_feature_level_11_on(
-    size, level, missing, is_covered
-):
+def test_a_backup_tolerates_one_missing_host_from_feature_level_11_on(size, level, missing, is_covered):
     cluster = small_cluster.SmallCluster(size=size, level=level)
     copies = {number: [] for number in cluster.nodes if number not in missing}
     assert (uncovered_partitions(cluster.nodes[1].view.metadata, copies) == 0) == is_covered

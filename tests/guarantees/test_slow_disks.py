@@ -274,7 +274,7 @@ def test_page_garbage_collection_takes_a_small_share_of_a_slow_disk():
 
 
 @pytest.mark.parametrize("bucket", BUCKETS)
-def test_a_cached_read_overtakes_writes_that_wait_for_the_disk_without_reordering_those_writes(bucket):
+def test_a_cached_read_overtakes_writes_that_wait_for_the_disk(bucket):
     cluster = paged_cluster(bucket)
     empty_caches(cluster, set(), read_ms=100)
     cluster.call(1, "SET b:{k}hot 1; wait 500; PING")

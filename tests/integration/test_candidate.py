@@ -398,9 +398,7 @@ def test_a_member_with_an_empty_disk_recovers_its_identity_without_an_operator(
     run(main())
 
 
-def test_a_joining_node_ignores_a_ring_that_includes_it_if_a_newer_ring_does_not(
-    run: Callable[[Any], None], tmp_path: Path
-) -> None:
+def test_a_joining_node_ignores_its_admission_in_an_outdated_ring(run: Callable[[Any], None], tmp_path: Path) -> None:
     """The node's plan was aborted, and one member has not learned that."""
 
     async def main() -> None:

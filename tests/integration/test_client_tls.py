@@ -318,9 +318,7 @@ def test_a_stopping_node_waits_for_pending_replies_but_not_for_idle_clients(
     assert "did not read their replies" not in node.process.log()
 
 
-def test_a_call_that_times_out_leaves_its_tls_handshake_for_the_next_call_to_finish(
-    node: ConfiguredNode, tmp_path: Path
-) -> None:
+def test_a_tls_handshake_continues_after_its_call_times_out(node: ConfiguredNode, tmp_path: Path) -> None:
     """If each call began its own handshake, the node would work for calls that have timed out, and never complete
     one."""
     authority = Authority(tmp_path / "ca.pem")

@@ -51,9 +51,7 @@ def wait_until_it_serves(client: redis.Redis) -> None:
 
 
 @pytest.mark.parametrize("fault", ["kill", "stop", pytest.param("terminate", marks=pytest.mark.slow)])
-def test_clients_get_no_error_and_each_write_counts_once_when_a_node_other_than_theirs_fails(
-    make_cluster: MakeCluster, fault: str
-) -> None:
+def test_the_failure_of_one_node_does_not_affect_clients_of_the_others(make_cluster: MakeCluster, fault: str) -> None:
     cluster = make_cluster(patient=True)  # Each write needs both survivors, and either may stall.
     retry_until_success(cluster, "bucket", "set", "safe", "conflicts=none")
     clients = [redis.Redis.from_url(f"redis://{cluster.address(number)}", socket_timeout=30) for number in (1, 2)]

@@ -86,7 +86,7 @@ def test_an_older_process_of_a_node_is_notified_that_a_newer_one_exists(run: Cal
     run(main())
 
 
-def test_an_original_node_keeps_running_if_only_one_peer_has_accepted_its_clone(run: Callable[[Any], None]) -> None:
+def test_a_node_keeps_running_if_only_one_peer_accepts_its_clone(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         known = members_on_free_ports(3)
         host, original, other, copy = (

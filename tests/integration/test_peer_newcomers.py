@@ -174,7 +174,7 @@ def test_joining_nodes_are_limited_in_number_and_silent_ones_are_dropped(
 # Members of newer rings.
 
 
-def test_a_new_member_stays_connected_when_its_peer_receives_the_ring_that_includes_it(
+def test_a_new_member_stays_connected_when_its_peer_learns_of_the_join(
     run: Callable[[Any], None],
 ) -> None:
     async def main() -> None:
@@ -368,7 +368,7 @@ def test_nodes_find_each_other_from_a_list_of_new_addresses_without_node_names(r
     run(main())
 
 
-def test_a_node_dials_all_members_only_while_the_ring_has_its_address_wrong(
+def test_a_node_dials_all_members_only_while_its_ring_address_is_wrong(
     run: Callable[[Any], None],
 ) -> None:
     async def main() -> None:
@@ -394,7 +394,7 @@ def test_a_node_dials_all_members_only_while_the_ring_has_its_address_wrong(
     run(main())
 
 
-def test_the_node_that_accepted_a_connection_dials_the_peer_itself_after_losing_that_connection(
+def test_the_accepting_node_dials_back_after_losing_a_connection(
     run: Callable[[Any], None],
 ) -> None:
     async def main() -> None:

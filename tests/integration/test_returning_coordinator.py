@@ -61,9 +61,7 @@ class Clients:
 
 
 @pytest.mark.parametrize("fault", ["terminate", "kill", "stop"])
-def test_no_append_is_lost_and_no_append_or_getset_is_applied_twice_when_a_coordinator_returns(
-    cluster: Cluster, fault: str
-) -> None:
+def test_a_returning_coordinator_neither_loses_nor_repeats_string_edits(cluster: Cluster, fault: str) -> None:
     with connect(cluster, 1) as client:
         client.execute_command("KV.BUCKET", "last", "conflicts=lww")
     clients = Clients(cluster)

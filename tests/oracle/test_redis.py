@@ -1,5 +1,6 @@
-"""100,000 random commands get the same replies from Quorate and from Redis 7. Half change whenever the code does.
+"""100,000 random commands get the same replies from Quorate and from Redis 7.
 
+Half of the commands come from a fixed seed. The rest come from a seed that changes with the source code.
 Half of the commands run on `conflicts=none` buckets, and include conditional commands.
 `make test` runs 4,000 other commands, and `make test-extended` 6,000 more.
 """

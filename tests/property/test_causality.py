@@ -138,9 +138,7 @@ def any_records(draw: st.DrawFn) -> Record:
 
 @algebra_test_settings
 @given(any_records(), any_records(), any_records())
-def test_a_merged_record_knows_and_overwrites_every_write_that_either_input_did(
-    a: Record, b: Record, c: Record
-) -> None:
+def test_a_merge_keeps_the_causal_history_of_both_records(a: Record, b: Record, c: Record) -> None:
     def known(record: Record) -> set[Dot]:
         return {(actor, number) for actor, last in record.clock.items() for number in range(1, last + 1)}
 

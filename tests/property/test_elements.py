@@ -293,7 +293,7 @@ def test_a_single_replica_keeps_the_same_values_and_ttls_as_a_dictionary(seed: i
             check(replica.record)
 
 
-def test_a_counter_that_keeps_expiring_while_another_replica_resets_it_keeps_a_small_record() -> None:
+def test_repeated_expiries_and_resets_keep_a_counter_record_small() -> None:
     here, there = Replica(1, WriteRules()), Replica(2, WriteRules())
     for now_ms in range(1_000, 30_000, 50):
         here.write(now_ms, Change(ADD, COUNTER, 1), Change(ASSIGN, EXPIRY, now_ms + 5))
@@ -347,7 +347,7 @@ def test_expired_elements_are_retained_until_any_ttl_extension_must_have_arrived
         under_way.append((now_ms, number, there.record))
 
 
-def test_a_key_that_keeps_expiring_in_a_partition_stays_small_and_honours_a_persist_on_the_other_side() -> None:
+def test_repeated_expiries_in_a_partition_keep_a_record_small_and_its_persisted_data_intact() -> None:
     here, there = Replica(1, WriteRules()), Replica(2, WriteRules())
     here.write(1_000, Change(ADD, FIELDS[0], 1), Change(ASSIGN, EXPIRY, 1_010))
     there.record, here.rules.apart_since_ms = here.record, 1_001
@@ -402,7 +402,7 @@ def test_a_write_whose_reset_markers_do_not_fit_is_refused(change: Change, apart
     assert there.write(1_001, change), "an actor needs no marks for its own sums"
 
 
-def test_counters_too_many_to_reset_at_once_can_be_removed_in_batches_without_losing_later_increments() -> None:
+def test_a_large_collection_of_counters_can_be_reset_in_batches() -> None:
     there, here, fields = with_too_many_counters()
     half = len(fields) // 2
     here.write(1_001, *[Change(REMOVE, field) for field in fields[:half]])
@@ -461,7 +461,7 @@ def test_a_counter_reset_stays_exact_however_late_the_other_side_of_a_partition_
     assert counter_totals(got(sync(here.record, away.record), 1, 10 * RESETS_KEPT_MS))[FIELDS[0]] == 2
 
 
-def test_increments_in_the_second_releases_format_expire_only_with_their_string() -> None:
+def test_old_format_increments_expire_only_with_their_string() -> None:
     time = 1_000 << 16
     elements = tuple(
         Element(name, 1, 257, time + 1, value) for name, value in ((b"", None), (EXPIRY, -2_000), (COUNTER, -70))

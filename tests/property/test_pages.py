@@ -234,9 +234,7 @@ def test_paged_collections_write_and_merge_like_inline_collections(history: list
 
 @examples(10)
 @given(st.lists(st.tuples(replicas, writes), min_size=2, max_size=8), st.integers(1, 8))
-def test_filtering_a_paged_collection_incrementally_gives_the_same_tree_as_filtering_it_from_scratch(
-    history: list[tuple], time_ms: int
-):
+def test_incremental_and_full_filtering_give_the_same_page_tree(history: list[tuple], time_ms: int):
     time = time_ms << LOGICAL_BITS
     for selection in (Selection(time), Selection(before=time), Selection(sums_beside=make_actor(1, 1))):
         pages, record, source = PageSet(), Record({}, []), None

@@ -115,7 +115,7 @@ class Copies:
 @examples(30)
 @given(st.lists(rounds, min_size=1, max_size=5), st.sampled_from([SORTED_SET, HASH]))
 @pytest.mark.extended
-def test_reset_markers_give_the_same_counts_in_trees_as_in_the_record(history: list[tuple], kind: bytes):
+def test_counter_resets_give_the_same_counts_with_and_without_reset_trees(history: list[tuple], kind: bytes):
     copies = Copies()
     for step in SHARED_COUNTER_STEPS:
         copies.run_step(kind, *step)
@@ -154,7 +154,7 @@ def test_reset_trees_are_kept_while_a_replica_is_away_and_a_merge_does_not_resto
     assert synced(pages, deleted, dropped) is dropped
 
 
-def test_a_counter_reset_survives_a_merge_with_a_copy_that_lacks_its_reset_tree():
+def test_a_counter_reset_survives_merging_with_a_copy_that_has_no_reset_tree():
     pages = PageSet()
     before = increment_fields(pages, Record({}, []), 1)
     deleted = apply_changes(pages, before, DELETE, 2, 2, WriteRules())

@@ -113,7 +113,7 @@ def test_no_replaced_version_is_newer_than_the_latest_sibling_of_its_record(reco
                     assert sibling.time <= latest
 
 
-def test_a_value_counts_as_dead_no_earlier_than_its_write_even_if_its_expiry_time_is_earlier() -> None:
+def test_a_value_never_counts_as_dead_before_it_was_written() -> None:
     assert dead_since_ms(Sibling(1, 1, 100 << 16, b"v", expiry_ms=7)) == 100
     assert dead_since_ms(Sibling(1, 1, 100 << 16, b"v", expiry_ms=700)) == 700
     assert dead_since_ms(Sibling(1, 1, 100 << 16, b"v")) == NEVER_MS

@@ -170,7 +170,7 @@ def test_each_scripted_scenario_fails_only_with_its_planted_bug(bug):
         run_script(SCRIPTS_BY_BUG[bug], bug)
 
 
-def test_a_group_keeps_committing_after_applying_entries_never_reported_as_durable():
+def test_a_group_keeps_committing_after_leaders_apply_entries_unannounced():
     """Nodes 0 and 1 each learn as leaders that an entry is durable, and apply it without telling anyone."""
     scene = ScriptedRun(Node)
     scene.write()
@@ -195,7 +195,7 @@ def test_a_group_keeps_committing_after_applying_entries_never_reported_as_durab
     scene.settle()
 
 
-def test_a_majority_serves_again_after_a_power_failure_and_never_revives_the_write_that_it_lost():
+def test_a_majority_recovers_from_a_power_failure_without_reviving_a_lost_write():
     scene = ScriptedRun(Node)
     scene.write()
     for node in scene.nodes:

@@ -275,13 +275,13 @@ def test_the_model_requires_an_increment_of_one_sibling_to_keep_the_other_siblin
     assert not is_history_allowed("siblings", [*before, "3 7-8: KV.GET → [('6', 'application/json', 0)]"])
 
 
-def test_the_model_forbids_a_getdel_that_finds_nothing_to_remove_a_value() -> None:
+def test_the_model_requires_a_getdel_with_a_null_reply_to_remove_nothing() -> None:
     before = ["1 1-1: SET a PX 100 → 'OK'", "2 50-51 eu: PERSIST → 1", "2 150-151 us: GETDEL → None"]
     assert is_history_allowed("siblings", [*before, "3 200-201: GET → 'a'"])
     assert not is_history_allowed("siblings", [*before, "3 200-201: GET → None"])
 
 
-def test_the_model_lets_a_rename_restart_the_bucket_ttl_but_not_a_ttl_set_on_the_key() -> None:
+def test_the_model_lets_a_rename_restart_only_a_bucket_ttl() -> None:
     collided = ["1 1-1 eu: INCRBY 5 → 5", "1 2-2 us: SADD a → 1"]
     renamed = "3 50-50: RENAME twin → 'OK'"
     counter = "3 60-60: KV.GET → [('5', 'application/json', {})]"
@@ -304,7 +304,7 @@ def test_the_model_lets_fallbacks_remove_only_the_members_that_they_hold() -> No
     assert not is_history_allowed("siblings", [old, "2 5-6: HDEL a → 1", "3 7-8: HGET a → '1'"], overlaps=False)
 
 
-def test_the_model_lets_a_read_show_both_the_old_and_the_new_value_only_until_the_put_is_answered() -> None:
+def test_the_model_lets_a_read_show_old_and_new_values_only_during_a_put() -> None:
     both = "KV.GET → [('a', '', 0), ('b', '', 0)]"
     puts = ["1 1-2: SET a → 'OK'", "1 3-8: SET b → 'OK'"]
     assert is_history_allowed("siblings", [*puts, f"1 4-5: {both}"])
@@ -336,9 +336,7 @@ def test_the_model_forbids_a_value_to_survive_a_write_whose_context_covers_it(
 @pytest.mark.parametrize(
     "write", ["DEL → 1", "PEXPIREAT 1 → 1", "PEXPIRE 900 → 1", "GETEX PX 900 → 'a'", "APPEND b → 2"]
 )
-def test_the_model_lets_a_put_undo_a_delete_or_ttl_change_of_its_value_only_while_the_put_is_in_flight(
-    conflicts: str, put: str, write: str
-) -> None:
+def test_the_model_lets_only_a_put_in_flight_undo_a_delete_or_ttl_change(conflicts: str, put: str, write: str) -> None:
     def undone(put_ended: int) -> list[str]:
         raced = [f"2 3-{put_ended}: {put}", f"2 5-8: {write}"]
         return ["1 1-2: twin SET a → 'OK'", *raced, "3 20-21: KV.GET → [('a', '', 0)]"]
@@ -357,9 +355,7 @@ def test_the_model_forbids_a_copied_collection_to_return_after_a_delete(copy: st
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("write", ["GETDEL → '100'", "GETSET 7 → '100'", "RENAME twin → 'OK'"])
-def test_the_model_forbids_a_value_to_reappear_if_getdel_getset_or_rename_took_it_during_its_put(
-    conflicts: str, write: str
-) -> None:
+def test_the_model_forbids_a_racing_put_to_bring_back_a_popped_value(conflicts: str, write: str) -> None:
     raced = ["1 1-8: SET 100 → 'OK'", f"1 6-7: {write}"]
     assert is_history_allowed(conflicts, raced)
     assert not is_history_allowed(conflicts, [*raced, "2 20-21: GET → '100'"])
@@ -407,7 +403,7 @@ def test_the_model_allows_a_partly_applied_delete_only_until_it_is_answered(dele
         ("HSET a 5 → 1", "HSET a 2 → 1", "[({{'a': '{}'}}, 'hash', {})]"),
     ],
 )
-def test_the_model_lets_a_recreated_key_show_its_old_ttl_only_until_the_recreating_write_is_answered(
+def test_the_model_allows_an_old_ttl_only_while_a_key_is_being_recreated(
     conflicts: str, delete: str, old: str, new: str, rows: str
 ) -> None:
     def shows(end: int, read: str = "14-15", value: int = 2) -> bool:

@@ -15,7 +15,7 @@ from quorate_testing.sim.observers.rings import Rings
 from tests.property.transition_model import member
 
 
-def test_the_checks_expect_a_redirected_hint_on_the_replicas_that_its_sending_region_writes_to() -> None:
+def test_a_hints_expected_targets_depend_on_the_senders_region() -> None:
     """Lowering n to 1 lets the two nodes in eu store the bucket. During the plan, they write to both regions."""
     members = [replace(member(number), region="eu" if number < 3 else "us") for number in range(1, 6)]
     steady = ClusterMetadata(staged(create_ring("c" * 32, members, 16)), BucketTable()).at_level(FEATURE_LEVEL_MAX)

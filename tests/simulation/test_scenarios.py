@@ -125,7 +125,7 @@ def test_a_wiped_node_refuses_writes_until_it_has_learned_the_bucket_properties(
     assert isinstance(answers[0], PutResult)
 
 
-def test_a_fallback_stores_complete_hints_even_if_the_put_times_out_before_its_sync_ends() -> None:
+def test_a_fallback_stores_complete_hints_even_if_the_put_times_out() -> None:
     """Regression: when a put ended before its sync did, the record that was sent afterwards and its hints
     were empty."""
     story = ScriptedSimulation(nodes=5, durability="fsync")
@@ -160,7 +160,7 @@ def test_a_restarted_fallback_delivers_its_hints_without_any_client_traffic() ->
     assert story.cluster.stored(home, story.cluster.locate(BUCKET, key)) is not None
 
 
-def test_a_node_cut_off_from_all_replicas_accepts_two_puts_and_the_second_replaces_the_first() -> None:
+def test_successive_puts_at_an_isolated_node_replace_each_other() -> None:
     """W=1 needs any one node. A second put there builds on the first, with one actor and no repeated dot."""
     story = ScriptedSimulation(nodes=5, durability="os")
     key = story.key_without_replica(4)
@@ -294,7 +294,7 @@ def test_bucket_properties_survive_a_power_loss_in_either_durability_mode() -> N
         assert kept == 5
 
 
-def test_a_node_may_leave_with_a_delivered_hint_that_its_failed_disk_cannot_remove() -> None:
+def test_a_failed_disk_does_not_stop_a_node_with_delivered_hints_from_leaving() -> None:
     story = ScriptedSimulation(nodes=4, regions=1, durability="os")
     cluster, key = story.cluster, story.key_without_replica(4)
     home, leaver = story.replicas(key)[0], cluster.machines[4]

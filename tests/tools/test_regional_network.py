@@ -17,7 +17,7 @@ PORTS = (0, 1, 2)
 BROADCAST = b"\xff" * 6
 
 
-def test_parsed_latencies_name_each_pair_in_the_order_in_which_its_regions_first_appear() -> None:
+def test_parsed_region_pairs_follow_the_order_of_first_mention() -> None:
     delays = parse_delays("eu-us=40, eu-ap=150,ap-us=149.5")
     assert delays == {("eu", "us"): 40, ("eu", "ap"): 150, ("us", "ap"): 149.5}
     assert region_names(delays) == ["eu", "us", "ap"]

@@ -294,7 +294,7 @@ class TestMetadata:
             log.record_reply(number, DONE, 9)
 
 
-def test_the_metadata_check_lets_a_retried_command_take_effect_even_if_its_retry_was_refused() -> None:
+def test_the_metadata_check_allows_for_a_command_whose_retry_was_refused() -> None:
     """The retry is refused, because the first attempt has already started the plan."""
     log = OperatorLog()
     first = log.record_request(PLAN_REGISTER, "plan", 10, by="n1")

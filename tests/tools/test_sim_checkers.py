@@ -30,7 +30,7 @@ SECOND_RECORD = record({A: 2}, sibling(A, 2, b"two"))
 
 
 class TestNoLoss:
-    def test_a_put_that_its_client_overwrote_before_it_reached_a_disk_is_not_lost(self) -> None:
+    def test_a_put_overwritten_before_it_reached_a_disk_is_not_lost(self) -> None:
         unseen = write(b"one", acked={A: 1}, context=None)
         second = write(b"two", number=1, acked={A: 2}, context={A: 1}, follows=unseen)
         third = write(b"three", number=2, acked={A: 3}, context={A: 2}, follows=second)
@@ -76,14 +76,14 @@ class TestNoLoss:
             Check.LOST_WRITE
         ]
 
-    def test_a_value_is_lost_if_the_write_that_replaced_it_is_missing_from_the_final_record(self) -> None:
+    def test_a_value_is_lost_if_its_replacement_is_missing_too(self) -> None:
         writes = [write(b"one", acked={A: 1}), write(b"two", number=1, unknown=True, context={A: 1})]
         final = record({A: 1})
         assert failed_checks(check_no_loss(writes, final, observer_of(FIRST_RECORD, SECOND_RECORD), False)) == [
             Check.LOST_WRITE
         ]
 
-    def test_a_put_without_a_context_excuses_the_loss_of_only_the_values_that_its_coordinator_held(self) -> None:
+    def test_a_put_without_a_context_may_replace_only_what_its_coordinator_held(self) -> None:
         writes = [write(b"one", acked={A: 1}), write(b"two", number=1, acked={A: 2}, context=None)]
         assert check_no_loss(writes, SECOND_RECORD, observer_of(FIRST_RECORD, SECOND_RECORD), False) == []
         blind = observer_of(record({A: 1, B: 1}, sibling(A, 1, b"one"), sibling(B, 1, b"two")))
@@ -280,7 +280,7 @@ class TestObserver:
         assert observer.dots_of(write(b"one", operation=4)) == [(A, 1), (B, 2)]
         assert observer.acked_dots(write(b"one", operation=4), {B: 2}) == [(B, 2)]
 
-    def test_the_observer_learns_what_a_coordinator_had_seen_only_from_the_disk_of_that_coordinator(self) -> None:
+    def test_the_observer_takes_a_coordinators_view_from_its_own_disk(self) -> None:
         assert observer_of(FIRST_RECORD, SECOND_RECORD).seen_clock(KEY, (A, 2)) == {A: 1}
         assert observer_of(FIRST_RECORD, SECOND_RECORD, member=2).seen_clock(KEY, (A, 2)) == {}
 
@@ -346,7 +346,7 @@ def test_an_unsynced_write_is_not_a_durable_copy() -> None:
     assert lab.copies.count(KEY, (A, 1), strict=False) == 1
 
 
-def test_a_hint_lets_the_simulator_wipe_a_disk_only_if_the_hint_is_for_another_node() -> None:
+def test_a_hint_for_a_wiped_node_does_not_count_as_a_surviving_copy() -> None:
     lab = Disks(synced=False)
     lab.store(2, FIRST_RECORD)
     assert not lab.may_lose(2)

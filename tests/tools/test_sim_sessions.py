@@ -106,7 +106,7 @@ class TestReadYourWrites:
     def test_a_read_that_misses_a_write_of_its_own_session_is_reported(self) -> None:
         assert failed_checks(self.judge({B: 4})) == [Check.READ_YOUR_WRITES]
 
-    def test_the_checker_accepts_a_read_whose_clock_covers_a_write_that_it_does_not_return(self) -> None:
+    def test_a_read_may_omit_a_write_that_its_clock_covers(self) -> None:
         assert failed_checks(self.judge({A: 7})) == []
 
     @pytest.mark.parametrize("case", CASES_WITHOUT_A_QUORUM)
@@ -131,7 +131,7 @@ class TestReadYourWrites:
         assert failed_checks(self.judge({}, losses_us=[loss_us])) == []
         assert failed_checks(self.judge({}, key_losses_us={KEY: [loss_us]})) == []
 
-    def test_a_data_loss_that_cannot_have_affected_a_write_does_not_excuse_missing_it(self) -> None:
+    def test_an_unrelated_data_loss_does_not_excuse_a_missed_write(self) -> None:
         assert failed_checks(self.judge({}, losses_us=[9])) == [Check.READ_YOUR_WRITES]
         assert failed_checks(self.judge({}, losses_us=[36])) == [Check.READ_YOUR_WRITES]
         assert failed_checks(self.judge({}, key_losses_us={b"other": [20]})) == [Check.READ_YOUR_WRITES]
@@ -149,7 +149,7 @@ class TestReadYourWrites:
             "another event"
         )
 
-    def test_a_loss_of_all_keys_excuses_a_missed_write_regardless_of_earlier_single_key_losses(self) -> None:
+    def test_a_loss_of_all_keys_excuses_a_missed_write_even_after_smaller_losses(self) -> None:
         assert failed_checks(self.judge({}, losses_us=[20], key_losses_us={KEY: [3]})) == []
 
 
@@ -162,19 +162,19 @@ class TestMonotonicReads:
         reads = [read(20, first), read(40, later, r=r)]
         return failed_checks(run_checks([write], reads, FIRST_RECORD, **options))  # type: ignore[arg-type]
 
-    def test_a_read_of_all_replicas_must_include_everything_that_its_session_has_read(self) -> None:
+    def test_a_read_of_all_replicas_must_include_the_sessions_earlier_reads(self) -> None:
         assert self.judge({A: 1}, {A: 1, B: 3}) == []
         assert self.judge({A: 1}, {B: 3}) == [Check.MONOTONIC_READS]
 
     def test_a_read_with_r_below_n_may_miss_a_write_that_is_on_only_one_replica(self) -> None:
         assert self.judge({A: 1}, {}, r=2) == []
 
-    def test_a_second_read_must_keep_an_acknowledged_write_if_their_quorums_overlap(self) -> None:
+    def test_a_repeated_quorum_read_must_still_see_an_acknowledged_write(self) -> None:
         assert self.judge({A: 1}, {}, r=2, acked=True) == [Check.MONOTONIC_READS]
         assert self.judge({A: 1}, {}, r=1, acked=True) == []
         assert self.judge({B: 1}, {}, r=2, acked=True) == [], "the first read did not know it"
 
-    def test_a_read_must_keep_an_acknowledged_write_that_the_clock_of_an_earlier_read_covered(self) -> None:
+    def test_a_write_counts_as_seen_once_a_reads_clock_covers_it(self) -> None:
         assert self.judge({A: 9}, {}, r=2, acked=True) == [Check.MONOTONIC_READS]
 
     @pytest.mark.parametrize("loss_us", [20, 22, 30, 42])
@@ -188,7 +188,7 @@ class TestMonotonicReads:
         assert self.judge({A: 1}, {}, r=2, acked=True, losses_us=[9]) == [Check.MONOTONIC_READS]
         assert self.judge({A: 1}, {}, r=2, acked=True, losses_us=[12]) == []
 
-    def test_a_read_that_misses_an_old_acknowledged_write_fails_even_if_a_newer_write_is_in_flight(self) -> None:
+    def test_a_write_in_flight_does_not_excuse_missing_an_older_write(self) -> None:
         second = record({A: 2}, sibling(A, 2, b"two"))
         writes = [put(b"one", 10, {A: 1}, session=2), put(b"two", 38, {A: 2}, session=2)]
         assert failed_checks(run_checks(writes, [read(20, {A: 2}), read(40, {})], FIRST_RECORD, second)) == [
@@ -225,9 +225,7 @@ class TestCausality:
         return [put(b"one", 10, {A: 1}, w=1), put(b"two", 20, None, context={A: 1}, source=source)]
 
     @pytest.mark.parametrize(("source", "guarantee"), CASES)
-    def test_a_read_that_shows_a_write_but_not_the_writes_in_its_context_is_reported(
-        self, source: Source, guarantee: str
-    ) -> None:
+    def test_a_read_that_lacks_the_dependencies_of_a_write_is_reported(self, source: Source, guarantee: str) -> None:
         good = run_checks(self.writes(source), [read(40, {A: 1, B: 1}, (B, 1, b"two"))], FIRST_RECORD, SECOND_RECORD)
         assert failed_checks(good) == []
         assert good.pairs[guarantee] == 1
@@ -275,7 +273,7 @@ class TestCausality:
             Check.MONOTONIC_WRITES
         ]
 
-    def test_a_read_of_a_write_must_also_include_the_dependencies_of_earlier_writes_by_the_same_actor(self) -> None:
+    def test_a_write_inherits_the_dependencies_of_its_actors_earlier_writes(self) -> None:
         stored = (FIRST_RECORD, SECOND_RECORD, record({A: 1, B: 2}, sibling(B, 2, b"three")))
         writes = [*self.writes("put"), put(b"three", 30)]
         assert failed_checks(run_checks(writes, [read(40, {B: 2}, (B, 2, b"three"))], *stored)) == [
@@ -288,7 +286,7 @@ class TestCausality:
             run_checks(self.writes("put"), [read(40, {B: 1})], FIRST_RECORD, SECOND_RECORD, losses_us=[30])
         ) == [Check.MONOTONIC_WRITES]
 
-    def test_a_read_that_lacks_a_write_need_not_include_its_dependencies(self) -> None:
+    def test_dependencies_are_checked_only_for_writes_that_a_read_includes(self) -> None:
         findings = run_checks(
             self.writes("put"), [read(40, {A: 1}, (A, 1, b"one")), read(50, {})], FIRST_RECORD, SECOND_RECORD
         )

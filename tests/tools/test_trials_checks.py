@@ -57,7 +57,7 @@ RETRY_OBSERVER = observer_of(Record({A: 1, B: 1}, [ONE_AT_A, ONE_AT_B]))
         ({A: 1}, 6, [Sibling(*NEVER_STORED, 6 << 16, b"one")]),
     ],
 )
-def test_the_timestamp_and_clock_of_a_reply_identify_which_attempt_of_a_retried_write_it_shows(
+def test_a_reply_identifies_which_attempt_of_a_retried_write_it_shows(
     clock: dict[int, int], time_ms: int, expected: list[Sibling]
 ) -> None:
     row = (b"one", time_ms)

@@ -88,9 +88,7 @@ def test_the_next_incarnation_records_whether_the_last_batch_was_stored(
     assert read_incarnation(tmp_path, NAME, 2).verdict == (1, stored)
 
 
-def test_a_new_process_checks_the_last_batch_of_the_last_process_that_wrote(
-    tmp_path: Path, engine: FragileEngine
-) -> None:
+def test_checking_the_last_batch_skips_processes_that_wrote_nothing(tmp_path: Path, engine: FragileEngine) -> None:
     RecordingEngine(engine, tmp_path, NAME).write([put(b"a")])
     RecordingEngine(engine, tmp_path, NAME)
     RecordingEngine(engine, tmp_path, NAME)

@@ -401,7 +401,7 @@ def test_removed_members_hand_over_what_they_had_acknowledged() -> None:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("stage", [Stage.CONNECT, Stage.READ_OLD])
-def test_removed_members_that_return_during_a_later_join_exit_once_that_join_ends(stage: Stage) -> None:
+def test_a_removed_member_that_returns_during_a_join_eventually_exits(stage: Stage) -> None:
     """Otherwise they would wait for that plan forever, and block the removal of tombstones."""
     cluster = MembershipCluster(5, anti_entropy=True)
     cluster.stock()

@@ -180,7 +180,7 @@ def test_adding_a_fourth_host_does_not_raise_the_replica_count() -> None:
 
 
 @pytest.mark.extended
-def test_an_explicit_replica_count_stays_as_hosts_join_until_it_is_reset_to_default() -> None:
+def test_an_explicit_replica_count_does_not_change_when_hosts_join() -> None:
     cluster = MembershipCluster(1, anti_entropy=True)
     set_bucket(cluster, b"cache", n="1")
     add_members(cluster, 2)
@@ -339,7 +339,7 @@ def test_new_members_learn_when_the_founders_last_collected_tombstones() -> None
 @pytest.mark.extended
 @pytest.mark.parametrize("machine_restarts", [False, True])
 @pytest.mark.parametrize("founders", [(1,), (1, 2)])
-def test_later_members_keep_their_data_when_a_restored_founder_removes_tombstones(
+def test_tombstone_collection_by_a_restored_founder_loses_no_data_on_other_members(
     founders: tuple[int, ...], machine_restarts: bool
 ) -> None:
     cluster = restore_founders(founders, machine_restarts)

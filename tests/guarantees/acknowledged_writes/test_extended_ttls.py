@@ -59,9 +59,7 @@ def test_a_value_with_an_extended_ttl_survives_expiry_and_rewrites_in_another_re
 
 @each_always_writable_kind
 @pytest.mark.parametrize("change", ["PERSIST @", "TTL @"])
-def test_a_string_persisted_on_one_side_survives_if_the_other_side_recreates_and_empties_the_key(
-    conflicts: str, change: str
-) -> None:
+def test_persist_keeps_a_string_although_the_key_is_reused_across_a_partition(conflicts: str, change: str) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     writes = ["INCR @; GETDEL @", "INCR @; RENAME @ @x", "SADD @ a; SPOP @", "INCR @; GETDEL @; INCR @; GETDEL @"]
     write_on_both_sides(cluster, [("SET @ 50 EX 2", change, lines) for lines in writes], wait_ms=2_500)
@@ -175,7 +173,7 @@ def test_records_of_expiring_keys_do_not_grow_while_a_node_fails_repeatedly() ->
 
 @pytest.mark.extended
 @pytest.mark.parametrize("members", ["a", MEMBERS.replace(" ", "x ")], ids=["small", "large"])
-def test_set_members_persisted_on_one_side_stay_if_the_other_side_recreates_and_renames_the_key(members: str) -> None:
+def test_persist_keeps_set_members_although_the_key_is_renamed_across_a_partition(members: str) -> None:
     cluster = tagged_cluster()
     write_on_both_sides(
         cluster, [(f"SADD @ z {MEMBERS}; EXPIRE @ 2", "PERSIST @", f"SADD @ z {members}; RENAME @ @x")], 2_500
@@ -378,7 +376,7 @@ def test_a_refused_command_does_not_fail_the_others_in_its_batch():
 
 
 @pytest.mark.parametrize("write", WRITE_COMMANDS)
-def test_a_value_survives_if_a_returning_replica_removes_its_ttl_while_cut_off_from_the_others(write):
+def test_persist_at_a_cut_off_replica_keeps_the_value(write):
     cluster = tagged_cluster()
     cluster.kill(cluster.first)
     cluster.call(cluster.second, on_numbered_key(0, "wait 1000; SET @ a EX 5"))

@@ -216,7 +216,7 @@ def test_a_fallback_that_becomes_a_replica_keeps_the_writes_in_its_hints() -> No
         assert cluster.values(replica, key, r=1) == [b"only here"]
 
 
-def test_only_hints_that_an_absent_replica_needs_are_kept_after_a_member_leaves() -> None:
+def test_unneeded_hints_are_dropped_after_a_member_leaves() -> None:
     cluster, gone, keys = write_while_last_member_is_down(5)
     restart_with_ring(cluster, ring_without(cluster, gone), gone)
     away = 1

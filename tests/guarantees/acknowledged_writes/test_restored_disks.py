@@ -142,7 +142,7 @@ def test_a_replicated_record_carries_no_epoch_marker() -> None:
     assert member_of(second.disk.marker) == second.member
 
 
-def test_a_node_starts_no_new_epoch_for_a_record_that_has_its_own_epoch_marker() -> None:
+def test_a_node_reuses_its_epoch_when_it_rewrites_a_record() -> None:
     replicas = PureReplicas(2)
     first, second = replicas.stores
     replicas.put(first)
@@ -383,7 +383,7 @@ def test_peers_that_have_restarted_still_detect_another_nodes_restored_disk() ->
     assert cluster.values(1, KEY, r=3) == [b"1", b"2", b"3"]
 
 
-def test_epochs_that_no_peer_has_seen_are_not_issued_again_after_a_restore() -> None:
+def test_a_restored_node_reissues_no_epoch_even_if_peers_never_saw_that_epoch() -> None:
     """The node died before peers learned of all its reserved epochs. The elapsed time bounds how many it used."""
     cluster, disk = with_a_copy_of_n2()
     epochs = cluster.nodes[2].storage.epochs

@@ -159,7 +159,7 @@ def any_record_of(cluster: Any, number: int) -> Record:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("change", ["EXISTS @", "PERSIST @"])
-def test_writing_with_the_context_of_a_reply_does_not_revive_expired_elements(change: str) -> None:
+def test_reusing_a_replys_context_does_not_revive_expired_elements(change: str) -> None:
     cluster = two_regions()
     for number, node in enumerate((1, 3, 5)):
         extend_ttl_just_before_expiry(
@@ -172,7 +172,7 @@ def test_writing_with_the_context_of_a_reply_does_not_revive_expired_elements(ch
 
 @pytest.mark.extended
 @pytest.mark.parametrize("more", ["", "; KV.PUT @ tea CTX ?", "; KV.PUT @ tea CTX !; KV.PUT @ tea CTX ?"])
-def test_a_string_with_an_extended_ttl_survives_when_its_coordinator_recreates_the_key_with_sadd(more: str) -> None:
+def test_a_persisted_string_survives_when_sadd_recreates_its_key(more: str) -> None:
     cluster = two_regions()
     for number, node in enumerate((1, 3, 5)):
         cluster.call(node, on_numbered_key(number, "KV.PUT @ milk OP 7; PEXPIRE @ 2000; wait 1950"))
@@ -231,7 +231,7 @@ def test_the_context_of_a_key_recreated_after_expiry_is_accepted_in_another_regi
 
 
 @pytest.mark.extended
-def test_a_put_with_a_context_and_a_ttl_sets_that_ttl_on_a_key_with_retained_expired_elements() -> None:
+def test_retained_expired_elements_do_not_change_the_ttl_of_a_put() -> None:
     cluster = two_regions()
     extend_ttl_just_before_expiry(cluster, 0, "SADD @ a", "EXISTS @")
     context = cluster.call(EU, on_numbered_key(0, "SADD @ b; KV.GET @"))[0].decode()
@@ -311,7 +311,7 @@ def test_a_read_and_reset_of_a_counter_keeps_increments_from_across_a_partition(
 @each_always_writable_kind
 @pytest.mark.parametrize("creation", COUNTER_CREATIONS)
 @pytest.mark.parametrize("drain", ["SET @ 0 EX 900 GET", "GETSET @ 0", "APPEND @ 0; EXPIRE @ 900; GETSET @ 0"])
-def test_increments_before_and_after_an_expiry_both_survive_a_counter_reset_across_a_partition(
+def test_a_counter_reset_across_a_partition_keeps_unseen_increments_that_span_an_expiry(
     conflicts: str, creation: str, drain: str
 ) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
@@ -431,9 +431,7 @@ def test_a_reset_counter_keeps_internal_elements_only_if_it_has_a_ttl(writes: st
 @pytest.mark.parametrize(
     "write", ["INCR b:k", "HINCRBY b:k a 1", "ZINCRBY b:k 1 a", "HSET b:k a 1", "SADD b:k a", "ZADD b:k 1 a"]
 )
-def test_an_acknowledged_write_does_not_expire_with_the_ttl_of_the_key_deleted_before_it(
-    properties: str, write: str
-) -> None:
+def test_a_recreated_key_does_not_inherit_the_ttl_of_the_deleted_key(properties: str, write: str) -> None:
     cluster = RedisCluster(properties, "strict=true")
     outcomes = []
     for left_ms in range(7):

@@ -282,7 +282,7 @@ def test_an_endlessly_nested_cluster_file_is_refused(tmp_path: Path, opening: by
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("rest", [b"\x91" * 5_000, b"\x81\x01" * 5_000, b"\xc1", b""])
-def test_a_ring_in_a_cluster_file_that_cannot_be_read_is_refused(rest: bytes) -> None:
+def test_a_cluster_file_with_an_undecodable_ring_is_refused(rest: bytes) -> None:
     cluster = found_cluster(
         "c" * 32, list(MEMBERS.values()), NodeConfiguration(partitions=8, engine="rocksdb", secret="5" * 64)
     )

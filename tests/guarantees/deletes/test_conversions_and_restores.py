@@ -169,9 +169,7 @@ def stall_conversion_scan(cluster: RedisCluster, node: int) -> None:
 @pytest.mark.parametrize(
     "addition", ["INCRBY @ 5", add_members_command("SADD", "old", 200)], ids=["counter", "large set"]
 )
-def test_a_sibling_written_after_the_conversion_scan_does_not_revive_expired_elements(
-    conflicts: str, addition: str
-) -> None:
+def test_a_put_after_the_conversion_scan_is_refused_and_revives_nothing(conflicts: str, addition: str) -> None:
     cluster = tagged_cluster()
     for number in range(20):
         cluster.call(cluster.first, f"SET b:other{number} 1")
@@ -281,7 +279,7 @@ def backup_and_earlier_state(members: int) -> tuple[list[RestoredRecord], RedisC
 
 @pytest.mark.extended
 @pytest.mark.parametrize("members", [3, 200])
-def test_a_merging_restore_revives_no_members_that_have_also_expired_in_the_cluster(members: int) -> None:
+def test_a_merging_restore_revives_no_expired_members(members: int) -> None:
     backup, target = backup_and_earlier_state(members)
     target.world.run(20_000)
     assert agreed_reply(target, "EXISTS @") == 0
@@ -471,7 +469,7 @@ def test_the_tests_catch_a_merge_that_revives_an_unchosen_paxos_proposal(route: 
         test_an_unchosen_paxos_proposal_does_not_outlive_a_delete(route, Source.OWN_REGISTERS)
 
 
-def test_restoring_an_unchosen_paxos_proposal_does_not_change_a_key_in_a_converted_bucket() -> None:
+def test_a_restored_unchosen_paxos_proposal_changes_no_key() -> None:
     cluster, backup = with_lost_proposal(PutRequest(b"b", b"k", condition=IF_ABSENT, operation=5, repeated=True))
     convert_bucket(cluster, "lww")
     assert isinstance(merge_backup(cluster, backup, Source.OWN_REGISTERS), Admin)

@@ -73,7 +73,7 @@ def test_a_founder_with_an_old_disk_revives_no_deleted_value(machine_restarts: b
 
 
 @pytest.mark.extended
-def test_a_founder_that_crashes_before_it_has_the_newest_ring_revives_no_deleted_value() -> None:
+def test_a_restored_founder_revives_no_deleted_value_after_another_crash() -> None:
     cluster = cluster_with_restored_founder(machine_restarts=False)
     transmit = cluster.transmit
 
@@ -130,7 +130,7 @@ def partition_of_key(cluster: MembershipCluster, key: bytes) -> int:
 
 
 @pytest.mark.extended
-def test_a_snapshot_from_when_the_bucket_had_one_replica_revives_no_deleted_value() -> None:
+def test_a_single_replica_snapshot_revives_no_deleted_value() -> None:
     cluster = MembershipCluster(3, anti_entropy=True, options=QUICK_COLLECTION)
 
     def set_bucket(**properties: Any) -> None:

@@ -61,7 +61,7 @@ def test_a_hyperloglog_reset_keeps_only_the_elements_that_it_has_not_seen(
 
 
 @pytest.mark.extended
-def test_a_hyperloglog_deleted_during_a_long_partition_counts_only_the_other_sides_additions() -> None:
+def test_a_hyperloglog_delete_keeps_the_additions_from_across_a_long_partition() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, f"{pfadd_command(0, 20_000)}; {pfadd_command(20_000, 40_000)}")
     adds = [pfadd_command(begin, begin + 1_500) for begin in range(40_000, 46_000, 1_500)]
@@ -70,7 +70,7 @@ def test_a_hyperloglog_deleted_during_a_long_partition_counts_only_the_other_sid
 
 
 @pytest.mark.extended
-def test_a_hyperloglog_count_stays_exact_if_network_partitions_outnumber_the_sketch_limit() -> None:
+def test_a_hyperloglog_count_stays_exact_through_many_network_partitions() -> None:
     cluster = tagged_cluster()
     for number in range(SKETCHES_MAX + 1):
         cluster.on_both_sides("PING", pfadd_command(number, number + 1))
@@ -114,7 +114,7 @@ def test_old_hyperloglog_sketches_are_dropped_once_no_reset_can_be_in_flight() -
 
 
 @pytest.mark.parametrize("moved", [False, True])
-def test_a_hyperloglog_context_is_refused_if_a_later_sketch_includes_the_one_that_was_read(moved: bool) -> None:
+def test_a_hyperloglog_context_is_refused_once_its_sketch_has_been_merged_away(moved: bool) -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, pfadd_command(0, 50) + "; RENAME b:{k} b:{k}2; RENAME b:{k}2 b:{k}" * moved)
     context = cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()
@@ -128,7 +128,7 @@ def test_a_hyperloglog_context_is_refused_if_a_later_sketch_includes_the_one_tha
 
 
 @pytest.mark.slow
-def test_a_delete_with_a_context_removes_the_hyperloglog_elements_it_read_after_many_earlier_expiries() -> None:
+def test_a_hyperloglog_delete_with_a_context_is_exact_after_many_expiries() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, "PFADD b:{k} a; PEXPIRE b:{k} 2; wait 4; " * CONTEXT_SUMS_MAX + pfadd_command(0, 50))
     context = cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()

@@ -563,7 +563,7 @@ def test_a_delete_is_not_lost_at_any_step_of_a_transfer(begin: Callable[[], Tran
 @pytest.mark.slow
 @pytest.mark.sources
 @pytest.mark.parametrize("begin", [replica_being_filled, exchange_begun_by_receiver, exchange_begun_by_holder])
-def test_a_delete_survives_a_data_transfer_to_a_replica_that_missed_the_delete(
+def test_a_data_transfer_does_not_undo_a_concurrent_delete(
     begin: Callable[[], TransferScenario],
 ) -> None:
     """The two other replicas acknowledge the delete. Data that was already on its way to the receiver still arrives."""

@@ -83,7 +83,7 @@ def test_the_tests_catch_a_restored_voter_that_votes() -> None:
 
 
 @pytest.mark.extended
-def test_force_recovers_the_cluster_if_the_only_member_that_remembers_a_vote_is_lost() -> None:
+def test_force_recovers_the_cluster_after_a_vote_is_lost_for_good() -> None:
     """The member that remembers the vote is n1, and it never returns."""
     cluster = SmallCluster(anti_entropy=True)
     snapshot = dict(cluster.engines[2].data)
@@ -183,7 +183,7 @@ def test_a_power_failure_causes_at_most_one_new_ring_version_per_member() -> Non
 @pytest.mark.parametrize(
     ("level", "witness"), [(10, Witness.SILENT), (11, Witness.DISAGREES)], ids=["0.11", "declared"]
 )
-def test_a_member_that_was_absent_since_a_snapshot_cannot_vouch_for_the_node_restored_from_it(
+def test_an_outdated_member_cannot_confirm_the_state_of_a_restored_node(
     lost: str, level: int, witness: Witness
 ) -> None:
     """n2 is restored from a snapshot. The only other running member was absent ever since that snapshot."""
@@ -363,7 +363,7 @@ def make_cluster_file(members: int) -> ClusterFile:
     )
 
 
-def test_a_cluster_file_can_create_a_new_cluster_only_until_a_node_has_served_with_it(tmp_path: Path) -> None:
+def test_a_used_cluster_file_cannot_create_a_new_cluster(tmp_path: Path) -> None:
     path = tmp_path / "cluster.json"
     write_cluster_file(path, make_cluster_file(1))
     directory = DataDirectory.open(tmp_path / "n1")

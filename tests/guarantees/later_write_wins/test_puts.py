@@ -270,7 +270,7 @@ def test_one_of_two_puts_that_race_with_an_increment_survives() -> None:
 
 
 @each_always_writable_kind
-def test_a_delayed_put_does_not_let_the_first_of_two_later_puts_win(conflicts: str) -> None:
+def test_a_delayed_put_does_not_reorder_two_later_puts(conflicts: str) -> None:
     cluster = SmallCluster(defaults=BucketProperties(n=3, r=2, w=2, conflicts=conflicts))
     cluster.put(1, b"k", b"before", w=3)
     cluster.link_ms[1, 2] = 40

@@ -164,7 +164,7 @@ def reply_to_reset_write(conflicts: str, before: str, write: str, values: list[b
         ("HSET @ f 1", "HSET @ f 2", b"100", 0),
     ],
 )
-def test_a_write_replaced_by_a_concurrent_put_replies_as_if_it_had_run_before_the_put(
+def test_an_overwritten_write_replies_as_if_it_ran_before_the_concurrent_put(
     conflicts: str, before: str, write: str, value: bytes, reply: int
 ) -> None:
     assert reply_to_reset_write(conflicts, before, write, [value]) == reply
@@ -180,7 +180,7 @@ def test_a_write_replaced_by_two_concurrent_puts_has_an_unknown_outcome(conflict
 @pytest.mark.parametrize(
     ("missed", "write"), [(Change(ADD, HASH + b"n", 5), "HINCRBY @ n 1"), (Change(REMOVE, HASH + b"n"), "HSET @ n 1")]
 )
-def test_a_hash_write_has_an_unknown_outcome_if_a_concurrent_removal_hides_a_write_that_it_missed(
+def test_a_hash_write_that_races_with_a_field_removal_can_have_an_unknown_outcome(
     fields: int, missed: Change, write: str
 ) -> None:
     cluster, answers = SlowLinks("siblings"), []
@@ -269,7 +269,7 @@ def test_a_delete_has_an_unknown_outcome_if_it_missed_a_write_from_a_fast_clock(
 
 
 @each_always_writable_kind
-def test_a_put_has_an_unknown_outcome_if_a_counter_mixes_increments_from_before_and_after_it(conflicts: str) -> None:
+def test_a_put_that_lands_between_two_increments_has_an_unknown_outcome(conflicts: str) -> None:
     cluster, answer = overtaken_put(conflicts, "INCRBY @ 5", "KV.GET @; INCR @")
     assert isinstance(answer, Failure) and answer.kind == "unknown"
     assert agreed_reply(cluster, "GET @") == b"106"
@@ -292,7 +292,7 @@ def test_an_increment_that_overtakes_a_put_or_delete_is_kept(conflicts: str, for
 
 
 @each_always_writable_kind
-def test_a_put_has_an_unknown_outcome_if_an_increment_finds_it_and_needs_a_second_round(conflicts: str) -> None:
+def test_a_put_overtaken_by_a_two_round_increment_has_an_unknown_outcome(conflicts: str) -> None:
     cluster, answers = SlowLinks(conflicts), []
     first, second, third = cluster.first, cluster.second, third_replica_of(cluster)
     cluster.held = {(first, third): [], (second, third): [], (third, first): []}
@@ -314,7 +314,7 @@ def test_a_put_has_an_unknown_outcome_if_an_increment_finds_it_and_needs_a_secon
 
 
 @each_always_writable_kind
-def test_a_put_has_an_unknown_outcome_if_a_fallbacks_hint_holds_an_increment_that_overtook_it(conflicts: str) -> None:
+def test_a_put_overtaken_by_a_hinted_increment_has_an_unknown_outcome(conflicts: str) -> None:
     cluster, answers = SlowLinks(conflicts), []
     first, third, fallback = cluster.first, third_replica_of(cluster), cluster.fallback
     cluster.kill(cluster.second)
@@ -338,12 +338,12 @@ def test_a_put_has_an_unknown_outcome_if_a_fallbacks_hint_holds_an_increment_tha
 
 
 @each_always_writable_kind
-def test_an_increment_that_overtakes_a_delete_is_kept_if_the_delete_missed_only_strings(conflicts: str) -> None:
+def test_an_increment_survives_overtaking_the_delete_of_a_string(conflicts: str) -> None:
     cluster, _ = overtaken_put(conflicts, "SET @ 5; DEL @", "KV.GET @; INCR @", delete=True)
     assert agreed_reply(cluster, "GET @") == b"1"
 
 
-def test_an_increment_that_has_read_an_unfinished_put_survives_when_that_put_reaches_a_fallback() -> None:
+def test_an_increment_survives_when_an_earlier_put_reaches_a_fallback_late() -> None:
     cluster, answers = SlowLinks("siblings"), []
     first, third, fallback = cluster.first, third_replica_of(cluster), cluster.fallback
     cluster.kill(cluster.second)
@@ -362,9 +362,7 @@ def test_an_increment_that_has_read_an_unfinished_put_survives_when_that_put_rea
 
 @each_always_writable_kind
 @pytest.mark.parametrize("missed", ["INCRBY @ 5", "SADD @ a"])
-def test_a_put_has_an_unknown_outcome_if_it_is_deleted_before_it_replaces_older_elements(
-    conflicts: str, missed: str
-) -> None:
+def test_a_put_that_is_deleted_between_its_rounds_has_an_unknown_outcome(conflicts: str, missed: str) -> None:
     cluster, answers = SlowLinks(conflicts), []
     first, second, third = cluster.first, cluster.second, third_replica_of(cluster)
     cluster.held = {link: [] for other in (first, second) for link in ((other, third), (third, other))}
@@ -396,7 +394,7 @@ def test_a_put_that_was_replaced_in_flight_does_not_return(write: str, left: byt
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("operation", [0, 7])
-def test_a_put_has_an_unknown_outcome_if_one_replica_reports_that_it_was_already_replaced(operation: int) -> None:
+def test_a_put_reported_as_already_replaced_has_an_unknown_outcome(operation: int) -> None:
     cluster, answers = SlowLinks("siblings"), []
     first, second, third = cluster.first, cluster.second, third_replica_of(cluster)
     cluster.held = {(first, third): [], (second, third): []}
@@ -429,7 +427,7 @@ HIDDEN_WRITES = {
 
 @pytest.mark.extended
 @each_always_writable_kind
-def test_the_reply_to_a_collection_write_matches_the_stored_value_if_its_coordinator_missed_a_put(
+def test_an_outdated_coordinator_replies_correctly_to_a_collection_write(
     conflicts: str,
 ) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")

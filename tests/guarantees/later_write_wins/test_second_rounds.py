@@ -41,7 +41,7 @@ def with_a_missed_put(ahead_ms: float) -> SmallCluster:
 
 
 @pytest.mark.parametrize("new", [None, b"new"])
-def test_a_write_that_read_the_first_round_of_a_put_also_replaces_that_puts_second_round(new: bytes | None) -> None:
+def test_a_context_read_between_the_rounds_of_a_put_covers_both_rounds(new: bytes | None) -> None:
     cluster = with_a_missed_put(ahead_ms=50)
     cluster.delay_ms.update({1: 30, 3: 1})
     put: list[Any] = []
@@ -174,7 +174,7 @@ def stored_siblings(cluster: SlowLinks, node: int) -> list[Sibling]:
     return record_at(cluster, node, b"{k}").siblings
 
 
-def test_retrying_a_put_does_not_undo_an_append_that_raced_with_the_second_round_of_that_put() -> None:
+def test_a_retried_put_does_not_undo_a_racing_append() -> None:
     cluster = SlowLinks("siblings")
     setter = race_with_append(cluster)
     cluster.call(setter, "KV.PUT b:{k} v OP 7")
@@ -270,7 +270,7 @@ def test_retrying_a_put_that_was_overwritten_never_brings_its_value_back(conflic
         ("KV.PUT b:{k} 100 OP 7", "INCR b:{k}", b"101"),
     ],
 )
-def test_a_retry_across_a_partition_keeps_a_write_that_has_read_its_first_attempt(
+def test_a_retry_across_a_partition_does_not_undo_a_later_write(
     conflicts: str, first: str, write: str, value: bytes
 ) -> None:
     cluster = SlowLinks(conflicts)
@@ -288,7 +288,7 @@ def test_a_retry_across_a_partition_keeps_a_write_that_has_read_its_first_attemp
 
 
 @each_always_writable_kind
-def test_a_write_with_a_context_replaces_a_retried_put_at_a_node_that_never_had_it(conflicts: str) -> None:
+def test_a_context_covers_a_put_that_is_later_retried_at_another_node(conflicts: str) -> None:
     cluster = SlowLinks(conflicts)
     editor, other, setter = cluster.preference_list(b"{k}")[0]
     cluster.held = {link: [] for link in permutations(cluster.nodes, 2)}
@@ -329,7 +329,7 @@ def final_values(cluster: SlowLinks) -> list[bytes]:
 @pytest.mark.extended
 @each_always_writable_kind
 @pytest.mark.parametrize("write", ["APPEND b:{k} new", "GETSET b:{k} new", "KV.PUT b:{k} new CTX @"])
-def test_a_retried_delete_keeps_a_write_that_has_read_its_first_attempt(conflicts: str, write: str) -> None:
+def test_a_retried_delete_does_not_undo_a_later_write(conflicts: str, write: str) -> None:
     cluster, (editor, other, deleter) = cluster_with_held_links(conflicts)
     cluster.begin(deleter, "KV.DEL b:{k} OP 7")
     cluster.begin(other, "KV.DEL b:{k} OP 7")
@@ -344,7 +344,7 @@ def test_a_retried_delete_keeps_a_write_that_has_read_its_first_attempt(conflict
 
 
 @each_always_writable_kind
-def test_the_second_round_of_a_put_keeps_an_increment_that_built_on_a_retry_of_that_put(conflicts: str) -> None:
+def test_the_slow_first_attempt_of_a_put_keeps_an_increment_made_after_the_retry(conflicts: str) -> None:
     cluster, (editor, other, setter) = cluster_with_held_links(conflicts)
     first = cluster.begin(setter, "KV.PUT b:{k} 100 OP 7")
     retry = cluster.begin(other, "KV.PUT b:{k} 100 OP 7 MARKED")
@@ -359,7 +359,7 @@ def test_the_second_round_of_a_put_keeps_an_increment_that_built_on_a_retry_of_t
 
 
 @pytest.mark.parametrize("order", [1, -1])
-def test_an_increment_builds_on_a_retried_put_even_if_it_races_with_that_puts_second_round(order: int) -> None:
+def test_an_increment_survives_racing_with_both_attempts_of_a_put(order: int) -> None:
     cluster, (editor, *others) = cluster_with_held_links("siblings")
     first, second = others[::order]
     retry = cluster.begin(second, "KV.PUT b:{k} 100 OP 7 MARKED")
@@ -407,7 +407,7 @@ def test_a_full_list_of_replaced_operation_ids_drops_the_oldest() -> None:
     assert list(stored_siblings(cluster, cluster.first)[0].ended) == names[-ENDED_MAX:]
 
 
-def test_the_list_of_replaced_operation_ids_has_room_for_both_retried_writes_and_values_that_were_read() -> None:
+def test_the_list_of_replaced_operation_ids_reserves_room_for_values_that_were_read() -> None:
     retries, read = tuple(range(1, ENDED_MAX + 1)), tuple(map(name_of_operation, range(100, 140)))
     assert latest_of(retries + read) == retries + read[-READ_OPERATIONS_MIN:]
     assert latest_of(read) == read[-ENDED_MAX:]
@@ -428,7 +428,7 @@ def test_the_second_round_of_a_put_keeps_an_increment_that_built_on_that_put() -
     assert "UNKNOWN" in str(put.replies()[0])
 
 
-def test_a_replaced_put_does_not_return_when_its_other_attempt_arrives_after_a_partition() -> None:
+def test_a_put_stored_on_both_sides_of_a_partition_stays_replaced_after_healing() -> None:
     cluster = SlowLinks("siblings")
     cluster.part(cluster.first, cluster.fallback)
     for node in (cluster.first, cluster.second):

@@ -309,7 +309,7 @@ def test_the_reply_to_a_ttl_change_describes_the_value_that_got_the_ttl(conflict
 
 @pytest.mark.sources
 @pytest.mark.parametrize("members", [1, 300])
-def test_getex_sets_no_ttl_if_a_set_replaces_the_counter_between_its_read_and_its_write(members: int) -> None:
+def test_getex_sets_no_ttl_if_its_key_changes_type_meanwhile(members: int) -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_numbered_key(0, "INCRBY @ 5"))
     added = " ".join(map(str, range(members)))
@@ -326,7 +326,7 @@ def test_persist_removes_the_bucket_ttl_from_a_new_value() -> None:
 
 @pytest.mark.sources
 @each_bucket_kind
-def test_a_ttl_set_by_an_increment_does_not_apply_to_the_value_that_replaces_the_counter(conflicts: str) -> None:
+def test_the_ttl_of_an_increment_does_not_apply_to_a_later_put(conflicts: str) -> None:
     """The increment sets a TTL, as HTTP's `?ttl=` does, on a counter that began as a string."""
     cluster = tagged_cluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, on_numbered_key(0, "SET @ 4"))

@@ -199,7 +199,7 @@ def test_a_bootstrapping_replica_does_not_count_towards_the_quorum_of_a_delete(c
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("delete", [True, False])
-def test_a_strict_bucket_fails_a_request_if_no_reachable_replica_has_the_acknowledged_value(delete: bool) -> None:
+def test_a_strict_write_fails_if_the_current_value_is_unreachable(delete: bool) -> None:
     """Node 2 has lost its disk, and node 1, which holds the value, is out of reach of node 3."""
     cluster = SmallCluster(anti_entropy=True)
     configure_bucket(cluster, strict="true")
@@ -216,7 +216,7 @@ def test_a_strict_bucket_fails_a_request_if_no_reachable_replica_has_the_acknowl
 
 
 @pytest.mark.extended
-def test_a_returning_sole_replica_does_not_report_a_key_written_in_its_absence_as_not_found() -> None:
+def test_a_returning_sole_replica_never_reports_a_hinted_key_as_absent() -> None:
     """There is no other replica to read from, so a read may fail briefly, but must not report the key as absent."""
     cluster = SmallCluster(size=5, anti_entropy=True)
     configure_bucket(cluster, n="1")

@@ -81,7 +81,7 @@ def test_a_put_has_an_unknown_outcome_if_the_coordinators_disk_fails(is_fallback
 
 
 @pytest.mark.parametrize("operation", [0, 5])
-def test_a_forwarded_put_whose_target_dies_has_an_unknown_outcome_unless_a_retry_is_safe(operation: int) -> None:
+def test_a_lost_forwarded_put_has_an_unknown_outcome_unless_it_can_be_retried(operation: int) -> None:
     cluster = SmallCluster(size=5)
     where = cluster.call(lambda reply: cluster.nodes[1].where(b"b", b"k", reply)).document
     replicas = [int(name[1:]) for name in where["preference_list"]]

@@ -166,7 +166,7 @@ def test_a_pop_removes_nothing_if_its_client_disconnects_during_an_earlier_reply
     assert ["job" in str(reply) for reply in client.replies()] == [False, False, True, False]
 
 
-def test_a_pop_that_waits_for_an_earlier_reply_does_not_block_later_commands_on_other_keys() -> None:
+def test_a_waiting_pop_does_not_block_commands_on_other_keys() -> None:
     cluster = tagged_cluster()
     Pipeline(cluster, "SPOP b:k", "SET b:other done")
     assert cluster.call(cluster.second, "GET b:other") == b"done"

@@ -74,7 +74,7 @@ def test_a_retried_collection_write_keeps_later_writes(conflicts: str, kind: str
 
 
 @each_bucket_kind
-def test_an_immediate_retry_of_a_collection_put_does_not_restore_a_member_removed_since(conflicts: str) -> None:
+def test_a_retried_collection_put_does_not_restore_a_removed_member(conflicts: str) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")
     send_attempt(cluster, "set")
     assert cluster.call(cluster.second, "SREM b:k f") == 1
@@ -227,7 +227,7 @@ def test_a_retried_put_keeps_a_later_increment(conflicts):
 
 @each_always_writable_kind
 @small_and_paged
-def test_a_retried_delete_keeps_members_that_reach_its_coordinator_after_it_has_read_the_key(conflicts, counters):
+def test_a_retried_delete_keeps_members_that_reach_its_coordinator_late(conflicts, counters):
     cluster = cluster_of(conflicts, 3, fanout=4)
     first, _, third = cluster.preference_list(b"k")[0]
     assert isinstance(put_at_coordinator(cluster, third, DELETE_REQUEST), PutResult)
@@ -244,9 +244,7 @@ def test_a_retried_delete_keeps_members_that_reach_its_coordinator_after_it_has_
 @each_always_writable_kind
 @small_and_paged
 @marked_and_unmarked_retry
-def test_a_retried_delete_is_not_acknowledged_while_members_that_its_first_attempt_missed_remain(
-    conflicts, counters, retry
-):
+def test_a_retried_delete_has_an_unknown_outcome_if_older_members_remain(conflicts, counters, retry):
     cluster = cluster_of(conflicts, 3, fanout=4)
     first, _, third = cluster.preference_list(b"k")[0]
     increment_scores(cluster, first, range(counters), 5)

@@ -103,7 +103,7 @@ def test_the_operation_id_of_a_deleted_write_cannot_be_reused_for_another_write(
 
 
 @pytest.mark.parametrize("later", [None, b"two"])
-def test_a_write_replaces_all_attempts_of_a_retried_put_even_if_its_coordinator_missed_the_retry(
+def test_an_outdated_coordinator_replaces_all_attempts_of_a_retried_put(
     later: bytes | None,
 ) -> None:
     cluster = SmallCluster(5)
@@ -133,7 +133,7 @@ def test_a_write_replaces_all_attempts_of_a_retried_put_even_if_its_coordinator_
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("later", [None, b"two"])
-def test_the_delayed_first_attempt_of_a_put_does_not_undo_writes_made_after_that_put_was_retried(
+def test_a_delayed_attempt_of_a_put_does_not_undo_later_writes(
     later: bytes | None,
 ) -> None:
     """The put learns of the later write in its first round, and must not replace that write in its second."""
@@ -150,7 +150,7 @@ def test_the_delayed_first_attempt_of_a_put_does_not_undo_writes_made_after_that
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("later", [None, b"two"])
-def test_a_write_with_the_context_of_a_delete_also_replaces_a_delayed_attempt_of_the_deleted_put(
+def test_the_context_of_a_delete_covers_all_attempts_of_the_deleted_put(
     later: bytes | None,
 ) -> None:
     """The next writer passes the context to a node that holds the first attempt, and has not received the delete."""
@@ -208,7 +208,7 @@ def count_listed_operations(cluster: RedisCluster) -> int:
         ("wait 120000; SET b:{k} new PX 10", ()),
     ],
 )
-def test_the_first_attempt_of_a_put_does_not_reappear_after_the_retry_of_that_put_was_overwritten(
+def test_overwriting_a_retried_put_also_replaces_its_first_attempt(
     conflicts: str, lines: str, left: tuple[bytes, ...]
 ) -> None:
     cluster = after_a_failure(conflicts)
@@ -418,7 +418,7 @@ def test_a_bucket_conversion_keeps_the_latest_value_rather_than_a_late_retry_of_
 
 @each_single_value_kind
 @ORDERS
-def test_a_bucket_conversion_does_not_bring_back_a_removed_ttl_from_a_late_retry_of_the_put(
+def test_a_ttl_stays_removed_through_a_late_retry_and_a_bucket_conversion(
     conflicts: str, nodes: tuple[int, ...]
 ) -> None:
     cluster = converted_cluster()
@@ -457,7 +457,7 @@ def delay_second_round(cluster: MembershipCluster, late: int) -> None:
 @each_single_value_kind
 @ORDERS
 @pytest.mark.parametrize("between", [False, True], ids=["alone", "beside another value"])
-def test_a_retried_put_survives_if_its_second_round_races_with_a_bucket_conversion(
+def test_a_retried_put_survives_a_concurrent_bucket_conversion(
     conflicts: str, nodes: tuple[int, ...], between: bool
 ) -> None:
     cluster, (first, late, other), replies = MembershipCluster(3), nodes, list[Any]()

@@ -55,7 +55,7 @@ def after_a_lost_retry() -> RedisCluster:
         ("DEL b:{k}; SADD b:{k} a; DEL b:{k}", ()),
     ],
 )
-def test_a_later_write_also_replaces_the_first_attempt_of_a_put_whose_retry_lost_by_timestamp(
+def test_a_later_write_replaces_all_attempts_of_a_put_that_lost_by_timestamp(
     lines: str, left: tuple[bytes, ...]
 ) -> None:
     cluster = after_a_lost_retry()
@@ -123,7 +123,7 @@ def test_a_quickly_retried_put_replaces_an_older_value_that_has_a_later_timestam
     assert values_after_healing(cluster) == {(b"new",)}
 
 
-def test_a_late_retry_of_a_put_that_lost_by_timestamp_is_not_applied_and_reports_an_unknown_outcome() -> None:
+def test_a_late_retry_of_a_losing_put_has_an_unknown_outcome() -> None:
     cluster = after_a_lost_race()
     cluster.world.run(30_000)
     retried = cluster.put(third_replica_of(cluster), KEY, b"new", operation=25, repeated=True, age_ms=31_500)

@@ -194,7 +194,7 @@ def test_a_retried_put_is_kept_if_its_first_attempt_never_arrived(conflicts: str
 
 @pytest.mark.parametrize("side", SIDES)
 @pytest.mark.parametrize("lost", [0, 1])
-def test_a_late_retry_is_recognised_even_if_only_one_node_that_saw_the_put_is_running(side: str, lost: int) -> None:
+def test_a_single_node_can_recognise_a_late_retry(side: str, lost: int) -> None:
     cluster, near, _ = partitioned_with_replaced_put("siblings", side)
     for node in near:
         cluster.kill(node)
@@ -273,7 +273,7 @@ def race_with_second_round(cluster: SlowLinks, line: str, writes: int) -> list[l
 
 
 @pytest.mark.parametrize("line", PUT_COMMANDS)
-def test_the_late_second_round_of_a_put_does_not_revive_that_puts_replaced_value(line: str) -> None:
+def test_a_late_second_round_does_not_revive_a_replaced_put(line: str) -> None:
     assert race_with_second_round(SlowLinks("siblings"), line, WRITES) == [[b"new"]] * 4
 
 
@@ -286,7 +286,7 @@ def test_a_replaced_put_stays_replaced_even_if_the_keys_list_of_operation_ids_is
 
 
 @pytest.mark.parametrize("line", PUT_COMMANDS)
-def test_the_second_round_of_a_put_does_not_overwrite_later_writes_that_replaced_that_put(line: str) -> None:
+def test_the_second_round_of_a_put_does_not_overwrite_later_writes(line: str) -> None:
     cluster = SlowLinks("lww")
     (editor, other, setter), (fallback,) = cluster.preference_list(KEY)
     cluster.held = {link: [] for node in (editor, other, fallback) for link in ((setter, node), (node, setter))}
@@ -301,7 +301,7 @@ def test_the_second_round_of_a_put_does_not_overwrite_later_writes_that_replaced
     assert "UNKNOWN" in str(put.replies()[0]) and cluster.values(setter, KEY, r=3) == [b"new"]
 
 
-def test_a_late_retry_stays_hidden_even_if_the_write_that_replaced_it_loses_by_timestamp() -> None:
+def test_a_late_retry_stays_hidden_even_if_its_replacement_loses_by_timestamp() -> None:
     cluster, (near, _), (far, _, alone) = partitioned("lww")
     cluster.part(alone)
     cluster.put(near, KEY, b"old", operation=PUT)
@@ -314,7 +314,7 @@ def test_a_late_retry_stays_hidden_even_if_the_write_that_replaced_it_loses_by_t
     assert values_after_heal(cluster) == {(b"new",)}
 
 
-def test_a_node_asks_peers_only_once_whether_a_retried_put_was_replaced_and_not_at_each_increment() -> None:
+def test_increments_do_not_repeat_the_peer_check_of_a_retried_put() -> None:
     cluster, near, far = partitioned("lww")
     cluster.put(near[0], KEY, b"other", operation=PUT + 1)
     cluster.put(far[0], KEY, b"5", operation=PUT, repeated=True, age_ms=5)

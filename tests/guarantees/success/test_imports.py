@@ -324,7 +324,7 @@ def test_client_writes_made_after_an_import_was_interrupted_survive_its_resumpti
 
 @pytest.mark.slow
 @each_bucket_kind
-def test_an_import_row_whose_operation_id_is_forgotten_is_reported_and_not_stored_again(
+def test_a_resumed_import_rejects_a_row_that_it_may_already_have_stored(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, conflicts: str
 ) -> None:
     cluster = SmallCluster(defaults=BucketProperties(conflicts=cast(Any, conflicts), strict=conflicts == "none"))

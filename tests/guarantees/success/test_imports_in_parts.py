@@ -112,7 +112,7 @@ def test_an_imported_part_is_not_added_to_a_recreated_collection(conflicts: str,
         assert cluster.call(cluster.second, "SMEMBERS b:k") == [b"new"]
 
 
-def test_an_imported_part_is_refused_if_its_key_was_recreated_right_after_the_first_part() -> None:
+def test_an_import_part_is_refused_if_its_key_was_just_recreated() -> None:
     cluster = tagged_cluster()
     lines = ["SADD b:k busy", f'KV.PUT b:k ["a"] TYPE {SET}', "DEL b:k", "SADD b:k new"]
     context = race(cluster, *[(at / 10, cluster.first, line) for at, line in enumerate(lines)])[1].decode()
@@ -150,9 +150,7 @@ def test_kv_putpart_refuses_a_context_that_is_not_from_the_first_part_of_its_key
 
 @pytest.mark.parametrize(("conflicts", "kind"), [one for one in EVERY_TYPE if one[0] == "none"])
 @pytest.mark.parametrize("members", [20, 300])
-def test_kv_putpart_in_multi_replies_unchecked_unless_the_leader_runs_the_transaction(
-    conflicts: str, kind: str, members: int
-) -> None:
+def test_kv_putpart_in_multi_replies_unchecked_for_a_large_part(conflicts: str, kind: str, members: int) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     part = put_first_part(cluster, "b:k", members, kind=kind)[1]
     is_small_enough_for_the_leader = members == 20

@@ -63,9 +63,7 @@ def test_an_interrupted_import_stores_all_siblings_even_if_some_expire_meanwhile
 
 @pytest.mark.parametrize("puts", [0, 1, 2])
 @pytest.mark.parametrize("left_ms", [1_000, 100_000, 0], ids=["expired", "alive", "--bucket-ttl"])
-def test_a_resumed_import_skips_a_keys_last_siblings_if_its_first_ones_have_expired(
-    tmp_path, monkeypatch, puts, left_ms
-) -> None:
+def test_a_resumed_import_skips_the_rest_of_an_expired_key(tmp_path, monkeypatch, puts, left_ms) -> None:
     cluster = import_cluster(monkeypatch, "siblings", target_ttl=2)
     body = export_of_siblings(*[(left_ms and wall_ms(cluster) + left_ms, True)] * 3)
     interrupt_import(cluster, tmp_path, body, puts, 3_000, bucket_ttl=not left_ms)
@@ -106,7 +104,7 @@ def test_siblings_that_shared_an_expiry_still_share_it_after_the_import(tmp_path
     assert copied_expiries(cluster) == [expiry_ms] * 2
 
 
-def test_resuming_with_a_larger_batch_does_not_revive_expired_rows_that_were_never_sent(tmp_path, monkeypatch) -> None:
+def test_a_resumed_import_with_a_larger_batch_stores_no_expired_rows(tmp_path, monkeypatch) -> None:
     cluster = import_cluster(monkeypatch, "siblings")
     value = Value(b"v", "", wall_ms(cluster) + 1_000, 0, True)
     body = b"".join(write_line(key, [value]) for key in (b"a", b"b", b"k"))
@@ -212,9 +210,7 @@ def test_a_collection_is_not_imported_at_all_if_its_first_part_is_rejected(tmp_p
     assert execute(cluster, "EXISTS c:k") == 0
 
 
-def test_the_later_parts_of_a_rejected_collection_are_not_added_to_an_earlier_import_of_the_key(
-    tmp_path, monkeypatch
-) -> None:
+def test_a_rejected_collection_adds_no_parts_to_an_existing_key(tmp_path, monkeypatch) -> None:
     cluster = import_cluster(monkeypatch, "siblings")
     earlier = write_line(b"k", [Value(b'["earlier"]', MEDIA_TYPES[SET], 0)])
     assert run_import(cluster, tmp_path, earlier + export_of_parts(0).replace(b'[\\"0\\"]', b"{")) == MEMBERS

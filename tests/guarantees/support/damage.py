@@ -35,7 +35,7 @@ def ram_folder() -> Iterator[Path]:
 
 
 def spread_offsets(count: int, tried_max: int) -> range:
-    """At most about `tried_max` of the first `count` offsets, evenly spread; all if every offset is wanted."""
+    """Return up to `tried_max` evenly spaced offsets below `count`. With `EVERY_OFFSET`, return all offsets."""
     return range(0, count, 1 if EVERY_OFFSET else max(1, -(-count // tried_max)))
 
 

@@ -158,9 +158,7 @@ def test_exported_balances_add_up_while_a_member_joins() -> None:
 
 
 @pytest.mark.parametrize("action, moved", [(COMMIT, 0), (APPLY, 3)])
-def test_an_export_reads_the_primary_key_of_an_abandoned_transaction_to_resolve_its_pending_writes(
-    action: int, moved: int
-) -> None:
+def test_an_export_resolves_an_abandoned_transaction_that_spans_two_buckets(action: int, moved: int) -> None:
     """The primary key, which records the transaction's outcome, is not in the exported bucket."""
     cluster = cluster_with_accounts()
     cluster.interrupt(1, action)
@@ -193,7 +191,7 @@ def test_an_export_includes_all_writes_of_a_transaction_that_is_half_applied_at_
     assert not any(node.backup_pause.holds for node in cluster.nodes.values())
 
 
-def test_a_transaction_committed_on_one_replica_is_exported_whole_if_that_replica_is_lost() -> None:
+def test_an_export_keeps_a_transaction_whole_if_its_only_committed_replica_dies() -> None:
     cluster = cluster_with_accounts()
     kept = cluster.stop_before(1, COMMIT)
     cluster.client(1).send_multi([("DECRBY", "b:x", 3), ("INCRBY", "b:y", 3)])

@@ -114,7 +114,7 @@ def test_a_flush_also_deletes_a_key_that_is_being_renamed_from_bucket_to_bucket(
 
 
 @pytest.mark.usefixtures("both_ways")
-def test_a_flush_by_a_user_with_wildcard_rights_spares_the_buckets_that_the_user_may_not_write():
+def test_a_flush_with_wildcard_rights_spares_forbidden_buckets():
     cluster = TransactionCluster()
     admin, flusher = cluster.client(1), client_with_rights(cluster, "app*", "redis-*")
     deleted, kept = ["app:k", "app*:k", "apple:k"], ["ap:k", "app-fixed:k", "redis-db-1:k", "k"]

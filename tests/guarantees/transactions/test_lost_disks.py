@@ -151,7 +151,7 @@ def test_a_region_that_lost_all_disks_refuses_only_the_bucket_with_transactions(
 @pytest.mark.extended
 @pytest.mark.parametrize("order, pause_ms", [((1, 3), 0), ((1, 3), 6_000), ((3, 1), 6_000)])
 @pytest.mark.parametrize("target", ["b", "c"])
-def test_after_two_of_five_nodes_lose_their_disks_only_keys_stored_on_both_are_refused(
+def test_losing_two_of_five_disks_blocks_only_the_keys_stored_on_both(
     order: Sequence[int], pause_ms: float, target: str
 ) -> None:
     cluster, credited = five_nodes_with_half_transfer(target)
@@ -330,7 +330,7 @@ def test_one_lost_disk_does_not_block_a_plan() -> None:
 
 
 @pytest.mark.slow
-def test_restored_keys_from_an_old_backup_are_treated_as_having_had_transactions() -> None:
+def test_keys_from_an_old_backup_are_assumed_to_have_had_transactions() -> None:
     old, cluster = bank_cluster(5, ("",)), bank_cluster(5, ("",), anti_entropy=True)
     assert execute(old, 1, "SET", "b:x", 70) == execute(old, 1, "SET", "b:y", 130) == b"OK"
     old.world.run(100)
@@ -345,7 +345,7 @@ def test_restored_keys_from_an_old_backup_are_treated_as_having_had_transactions
 
 @pytest.mark.slow
 @pytest.mark.parametrize("transaction", [True, False])
-def test_keys_on_lost_disks_stay_blocked_until_a_member_of_another_region_reports_its_transactions(
+def test_keys_on_lost_disks_stay_blocked_while_a_member_of_another_region_is_down(
     transaction: bool,
 ) -> None:
     cluster = bank_cluster(7, ("eu",) * 6 + ("us",))
@@ -471,7 +471,7 @@ def test_founders_and_new_nodes_are_not_marked_as_having_lost_their_disks() -> N
 
 
 @pytest.mark.slow
-def test_a_bucket_is_blocked_if_its_replicas_lose_their_disks_and_former_replicas_hold_some_keys() -> None:
+def test_refilling_lost_disks_from_former_replicas_does_not_unblock_a_bucket() -> None:
     """After a move, former replicas drop their keys one by one, so they can refill a new disk with half a
     transaction."""
 
@@ -503,7 +503,7 @@ def test_a_bucket_is_blocked_if_its_replicas_lose_their_disks_and_former_replica
 
 
 @pytest.mark.slow
-def test_a_bucket_without_transactions_unblocks_automatically_after_all_its_replicas_lose_their_disks() -> None:
+def test_a_bucket_without_transactions_recovers_from_losing_all_its_disks() -> None:
     cluster = bank_cluster()
     set_bucket(cluster, b"locks", regions="eu")
     cluster.until_steady()

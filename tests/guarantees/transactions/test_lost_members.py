@@ -90,7 +90,7 @@ def test_a_transaction_that_writes_only_one_key_does_not_block_force() -> None:
 
 
 @pytest.mark.slow
-def test_force_names_an_intact_bucket_that_holds_the_other_half_of_a_transaction() -> None:
+def test_force_names_a_surviving_bucket_that_shares_a_transaction_with_a_lost_one() -> None:
     cluster = bank_cluster()
     set_bucket(cluster, b"c", regions="us")
     set_bucket(cluster, b"b", regions="eu")
@@ -116,7 +116,7 @@ def test_force_is_refused_if_former_replicas_may_hold_half_of_a_transaction() ->
 
 
 @pytest.mark.slow
-def test_transactions_within_an_intact_bucket_do_not_block_force() -> None:
+def test_force_ignores_transactions_in_a_bucket_that_loses_no_replica() -> None:
     cluster = bank_cluster()
     set_bucket(cluster, b"b", regions="us")
     cluster.until_steady()
@@ -175,7 +175,7 @@ def test_removing_a_stopped_region_is_refused_if_it_could_leave_half_a_transacti
 
 
 @pytest.mark.extended
-def test_replacing_a_stopped_member_is_refused_if_it_is_the_only_replica_of_keys_with_transactions() -> None:
+def test_replacing_a_stopped_member_is_refused_if_it_could_split_a_transaction() -> None:
     cluster = bank_cluster(3, ("",))
     set_bucket(cluster, b"b", n="1")
     cluster.until_steady()
@@ -220,7 +220,7 @@ def test_records_of_a_transaction_still_block_force_after_a_restore_into_another
 
 
 @pytest.mark.extended
-def test_force_assumes_that_all_buckets_had_transactions_if_a_remaining_member_does_not_answer() -> None:
+def test_force_suspects_all_buckets_if_a_remaining_member_is_silent() -> None:
     cluster = bank_cluster()
     kill_and_wait(cluster, (*EU, 4))
     refusal = force_removal(cluster)
@@ -229,7 +229,7 @@ def test_force_assumes_that_all_buckets_had_transactions_if_a_remaining_member_d
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_force_treats_all_buckets_as_affected_if_more_had_transactions_than_a_node_can_track(
+def test_force_suspects_all_buckets_if_too_many_have_had_transactions(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(traced_buckets, "TRACED_BUCKETS_MAX", 1)
@@ -361,7 +361,7 @@ def test_a_returning_member_serves_no_data_during_the_plan_that_removes_it() -> 
 
 
 @pytest.mark.slow
-def test_a_removed_member_that_returns_withholds_no_data_of_a_bucket_that_force_deleted() -> None:
+def test_a_returning_member_does_not_withhold_a_bucket_that_force_deleted() -> None:
     cluster = bank_cluster()
     tear_transfer(cluster)
     assert isinstance(force_removal(cluster, remedy=Remedy(("b",))), Admin)

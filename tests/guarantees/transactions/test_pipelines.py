@@ -102,7 +102,7 @@ def a_declined_script_holds_back_later_commands():
     ]
 
 
-def test_later_pipelined_commands_wait_for_a_script_that_the_leader_declines_to_run():
+def test_a_declined_script_still_holds_back_later_pipelined_commands():
     a_declined_script_holds_back_later_commands()
 
 

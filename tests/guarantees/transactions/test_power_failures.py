@@ -160,7 +160,7 @@ def test_the_last_of_several_transactions_on_the_same_keys_survives_a_power_fail
 
 
 @pytest.mark.slow
-def test_a_late_commit_cannot_half_apply_a_transaction_that_was_aborted_before_a_power_failure() -> None:
+def test_an_aborted_transaction_stays_aborted_after_a_power_failure() -> None:
     story = TransferScenario()
     send_commit = story.transfer_until(COMMIT)
     reader = min(story.replicas(story.other_key))

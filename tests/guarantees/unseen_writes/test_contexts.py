@@ -124,7 +124,7 @@ def test_a_delete_with_the_context_of_a_retried_put_keeps_an_unseen_concurrent_v
     assert cluster.values(3, b"k", r=3) == [b"slow"]
 
 
-def test_moving_a_counter_does_not_remove_a_rewritten_string_that_it_has_not_read() -> None:
+def test_moving_a_counter_keeps_an_unseen_string() -> None:
     read = client_context(Record({1: 1, 2: 1, 3: 1}, [Sibling(1, 1, 10, b"5")]), 0)
     versions = seen.decode(seen.of_string(replace(read, marks=(ObservedReset(COUNTER, 3, 1, 1, 11, 1, False),)), []))
     assert [seen.includes(versions, Sibling(actor, 2, 20, b"5")) for actor in (1, 2)] == [True, False]
@@ -142,7 +142,7 @@ def test_the_context_of_a_conflicts_none_key_has_no_list_of_siblings() -> None:
     assert result_of(record, storage_key(0, b"b", b"k"), 0, True).context.shown is None
 
 
-def test_the_context_of_a_collection_write_does_not_cover_the_unseen_second_round_of_another_write() -> None:
+def test_the_context_of_a_collection_write_excludes_unseen_second_rounds() -> None:
     record = Record({1: 1, 2: 1}, [Sibling(1, 1, 10, b"5")])
     second_round = Record({1: 1, 2: 2}, [Sibling(2, 2, 20, b"slow")])
     assert without_unseen_rounds(second_round, written_context(record, 0)).clock == {1: 1}

@@ -220,7 +220,7 @@ def test_a_counter_reset_is_exact_after_the_bucket_was_converted_to_conflicts_no
 @each_always_writable_kind
 @pytest.mark.parametrize("members", [0, 200])
 @pytest.mark.parametrize("repeats_reset", [False, True])
-def test_a_converted_counter_keeps_the_increments_that_earlier_contexts_did_not_see(
+def test_a_counter_keeps_unseen_increments_through_a_bucket_conversion(
     conflicts: str, members: int, repeats_reset: bool
 ) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")

@@ -183,7 +183,7 @@ def test_a_copy_command_succeeds_while_one_replica_does_not_answer() -> None:
     "old", ["SET @ old PX 30", "SADD @ old; PEXPIRE @ 30", "INCR @; PEXPIRE @ 30", "INCR @; DEL @"]
 )
 @pytest.mark.parametrize(("creation", "read"), [("SET @a 7", "GET @"), ("HSET @a f 7", "HGET @ f")])
-def test_a_copied_key_survives_the_recent_expiry_of_the_targets_old_value(
+def test_a_copy_command_can_reuse_a_target_key_that_has_just_expired(
     conflicts: str, old: str, creation: str, read: str
 ) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts} ttl=300")

@@ -202,7 +202,7 @@ def test_a_slow_store_command_finishes_despite_other_writes() -> None:
     assert (store.finish(), short_members(cluster, cluster.first, 0)) == (1, "k=21")
 
 
-def test_a_stalled_store_command_has_an_unknown_outcome_if_another_coordinator_rewrote_its_key() -> None:
+def test_a_stalled_store_command_has_an_unknown_outcome_if_its_key_was_rewritten() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_numbered_key(0, CREATE_SORTED_SETS))
     store = StalledStoreCommand(cluster, "ZDIFFSTORE @ 2 @ @d")

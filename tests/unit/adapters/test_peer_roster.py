@@ -38,7 +38,7 @@ def test_a_peer_outside_the_ring_is_admitted_only_with_an_unused_number_and_id()
     assert not made.admits(msgspec.structs.replace(make_member(6), id=member_id(5)))
 
 
-def test_a_node_that_is_not_in_its_own_ring_admits_only_newcomers_with_a_higher_number_than_its_own() -> None:
+def test_a_node_outside_the_ring_admits_only_newcomers_with_higher_numbers() -> None:
     made = Roster(7)
     made.change(MEMBERS, [], [])
     assert made.own is None and not made.admits(make_member(6)) and made.admits(make_member(8))

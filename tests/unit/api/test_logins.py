@@ -120,7 +120,7 @@ def test_a_client_that_guesses_passwords_cannot_lock_out_applications() -> None:
     )
 
 
-def test_a_login_of_an_unknown_user_computes_a_password_hash_like_that_of_a_known_one() -> None:
+def test_a_login_computes_a_password_hash_even_for_an_unknown_user() -> None:
     lock_table = LoginsFixture()
     lock_table.check("nobody", PASSWORD)
     assert lock_table.hash_count == 1

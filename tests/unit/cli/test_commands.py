@@ -242,7 +242,7 @@ def test_the_first_usable_node_of_several_is_used(
         assert words in told
 
 
-def test_a_put_retries_refusals_only_with_a_timeout_option_and_never_retries_a_lost_reply(
+def test_the_put_command_retries_only_refusals_and_only_with_a_timeout_option(
     node: Callable[..., ScriptedNode],
 ) -> None:
     replies = [

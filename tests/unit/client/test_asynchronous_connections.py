@@ -74,7 +74,7 @@ def test_a_cancelled_request_keeps_its_place_in_the_reply_order() -> None:
     asyncio.run(main())
 
 
-def test_each_request_times_out_at_its_own_limit_and_a_late_reply_is_not_mistaken_for_the_next() -> None:
+def test_each_request_on_a_connection_has_its_own_timeout() -> None:
     async def main() -> None:
         connection, transport = make_fake_connection(Traffic())
         late = connection.send(b"x", 50.0, 1_000.0)

@@ -35,7 +35,7 @@ def test_queued_calls_are_served_in_order_but_retries_come_first(loop) -> None:
     assert not second.done()
 
 
-def test_a_queued_call_times_out_only_if_the_queue_stalls_but_a_retry_keeps_its_deadline(loop) -> None:
+def test_a_moving_queue_extends_the_deadline_of_calls_but_not_of_retries(loop) -> None:
     queue = CallQueue()
     others = [join_queue(loop, queue, 0, 100) for _ in range(5)]
     last = join_queue(loop, queue, 0, 100)

@@ -20,7 +20,7 @@ def set_latencies(db: Any, address: str, own_ms: float, others_ms: float) -> Non
 
 
 @pytest.mark.parametrize("silent_ms", [0.0, 30.0])
-def test_a_put_after_a_cancelled_put_goes_to_the_same_node_unless_that_node_is_silent(silent_ms: float) -> None:
+def test_a_put_follows_a_cancelled_put_to_the_same_responsive_node(silent_ms: float) -> None:
     async def main(cluster: FakeCluster) -> None:
         first = cluster.nodes[1]
         async with quorate.aio.connect(cluster.seeds, timeout_ms=LONG_TIMEOUT_MS) as db:

@@ -76,7 +76,7 @@ def test_configure_does_not_wait_for_the_change_of_another_call() -> None:
     assert bucket_with_replies([PENDING_CONVERSION]).configure(ttl=60) == PENDING_CONVERSION
 
 
-def test_the_timeout_of_configure_exceeds_the_time_that_the_node_waits_for_the_change() -> None:
+def test_configure_waits_longer_than_the_node_does() -> None:
     router, attempts_ms = router_of(ring_of([1, 2, 3])), []
 
     def execute(command: Command, timeout_ms: float) -> bytes:

@@ -119,7 +119,7 @@ def test_members_learned_from_a_distant_node_are_suspected_until_they_answer() -
     assert not any(node.suspected for node in router_with_distant_nodes(FAR_MS - 1).nodes.values())
 
 
-def test_a_call_has_time_for_a_third_node_after_two_silent_ones_unless_they_are_very_far_away() -> None:
+def test_a_call_has_time_to_try_three_nodes_unless_they_are_very_distant() -> None:
     command = put_command(b"b", "k", b"", 10**18, None, None, None, None, None, False)
     for distance_ms in (0.0, 1.0, 50.0, 150.0, 300.0):
         router = router_with_distant_nodes(distance_ms)

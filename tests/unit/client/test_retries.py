@@ -284,7 +284,7 @@ def test_a_retry_waits_for_a_budget_token_and_a_successful_call_returns_its_toke
     kind_of_call=st.sampled_from(["read", "put", "once"]),
     nodes=st.integers(1, 4),
 )
-def test_a_call_reports_an_unknown_outcome_exactly_if_one_of_its_writes_may_have_been_applied(
+def test_a_call_has_an_unknown_outcome_exactly_if_an_attempt_may_have_been_applied(
     kinds: list[FailureKind], kind_of_call: str, nodes: int
 ) -> None:
     """The attempts fail in a random sequence of ways."""

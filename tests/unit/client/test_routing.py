@@ -156,7 +156,7 @@ def test_a_request_goes_to_any_other_node_if_no_replica_is_usable() -> None:
     assert router.pick(replicas) is other
 
 
-def test_if_all_nodes_are_suspected_the_one_with_the_earliest_probe_time_is_still_tried() -> None:
+def test_the_client_still_tries_one_node_if_all_are_suspected() -> None:
     router = router_of(ring_of([1, 2, 3]))
     for delay, node in enumerate(router.nodes.values()):
         node.suspect(1_000.0 - delay)
@@ -189,7 +189,7 @@ def test_a_member_with_a_new_address_gets_a_new_connection_and_keeps_its_partiti
     assert all(there in router.replicas(b"b", slot) for slot in range(0, SLOTS, 512))
 
 
-def test_the_client_takes_the_default_n_from_the_ring_instead_of_guessing_it_from_the_member_count() -> None:
+def test_the_client_takes_the_default_n_from_the_ring() -> None:
     router: Router[Node] = Router(Node)
     router.install(ring_of([1]), default_n=1)
     assert len(router.replicas(b"b", 0)) == 1

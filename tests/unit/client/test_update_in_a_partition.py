@@ -54,7 +54,7 @@ def test_an_update_that_cannot_read_in_a_partition_writes_a_sibling(flavour: str
     ],
     ids=["no merge", "overloaded", "lww", "none", "strict", "converting", "unknown bucket"],
 )
-def test_an_update_whose_read_fails_writes_nothing_unless_its_put_can_only_add_a_sibling(
+def test_an_update_with_a_failed_read_writes_nothing_if_it_could_overwrite_data(
     properties: dict | None, merge, read_reply: bytes
 ) -> None:
     result, puts = update_with_failing_read("async", properties, merge, read_reply)

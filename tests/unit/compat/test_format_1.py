@@ -62,7 +62,7 @@ def put_with_context(found, seen):
 
 
 @pytest.mark.parametrize("states", [*combinations(REPLICA_STATES, 2), *combinations(REPLICA_STATES, 3)])
-def test_replicas_converted_from_different_states_merge_as_they_would_have_before(states):
+def test_converted_replicas_merge_as_they_did_in_format_1(states):
     survivors = {
         one[3]
         for _, siblings in states
@@ -110,7 +110,7 @@ def test_the_conversion_keeps_ttls_and_tombstones():
     assert [(member_of(one.actor), one.kind, one.expiry_ms) for one in found.siblings] == [(1, 0, 77), (2, 1, 0)]
 
 
-def test_a_member_that_loses_its_disk_gets_a_higher_epoch_than_those_in_its_converted_records():
+def test_a_new_disk_gets_a_higher_epoch_than_any_converted_record():
     minted_ms = 1_577_836_800_000 + (format_1.EPOCH >> 17) * 1000
     assert max(map(epoch_of, [one.actor for one in convert_and_decode(THREE_SIBLINGS).siblings])) < first_epoch(
         minted_ms, 0

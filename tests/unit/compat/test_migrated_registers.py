@@ -50,7 +50,7 @@ def test_a_write_after_the_migration_replaces_the_value_from_before_it(level, si
     assert values_after_overwrites(cluster) == {b"new"}
 
 
-def test_writes_after_the_migration_would_be_lost_if_it_did_not_raise_the_ring_version():
+def test_the_tests_catch_a_migration_that_does_not_raise_the_ring_version():
     cluster = stopped_old_cluster()
     for number in cluster.nodes:
         state = ledger_of(cluster, number)

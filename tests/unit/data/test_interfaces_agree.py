@@ -211,9 +211,7 @@ def test_commands_give_the_same_result_over_the_redis_protocol_http_and_python(
 )
 @pytest.mark.parametrize("conflicts", ["none", "siblings"])
 @pytest.mark.parametrize(("lifetime", "ttl"), [("TTL b:k", 33), ("EXPIRE b:k 33", 23), ("PERSIST b:k", -1)])
-def test_a_write_restarts_a_ttl_that_comes_from_the_bucket_but_keeps_one_that_was_set_on_the_key(
-    command: str, conflicts: str, lifetime: str, ttl: int
-) -> None:
+def test_a_write_restarts_a_bucket_ttl_but_not_a_key_ttl(command: str, conflicts: str, lifetime: str, ttl: int) -> None:
     node = Node(33, conflicts)
     node.redis.call("SET", "b:k", 1)
     node.redis.call(*lifetime.split())

@@ -148,7 +148,7 @@ def test_a_removal_proof_is_valid_only_in_its_own_handshake() -> None:
         assert not told.value.proven, change
 
 
-def test_a_removed_member_that_answers_at_the_address_of_another_is_refused_by_the_dialer() -> None:
+def test_the_dialer_refuses_a_removed_member_at_its_successors_address() -> None:
     """The removed node has been restarted at the address that its successor now has in the ring."""
     others = {3: MEMBERS[3], 4: make_member(4)}
     ours = Handshake(Role.DIALER, make_identity(3), credentials(), others, make_nonce(7), 4, DEPARTED)
@@ -283,7 +283,7 @@ def test_a_handshake_is_refused_if_the_protocol_versions_are_too_far_apart() -> 
         (CANDIDATE, (1, 10), False, True),
     ],
 )
-def test_a_peer_below_the_minimum_feature_level_is_refused_unless_it_missed_one_upgrade(
+def test_a_peer_may_lag_by_at_most_one_feature_level_upgrade(
     number: int, levels: tuple[int, int], admits_lower_levels: bool, admitted: bool
 ) -> None:
     """The lowest level that a member accepts is its ring's feature level. A candidate has no ring to set that."""

@@ -79,7 +79,7 @@ def test_a_closed_connection_is_distinguished_from_an_open_one(removed: str, mon
             assert peer_closed(served.fileno())
 
 
-def test_tcp_keep_alive_uses_the_macos_option_names_and_survives_a_reset(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tcp_keep_alive_on_macos_tolerates_a_reset_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     options = {}
 
     class Reset:

@@ -119,7 +119,7 @@ def test_a_write_that_stalls_while_a_stream_is_enabled_appears_in_the_stream(fil
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("write", ["put", "delete", "batch"])
 @pytest.mark.parametrize("is_retried", [True, False])
-def test_a_write_that_reports_failure_but_commits_after_a_stream_is_enabled_appears_in_the_stream(
+def test_a_write_that_commits_late_appears_in_a_newly_enabled_stream(
     filled: TableCluster, write: str, is_retried: bool
 ) -> None:
     replies = interrupt_writes(filled, write)
@@ -223,7 +223,7 @@ def test_a_retried_delete_of_an_item_that_never_existed_adds_no_stream_record(fi
     assert filled.records(arn) == []
 
 
-def test_the_first_attempt_of_a_write_appears_in_the_stream_although_its_retry_fails_the_condition(
+def test_a_write_appears_in_the_stream_even_if_its_retry_fails_the_condition(
     filled: TableCluster,
 ) -> None:
     send_write_and_wait(filled, "conditional put", "0", 1, is_retry=False)
@@ -237,7 +237,7 @@ def test_the_first_attempt_of_a_write_appears_in_the_stream_although_its_retry_f
     assert keys_in_stream(filled, arn) == ["0"]
 
 
-def test_a_retry_is_refused_if_an_old_format_stream_record_may_be_its_first_attempt(
+def test_a_retry_is_refused_if_an_old_stream_record_makes_it_ambiguous(
     filled: TableCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     arn = filled.ask("UpdateTable", 2, **stream_options("KEYS_ONLY"))["TableDescription"]["LatestStreamArn"]
@@ -250,9 +250,7 @@ def test_a_retry_is_refused_if_an_old_format_stream_record_may_be_its_first_atte
 
 
 @pytest.mark.parametrize("view", ["NEW_IMAGE", "KEYS_ONLY"])
-def test_a_stalled_write_gets_a_stream_record_even_if_the_stream_has_another_for_the_same_item(
-    filled: TableCluster, view: str
-) -> None:
+def test_a_stalled_write_and_a_concurrent_write_each_get_a_stream_record(filled: TableCluster, view: str) -> None:
     resume = stall_write(filled, "put")
     arn = filled.ask("UpdateTable", 2, **stream_options(view))["TableDescription"]["LatestStreamArn"]
     filled.ask("PutItem", 2, Item=item(pk="0", n=2))

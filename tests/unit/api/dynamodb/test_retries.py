@@ -106,7 +106,7 @@ def test_retrying_a_completed_write_at_another_node_changes_nothing(expression: 
     assert (client.ask("x", 2), cluster.items()) == (200, once)
 
 
-def test_a_retry_is_refused_if_the_completion_record_of_its_first_attempt_may_be_lost(
+def test_a_retry_is_refused_if_its_completion_record_may_be_lost(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(retries, "KEPT_BYTES_MAX", 1_000)

@@ -33,7 +33,7 @@ def test_a_table_that_is_created_again_is_empty_and_has_its_new_schema_at_every_
     assert cluster.items() == []
 
 
-def test_a_batch_that_waits_while_its_table_is_deleted_writes_nothing_to_a_recreated_one(cluster: TableCluster) -> None:
+def test_a_waiting_batch_item_is_not_written_to_a_recreated_table(cluster: TableCluster) -> None:
     cluster.create()
     cluster.ask("PutItem", 2, Item=item(pk="cached"))
     database, resumes = cluster.parts(2)[0], []

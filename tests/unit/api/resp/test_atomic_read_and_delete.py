@@ -166,7 +166,7 @@ def test_a_delete_with_a_context_keeps_the_elements_that_it_has_not_seen(conflic
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("ahead", [1, 2, 3])
-def test_a_put_keeps_elements_outside_its_context_even_if_another_node_has_a_later_value(ahead: int) -> None:
+def test_a_put_keeps_unseen_elements_even_if_it_needs_a_second_round(ahead: int) -> None:
     """With conflicts=lww, a put needs a second round if its coordinator has missed a put with a later timestamp."""
     cluster, [client] = clients_of_one_node(1)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"conflicts": "lww"}, reply))

@@ -132,7 +132,7 @@ def test_an_undelivered_element_is_put_back_despite_a_failed_write(
 @pytest.mark.parametrize("node", [1, 2, 3])
 @pytest.mark.parametrize("pop", ["blpop", "bzpopmin"])
 @pytest.mark.parametrize("lost", [1, 2], ids=["pop", "put back"])
-def test_an_element_is_delivered_once_if_another_client_pops_while_a_pop_or_put_back_is_in_doubt(
+def test_a_rival_client_gets_an_element_once_despite_a_write_in_doubt(
     node: int, pop: str, lost: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One write gets an unknown outcome: either the pop, which was not applied, or the put-back, which was."""
@@ -302,7 +302,7 @@ def test_commands_pipelined_after_a_blocked_pop_run_in_order() -> None:
 
 
 @pytest.mark.parametrize("waits", [False, True])
-def test_a_half_close_drops_pipelined_commands_only_if_a_pop_is_blocked_before_them(waits: bool) -> None:
+def test_a_half_close_drops_only_the_commands_behind_a_blocked_pop(waits: bool) -> None:
     clients = Clients(3)
     worker = clients.client()
     worker.call("RPUSH", "other" if waits else KEY, "a")
@@ -351,7 +351,7 @@ def test_a_failed_pop_from_one_key_does_not_lose_the_element_of_another(monkeypa
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("node", [1, 2, 3])
-def test_keys_filled_in_one_transaction_are_popped_in_the_order_that_the_command_lists_them(node: int) -> None:
+def test_a_blocking_pop_keeps_its_key_order_when_a_transaction_fills_several_keys(node: int) -> None:
     clients = Clients(3)
     workers, producer = [clients.client(node) for _ in range(4)], clients.client()
     for worker in workers:

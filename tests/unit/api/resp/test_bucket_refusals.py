@@ -96,7 +96,7 @@ def test_a_multi_that_restores_an_ordered_type_into_an_always_writable_bucket_is
     assert mixed.call("EXISTS", "aw:ids") == 1
 
 
-def test_a_multi_is_refused_if_a_sort_that_cannot_join_its_transaction_would_run_out_of_order(mixed):
+def test_a_multi_is_refused_if_its_sort_would_run_out_of_order(mixed):
     sort = "SORT aw:ids BY nosort GET cn:o:*"
     assert "nothing was done" in run_in_multi(mixed, "SET cn:o:1 new", sort, "DEL cn:o:1")
     assert run_in_multi(mixed, sort, "DEL cn:o:1", "DEL cn:o:2") == [[b"c"], 1, 0]
@@ -111,7 +111,7 @@ def test_a_sort_that_reads_an_always_writable_bucket_does_not_fail_the_transacti
     assert run_in_multi(mixed, "DECRBY aw:n 5", sort, "RPUSH cn:q x", "RPUSH cn:q y") == [-5, [value], 1, 2]
 
 
-def test_a_sort_in_a_transaction_is_refused_if_its_elements_name_keys_in_an_always_writable_bucket():
+def test_a_sort_in_a_transaction_cannot_look_up_always_writable_keys():
     client = Clients().client()
     client.call("KV.BUCKET", "aw", "conflicts=siblings", "n=1", "r=1", "w=1")
     client.call("RPUSH", "ids", "aw:1")

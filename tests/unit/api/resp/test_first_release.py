@@ -65,7 +65,7 @@ def test_kv_get_sends_four_fields_per_sibling_to_newer_clients(lines: tuple[str,
         (("HELLO 3", "KV.GET k"), 4),
     ],
 )
-def test_a_node_configured_for_old_clients_sends_four_sibling_fields_only_to_newer_ones(lines, elements) -> None:
+def test_an_old_client_setup_still_sends_four_sibling_fields_to_newer_clients(lines, elements) -> None:
     assert len(sibling_row_after_commands(*lines, presumed=first_release.PRESUMED_FIRST)) == elements
 
 

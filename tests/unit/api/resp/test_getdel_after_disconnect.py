@@ -72,7 +72,7 @@ def test_a_getdel_with_an_unknown_outcome_is_not_completed_for_a_disconnected_cl
     assert cluster.call(cluster.second, on_key("wait 3000; GET @")) == b"5"
 
 
-def test_a_half_closed_client_gets_an_unknown_error_that_includes_the_value_taken_by_its_getdel() -> None:
+def test_a_half_closed_client_gets_its_getdel_value_in_the_error() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
     client = start_pop_in_doubt(cluster, "GETDEL @")

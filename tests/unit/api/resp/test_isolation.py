@@ -170,7 +170,7 @@ def test_adding_and_then_removing_an_element_counts_as_a_write_for_watch(
         ("KV.PUT", "k", 1, "IF", "ABSENT"),
     ],
 )
-def test_a_node_that_is_not_ready_replies_unavailable_instead_of_asking_for_conflicts_none(
+def test_an_unready_node_replies_unavailable_rather_than_blaming_the_bucket(
     command: tuple[Any, ...],
 ) -> None:
     clients = Clients(defaults=BucketProperties())

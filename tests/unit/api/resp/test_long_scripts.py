@@ -139,7 +139,7 @@ def test_a_script_reads_current_values_of_undeclared_keys_even_if_the_local_copy
 
 
 @pytest.mark.parametrize("astray", ["redis.call('GET', 'plain:k')", "for n = 1, 1e9 do redis.call('GET', n) end"])
-def test_a_script_succeeds_although_a_speculative_read_of_an_undeclared_key_was_wrong(astray: str) -> None:
+def test_a_script_succeeds_despite_a_wrong_speculative_read(astray: str) -> None:
     clients = Clients()
     clients.cluster.nodes[1].transactions().read_speculatively = lambda key: None  # So missing keys count as absent.
     client = clients.client()

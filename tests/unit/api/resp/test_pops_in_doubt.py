@@ -224,7 +224,7 @@ def test_a_transaction_without_a_pop_waits_for_its_outcome_only_until_its_time_l
     assert worker.call("MGET", "b:one", "b:two") == [b"1" if done or outage_ms < limits.ISOLATED_MS_MAX else None] * 2
 
 
-def test_a_transaction_retried_after_an_outage_still_detects_a_change_of_its_watched_key() -> None:
+def test_a_watch_still_detects_a_change_after_an_outage() -> None:
     cluster = TransactionCluster()
     other = cluster.client(2)
     other.call("RPUSH", KEY, "job", "next")

@@ -106,9 +106,7 @@ def without_a_replica() -> tuple[RedisCluster, int]:
 @pytest.mark.parametrize(("add", "member", "take", "size"), POP_CASES)
 @pytest.mark.parametrize("setting", [outside_its_region, without_a_replica])
 @pytest.mark.parametrize("lost", [FarWrite, WriteReply])
-def test_a_non_replica_that_retries_putting_an_element_back_does_not_undo_a_later_removal(
-    add, member, take, size, setting, lost
-) -> None:
+def test_a_retried_put_back_does_not_undo_a_later_pop(add, member, take, size, setting, lost) -> None:
     cluster, node = setting()
     cluster.call(node, on_key(f"{add} {member.format('job')}; EXPIRE @ 5000; wait 500; PING"))
     client = disconnect_during_pop(cluster, node, take)

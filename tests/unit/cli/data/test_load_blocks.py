@@ -72,7 +72,7 @@ def test_a_bulk_load_gives_each_key_its_last_row_and_leaves_it_writable(conflict
     assert (call(cluster, "INCR", "b:k0"), call(cluster, "DEL", "b:k1"), cluster.values(3, b"k1")) == (8, 1, [])
 
 
-def test_a_bulk_load_keeps_using_single_puts_for_a_key_that_has_needed_one() -> None:
+def test_a_bulk_load_keeps_using_puts_for_a_key_after_its_first_put() -> None:
     load = BulkLoad(MembershipCluster())
     collection, later = make_row(1, b"k", b"[]", "application/vnd.quorate.set+json"), make_row(3, b"k")
     assert load.store(collection, make_row(2, b"plain")) == [collection]

@@ -170,7 +170,7 @@ def test_the_plan_is_made_again_if_the_ring_changes_before_the_commit(
     assert "planning again" in capfd.readouterr().err
 
 
-def test_join_plans_again_after_a_competing_change_that_its_node_reports_only_late(cluster: ScriptedCluster) -> None:
+def test_join_plans_again_after_learning_late_of_a_competing_change(cluster: ScriptedCluster) -> None:
     """Two operators act at once. The second waits for the first, and then plans again."""
     cluster.after_commit = [report_with_plan(4, "p3"), report_without_plan(6)]
     cluster.transfers = [

@@ -62,7 +62,7 @@ def test_join_continues_if_the_contacted_node_dies_during_the_prompt(
 
 
 @pytest.mark.parametrize(("begun", "others"), [(True, True), (False, True), (False, False)])
-def test_join_finishes_or_reports_an_unknown_outcome_if_the_contacted_node_dies_during_the_commit(
+def test_join_reports_the_true_outcome_if_its_node_dies_during_the_commit(
     cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str], begun: bool, others: bool
 ) -> None:
     """The error must not advise starting a cluster, because the other nodes know the outcome."""

@@ -93,7 +93,7 @@ def test_a_merging_restore_drops_no_siblings_and_adds_no_ttls(
 
 
 @pytest.mark.parametrize("present", ["siblings", "none"])
-def test_a_replacing_restore_cannot_change_conflicts_while_old_keys_are_kept_for_rollback(
+def test_a_replacing_restore_cannot_change_the_conflicts_setting_of_retained_keys(
     cluster: BucketTableNode, present: str
 ) -> None:
     cluster.table = before = BucketTable(defaults=BucketSettings(conflicts=present))

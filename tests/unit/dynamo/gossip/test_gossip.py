@@ -214,7 +214,7 @@ def test_gossip_accepts_a_wiped_nodes_new_state_even_if_its_clock_is_behind() ->
     assert state is not None and state.facts.bootstrapped == (0, 0), "nobody believes the earlier incarnation any more"
 
 
-def test_a_node_that_receives_gossip_about_its_earlier_incarnation_replies_with_the_current_one() -> None:
+def test_a_node_refutes_gossip_about_its_earlier_incarnation() -> None:
     gossip = make_gossip(1, TWO_MEMBERS)
     heard = gossip.receive(GossipStates(INITIAL_RING_RANK, [encode_state(make_member_state(1, 1_000, 6))], []))
     assert heard.refuted and heard.changed == ()

@@ -320,7 +320,7 @@ def test_each_peer_gets_one_message_whatever_the_preference_lists() -> None:
 
 
 @pytest.mark.parametrize("trouble", REPLICA_FAULTS)
-def test_if_a_peer_fails_only_the_puts_that_it_replicates_leave_the_batch(trouble: str) -> None:
+def test_a_peer_failure_affects_only_that_peers_puts_in_a_batch(trouble: str) -> None:
     cluster, keys = nine_nodes()
     replies = start_requests(cluster, make_puts(b"new", keys, w=3))
     REPLICA_FAULTS[trouble](cluster, 2)

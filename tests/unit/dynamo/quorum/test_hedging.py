@@ -47,7 +47,7 @@ def test_a_hedged_read_is_sent_after_the_95th_percentile_latency_and_the_first_a
     assert not cluster.nodes[1].peers.requests.pending
 
 
-def test_if_the_hedging_budget_is_empty_a_read_waits_longer_and_then_uses_the_retry_budget() -> None:
+def test_a_read_falls_back_from_the_hedging_budget_to_the_retry_budget() -> None:
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v")
     node = cluster.nodes[1]

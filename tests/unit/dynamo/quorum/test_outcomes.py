@@ -77,7 +77,7 @@ def test_fallbacks_accept_a_delete_whose_context_covers_the_value(conflicts: str
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", WRITABLE)
-def test_fallbacks_refuse_a_delete_whose_context_covers_only_their_own_write(conflicts: str) -> None:
+def test_fallbacks_refuse_a_delete_that_may_miss_a_value_on_the_replicas(conflicts: str) -> None:
     cluster = outcome_cluster(5, conflicts)
     fallback = cluster.others[0]
     cluster.put(fallback, KEY, b"v")
@@ -170,9 +170,7 @@ def test_a_retry_whose_first_attempt_never_arrived_succeeds_on_a_busy_key(confli
 @pytest.mark.parametrize(
     ("age_ms", "outcome"), [(FIRST_ATTEMPT, "done"), (20, "done"), (30_000, "unknown"), (GRACE_DEFAULT_MS, "unknown")]
 )
-def test_the_age_of_a_retry_decides_its_outcome_if_old_operation_ids_were_dropped(
-    conflicts: str, age_ms: int, outcome: str
-) -> None:
+def test_the_outcome_of_a_forgotten_retry_depends_on_its_age(conflicts: str, age_ms: int, outcome: str) -> None:
     cluster = outcome_cluster(3, conflicts)
     overwrite(cluster, 100)
     recent = cluster.nodes[cluster.replicas[0]].storage.recent
@@ -219,7 +217,7 @@ def test_the_python_client_sends_the_age_of_a_retry(waited_ms: int, outcome: str
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("removal", ["DEL b:k", "KV.DEL b:k", "PEXPIRE b:k 5"])
-def test_a_region_whose_replicas_are_down_refuses_a_removal_or_forwards_it_to_another(removal: str) -> None:
+def test_a_removal_in_a_region_without_live_replicas_is_refused_or_forwarded(removal: str) -> None:
     cluster = outcome_cluster(10, "siblings", regions=("eu", "us"))
     placement = cluster.nodes[1].coordinator.place(cluster.nodes[1].view.bucket(b"b"), b"b", KEY)[1]
     fallback = placement.fallbacks[0]
@@ -234,9 +232,7 @@ def test_a_region_whose_replicas_are_down_refuses_a_removal_or_forwards_it_to_an
 @pytest.mark.parametrize(
     ("write", "move"), [("SET b:{k}a v", "RENAME b:{k}a b:{k}b"), ("SADD b:{k}a m", "SMOVE b:{k}a b:{k}b m")]
 )
-def test_a_move_that_wrote_its_destination_but_cannot_remove_its_source_has_an_unknown_outcome(
-    write: str, move: str
-) -> None:
+def test_a_half_completed_move_has_an_unknown_outcome(write: str, move: str) -> None:
     cluster = outcome_cluster(5, "siblings")
     replicas, (fallback, _) = cluster.preference_list(b"{k}a")
     stop_nodes(cluster, *replicas)
@@ -295,7 +291,7 @@ def test_a_removal_is_unknown_if_replicas_stop_answering_during_it(removal: str)
     assert str(execute(cluster, first, removal)).startswith(("UNKNOWN", "UNAVAILABLE"))
 
 
-def test_a_delete_succeeds_on_two_replicas_and_on_one_if_it_has_a_context_or_w_is_1() -> None:
+def test_one_replica_is_enough_for_a_delete_with_a_context_or_w_1() -> None:
     cluster = outcome_cluster(5, "siblings")
     first, second, third = cluster.replicas
     stop_nodes(cluster, third)
@@ -330,7 +326,7 @@ def test_one_replica_is_enough_for_a_put_with_a_ttl() -> None:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", WRITABLE)
 @pytest.mark.parametrize("at_replica", [False, True])
-def test_a_retried_put_has_an_unknown_outcome_if_no_node_that_stored_its_first_attempt_is_reachable(
+def test_a_retried_put_has_an_unknown_outcome_if_its_first_attempt_is_on_unreachable_nodes(
     conflicts: str, at_replica: bool
 ) -> None:
     cluster = outcome_cluster(6, conflicts)
@@ -458,7 +454,7 @@ def with_late_attempt(conflicts: str, later: bytes | None, **more: Any) -> Membe
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("later", [b"new", None])
 @pytest.mark.parametrize(("conflicts", "becomes"), [("lww", "none"), ("lww", "siblings"), ("siblings", "lww")])
-def test_a_delayed_first_attempt_of_a_put_does_not_undo_a_later_write_even_if_its_clock_was_ahead(
+def test_a_delayed_put_from_a_fast_clock_does_not_undo_a_later_write(
     conflicts: str, becomes: str, later: bytes | None
 ) -> None:
     cluster = with_late_attempt(conflicts, later)

@@ -110,7 +110,7 @@ def test_a_coordinating_fallback_stands_in_for_the_first_unreachable_replica_its
     assert plan.copies == (2,)
 
 
-def test_a_fallback_that_coordinates_a_put_plans_a_hint_and_sends_to_all_replicas() -> None:
+def test_a_coordinating_fallback_plans_a_hint_and_sends_to_all_replicas() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(KEY)
     plan = make_put_plan(cluster, fallbacks[0])

@@ -60,9 +60,7 @@ def test_a_coordinator_refuses_a_command_that_is_invalid_because_of_a_write_that
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize(("before", "missed", "line"), REFUSED_WRITE_CASES[2:])
-def test_a_write_that_proves_invalid_after_it_was_stored_has_an_unknown_outcome_and_replaces_nothing(
-    before: str, missed: str, line: str
-) -> None:
+def test_a_stored_write_that_proves_invalid_has_an_unknown_outcome(before: str, missed: str, line: str) -> None:
     cluster = RedisCluster("strict=true")
     cluster.call(cluster.first, f"{before}; wait 50; PING")
     cluster.muted.add(cluster.first)  # Its messages are lost, and no connection breaks.
@@ -83,7 +81,7 @@ def test_an_increment_adds_to_a_put_that_its_coordinator_missed() -> None:
 
 
 @pytest.mark.sources
-def test_the_tests_catch_a_replica_that_does_not_report_a_put_that_the_coordinator_missed() -> None:
+def test_the_tests_catch_a_replica_that_does_not_report_a_missed_put() -> None:
     with caught("what-a-coordinator-has-missed-is-not-reported"):
         test_an_increment_adds_to_a_put_that_its_coordinator_missed()
 

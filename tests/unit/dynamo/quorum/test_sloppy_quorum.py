@@ -104,7 +104,7 @@ def test_a_fallback_coordinates_under_its_own_actor_id_and_issues_no_dot_twice()
     assert replicas_agree(cluster)
 
 
-def test_a_fallback_does_not_reuse_an_actor_from_a_hint_that_lacks_some_of_its_writes() -> None:
+def test_a_fallback_does_not_reuse_the_actor_id_of_an_outdated_hint() -> None:
     """One replica's hint is delivered. An earlier hint for another replica has the same actor with fewer events."""
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(KEY)
@@ -195,7 +195,7 @@ def test_a_strict_bucket_does_not_trust_a_not_found_reply_from_a_fallback() -> N
     assert result.kind == "unavailable"
 
 
-def test_a_fallback_replaces_a_slow_replica_after_the_retry_delay_if_the_retry_budget_allows() -> None:
+def test_a_fallback_replaces_a_slow_replica_within_the_retry_budget() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, _ = cluster.preference_list(KEY)
     node = cluster.nodes[write_replicas[0]]

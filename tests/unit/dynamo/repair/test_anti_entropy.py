@@ -186,7 +186,7 @@ def test_repair_waits_for_a_peer_that_is_rebuilding_its_trees() -> None:
     assert document["complete"]
 
 
-def test_a_repair_of_one_bucket_skips_other_buckets_and_no_second_repair_starts_while_it_runs() -> None:
+def test_a_running_bucket_repair_is_not_widened_by_a_second_request() -> None:
     cluster = SmallCluster(size=2, partitions=4)
     for bucket in (b"carts", b"other"):
         for key in numbered_keys(20):

@@ -72,7 +72,7 @@ def test_a_new_member_is_filled_with_blocks_of_records() -> None:
 
 
 @pytest.mark.extended
-def test_a_new_member_that_is_being_filled_gets_no_records_from_exchanges_that_its_peers_start() -> None:
+def test_peers_push_no_repair_records_to_a_member_that_is_being_filled() -> None:
 
     cluster = cluster_during_replacement(drops=messages_of(FillKeys), anti_entropy=True)
     cluster.world.run(30_000)

@@ -57,7 +57,7 @@ def test_a_damaged_record_is_restored_from_any_replica_that_has_it() -> None:
     assert stored is not None and stored[2] == encode_record(record_of(b"v"))
 
 
-def test_an_exchange_that_began_before_damage_was_found_does_not_prove_that_the_peer_lacks_the_record() -> None:
+def test_a_damaged_record_is_not_removed_on_the_evidence_of_an_earlier_exchange() -> None:
     cluster = SmallCluster()
     for number in (1, 2, 3):
         plant_record(cluster, number, KEY, record_of(b"v"))

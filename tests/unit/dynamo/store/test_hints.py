@@ -164,7 +164,7 @@ def test_a_damaged_hint_is_reported_never_used_and_replaced_by_the_next() -> Non
     assert (bench.store.backlog_by_replica[3].hints, bench.store.size_bytes) == (1, bench.stored_bytes())
 
 
-def test_a_fallback_merges_its_hints_for_one_key_across_replicas_and_reuses_one_actor_id() -> None:
+def test_a_fallback_merges_all_its_hints_for_one_key() -> None:
     """One node has two hints for one key. Each has its own actor, and only the later one covers both."""
     bench = HintStoreFixture()
     early, late, elsewhere = make_actor(1, 7), make_actor(1, 8), make_actor(2, 9)

@@ -36,7 +36,7 @@ def test_values_that_do_not_fit_an_actor_raise_an_assertion(member: int, epoch: 
         make_actor(member, epoch)
 
 
-def test_a_member_reuses_an_actor_id_only_if_it_is_its_own_and_not_below_the_epoch_floor() -> None:
+def test_a_member_reuses_only_its_own_current_actor_ids() -> None:
     assert may_reuse_marker(make_actor(3, 10), 10, 3)
     assert may_reuse_marker(make_actor(3, 11), 10, 3)
     assert not may_reuse_marker(make_actor(3, 9), 10, 3), "from before an unclean stop"

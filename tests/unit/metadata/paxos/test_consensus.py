@@ -244,7 +244,7 @@ OTHER_CLUSTERS_RING = msgspec.structs.replace(ring(9), cluster_id="d" * 32)
 
 
 @pytest.mark.parametrize("told", [None, ring(1), ring(9, ()), OTHER_CLUSTERS_RING])
-def test_a_proposer_counts_as_outbid_if_voters_call_its_ring_outdated_but_send_no_valid_newer_one(
+def test_a_proposer_treats_an_unproven_outdated_reply_as_being_outbid(
     told: RingValue | None,
 ) -> None:
     proposer = start_proposer()

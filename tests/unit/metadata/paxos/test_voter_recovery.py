@@ -185,7 +185,7 @@ def test_a_wiped_voter_does_not_treat_the_cluster_as_new_if_a_peer_has_accepted_
     assert recovery.memory is None
 
 
-def test_a_late_vote_that_a_voter_cast_before_its_wipe_cannot_help_decide_a_second_ring() -> None:
+def test_a_vote_from_before_a_disk_wipe_cannot_decide_a_second_ring() -> None:
     """Voter 1 votes for 2's ring, loses its disk while the answer is in flight, and could then vote for 3's ring
     too."""
     chains = new_cluster_voters()
@@ -229,7 +229,7 @@ def test_a_ballot_of_an_earlier_incarnation_is_not_used_again() -> None:
     assert proposer.ballot == Ballot(8, 1)
 
 
-def test_a_wiped_sole_voter_may_vote_unless_it_learns_of_rings_that_it_may_have_voted_on() -> None:
+def test_a_wiped_sole_voter_stops_voting_when_it_learns_of_much_newer_rings() -> None:
     alone = ring(1, (1,))
     for version, memory in ((2, Memory.RECOVERED), (3, Memory.LOST), (40, Memory.LOST)):
         node = new_cluster_voters((1,))[1]
@@ -279,7 +279,7 @@ def forced_ring_from(base: RingValue, voters: tuple[int, ...], forces: int = 1) 
     return ring(base.version + forces * FORCED_VERSION_JUMP, voters, forced=base.forced + forces)
 
 
-def test_a_forced_ring_invalidates_a_voter_recovery_that_some_voters_did_not_answer() -> None:
+def test_a_forced_ring_invalidates_a_partial_voter_recovery() -> None:
     """Member 1 forces out member 6. Member 2 votes on top of that ring, is wiped, and meets three that never saw it."""
     one = ring(1, (1, 2, 3, 4, 5, 6))
     forced = forced_ring_from(one, (1, 2, 3, 4, 5))
@@ -318,14 +318,14 @@ def test_a_ring_forced_from_an_older_version_invalidates_a_voters_recovery() -> 
         assert wiped.memory is memory
 
 
-def test_a_founder_may_still_vote_after_a_force_only_if_the_ring_was_forced_from_version_1_or_2() -> None:
+def test_a_founder_keeps_its_vote_only_if_force_is_used_on_ring_version_1_or_2() -> None:
     for version, memory in ((1, Memory.RECOVERED), (2, Memory.RECOVERED), (3, Memory.LOST)):
         node = new_cluster_voters()[2]
         save_and_get_reply(node.learn(forced_ring_from(ring(version), (1, 2))))
         assert node.memory is memory, "somebody remembers more"
 
 
-def test_a_wiped_voter_that_reached_all_peers_regains_its_vote_with_the_next_forced_ring() -> None:
+def test_a_wiped_voter_that_reached_all_peers_can_vote_after_a_force() -> None:
     one, left = ring(1, (1, 2, 3, 4, 5)), (1, 2, 3)
     stuck = forced_ring_from(one, left)
     nodes = {1: make_voter(1, stuck), 2: make_voter(2, stuck, Memory.LOST), 3: make_voter(3, stuck, Memory.LOST)}

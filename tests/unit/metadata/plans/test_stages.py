@@ -275,7 +275,7 @@ def test_wait_messages_use_the_right_singular_and_plural(waiting: StageBlocker, 
     assert waiting.text({3: "n3", 4: "n4", 5: "n5"}) == text
 
 
-def test_a_plan_waits_for_confirmations_only_for_buckets_whose_r_and_w_overlap() -> None:
+def test_a_plan_needs_confirmations_only_for_overlapping_quorums() -> None:
     second = JointPlacements(ring_chain((1, 2, 3), (4, 1, 2))[2])
     confirmed = {1: 3, 2: 3}
     assert may_advance(second, confirmed, {}, [DEFAULT_QUORUM, Quorum(3, 1, 1)]) is None
@@ -437,7 +437,7 @@ def test_a_join_keeps_n_read_replicas_and_adds_the_new_node_only_once_it_has_the
                 assert placed.changing or 4 in placed.fallbacks
 
 
-def test_a_joining_node_is_not_counted_among_the_old_replicas_even_if_there_are_fewer_than_n() -> None:
+def test_a_joining_node_never_counts_as_an_old_replica() -> None:
     """With two nodes and n=3, the old replica list has a free place, but the newcomer must not take it."""
     ring = ring_of(2)
     placements = JointPlacements(start(ring, plan_join(ring, [member(3)], [DEFAULT_QUORUM])))

@@ -125,7 +125,7 @@ def test_a_newly_joined_node_is_sent_the_secrets() -> None:
     assert found.secrets == [SECRET]
 
 
-def test_a_departed_node_is_disconnected_by_a_member_that_missed_the_start_of_the_rotation() -> None:
+def test_a_departed_node_is_disconnected_even_if_secrets_rotate_in_one_step() -> None:
     """The member learns of the whole rotation in one step, and never sees a ring with both the old and the new
     secrets."""
     cluster = MembershipCluster(5)

@@ -163,7 +163,7 @@ def test_a_retry_gets_its_original_reply_unless_its_bucket_was_converted(bucket,
     assert scene.value() == [b"1"]
 
 
-def test_a_conditional_write_whose_retry_failed_is_not_applied_by_its_late_first_attempt() -> None:
+def test_a_failed_conditional_write_is_not_applied_by_a_late_first_attempt() -> None:
     scene = ForwardingScenario()
     scene.cluster.put(scene.proposer, b"k", b"taken")
     scene.send(PutRequest(b"b", b"k", b"mine", condition=IF_ABSENT))

@@ -41,7 +41,7 @@ def test_a_write_that_a_power_loss_may_undo_is_never_shown() -> None:
     assert isinstance(seen, Failure) or read_values(cluster, third) == seen, "what was read does not disappear"
 
 
-def test_a_pruned_version_vector_still_covers_the_write_that_the_new_value_replaced() -> None:
+def test_a_pruned_version_vector_still_covers_the_replaced_write() -> None:
     """A proposer checks whether its own write was applied, after other writes have built on it."""
     dot, latest = (make_actor(1, 5), 1), make_actor(3, 1_000)
     clock = {dot[0]: dot[1], **{make_actor(3, 100 + number): 1 for number in range(CLOCK_ENTRIES_MAX)}}
@@ -54,7 +54,7 @@ def test_a_pruned_version_vector_still_covers_the_write_that_the_new_value_repla
     assert result.context.clock == stored.clock, "the writer can go on with it"
 
 
-def test_a_voter_recovers_again_if_its_record_of_having_lost_votes_is_damaged() -> None:
+def test_a_damaged_lost_votes_marker_triggers_voter_recovery() -> None:
     cluster = SmallCluster(3, defaults=BucketProperties(conflicts="none", strict=True), anti_entropy=True)
     cluster.world.run(3_000)
     version = cluster.nodes[3].view.version

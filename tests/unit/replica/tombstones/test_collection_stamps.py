@@ -72,7 +72,7 @@ def test_a_member_that_joined_later_has_missed_no_collection() -> None:
     assert other.merge_peer_stamps(founder.stamps, 2) == [] and not other.missed
 
 
-def test_a_founder_restored_to_its_single_node_state_discards_the_stamps_of_collections_it_ran_alone() -> None:
+def test_a_restored_founder_discards_its_single_node_collection_stamps() -> None:
     earlier, later = make_stamp(1, 10), make_stamp(1, 20)
     other = {0: (earlier, earlier), 1: (stamp_at(30), stamp_at(30)), 2: (earlier, earlier)}
     founder = CollectionStamps({0: (later, later), 1: (stamp_at(30), stamp_at(30)), 2: (later, 0), 3: (later, later)})
@@ -91,7 +91,7 @@ def test_an_empty_store_counts_as_having_missed_every_collection() -> None:
     assert newcomer.missed == {0: make_stamp(1, 10)}, "until it is filled"
 
 
-def test_a_tombstone_collection_under_an_old_ring_does_not_hide_one_under_a_newer_ring() -> None:
+def test_tombstone_collections_are_ordered_by_ring_version_before_time() -> None:
     founder, other = CollectionStamps({}), CollectionStamps({})
     record_collection(stamp_at(10), founder, other)
     founder = CollectionStamps({})  # The founder is restored to before the others joined.

@@ -26,7 +26,7 @@ def find_uncovered(
     return uncovered_partitions(make_metadata(nodes, table), copies, receiving)
 
 
-def test_a_backup_that_lacks_two_nodes_that_may_have_been_fallbacks_is_reported_as_incomplete() -> None:
+def test_a_backup_is_incomplete_without_two_possible_fallbacks() -> None:
     """Nodes 1 and 2 are cut off from the others, and acknowledge writes together. Then both are down."""
     cluster = SmallCluster(6)
     for one in (1, 2):

@@ -179,7 +179,7 @@ def test_a_panic_in_the_s3_library_becomes_an_ordinary_error(store):
         raise type("PanicException", (BaseException,), {})
 
 
-def test_a_backup_part_counts_as_missing_if_its_file_list_arrives_after_pruning(store, nodes):
+def test_a_backup_part_that_finishes_after_pruning_counts_as_missing(store, nodes):
     for node in nodes:
         node.back_up(SECOND, full=True)
     name = f"parts/{SECOND}/n2.json"

@@ -62,7 +62,7 @@ def test_a_node_id_is_derived_from_its_key() -> None:
 
 
 @pytest.mark.parametrize("source", ["QUORATE_SECRET in the environment", "`secret` in the file of --config"])
-def test_a_member_uses_the_secrets_of_its_ring_and_warns_once_its_configured_secret_is_outdated(
+def test_a_member_prefers_the_secrets_of_its_ring_to_its_configured_one(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, source: str
 ) -> None:
     monkeypatch.delenv("QUORATE_SECRET", raising=False)

@@ -145,7 +145,7 @@ def test_an_upgrade_converts_the_ring_votes_records_and_hints(tmp_path):
 
 
 @pytest.mark.parametrize("key", RENAMED_KEYS)
-def test_a_key_whose_name_changes_in_an_upgrade_goes_to_all_replicas_of_its_new_partition(tmp_path, key):
+def test_a_key_renamed_by_an_upgrade_reaches_all_its_new_replicas(tmp_path, key):
     path = format_1.write_data_directory(
         tmp_path / "n1", [ledger_row(ring(5)), record_row(storage_key_of(b"default", key), ONE_SIBLING)]
     )
@@ -219,7 +219,7 @@ def test_an_upgrade_with_a_wrong_or_missing_secret_is_corrected_by_the_next_star
 
 @pytest.mark.extended
 @pytest.mark.parametrize("rotated", [False, True])
-def test_a_restart_after_an_upgrade_keeps_the_stored_secret_if_it_was_rotated_or_none_is_configured(tmp_path, rotated):
+def test_a_restart_after_an_upgrade_keeps_a_valid_stored_secret(tmp_path, rotated):
     path = format_1.write_data_directory(tmp_path / "n1", OLD_STORE_ROWS)
     upgrade_directory(path, secret="ef" * 16)
     if rotated:

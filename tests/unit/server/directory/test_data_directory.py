@@ -325,7 +325,7 @@ def test_a_node_keeps_its_last_configured_addresses(tmp_path: Path) -> None:
     directory.close()
 
 
-def test_a_member_with_a_lost_disk_regains_its_identity_even_if_it_first_asked_to_join(tmp_path: Path) -> None:
+def test_a_wiped_member_regains_its_identity_after_a_refused_join(tmp_path: Path) -> None:
     """The refusal of its join advises a start with only --cluster, which must work in the same directory."""
     write_cluster_file(tmp_path / "cluster.json", cluster_of(2))
     directory = DataDirectory.open(tmp_path / "n2")

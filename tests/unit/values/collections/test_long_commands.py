@@ -211,9 +211,7 @@ def test_a_script_past_its_time_slice_reads_a_large_set_a_few_pages_per_loop_tur
 @pytest.mark.slow
 @pytest.mark.sources
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-def test_a_delete_with_an_old_context_reads_few_pages_per_loop_turn_also_when_retried(
-    conflicts: Conflicts, pages_per_turn: PageCounter
-):
+def test_a_delete_with_an_old_context_reads_few_pages_per_loop_turn(conflicts: Conflicts, pages_per_turn: PageCounter):
     cluster = cluster_of(conflicts, fanout=4)
     redis = client(cluster, 1)
     redis.call("HSET", "b:k", *field_arguments(range(0, 2_400, 2)))

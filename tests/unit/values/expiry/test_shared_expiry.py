@@ -25,7 +25,7 @@ def make_sibling(actor: int, at_ms: int, kind: int, expiry_ms: int = 0) -> Sibli
         with_bucket_expiry(make_sibling(2, 20, with_blind_flag(BY_BUCKET)), 100),
     ],
 )
-def test_an_older_value_is_collected_together_with_the_expired_value_that_replaced_it(newer: Sibling) -> None:
+def test_a_replaced_value_is_collected_with_its_expired_successor(newer: Sibling) -> None:
     record = Record({1: 1, 2: 1}, [make_sibling(1, 10, with_blind_flag(BY_BUCKET)), newer])
     assert (len(live_siblings(record, 99)), live_siblings(record, 100)) == (2, [])
     assert after_collection(record, 100) is record

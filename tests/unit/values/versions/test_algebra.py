@@ -43,14 +43,14 @@ def test_a_put_replaces_what_its_context_covers_and_nothing_else() -> None:
         check(record)
 
 
-def test_the_context_returned_by_a_put_covers_the_put_and_all_that_its_writer_had_seen() -> None:
+def test_the_context_of_a_put_covers_the_put_and_what_its_writer_had_seen() -> None:
     first = put(put(None, EMPTY_CONTEXT, B, 9), EMPTY_CONTEXT, A, 10)
     assert [sibling.dot for sibling in first.siblings] == [(A, 1), (B, 1)]
     assert context_after(first, {B: 1}, first.siblings[0], 0).clock == {A: 1, B: 1}
     assert context_after(first, {}, first.siblings[0], 0).clock == {A: 1}
 
 
-def test_a_context_that_covers_a_put_also_covers_its_rewrite_in_a_second_replication_round() -> None:
+def test_a_context_covers_both_replication_rounds_of_a_put() -> None:
     """The new put gets a later timestamp than the rewrite, because an event is only ever replaced by a later one."""
     gone_on = Record({B: 2}, [Sibling(B, 2, 20, b"20")])
     record = put(gone_on, Context({B: 1}, 5), A, 11)
@@ -76,7 +76,7 @@ def test_a_put_that_is_not_later_than_its_context_raises_an_assertion() -> None:
         put(None, Context({A: 1}, 10), B, 10)
 
 
-def test_a_put_gets_a_later_timestamp_than_the_value_it_replaces_even_if_its_context_has_a_false_one() -> None:
+def test_a_put_is_timestamped_after_the_replaced_value_despite_a_wrong_context_time() -> None:
     first = put(None, EMPTY_CONTEXT, A, 100)
     second = put(first, Context({A: 1}, 3), B, 4)
     assert [sibling.time for sibling in second.siblings] == [101]

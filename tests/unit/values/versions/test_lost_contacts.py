@@ -20,7 +20,7 @@ def test_a_loss_of_contact_is_recorded_only_for_the_members_that_were_unreachabl
     assert [len(losses.losses_affecting([member], 1)) for member in (1, 2, 3)] == [1, 1, 0]
 
 
-def test_after_a_member_returns_hints_from_it_are_expected_for_as_long_as_it_was_away():
+def test_hints_are_expected_for_as_long_as_the_returned_member_was_away():
     losses = LostContacts(600_000)
     losses.on_lost(1, (7_000, 7_000), (), 0)
     losses.on_returned(1, 60_000)

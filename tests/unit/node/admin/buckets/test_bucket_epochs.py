@@ -208,7 +208,7 @@ def test_a_conditional_bucket_delete_spares_contents_that_were_replaced_meanwhil
     assert len(read_all_values(cluster)) == len(KEYS)
 
 
-def test_a_context_from_before_a_bucket_delete_covers_no_later_value_and_fails_if_unchanged_puts() -> None:
+def test_an_old_context_covers_no_value_written_after_a_bucket_delete() -> None:
     for conflicts in ("siblings", "none"):
         cluster = cluster_with_conflicts(conflicts)
         context = write(cluster, b"b", KEYS[0], b"old").context

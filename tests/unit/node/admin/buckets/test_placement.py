@@ -48,7 +48,7 @@ def key_counts_by_node(cluster: MembershipCluster) -> dict[int, int]:
     return {number: len(cluster.held(number)) for number in cluster.running() if cluster.held(number)}
 
 
-def test_a_bucket_is_pinned_to_slot_0_by_the_defaults_or_to_a_slot_from_its_name_by_its_own_setting() -> None:
+def test_a_buckets_pinned_slot_is_0_if_inherited_and_otherwise_depends_on_its_name() -> None:
     table = BucketTable().changed(DEFAULTS, TOGETHER_PLACEMENT).changed(b"brief", {"ttl": "5"})
     table = table.changed(b"wide", {"placement": "spread"})
     assert [table.properties(name).pin for name in (DEFAULTS, b"any", b"brief", b"wide")] == [0, 0, 0, None]
@@ -201,7 +201,7 @@ def test_a_table_stays_spread_over_all_nodes_if_it_cannot_be_pinned(obstacle: st
 
 
 @pytest.mark.extended
-def test_a_plan_counts_the_copies_of_spread_buckets_if_the_defaults_are_together() -> None:
+def test_a_plan_counts_spread_buckets_even_if_the_default_placement_is_together() -> None:
     cluster = MembershipCluster(5)
     for bucket, placement in ((DEFAULTS, "together"), (b"wide", "spread")):
         set_bucket(cluster, bucket, placement=placement)

@@ -38,7 +38,7 @@ def own_history_with(**changes: object) -> OwnHistory:
 
 
 @pytest.mark.parametrize("met", [[], [300], [200, 300], [100], [40, 50, 100]])
-def test_a_store_counts_as_up_to_date_if_its_peer_knows_no_later_incarnation_of_it(met: list[int]) -> None:
+def test_a_store_is_up_to_date_if_peers_know_no_later_incarnation(met: list[int]) -> None:
     """Incarnations before the oldest remembered one were dropped on purpose, and prove nothing."""
     assert verdict_on_greeting(Greeting(0, {}, met)) is Verdict.CONSISTENT
 
@@ -74,7 +74,7 @@ def test_a_new_store_is_not_treated_as_restored() -> None:
     assert verdict_on_greeting(Greeting(0, {}, [50, 300]), own_history_with(incarnations=[400])) is Verdict.CONSISTENT
 
 
-def test_a_node_detects_a_resumed_snapshot_if_its_peer_received_more_frames_than_it_sent() -> None:
+def test_a_node_detects_a_resumed_snapshot_from_its_peers_frame_count() -> None:
     received = Greeting(0, {2: Contact(300, frames=1_000)}, [300])
     assert verdict_on_greeting(received, sent=1_000) is Verdict.CONSISTENT, "all of them arrived"
     assert verdict_on_greeting(received, sent=5_000) is Verdict.CONSISTENT, "some were lost"
@@ -116,7 +116,7 @@ def test_a_second_store_with_the_same_member_identity_is_treated_as_a_cloned_clu
     assert verdict_on_greeting(Greeting(HOUR_MS, contacts), HISTORY_WITH_N3) is expected
 
 
-def test_a_clone_that_ran_while_its_original_was_connected_is_not_mistaken_for_a_restart() -> None:
+def test_a_running_clone_is_not_mistaken_for_a_restarted_node() -> None:
     """n1 is stopped for maintenance, and a copy of it that has been running elsewhere connects."""
     original = own_history_with(contacts={1: Contact(9, since_ms=HOUR_MS, last_ms=60_000)})
     assert verdict_on_greeting(Greeting(30_000, {}), original) is Verdict.CONSISTENT, (
@@ -125,7 +125,7 @@ def test_a_clone_that_ran_while_its_original_was_connected_is_not_mistaken_for_a
     assert verdict_on_greeting(Greeting(HOUR_MS, {}), original) is Verdict.OTHER_CLUSTER
 
 
-def test_a_known_peer_is_not_treated_as_a_cloned_cluster_even_if_clones_have_connected_to_it() -> None:
+def test_a_known_peer_is_not_mistaken_for_a_cloned_cluster() -> None:
     polluted = Greeting(HOUR_MS, {3: Contact(31, since_ms=HOUR_MS), 2: Contact(299, since_ms=HOUR_MS)}, [299])
     assert verdict_on_greeting(polluted, HISTORY_WITH_N3) is Verdict.OTHER_CLUSTER
     acquainted = own_history_with(contacts={**HISTORY_WITH_N3.contacts, 1: Contact(10, since_ms=HOUR_MS)})

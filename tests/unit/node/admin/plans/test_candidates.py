@@ -85,7 +85,7 @@ def test_a_member_whose_disk_was_lost_gets_its_identity_back() -> None:
     assert candidate_names(cluster) == [], "no operator has to accept it"
 
 
-def test_an_empty_node_cannot_take_over_the_identity_of_a_member_that_any_node_can_reach() -> None:
+def test_an_empty_node_cannot_take_the_identity_of_a_reachable_member() -> None:
     """Node n1 cannot reach n2, but n3 can."""
     cluster = MembershipCluster(3)
     cluster.cut(1, 2)

@@ -177,7 +177,7 @@ def test_an_abstaining_member_votes_again_only_when_no_voter_has_a_vote_in_progr
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("heard", [True, False])
-def test_a_leaving_member_exits_after_a_stalled_handover_and_keeps_its_data_unless_the_handover_ends(
+def test_a_leaving_member_exits_but_keeps_its_data_if_the_handover_stalls(
     heard: bool,
 ) -> None:
     cluster = MembershipCluster(4)

@@ -92,7 +92,7 @@ def test_a_removed_region_hands_over_its_data(region: list[int]) -> None:
 
 @pytest.mark.parametrize("staged", [False, True])
 @pytest.mark.slow
-def test_a_region_that_left_hands_over_its_last_writes_once_it_can_reach_the_other_regions_again(staged: bool) -> None:
+def test_a_departed_region_hands_over_its_last_writes_after_a_partition_heals(staged: bool) -> None:
     """With `staged`, the leaving region served the clients of a third region, so its plan has several stages. It is
     also the first region, so that plan copies its writes."""
     lost = (FarWrite, HoldsAsk, HoldsTreesAsk, Write)
@@ -229,7 +229,7 @@ def test_writes_decided_by_three_regions_stay_readable_after_one_region_leaves()
 
 
 @pytest.mark.slow
-def test_a_region_that_stops_storing_a_bucket_can_still_read_the_writes_that_it_acknowledged() -> None:
+def test_a_region_reads_its_own_writes_while_a_bucket_moves_away() -> None:
     cluster = MembershipCluster(9, regions=["eu", "us", "ap"], anti_entropy=True)
     for one in US:
         for other in EU:

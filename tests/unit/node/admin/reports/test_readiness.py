@@ -41,7 +41,7 @@ def test_the_loss_of_a_node_leaves_the_others_ready(size: int) -> None:
     assert ready_nodes(cluster) == others
 
 
-def test_nodes_stay_ready_when_they_exchange_their_store_state_again_while_a_third_is_down() -> None:
+def test_repeating_the_store_state_exchange_keeps_nodes_ready() -> None:
     cluster = SmallCluster()
     cluster.kill(3)
     settle(cluster)

@@ -201,7 +201,7 @@ def test_a_command_sees_a_write_that_its_coordinator_missed_despite_clock_skew(
         ("ttl=0", "SET b:k new; EXPIRE b:k 20"),
     ],
 )
-def test_the_expiry_of_a_value_does_not_revive_an_older_one_that_its_write_missed(properties: str, newer: str) -> None:
+def test_an_older_concurrent_value_does_not_return_when_the_newer_one_expires(properties: str, newer: str) -> None:
     cluster = RedisCluster(properties)
     cluster.call(cluster.first, "SET b:k first")
     cluster.on_both_sides("KV.PUT b:k 7 TTL 0", newer)
@@ -257,7 +257,7 @@ def test_a_del_that_replies_0_does_not_remove_a_concurrent_put(
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("own", ["SET b:k 5 EX 10", "SET b:k 5 EX 10; INCR b:k", "INCR b:k; EXPIRE b:k 10"])
 @pytest.mark.parametrize("ttl", [0, 100])
-def test_a_key_follows_later_bucket_ttl_changes_if_a_write_without_its_own_ttl_won_a_race(own: str, ttl: int) -> None:
+def test_a_key_follows_the_bucket_ttl_after_a_write_without_a_ttl_wins_a_race(own: str, ttl: int) -> None:
     cluster = RedisCluster(f"ttl={ttl}")
     cluster.call(cluster.first, "SET b:k 1")
     cluster.on_both_sides(own, "SET b:k 7; INCR b:k")
@@ -281,7 +281,7 @@ def test_a_concurrent_ttl_change_applies_to_a_whole_copied_collection() -> None:
     ("missed", "count", "ttl"),
     [("KV.DEL b:k CTX {context}", 1, -1), ("KV.DEL b:k CTX {older}", 2, 100)],
 )
-def test_a_hyperloglog_write_does_not_revive_elements_whose_delete_its_coordinator_missed(
+def test_an_outdated_coordinator_does_not_revive_deleted_hyperloglog_elements(
     conflicts: str, missed: str, count: int, ttl: int
 ) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}", "strict=true")

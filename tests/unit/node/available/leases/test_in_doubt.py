@@ -175,7 +175,7 @@ def test_the_tests_catch_a_pop_that_ignores_completion_records() -> None:
         test_the_completion_records_of_pops_survive_restarts("SPOP @", None)
 
 
-def test_an_unanswered_pop_gets_nothing_if_another_pop_took_its_element_after_replicas_restarted() -> None:
+def test_a_pop_in_doubt_does_not_duplicate_an_element_after_replicas_restart() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
     client = start_pop_in_doubt(cluster, "SPOP @")
@@ -262,9 +262,7 @@ def test_a_popped_value_is_not_lost_when_a_reply_between_nodes_is_lost() -> None
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize(("creation", "take", "wanted"), TAKES)
-def test_a_popped_value_that_only_its_coordinator_held_does_not_reappear_when_that_node_restarts(
-    creation, take, wanted
-) -> None:
+def test_a_popped_value_does_not_return_when_its_only_holder_restarts(creation, take, wanted) -> None:
     cluster = tagged_cluster("w=1")
     end = drop(cluster, lambda sender, target, message: isinstance(message, (Write, WriteBatch)))
     cluster.call(cluster.first, on_key(creation))
@@ -311,7 +309,7 @@ def stall_write(cluster: RedisCluster) -> Callable[[], None]:
 
 
 @pytest.mark.parametrize(("rival", "wanted"), [("SPOP @", b"job"), ("SREM @ job", 1)])
-def test_a_pop_that_is_cut_off_gets_nothing_if_a_concurrent_write_took_its_element(rival: str, wanted: object) -> None:
+def test_a_pop_in_doubt_gets_nothing_if_a_rival_took_its_element(rival: str, wanted: object) -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
     let_go, clients = stall_write(cluster), []
@@ -356,7 +354,7 @@ def test_a_getdel_is_not_batched_with_an_earlier_edit(edit: str, wanted: bytes) 
     assert (rival, reply_of(cluster, origin_node)) == (wanted, None) and isinstance(reply_of(cluster, editor), int)
 
 
-def test_a_getdel_does_not_return_a_value_that_the_delayed_removal_of_an_earlier_getdel_took() -> None:
+def test_a_delayed_getdel_and_a_later_one_return_a_value_only_once() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("INCRBY @ 5; wait 10; PING"))
     late = []

@@ -156,7 +156,7 @@ def test_a_slow_write_is_acknowledged_if_no_other_write_takes_over_its_lease(clu
     assert slow.replies() == [1]
 
 
-def test_a_write_renews_its_key_lease_if_a_clock_jump_puts_it_past_the_end_of_the_lease(
+def test_a_write_renews_its_lease_after_a_clock_jump(
     cluster: RedisCluster,
 ) -> None:
     session = send(cluster, cluster.first, "APPEND b:{k} b")
@@ -265,7 +265,7 @@ def stored_in_one_of_two_regions() -> RedisCluster:
 
 
 @pytest.mark.extended
-def test_a_rename_keeps_a_ttl_set_concurrently_through_a_region_that_does_not_store_the_key() -> None:
+def test_a_rename_keeps_a_concurrent_ttl_change_from_another_region() -> None:
     cluster, seen = stored_in_one_of_two_regions(), set()
     for delay_ms in range(0, 26, 2):
         cluster.call(1, "SET b:{k} a EX 500")

@@ -199,7 +199,7 @@ def test_a_region_that_takes_over_ordering_pops_first_learns_of_all_earlier_pops
 
 
 @pytest.mark.extended
-def test_the_region_that_orders_pops_leaves_only_if_it_can_hand_over_or_has_stopped() -> None:
+def test_an_unreachable_region_that_orders_pops_must_be_declared_stopped_to_leave() -> None:
     cluster = Regions()
     for node in EU:
         cluster.kill(node)

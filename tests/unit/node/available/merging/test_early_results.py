@@ -70,7 +70,7 @@ def hide_a_write(cluster: SmallCluster, first: int, holder: int) -> None:
     cluster.sent.clear()
 
 
-def test_a_forwarding_replica_with_newer_data_replies_with_the_result_of_the_second_round():
+def test_an_outdated_early_result_is_not_sent_to_the_client():
     cluster, (first, second, _) = cluster_with_hash()
     hide_a_write(cluster, first, second)
     assert client(cluster, second).call("HSET", "b:k", "hidden", "replaced") == 0

@@ -35,7 +35,7 @@ def write_concurrently(cluster: SmallCluster, node: int, *requests: tuple[Change
     return results
 
 
-def test_an_increment_that_is_redone_after_a_conflict_keeps_the_earlier_increments_of_its_coordinator() -> None:
+def test_a_two_round_increment_keeps_earlier_increments() -> None:
     """The first round has already replaced the coordinator's partial sum on all nodes, so the second round must keep
     it."""
     cluster = SmallCluster()
@@ -47,7 +47,7 @@ def test_an_increment_that_is_redone_after_a_conflict_keeps_the_earlier_incremen
     assert_equal_copies(cluster)
 
 
-def test_a_conditional_write_keeps_the_old_value_if_a_missed_write_makes_its_condition_fail() -> None:
+def test_a_missed_write_can_make_a_conditional_write_fail_without_effect() -> None:
     cluster = SmallCluster()
     change_elements(cluster, 1, Change(ADD, SORTED_SET + b"m", encode_score(3.0)))
     write_while_cut_off(cluster, 1, Change(ADD, SORTED_SET + b"m", encode_score(10.0)))
@@ -56,7 +56,7 @@ def test_a_conditional_write_keeps_the_old_value_if_a_missed_write_makes_its_con
     assert_equal_copies(cluster)
 
 
-def test_a_set_keeps_its_ttl_if_a_removal_seemed_to_empty_it_but_missed_a_member() -> None:
+def test_a_set_keeps_its_ttl_if_an_outdated_coordinator_seems_to_empty_it() -> None:
     cluster = SmallCluster()
     expiry_ms = cluster.ports[1].wall_ms() + 10_000
     change_elements(cluster, 1, add_member(b"x"), Change(ASSIGN, EXPIRY, expiry_ms))
@@ -68,7 +68,7 @@ def test_a_set_keeps_its_ttl_if_a_removal_seemed_to_empty_it_but_missed_a_member
     assert_equal_copies(cluster)
 
 
-def test_a_refused_request_to_replace_a_collection_does_not_clear_it_when_batched_with_other_writes() -> None:
+def test_a_refused_replacement_in_a_batch_does_not_clear_the_collection() -> None:
     cluster = SmallCluster(options=NodeOptions(page_fanout=0))
     change_elements(cluster, 1, *[add_member(b"%d" % number) for number in range(10)])
     too_large = (Change(CLEAR, SET), *[add_member(b"%060000d" % number) for number in range(200)])
@@ -107,8 +107,8 @@ def test_a_counter_sum_that_peers_could_not_decode_is_refused() -> None:
 
 @pytest.mark.parametrize("gap_ms", range(4))
 def test_an_increment_is_kept_if_it_reaches_a_replica_before_the_put_that_it_builds_on(gap_ms: int) -> None:
-    """Writes can be reordered like this when they are resent after a ring change. The second round of SET must keep its
-    value."""
+    """INCR overtakes SET, as can happen when writes are resent after a ring change. The second round of the SET must
+    not erase the increment."""
     cluster = SmallCluster()
     results: list[Any] = []
     cluster.delay_ms = {2: 6, 3: 6}

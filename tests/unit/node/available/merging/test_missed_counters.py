@@ -160,7 +160,7 @@ def test_a_put_that_cannot_fetch_counter_pages_has_an_unknown_outcome_and_resets
     assert (run_command(cluster, first, "ZCARD"), most_reset_markers(cluster)) == (0, 0)
 
 
-def test_a_put_at_a_fallback_resets_the_counters_that_only_another_fallback_holds():
+def test_a_put_at_a_fallback_resets_counters_held_by_another_fallback():
     cluster = cluster_of("siblings", 5, fanout=4)
     write_replicas, (one, other) = cluster.preference_list(b"k")
     part(cluster, write_replicas[0])

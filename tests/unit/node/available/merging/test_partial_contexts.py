@@ -29,7 +29,7 @@ def test_a_write_with_a_partial_context_is_refused_if_a_counter_has_grown_since_
     assert cluster.call(cluster.first, f"KV.DEL b:k CTX {cluster.context()}; EXISTS b:k") == 0
 
 
-def test_a_write_with_a_partial_context_is_refused_after_an_increment_even_if_the_hash_has_since_shrunk() -> None:
+def test_a_partial_context_stays_refused_after_the_hash_shrinks() -> None:
     cluster = RedisCluster()
     context = read_context(cluster, HASH_SETUP_COMMANDS["large"])
     cluster.call(cluster.first, "HDEL b:k " + " ".join(f"f{number}" for number in range(50)))
@@ -49,7 +49,7 @@ def test_an_increment_on_the_other_side_of_a_partition_does_not_revive_reset_cou
 
 @pytest.mark.extended
 @each_hash
-def test_a_coordinator_that_has_missed_increments_fetches_their_total_before_it_resets_the_counter(
+def test_an_outdated_coordinator_fetches_the_counter_total_before_a_reset(
     commands: str,
 ) -> None:
     cluster = RedisCluster()
@@ -113,7 +113,7 @@ def test_a_cut_off_coordinator_accepts_the_context_of_its_own_read(commands: str
 
 
 @each_hash
-def test_subtracting_a_counters_read_value_instead_of_deleting_it_keeps_later_increments(commands: str) -> None:
+def test_subtracting_the_value_that_was_read_keeps_later_increments(commands: str) -> None:
     cluster = RedisCluster()
     context = read_context(cluster, commands)
     assert "HINCRBY" in str(cluster.call(cluster.first, f"HINCRBY b:k a 3; KV.DEL b:k CTX {context}"))

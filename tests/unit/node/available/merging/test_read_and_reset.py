@@ -172,7 +172,7 @@ def test_getset_and_a_getdel_with_an_unknown_outcome_return_each_increment_once(
 
 
 @pytest.mark.extended
-def test_getset_on_a_counter_has_an_unknown_outcome_if_the_region_that_orders_it_does_not_confirm_it() -> None:
+def test_an_unconfirmed_getset_on_a_counter_has_an_unknown_outcome() -> None:
     cluster = Regions()
     cluster.call(2, on_key("INCRBY @ 5; wait 500; PING"))
     cluster.world.at(200, lambda: [cluster.cut(one, other) for one in US for other in EU + AP])

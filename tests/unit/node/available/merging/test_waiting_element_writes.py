@@ -115,7 +115,7 @@ def test_a_write_that_changes_nothing_is_acknowledged_only_once_w_nodes_hold_the
     assert bodies.count(bodies[0]) >= w
 
 
-def test_a_write_with_if_absent_fails_if_the_field_exists_even_if_a_fast_clock_wrote_it() -> None:
+def test_if_absent_fails_on_an_existing_field_despite_clock_skew() -> None:
     cluster = SmallCluster()
     change_elements(cluster, 1, set_field(b"other", b""))
     cluster.ports[2].skew_ms = 500

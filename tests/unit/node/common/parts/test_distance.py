@@ -222,7 +222,7 @@ def test_a_stopped_nearby_replica_is_detected_quickly_even_if_other_peers_are_di
 
 
 @pytest.mark.extended
-def test_distant_peers_are_probed_without_traffic() -> None:
+def test_an_idle_node_still_probes_distant_peers() -> None:
     cluster = cluster_with_distant_nodes()
     cluster.sent.clear()
     cluster.world.run(10 * DISTANT_PROBE_INTERVAL_MS)

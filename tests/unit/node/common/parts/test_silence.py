@@ -49,7 +49,7 @@ def test_a_peer_no_longer_counts_as_silent_once_the_other_peers_fall_silent_too(
     assert silence.peers == {}
 
 
-def test_a_recovered_peer_is_avoided_for_the_duration_of_its_silence_up_to_a_limit() -> None:
+def test_a_recovered_peer_is_avoided_for_as_long_as_it_was_silent() -> None:
     silence = SilenceDetector()
     silence.update({2: 60.0}, {}, 4, 1_000.0)
     silence.update({}, {}, 4, 1_059.0)

@@ -177,7 +177,7 @@ def test_the_received_ring_is_durable_before_the_member_serves(where: str) -> No
     assert not is_serving(cluster) and "EIO" in cluster.nodes[WIPED_NODE].read_only_mode.reason
 
 
-def test_a_wiped_member_regains_its_vote_even_if_answers_arrive_after_it_has_asked_again() -> None:
+def test_a_wiped_member_regains_its_vote_despite_slow_answers() -> None:
     cluster = cluster_with_data(5)
     assert isinstance(set_ttl(cluster, 1, 7), Admin), "from here on, all remember"
     cluster.delay_ms = dict.fromkeys(cluster.nodes, 2 * ASK_INTERVAL_MS)

@@ -156,7 +156,7 @@ def test_a_voter_that_has_lost_power_regains_its_vote_without_any_client_traffic
     assert cluster.client(2).call("INCR", "b:x") == 1
 
 
-def test_a_voter_that_has_lost_power_and_missed_a_takeover_regains_its_vote_without_any_client_traffic():
+def test_an_idle_voter_regains_its_vote_after_missing_a_takeover():
     cluster = group_cluster()
     cluster.kill(2)
     cluster.engines[2].lose_power()
@@ -230,7 +230,7 @@ def test_a_leader_serves_restored_data_even_if_it_was_cut_off_during_the_restore
 
 
 @pytest.mark.parametrize("missed", [0, 1], ids=["the leader", "its successor"])
-def test_a_restore_through_a_non_replica_is_visible_even_if_it_missed_one_voter(missed):
+def test_a_restore_is_visible_at_a_voter_that_missed_it(missed):
     cluster, backed_up = group_cluster(4), group_cluster()
     backed_up.client(1).call("SET", "b:n", 100)
     backed_up.world.run(500)
@@ -279,7 +279,7 @@ def test_a_voter_that_lacks_its_log_tail_does_not_count_towards_a_read_quorum():
         assert cluster.client(3).call("GET", "b:x") != b"0"
 
 
-def test_a_write_to_a_leader_that_is_cut_off_while_its_group_is_replaced_is_not_acknowledged():
+def test_a_cut_off_leader_of_a_replaced_group_acknowledges_no_write():
     cluster = group_cluster(4, options=NodeOptions(request_timeout_ms=5_000))
     voters, view = (2, 3, 4), cluster.nodes[1].view
     keys = [b"k%d" % number for number in range(200)]

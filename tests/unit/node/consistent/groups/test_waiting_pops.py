@@ -25,7 +25,7 @@ def cluster_with_workers(*nodes, command=("BLPOP", "b:jobs", 0), apart_ms=2):
     return cluster, workers
 
 
-def test_a_push_and_the_blocked_pop_that_it_serves_share_one_log_entry_and_take_two_messages_each():
+def test_a_push_and_its_blocked_pop_share_one_log_entry():
     cluster, (worker,) = cluster_with_workers(2)
     assert cluster.client(3).call("RPUSH", "b:jobs", "job") == 1
     assert worker.reply() == JOB

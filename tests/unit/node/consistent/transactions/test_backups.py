@@ -36,9 +36,7 @@ def pause_transactions(cluster: TransactionCluster, nodes: list[int]) -> None:
 
 
 @pytest.mark.parametrize(("step", "expected"), [(COMMIT, []), (APPLY, [-3, 3])])
-def test_a_restore_resolves_a_pending_transaction_write_from_the_transactions_primary_key(
-    step: int, expected: list[int]
-) -> None:
+def test_a_restore_applies_an_interrupted_transaction_only_if_it_committed(step: int, expected: list[int]) -> None:
     cluster = TransactionCluster()
     cluster.interrupt(1, step)
     assert restored_balances([back_up_records(cluster, node) for node in (2, 3)]) == expected

@@ -106,7 +106,7 @@ def test_a_transaction_is_applied_once_if_its_commit_step_gets_no_answer(
 
 
 @pytest.mark.parametrize(("step", "names"), [(COMMIT, [b"c:{t}old"]), (APPLY, [b"c:{t}new"])])
-def test_listings_show_the_outcome_that_the_primary_key_has_decided(
+def test_listings_show_an_interrupted_transaction_only_if_it_committed(
     cluster: TransactionCluster, step: int, names: list[bytes]
 ) -> None:
     cluster.client(2).call("SET", "c:{t}old", 1)

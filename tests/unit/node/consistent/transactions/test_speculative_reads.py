@@ -108,9 +108,7 @@ def test_a_transaction_never_returns_an_outdated_local_copy(
 
 
 @pytest.mark.parametrize(("expected", "is_written"), [({7: 1}, False), ({7: 129}, True), ({7: 65, 8: 1}, True)])
-def test_a_failed_version_check_writes_a_record_if_the_expected_version_could_still_appear(
-    expected: dict[int, int], is_written: bool
-) -> None:
+def test_a_failed_version_check_rules_out_a_later_match(expected: dict[int, int], is_written: bool) -> None:
     def value_of(base: Any, actor: int) -> RegisterValue:
         return RegisterValue(lambda record: (actor, context_of(record).time + 1), FakeClock(), b"\0\0\1bx", base, 0)
 

@@ -73,7 +73,7 @@ def test_one_listing_request_skips_deleted_keys_and_finds_a_recreated_one(confli
         )
 
 
-def test_a_listing_agrees_with_later_reads_about_a_delete_that_only_one_replica_has_accepted() -> None:
+def test_listings_and_reads_agree_on_a_partly_replicated_delete() -> None:
     cluster = cluster_with_deleted_range()
     first, second, third = cluster.preference_list(numbered_key(0))[0]
     cluster.drops = messages_to({third}, Accept)

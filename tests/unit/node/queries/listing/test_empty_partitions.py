@@ -37,7 +37,7 @@ def test_a_listing_skips_partitions_without_live_keys_until_they_are_written(con
 
 
 @pytest.mark.parametrize("level", [10, 11])
-def test_a_listing_misses_no_key_after_an_earlier_listing_with_another_prefix_or_page_size(level):
+def test_an_earlier_listing_does_not_hide_keys_from_a_later_one(level):
     cluster, keys = SmallCluster(size=5, partitions=128, level=level), [b"a", b"b", b"c{t}1", b"c{t}2", b"d"]
     for key in keys:
         cluster.put(1, key, b"v")

@@ -56,7 +56,7 @@ def test_a_listing_of_all_buckets_returns_each_key_once_at_every_node(
     assert sorted(found) == KEY_NAMES
 
 
-def test_a_listing_succeeds_although_a_replica_of_a_bucket_that_it_excludes_is_down(cluster: SmallCluster) -> None:
+def test_a_listing_needs_no_replica_of_an_excluded_bucket(cluster: SmallCluster) -> None:
     cluster.kill(next(one for one in (2, 3, 4, 5) if any(b"single" in key for _, key in cluster.engines[one].data)))
     cluster.world.run(5_000)
     request = KeysRequest(ALL_BUCKETS, limit=1_000, among=(b"a*", b"default"))

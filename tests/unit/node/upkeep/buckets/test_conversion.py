@@ -70,7 +70,7 @@ def test_a_restored_record_from_before_a_conversion_keeps_its_live_sibling(confl
 
 
 @pytest.mark.extended
-def test_a_backup_merges_a_hinted_write_with_a_record_that_is_still_in_conflicts_none_format() -> None:
+def test_a_backup_merges_a_hint_with_an_unconverted_record() -> None:
     cluster = converted_cluster(5, "none")
     replicas, fallbacks = cluster.preference_list(b"k")
     cluster.put(replicas[0], b"k", changes=add(1))

@@ -81,7 +81,7 @@ def test_a_bucket_rollback_or_delete_is_refused_while_unreachable_members_could_
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("change", ["delete", "delete all", "delete twice", "swap", "rollback"])
 @pytest.mark.parametrize(("conflicts", "skew_ms"), [("siblings", -30_000), ("lww", 0)])
-def test_a_write_at_a_cut_off_node_survives_a_bucket_delete_only_if_it_came_later(
+def test_a_bucket_delete_keeps_only_the_later_writes_of_a_cut_off_node(
     change: str, conflicts: str, skew_ms: int
 ) -> None:
     cluster = MembershipCluster()
@@ -161,7 +161,7 @@ def test_counters_and_hyperloglogs_of_a_node_that_missed_a_bucket_delete_keep_on
     assert (call(cluster, "GET", "b:count"), call(cluster, "PFCOUNT", "b:visitors")) == (b"13", 1)
 
 
-def test_a_write_after_a_missed_bucket_delete_survives_if_its_node_dies_before_noticing_the_partition() -> None:
+def test_a_write_after_a_missed_bucket_delete_survives_a_crash() -> None:
     cluster = MembershipCluster()
     write(cluster, b"b", b"earlier", b"v", 3, w=1)
     cluster.muted.add(3)

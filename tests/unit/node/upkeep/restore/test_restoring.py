@@ -73,7 +73,7 @@ def test_a_context_from_the_backed_up_cluster_does_not_replace_writes_made_after
     assert new.values(2, b"k") == [b"by the old client", b"new"]
 
 
-def test_a_context_from_the_backed_up_cluster_replaces_the_restored_value_that_it_covers() -> None:
+def test_a_context_from_before_the_backup_still_covers_the_restored_value() -> None:
     old = SmallCluster()
     context = put(old, b"in the backup").context
     old.world.run(100)

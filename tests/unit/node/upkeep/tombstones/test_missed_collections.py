@@ -217,7 +217,7 @@ def test_stores_restored_to_different_days_converge_on_the_latest_snapshot() -> 
 
 
 @pytest.mark.slow
-def test_a_deleted_key_has_its_old_value_again_if_all_its_replicas_are_restored_from_snapshots() -> None:
+def test_restoring_all_replicas_from_snapshots_brings_back_a_deleted_key() -> None:
     """A rack is restored from its backups. The other nodes know that keys were deleted, and hold none of them."""
     cluster = cluster_with_data(6)
     key = DELETED[0]
@@ -331,9 +331,7 @@ def test_two_restored_nodes_that_meet_first_do_not_spread_deleted_values() -> No
 @pytest.mark.slow
 @pytest.mark.parametrize("late_ms", [0, 4_500])
 @pytest.mark.parametrize("order", [(1, 2), (2, 1)])
-def test_a_restored_node_learns_of_a_missed_tombstone_collection_even_from_a_peer_without_the_key(
-    order: tuple[int, int], late_ms: int
-) -> None:
+def test_restored_nodes_pass_on_news_of_missed_tombstone_collections(order: tuple[int, int], late_ms: int) -> None:
     """n1 is restored to a time before the key was written, so it never asks about the key. n2 still has the value."""
     cluster = SmallCluster(partitions=64, options=OPTIONS, anti_entropy=True)
     key = DELETED[0]
@@ -364,7 +362,7 @@ def test_a_restored_node_learns_of_a_missed_tombstone_collection_even_from_a_pee
 
 
 @pytest.mark.extended
-def test_a_node_with_a_new_disk_can_tell_a_restored_peer_which_tombstone_collections_it_missed() -> None:
+def test_a_refilled_node_can_report_missed_tombstone_collections_to_peers() -> None:
     cluster = cluster_with_data()
     disks = copy_disks(cluster)
     delete_and_collect(cluster, DELETED[:5])
@@ -408,7 +406,7 @@ def test_a_tombstone_collection_timestamp_for_an_unknown_partition_is_refused() 
         cluster.nodes[1].on_message(2, Introduction(1, StoreState(False, {16: (1, 1)})), 0.0)
 
 
-def test_a_node_answers_not_ready_to_a_request_that_reveals_a_missed_tombstone_collection() -> None:
+def test_a_node_replies_not_ready_on_learning_that_it_missed_a_tombstone_collection() -> None:
     """The peer's request carries the timestamp of a tombstone collection that the node has missed."""
     cluster = cluster_with_data()
     place = next(key for space, key in cluster.engines[2].data if space == Space.DATA)

@@ -267,7 +267,7 @@ def test_status_reports_the_progress_of_the_sweep() -> None:
 
 
 @pytest.mark.parametrize("held", [HoldsReply, WriteReply])
-def test_a_former_replica_does_not_drop_a_copy_on_a_confirmation_from_an_older_ring(held: type[PeerMessage]) -> None:
+def test_a_former_replica_ignores_a_confirmation_from_an_older_ring(held: type[PeerMessage]) -> None:
     """Under the next ring, this node may own the record again, and may already count as filled with it."""
     cluster = SmallCluster(options=OPTIONS)
     write_replicas, leaver = cluster.preference_list(b"k")[0][:2], cluster.preference_list(b"k")[0][2]
