@@ -47,7 +47,7 @@ class Audit:
         self._scheduler = scheduler
         self._increment_metric = count
         self._repeat_counts: dict[_EventKind, int] = {}
-        """For each kind of event that was logged recently, how often it has been repeated since."""
+        """For each kind of event that was logged recently, the number of repeats since its last log line."""
 
     def action(self, user: str, address: str, action: str, result: str) -> None:
         """Log an operator's action with its result."""

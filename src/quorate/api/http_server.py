@@ -284,7 +284,7 @@ class HttpServer(ServerState, web.Server):
 
 
 def _in_origin_form(message: RawRequestMessage) -> RawRequestMessage:
-    """If the request's target is a whole URL, move its host into the Host header (RFC 9112, section 3.2.2)."""
+    """If the request's target is an absolute URL, move its host into the Host header (RFC 9112, section 3.2.2)."""
     match = None if message.path.startswith("/") else _ABSOLUTE_URL_PATTERN.fullmatch(message.path)
     if match is None:
         return message

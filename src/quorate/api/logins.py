@@ -84,8 +84,8 @@ class _QueuedLogin(msgspec.Struct):
     name: str
     password: bytes
     failures: int
-    """The number of recent failed logins from the sender's address. With several senders, it is the lowest of their
-    numbers."""
+    """The number of recent failed logins from the sender's address. If several addresses have sent these credentials,
+    it is the lowest count among them."""
     late_ms: float
     """The time at which the login is refused if hashing has not begun."""
     replies: list[Callable[[Outcome], None]] = []
@@ -107,7 +107,7 @@ class Logins:
         self.cluster_secrets: list[ClusterSecret] = []
         """The secrets from which DynamoDB access keys are derived, the newest last."""
         self.on_change: list[Callable[[], None]] = []
-        """Callbacks for a change of users, so that servers can check their open connections again."""
+        """Called when the users change, so that servers can recheck the rights of their open connections."""
         self.initial = DEFAULT_LOGIN if password is None else None
         """The login of a client that has not authenticated. None if a password is required."""
         self._password = None if password is None else password.encode()
@@ -290,6 +290,7 @@ class Logins:
         return forgiven_ms - now_ms - FAILURES_WITHOUT_DELAY * FAILURE_INTERVAL_MS
 
     def _clear_failures(self, host: str) -> None:
+        """Take back the one failure that `_rate_limit_delay_ms` counted in advance for a login."""
         if host in self._failures_by_address:
             self._failures_by_address[host] -= 1
         if host in self._failures_expire_ms:

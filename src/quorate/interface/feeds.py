@@ -65,8 +65,8 @@ class Cursor(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     positions: Positions
     """The position in each member's list. A member that is missing here is read from the beginning."""
     ahead: Positions = {}
-    """How far the reader has got with partial results, for which too few replicas answered. Those may skip keys, so the
-    next complete result resumes at `positions`."""
+    """The positions reached by partial results, for which too few replicas answered. Such results may skip keys, so the
+    next complete result resumes at `positions` instead."""
 
 
 class FeedRequest(msgspec.Struct, frozen=True):

@@ -59,8 +59,8 @@ class LocalControl(Protocol):
 
 
 class Order(msgspec.Struct, frozen=True):
-    """A request from `quorate.local()` to its supervisor. The first request is `start`, and only `start` uses `parent`
-    and the fields after it.
+    """A request from `quorate.local()` to its supervisor. The first request is always `start`. Only that action uses
+    the fields `parent`, `nodes`, `as_redis` and `data`.
     """
 
     id: int

@@ -84,7 +84,7 @@ def holds_elements_expired_in(record: Record, copies: Sequence[Record], now_ms: 
 
 
 def outlives(copy: Record, record: Record, now_ms: int) -> bool:
-    """True if a replica's `copy` has extended the TTL: its value is live, but expired in the backed-up `record`."""
+    """True if the TTL was extended: the value is live in a replica's `copy`, but expired in the backed-up `record`."""
     found = key_epoch_of(copy, now_ms)
     if not found.lives:
         return False

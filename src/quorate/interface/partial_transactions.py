@@ -68,8 +68,8 @@ class LostDisks(NamedTuple):
     emptied: Mapping[int, int] = {}
     """Maps each member that lost its disk to a ring version at which the disk was already lost."""
     version: int = 0
-    """The ring version up to which `exposure` examines disk losses. It evaluates each loss together with all later
-    ones."""
+    """`exposure` examines only the disk losses up to this ring version. It evaluates each of them together with all
+    later losses."""
     notes: Sequence[Traces] = ()
     silent: Sequence[int] = ()
     """The members that did not answer. `notes` lacks their reports of the buckets that have had transactions."""
@@ -163,7 +163,7 @@ def _losses_if_removed(metadata: ClusterMetadata, members: Collection[int]) -> d
 
 
 def apply_remedy(begun: ClusterMetadata, remedy: Remedy) -> ClusterMetadata:
-    """Return `begun`, the ring that starts a membership change, with the buckets that `remedy` names deleted.
+    """Delete the buckets that `remedy` names from `begun`, the ring that starts a membership change, and return it.
 
     Raises `CallerError`.
     """

@@ -389,7 +389,7 @@ class ClusterAdmin(Protocol):
         """Remove the members `lost` without a vote, for when a majority is permanently gone. Data that only they hold
         is given up. Replies like `transfers`.
 
-        Fails with `caller` if one of them still answers and `even_if_running` is False. It also does if transactions
+        Fails with `caller` if one of them still answers and `even_if_running` is False. It also fails if transactions
         could remain half-applied and `remedy` does not say what to do about them.
         """
 
@@ -438,8 +438,8 @@ class ClusterAdmin(Protocol):
         """The cluster's feature level, which selects the data formats in use (`base.feature_level`)."""
 
     def confirm_ring(self, reply: Callable[[Failure | None], None]) -> None:
-        """Make sure that this node's ring is up to date. Replies with None once this node's ring is at least as new as
-        any that a majority had when the call began, and a majority has this node's ring."""
+        """Make sure that this node's ring is up to date. Replies with None once two things hold: its ring is at least
+        as new as any that a majority had when the call began, and a majority has its ring."""
 
     def lacking(self) -> str:
         """Return the reason why this node is not ready for clients, or an empty string if it is ready

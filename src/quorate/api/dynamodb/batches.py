@@ -54,7 +54,7 @@ _PROJECTION_PARAMETERS: Final = ("ProjectionExpression", "AttributesToGet")
 
 class _ItemToGet(NamedTuple):
     label: str
-    """The table's name or ARN, as the request spells it."""
+    """The table's name or ARN, exactly as the request gives it."""
     table: Table
     key: Item
     clauses: Clauses

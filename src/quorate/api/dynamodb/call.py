@@ -1,4 +1,4 @@
-"""The context that every operation receives, the declaration of an operation, and common shapes of parameters."""
+"""Defines `Operation`, the `Call` that each operation receives, and the shapes of common parameters."""
 
 from __future__ import annotations
 
@@ -35,8 +35,8 @@ ATTRIBUTES: Final = Shape(dict)
 
 
 class ReadResult(Document):
-    """The reply to PartiQL statements that only read. The same operations can also write, so this type tells the retry
-    cache that it need not keep the reply."""
+    """The reply to PartiQL statements that only read. The same operations can also write, so the retry cache needs this
+    type to recognise a reply that it need not keep."""
 
 
 class Call(NamedTuple):

@@ -60,7 +60,7 @@ class CapacityMeter:
         parts[part] = parts.get(part, 0.0) + units
 
     def for_one_table(self) -> Document:
-        """The `ConsumedCapacity` member for an operation on a single table, if the request has asked for it."""
+        """Return the reply's `ConsumedCapacity` field for a single-table operation, or {} if it was not requested."""
         return {"ConsumedCapacity": self.for_all_tables()["ConsumedCapacity"][0]} if self.is_wanted else {}
 
     def for_all_tables(self) -> Document:
@@ -105,8 +105,8 @@ def _write_units(item: Item | None) -> int:
 
 
 def collection_metrics(request: Document, writes: Iterable[Write]) -> Document:
-    """The `ItemCollectionMetrics` member, for each table with a local index. Quorate does not limit the size of an item
-    collection, so it always reports the lowest estimate."""
+    """Return the reply's `ItemCollectionMetrics` field, for each table with a local index. Quorate does not limit the
+    size of an item collection, so it always reports the lowest estimate."""
     found: dict[str, list[Document]] = {}
     for write in writes if request.get("ReturnItemCollectionMetrics") == "SIZE" else ():
         if any(index.local for index in write.table.indexes):

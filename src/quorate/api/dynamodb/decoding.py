@@ -48,7 +48,7 @@ DECOMPRESSION_ERROR_TYPE: Final = "InternalFailure"
 """DynamoDB reports a body that it cannot decompress with the status 500."""
 _WINDOW_BITS_BY_ENCODING: Final = {"gzip": 16 + zlib.MAX_WBITS, "deflate": zlib.MAX_WBITS}
 _GZIP_MEMBERS_MAX: Final = 16
-"""The most gzip members that one body may concatenate."""
+"""The most gzip streams ("members") that one body may concatenate."""
 
 
 def decode_small_request(shape: Shape, target: str, body: bytes) -> Document:
@@ -131,6 +131,7 @@ def _check_values(shape: Shape, container: Any, name: str) -> Divided[None]:
 
 
 def _check_map(values: Document, name: str) -> Divided[None]:
+    """Replace the attribute values in `values` by validated ones, and enforce the limit on their total size."""
     left_bytes = limits.ITEM_BYTES_MAX
     if name == "ExpressionAttributeValues":
         left_bytes = limits.SUBSTITUTED_BYTES_MAX

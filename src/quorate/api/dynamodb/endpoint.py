@@ -5,8 +5,8 @@ cannot be guessed, and is checked before the body is read. Only the dashboard se
 authentication.
 
 Without a password, any credentials are accepted, and so is any host name, such as that of a Compose service. The check
-of host names protects against web pages (`api.http.guard`), and browsers send `Origin` with every POST. So only
-requests with that header are checked.
+of host names protects against web pages (`api.http.guard`), and browsers send `Origin` with every POST. So the host
+name is checked only in requests with that header.
 """
 
 from __future__ import annotations
@@ -252,7 +252,7 @@ def _reply_for_error(error: TableError | Problem) -> Reply:
 
 
 async def _run_catching_bugs(call: Call, reservation: Reservation, target: str, body: bytes, request_id: str) -> Reply:
-    """Run the operation, and turn a bug into a 500, so that the client always gets a reply."""
+    """Run the operation, and turn an unexpected exception into a 500, so that the client always gets a reply."""
     try:
         reply = await service.respond(call, target, body)
     except Exception:

@@ -70,7 +70,7 @@ async def get_item(call: Call, request: Document) -> Document:
 
 
 class ParsedWrite(NamedTuple):
-    """A write that is validated as far as is possible without its table's description."""
+    """A parsed write that has yet to be checked against its table's schema."""
 
     kind: int
     """The kind of write, such as `PUT`, `UPDATE` or `CHECK`."""

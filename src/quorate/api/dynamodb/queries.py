@@ -129,6 +129,7 @@ async def scan(call: Call, request: Document) -> Document:
 
 
 def _parse_segment(request: Document) -> tuple[int, int]:
+    """Return the parameters `Segment` and `TotalSegments`. Raises `TableError`."""
     missing = "parameter is required but was not present in the request when"
     if "Segment" in request and "TotalSegments" not in request:
         raise invalid(f"The TotalSegments {missing} Segment parameter is present")
@@ -214,7 +215,7 @@ async def filter_and_project(
     """Filter and project the items of a page, and add their capacity to `meter`."""
     consistent = request.get("ConsistentRead", False)
     meter.read(table, page.size, consistent, index)
-    # A query of a local index fetches attributes that the index does not project from the table.
+    # If a local index does not project a requested attribute, the query fetches it from the table.
     fetches = index is not None and index.local and (request.get("Select") == "ALL_ATTRIBUTES" or clauses.projection)
     items: list[Item] = []
 

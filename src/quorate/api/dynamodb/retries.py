@@ -43,7 +43,7 @@ _WRITE_OPERATION_SUFFIXES: Final = (
 )
 _TEMPORARY_ERRORS: Final = ("ThrottlingException", "ServiceUnavailable")
 _ID_BYTES: Final = 8
-"""The length of the request id that is derived from a cache key."""
+"""How many leading bytes of a cache key form the request's id."""
 _ATTEMPT_NUMBER_PATTERN: Final = re.compile(r"attempt=([0-9]{1,9})")
 
 

@@ -25,8 +25,8 @@ _SHOWN_ELEMENTS_MAX: Final = 9
 _VALID_NAME_PATTERN: Final = re.compile(r"[a-zA-Z0-9_.-]+")
 TABLE_ARN: Final = re.compile(r"arn:aws[a-z-]*:dynamodb:[^:]*:[^:]*:table/([^/]+)")
 ARNS: Final = "ARNs"
-"""A member that `validate_shape` adds if a request asks for consumed capacity. It maps table names to the ARNs that
-the request used for them."""
+"""The name of a field that `validate_shape` adds to a request that asks for consumed capacity. The field maps table
+names to the ARNs that the request used for them."""
 
 
 class Shape(msgspec.Struct, frozen=True):
@@ -92,7 +92,8 @@ def map_of(element: Shape) -> Shape:
 
 
 def validate_shape(shape: Shape, given: Any) -> dict[str, Any]:
-    """The request without null and unknown members, and with names in place of table ARNs. Raises `TableError`."""
+    """Validate a request, or raise `TableError`. Return it without null and unknown members, and with table names in
+    place of ARNs."""
     errors = _Errors()
     request: dict[str, Any] = _check_value(shape, given, "", errors)
     if errors and given.get("TableName") == "" and None not in request.values():

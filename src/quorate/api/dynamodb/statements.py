@@ -1,7 +1,7 @@
 """ExecuteStatement, BatchExecuteStatement and ExecuteTransaction, which run PartiQL.
 
-A statement is translated into the same writes, queries and scans as the other operations use, so it has their limits,
-rights, stream records and retries.
+A statement is translated into the same writes, queries and scans as the other operations use, so the same rules for
+limits, rights, stream records and retries apply.
 """
 
 from __future__ import annotations

@@ -38,7 +38,7 @@ class _LocatedStream(NamedTuple):
     stream: Stream
     session: Session
     is_copy: bool
-    """True if the table was deleted, so that the records are in `deleted_streams`."""
+    """True if the table was deleted. The records are then read from the copy that `deleted_streams` keeps."""
 
     def head(self, shard: int) -> Key:
         """Return the key under which the head of `shard` is stored."""

@@ -99,7 +99,7 @@ def _idempotency_token(call: Call, request: Document, entries: list[Document]) -
 
 
 def without_mismatches(results: Sequence[T | KeyMismatch]) -> list[T]:
-    """Return `results` if none is a schema mismatch. Otherwise cancel the transaction by raising
+    """Return `results` if none of them is a `KeyMismatch`. Otherwise cancel the transaction by raising
     `TransactionCancelled`."""
     valid = [result for result in results if not isinstance(result, KeyMismatch)]
     if len(valid) < len(results):

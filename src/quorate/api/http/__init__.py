@@ -1,6 +1,6 @@
 """The HTTP interface, for scripts, browsers and the dashboard. Read `routes` first.
 
-`routes` declares every call once. Routing, the parsing of parameters and the OpenAPI document all follow from that.
+`routes` declares every call once. Routing, parameter parsing and the OpenAPI document use these declarations.
 `api.http_server` takes a request through authentication and routing to its function in `handlers`, and `connection`
 limits what one client can use. Every error is a `problems.Problem`.
 This package reaches the node only through `Store`.

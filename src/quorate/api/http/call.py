@@ -1,7 +1,7 @@
 """The request as a handler sees it, and helpers to call the store and to build responses.
 
-The store answers through callbacks, and handlers wait for each in a future. aiohttp already creates a task for every
-request, so a future adds little.
+The store replies through callbacks, and a handler awaits each reply with a future. aiohttp already creates a task for
+every request, so a future adds little.
 """
 
 from __future__ import annotations

@@ -4,15 +4,15 @@ aiohttp parses and answers one request after another. This module adds the limit
 
 - The total size of a request's head (its request line and headers), while it is arriving. aiohttp limits only each
   field.
-- Slow clients. A body must advance by `COMMAND_PROGRESS_BYTES_MIN` in each `COMMAND_TIMEOUT_MS`, and a head or an
-  unread response may wait for that long.
+- Slow clients. A body must advance by `COMMAND_PROGRESS_BYTES_MIN` in each `COMMAND_TIMEOUT_MS`, and a request's head
+  must arrive within that time. A response may stay unread for equally long.
 - The time until a client has authenticated.
 
 Connections have no timers. The server checks all of them periodically (`overdue`), and closes slow ones without a
 response. Typical DynamoDB requests bypass aiohttp, and are called *direct* requests (see `direct`).
 
 `_waiter` and `_messages` are private to aiohttp, but are the only way to tell that a connection is between requests. A
-test checks that they still mean this.
+test checks that aiohttp still uses them in this way.
 """
 
 from __future__ import annotations

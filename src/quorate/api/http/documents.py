@@ -1,4 +1,4 @@
-"""The JSON documents that several handlers share. Documents validate requests, and generate the OpenAPI document.
+"""The JSON documents that several handlers share. Their types validate requests, and supply the OpenAPI schemas.
 
 Bucket names and keys are bytes. In JSON they are strings if they are valid UTF-8, and `{"base64": …}` otherwise. So the
 usual case is easy to read, and no reader has to undo an escaping.

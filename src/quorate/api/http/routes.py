@@ -122,8 +122,8 @@ def _store_route(
     *parameters: p.Parameter,
     body: Body | None = None,
 ) -> Route:
-    """Declare a route that uses the store. It gets the store's error responses in addition to `answers`. A route with a
-    `body` also gets the responses to an invalid body."""
+    """Declare a route whose handler calls the store. Its possible responses are `answers`, the store's errors (503 and
+    504) and, if it takes a `body`, the errors for an invalid body."""
     if body is not None:
         answers += (_TOO_LARGE, _BODY_COMPRESSED if body.document is None else _BODY_NOT_JSON)
     return Route(

@@ -92,8 +92,8 @@ class Router:
                 methods["HEAD"] = methods["GET"]
 
     def find(self, method: str, path: str) -> tuple[Route, tuple[str, ...]]:
-        """The route for an undecoded `path` without its query, and the segments that are its parameters. Raises
-        `Problem`."""
+        """Return the route for `path`, and the segments that hold its parameters. `path` must be undecoded, and have no
+        query string. Raises `Problem`."""
         for pattern, methods in self._routes_by_path.items():
             if match := re.fullmatch(pattern, path):
                 if method in methods:

@@ -2,8 +2,9 @@
 
 Three kinds of commands cannot join it: those that name a key of an always-writable bucket, KV commands, and commands on
 all keys. They run after the transaction, or before it if the transaction depends on them. If one would have to run in
-the middle, EXEC is refused. The exception is a batch that names no `conflicts=none` key: its scripts then run in order,
-each as a separate transaction. A PUBLISH usually announces the transaction's writes, so it is not sent if they fail.
+the middle, EXEC is refused. But if the batch names no `conflicts=none` key, it is not refused: its scripts run in
+order, each as a separate transaction. A PUBLISH usually announces the transaction's writes, so it is not sent if they
+fail.
 
 To send all replies in order, the connection replays the batch, with a placeholder EXEC for each command that ran in the
 transaction. Each placeholder takes that command's reply from `RespConnection.prepared`.
@@ -74,7 +75,7 @@ class _ExecPlan(NamedTuple):
     first: int
     """How many commands run before the transaction."""
     again: list[list[bytes]]
-    """The commands to feed back into the connection, which runs them normally. Empty if the transaction starts
+    """The commands that the connection must replay, running them as usual. Empty if the transaction starts
     immediately."""
     replay_bytes: int
 
@@ -191,7 +192,7 @@ def _key_usages_of(connection: RespConnection, commands: list[list[bytes]]) -> D
         except CallerError:
             continue  # Skip an invalid command here. It fails when it runs.
         if use := _key_usage_of(command, keys, len(patterns), transactional):
-            # Equal `_KeyUsage` objects are shared, because freeing many thousands would stall the event loop.
+            # Reuse equal `_KeyUsage` objects, because freeing many thousands would stall the event loop.
             uses[place] = shared.setdefault((use.name, len(patterns), *keys), use)
     # Make no plan while a bucket changes to `conflicts=none`: other nodes may already run transactions in it.
     is_changing = len(commands) > 1 and any(properties(bucket, True).serialised for bucket in known - transactional)

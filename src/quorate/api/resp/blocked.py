@@ -77,7 +77,8 @@ class Request(NamedTuple):
     timeout_ms: float | None
     """The timeout. Zero waits for ever, and None does not wait at all."""
     wanted: Hashable
-    """Identifies what the command consumes, so that competing commands share a queue. None if it only reads."""
+    """What the command consumes, such as a list's elements. Commands that compete for the same thing share a wait
+    queue. None if the command only reads."""
     other_keys: tuple[Key, ...] = ()
     """Further keys that `take` uses."""
     null: Callable[[bool], bytes] = replies.null_array
@@ -155,6 +156,7 @@ class BlockedClient:
         connection.block(call.pending, self)
 
     def is_waiting(self) -> bool:
+        """True if the command is blocked, and False while its first attempt to pop is still running."""
         return self._has_waited or self._pop is None
 
     def advance(self) -> None:
@@ -203,6 +205,7 @@ class BlockedClient:
             self._requeue_elements()
 
     def _may_deliver(self) -> bool:
+        """True if the client is still connected and allowed to get elements. If not, this sets `_refusal`."""
         connection = self._connection
         if not self._refusal:
             account = self._server.logins.rights_of(self._login)
@@ -221,6 +224,7 @@ class BlockedClient:
         return not self._refusal
 
     def _finish_in_doubt(self) -> None:
+        """Reply to the client while the pop's outcome is still unknown."""
         if self._may_deliver():
             self._refusal = replies.failure(POP_IN_DOUBT)
         self._finish_with_reply(self._refusal)
@@ -242,9 +246,9 @@ class BlockedClient:
         self._pop.start(partial(self._take_in_transaction, keys), partial(self._take_at_leader, keys), self._on_attempt)
 
     async def _take_at_leader(self, keys: list[Key], call: Call) -> Taken | None:
-        """Try the pop at the leader, or raise `Declined` to run it on this node. Periodic polls run on this node,
-        because they usually only read. So do pops from any key but the first, because they must check the earlier
-        keys."""
+        """Try the pop at the leader, or raise `Declined` to run it on this node. Two kinds of attempt always run on
+        this node: periodic polls, which usually only read, and pops from a key other than the first, which must check
+        the earlier keys."""
         request, is_check = self._request, bool(self._queues_with_turn) and not self._queues_with_turn[0].is_woken
         if request.wanted is None or is_check or not self._may_take():
             raise Declined

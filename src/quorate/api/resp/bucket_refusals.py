@@ -4,7 +4,7 @@ bucket.
 A MULTI with such a command is refused as a whole. Otherwise a program written for Redis would apply the other commands
 on every retry: it might debit an account each time, and never queue the order.
 
-The operations in `quorate.data` make the same checks when they run. A test compares the two for every command.
+The operations in `quorate.data` make the same checks when they run. A test verifies that both agree for every command.
 """
 
 from __future__ import annotations

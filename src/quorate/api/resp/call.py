@@ -38,8 +38,8 @@ class Call(Session):
     """Set while a leader runs a pop for another node. It collects the popped elements, so that the client's node can
     requeue them."""
     library = b""
-    """While a leader runs an FCALL for another node, this is the id of the library code that the client's node has
-    found for the function."""
+    """Set while a leader runs an FCALL for another node. It is the id of the function's library, as looked up by the
+    client's node."""
 
     def __init__(self, connection: RespConnection, pending: PendingReply | None = None) -> None:
         """`pending` is the command's slot in the reply queue, if it has one already."""
@@ -176,7 +176,8 @@ def with_optional_target(
     group: str,
     target_of: Callable[[list[bytes]], bytes | None],
 ) -> Command:
-    """Define a command that reads its first argument, and writes the key that `target_of` finds in a STORE option."""
+    """Define a command that reads the key in its first argument, and writes the key that `target_of` finds in a STORE
+    option."""
 
     def find_keys(arguments: list[bytes]) -> list[bytes]:
         try:

@@ -17,7 +17,7 @@ from quorate.base.limits import COMMAND_ARGUMENTS_MAX
 ANY_NUMBER = 1 << 16
 """The usual limit on the number of a command's arguments. A handler may process that many without yielding."""
 VERY_MANY = COMMAND_ARGUMENTS_MAX
-"""The limit for commands that programs call with long lists of keys or members. Their handlers must yield regularly."""
+"""The argument limit for commands that take long lists of keys or members. Their handlers must yield regularly."""
 
 Handler = Callable[[Any, list[bytes]], None]
 """Runs a command. It gets the `RespConnection` and all arguments, starting with the name, after their count is checked.
@@ -44,8 +44,8 @@ _MEMBER_CHANGES_BY_COMMAND: Final = {
     "decr": (MEMBERS + 6, slice(0)),
     "decrby": (MEMBERS + 6, slice(0)),
 }
-"""For each command that changes single members of a collection: its kind, which decides what it must wait for (see
-`pipeline`), and the slice of its arguments that names members."""
+"""Maps each command that changes single members of a collection to (kind, slice). The kind decides which earlier
+commands it waits for (see `pipeline`). The slice selects the arguments that name members."""
 
 
 def _ordering_kind_of(name: str, flags: tuple[str, ...]) -> tuple[int, slice]:
@@ -120,8 +120,8 @@ class Command:
         """True if the command may read keys that it does not name, so it must run alone on its connection."""
         self.on_one_key = last_key == 1 and not lists
         self.count_at = count_at
-        """The position of a `numkeys` argument, as in SINTERCARD, or 0. It counts the keys that follow it. A
-        destination key may come before it."""
+        """The position of a `numkeys` argument, as in SINTERCARD, or 0. That argument gives the number of keys that
+        follow it. A destination key may precede it."""
         self.find_keys: Callable[[list[bytes]], list[bytes]] | None = None
         """Extracts the keys if they have no fixed positions, as in XREAD."""
         self.target_database: Callable[[list[bytes]], int | None] | None = None

@@ -107,7 +107,7 @@ class RespConnection(Client):
         self.failed_logins = 0
         self.resp3 = False
         self.database = 0  # The number chosen with SELECT.
-        # A reply that waits for all earlier commands.
+        # A reply that waits for all earlier commands, and the action that produces it.
         self._barrier: tuple[PendingReply, Callable[[], bytes]] | None = None
         self.client_release, self.has_former_names = server.presumed_release, server.first_release_names
         self.name, self.address = b"", ""
@@ -117,7 +117,7 @@ class RespConnection(Client):
         # For each of these replies, a callback to run when that reply is the next to be sent.
         self.deferred: dict[PendingReply, Callable[[None], None]] = {}
         self.unordered = False  # True if the client has turned off the ordering of commands on the same key.
-        self.waited_ms = 0  # How long the command that is starting has waited for earlier ones.
+        self.waited_ms = 0  # How long the current command waited for earlier ones before it started.
         self.waiter_started_ms = 0.0  # The last time that a command started after waiting for its keys.
         self._counted_bytes = 0  # The bytes that this connection has registered in `server.memory`.
         self.connected_ms = self.received_ms = self._clock_ms = server.now_ms
@@ -309,7 +309,7 @@ class RespConnection(Client):
         self._check_subscriptions()
 
     def renew_login(self) -> None:
-        """Apply a change of users. A deleted user or a dropped password closes the connection."""
+        """Reload the user's rights. If the user or its password was removed, close the connection."""
         if self.login is None:
             return
         logins = self.server.logins
@@ -324,7 +324,7 @@ class RespConnection(Client):
             pop.wake()
 
     def _check_subscriptions(self) -> None:
-        """Disconnect a subscriber that has lost the right to one of its channels, or it would silently miss
+        """Disconnect a subscriber that has lost the right to one of its channels. Otherwise it would silently miss
         messages."""
         if self.subscriber is not None and not self.subscriber.has_rights_to_subscriptions(self.account):
             self.end_subscriptions()
@@ -350,7 +350,7 @@ class RespConnection(Client):
         return replies.error("NOPERM", denied[0])
 
     def set_authenticated(self, authenticated: bool) -> None:
-        """Apply the commands and limits of an authenticated client, or those of an unauthenticated one after RESET."""
+        """Set the allowed commands and the size limits, which depend on whether the client is authenticated."""
         self.authenticated = authenticated
         if not authenticated:
             self.server.mark_unauthenticated(self)
@@ -429,7 +429,7 @@ class RespConnection(Client):
         return len(self.pending) > 1 or self._parser.has_more
 
     def hold(self, why: str, commands: dict[bytes, Command]) -> None:
-        """Refuse everything except `commands`, until `release` is called."""
+        """Refuse all commands except `commands`, with the reason `why`, until `release` is called."""
         self.held_because = why
         self.commands = commands
 
@@ -660,8 +660,8 @@ class RespConnection(Client):
         return False
 
     def _would_pop(self, arguments: list[bytes]) -> bool:
-        """True if a stopping node must refuse this command as a pop. A blocking pop is left to wait instead, because
-        closing its connection would make Celery drop its prefetched jobs."""
+        """True if this command may pop, so that a stopping node must refuse it. A blocking pop is left to wait instead,
+        because closing its connection would make Celery drop its prefetched jobs."""
         waits = self.transaction is None and arguments[0][:1].upper() == b"B"
         return not waits and self.server.may_pop(arguments)
 
@@ -715,6 +715,7 @@ class RespConnection(Client):
         return not bucket.serialised or bool(bucket.read_only)
 
     def _start_alone(self, key: bytes, command: Command, arguments: list[bytes]) -> None:
+        """Start a command whose key no other command is using, so that it needs no `Ticket`."""
         self.start(command, arguments)
         pending = self.pending[-1]
         if pending.body is None:
@@ -723,6 +724,7 @@ class RespConnection(Client):
             self.key_order.alone[key] = pending
 
     def _track_arrival(self, tracker: Tracker, command: Command, arguments: list[bytes]) -> None:
+        """Record the keys that an arriving command will read, for CLIENT TRACKING."""
         tracking, table = self.server.tracking, self.server.commands
         if self.transaction is not None:
             tracking.on_command(tracker, [(table.all[one[0].upper()], one) for one in self.transaction.commands])
@@ -923,7 +925,7 @@ class RespConnection(Client):
         duration_ms = self._clock_ms - started_ms
         usage.total_ms += duration_ms
         if duration_ms >= _HALF_CLOSED_MS:
-            self.has_timed_out(duration_ms)  # This call records a timeout, so that later pops in the pipeline see it.
+            self.has_timed_out(duration_ms)  # Record any client timeout, so that later pipelined pops see it.
         if len(body) > 0 and body[0] == _ERROR_PREFIX:
             usage.failed += 1
         log = self.server.command_log

@@ -4,8 +4,8 @@ In a cluster that was upgraded from that release, `default:x` is an alias of the
 
 That release's Python client expects three elements in each row of KV.GET, where later clients expect four. It sends no
 version, so the node recognises it by its behaviour: it opens a connection with a plain `KV.RING` or `KV.CLUSTER`, and
-gives each KV.GET a computed TIMEOUT. The second release's `quorate get --timeout-ms` does the same, but people choose
-round numbers, which tells the two apart.
+gives each KV.GET a computed TIMEOUT. The second release's `quorate get --timeout-ms` does the same, but a person
+chooses its TIMEOUT. So a round number is not taken as a sign of the first release.
 
 `quorate get` of the first release cannot be told from that of later ones, so the setting `kv_get_elements` decides for
 unidentified clients.

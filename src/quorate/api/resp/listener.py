@@ -45,7 +45,7 @@ from quorate.interface.store import Store
 
 _POP_COMMAND_PATTERN: Final = re.compile(rb"pop(min|max|lpush)?\b|lmove|getdel|xreadgroup", re.IGNORECASE)
 _STALL_MS: Final = 150.0
-"""If the periodic check of time limits runs this much too late, the event loop counts as stalled."""
+"""If the periodic check of time limits (the *sweep*) runs this late, the event loop counts as stalled."""
 
 
 class Client(Pipeline):
@@ -54,7 +54,7 @@ class Client(Pipeline):
     number: int
     """The id that CLIENT ID shows."""
     stranger: bool
-    """True until the client has run a command while authenticated. At the connection limit, such clients are
+    """True until the client has run a command while authenticated. At the connection limit, the oldest such client is
     evicted."""
 
     @property
@@ -194,7 +194,7 @@ class RespListener:
                 connection.announces = announces
 
     def interest(self) -> int:
-        """Return the flags that say why this node needs reports of changed keys."""
+        """Return why this node needs reports of changed keys, as the flags `TRACKS` and `SUBSCRIBES`."""
         return TRACKS * bool(self.tracking.trackers) + SUBSCRIBES * bool(self.subscriptions.keyspace_count)
 
     def on_changes(self, changes: list[Changed]) -> None:
@@ -204,6 +204,7 @@ class RespListener:
                 self.subscriptions.notify(change.bucket, change.key, change.event, change.channels)
 
     def on_lost(self) -> None:
+        """Invalidate all client caches, because reports of changed keys may have been lost."""
         self.tracking.flush()
 
     def answer(self, question: list[bytes]) -> list[bytes]:

@@ -5,9 +5,9 @@ A command is an array of bulk strings or, for people at a terminal, a line of wo
 Invariants:
 - The commands do not depend on how the bytes were split into packets.
 - The cost is linear in the bytes received.
-- Memory is taken only for bytes that have arrived, never for a declared size. That rules out hiredis's reader.
+- Memory is taken only for bytes that have arrived, never for a declared size. So hiredis's reader cannot be used.
 - A value above the limit is discarded as it arrives, and its command is refused.
-- Binary data is never parsed as a line of words. A web page can make a browser send a TLS hello that contains one.
+- Binary data is never parsed as a line of words. A web page could hide a command in a browser's TLS hello.
 - After a `ProtocolError`, the connection must be closed.
 """
 
@@ -183,7 +183,7 @@ class RequestParser:
             self._position = 0
 
     def replay(self, commands: list[list[bytes]], held_bytes: int) -> None:
-        """Have `next` return these commands again, ahead of newer input. `held_bytes` is their total size."""
+        """Make `next` return these commands again, ahead of newer input. `held_bytes` is their total size."""
         assert not self._commands_to_replay, "they are given in the order in which they came"
         self._commands_to_replay = commands[::-1]
         self._replay_bytes = held_bytes

@@ -80,7 +80,7 @@ class Ticket:
         self.members = members
         """The members that the command changes, if its kind is `MEMBERS` or above."""
         self.account = NOTHING
-        """The user who sent the command. A SET never replaces that of another user."""
+        """The user who sent the command. A waiting SET is skipped only in favour of a SET from the same user."""
         self.runs_alone = False
         """True for a command on all keys. It waits for all earlier commands, and later ones wait for it."""
         self.blocked_key_count = 0
@@ -88,7 +88,7 @@ class Ticket:
         self.start: Callable[[], None] | None = None
         """Starts a command that had to wait."""
         self.replaced: Ticket | None = None
-        """The preceding SET that this one made redundant. It does not run, and gets the same reply."""
+        """The preceding SET that this one made redundant. That SET does not run, and gets this one's reply."""
         self.place: PendingReply | None = None
         """The reserved place of the reply, if the command had to wait."""
         self.held_bytes = 0
@@ -343,7 +343,7 @@ class Pipeline:
             ticket.answered(body)
 
     def slow_down(self) -> None:
-        """Halve the number of requests in flight, because the node is overloaded."""
+        """Halve the limit on requests in flight, because the node is overloaded."""
         self.in_flight_max = max(limits.PIPELINE_REQUESTS_MIN, self.in_flight_max // 2)
 
     @property

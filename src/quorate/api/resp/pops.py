@@ -120,8 +120,8 @@ class Pop(Generic[R]):
         return session
 
     def _should_keep_resolving(self) -> bool:
-        """True while the node should keep asking for the outcome. It continues after the client has had its reply,
-        because no other node can save the element."""
+        """True while the node should keep asking for the outcome. The node continues even after it has replied to the
+        client, because no other node can requeue the element."""
         age_ms = self._server.clock.monotonic_ms() - self._began_ms
         if age_ms < limits.REQUEUE_MS_MAX:
             return True
@@ -179,6 +179,7 @@ def will_undo(call: Call, keys: Sequence[Key]) -> bool:
 
 
 async def _take_without_undo(call: Call, take: Callable[[Call], Operation[T | None]]) -> T | None:
+    """Run a pop that is never requeued, and report it to the enclosing transaction or script, if any."""
     taken = await take(call)
     if taken is not None and call.on_pop is not None:
         call.on_pop()

@@ -174,7 +174,7 @@ def caller_error(problem: Exception) -> bytes:
 
 
 _WRONG_TYPE_REPLY: Final = b"-WRONGTYPE Operation against a key holding the wrong kind of value\r\n"
-"""This must be Redis's exact text, because some clients compare it."""
+"""The WRONGTYPE error. It must be Redis's exact text, because some clients compare it."""
 
 
 def failure(result: Failure) -> bytes:

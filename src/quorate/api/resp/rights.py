@@ -1,7 +1,7 @@
 """The rights that each command needs, and `check_rights`, which enforces them.
 
-`RespConnection.start` checks the rights before it calls any handler. Code that acts on a command earlier (queuing it,
-reading its keys for a script) or much later (a blocked pop) checks them again.
+`RespConnection.start` checks the rights before it calls any handler. They are also checked wherever a command has an
+effect earlier (when it is queued, or a script reads its keys) or much later (when a blocked pop resumes).
 
 A command on keys needs the right to read or write the bucket of each key, according to its flags.
 `SOURCE_KEYS_BY_COMMAND` lists the keys that a write command only reads. All other commands are listed in
@@ -135,7 +135,7 @@ _DATABASE_NEEDS_BY_COMMAND: Final = {
 
 
 def is_known_allowed(account: Account, command: Command, arguments: list[bytes], database: int) -> bool:
-    """The fast path of `check_rights`: true for a command on one key, in a bucket that was allowed before."""
+    """The fast path of `check_rights`. True if the command has one key, and its bucket has passed an earlier check."""
     if database or not command.on_one_key:
         return False
     name = arguments[1]

@@ -55,7 +55,8 @@ class ScanCursors:
         self._peer_positions: dict[int, _Position] = {}
 
     def store_cursor(self, session: Session, subject: bytes, text: str, before: int) -> int:
-        """Store the position `text`, which follows the cursor `before`, and return its cursor. Returns 0 at the end."""
+        """Store the position `text`, and return a new cursor for it. `before` is the previous page's cursor. An empty
+        `text` ends the scan, and gives the cursor 0."""
         number = 0
         if not text:
             return number

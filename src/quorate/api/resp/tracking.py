@@ -1,7 +1,7 @@
 """CLIENT TRACKING: tells clients that keys in their caches have changed.
 
 A key is recorded when the command that reads it arrives, so a write during the read is never missed. An invalidation
-queues behind the replies that the client is waiting for, so it follows the value that it is about.
+queues behind the replies that the client is waiting for, so it arrives after the value that it invalidates.
 
 If a change may have been missed, all clients are told to empty their caches. When the table of keys is full, the oldest
 keys are invalidated although they have not changed, as in Redis.
@@ -73,8 +73,7 @@ class Tracking:
         self.broadcasts: dict[int, Tracker] = {}
         """The trackers with BCAST, by client id."""
         self.readers: OrderedDict[Key, dict[int, bytes]] = OrderedDict()
-        """For each key, the ids of the clients that have read it, each with the name that this client uses for the
-        key."""
+        """Key → id of a client that has read it → that client's name for the key."""
         self._held_bytes = 0
 
     def end(self, number: int) -> None:
@@ -180,6 +179,7 @@ class Tracking:
 
 
 def member_of_client(client: int) -> int:
+    """Return the number of the member that issued this client id."""
     return client // IDS_PER_NODE + 1
 
 

@@ -1,12 +1,12 @@
 """Decides whether a backup holds every acknowledged write, although some members' stores are missing from it.
 
 Without fallbacks (in strict buckets, or if every member is a replica), a write is on W replicas of its partition. So
-fewer than W of those may be missing.
+the backup may omit at most W − 1 of them.
 
 With fallbacks, a write may be a hint on any member, and may end up on fewer than W nodes. A slow replica and its
 fallback can both acknowledge it, and then the fallback drops its hint. So only min(W // 2 + 1, N − 1) nodes are sure to
-keep a write, and fewer members than that may be missing. If those nodes are sure to be on different hosts, all members
-of a host count as one.
+keep a write, and the backup must omit fewer members than that. If those nodes are sure to be on different hosts, all
+members of a host count as one.
 
 A bootstrapping member counts as missing, because it has lost its hints too. So does a member that is receiving hints: a
 hint may arrive after the receiver is backed up, and be deleted from the sender before the sender is backed up.

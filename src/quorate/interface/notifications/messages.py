@@ -37,8 +37,8 @@ class ListenReply(PeerMessage, frozen=True, tag=152):
 
     id: Count
     sequence: Count
-    """Counts the `KeysChanged` messages for the listener, including those that could not be sent, so that it can detect
-    a loss. Each new lease starts counting at a random number."""
+    """Counts the `KeysChanged` messages for the listener, including those that could not be sent. The listener uses it
+    to detect lost messages. Each new lease starts counting at a random number."""
     usable: Numbers
     """The members that the sender can reach."""
 

@@ -26,7 +26,7 @@ class FrontEnd(Protocol):
         check."""
 
     def interest(self) -> int:
-        """Return the flags that say why this node needs reports of changed keys."""
+        """Return why this node needs reports of changed keys, as the flags `TRACKS` and `SUBSCRIBES`."""
 
     def on_changes(self, changes: list[Changed]) -> None: ...
 

@@ -111,6 +111,7 @@ class CommandLog:
             usage.slowest = entry
 
     def trim_to(self, entries_max: int) -> None:
+        """Set the slow log's maximum length, and drop the oldest entries beyond it."""
         self.entries_max = entries_max
         while len(self.entries) > entries_max:
             self.entries.pop()

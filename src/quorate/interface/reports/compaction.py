@@ -9,8 +9,8 @@ two signs starts a compaction:
 - The files are much larger than the records, as counted by the periodic scan of all records (the *sweep*). This finds
   replaced large values.
 
-Both mean that a fixed share of the files is garbage, so the work is proportional to what was removed. If a compaction
-frees little, the threshold for the next one rises.
+Both signs mean that a fixed share of the files is garbage, so the cost of compaction is proportional to what was
+removed. If a compaction frees little, the threshold for the next one rises.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Conditional writes (RFC 9110, §13), which only `conflicts=none` buckets support.
 
 In such a bucket, a value's entity tag is its context in quotes. The store checks one condition for each write: present,
-absent or unchanged. HTTP allows more, so the first attempt uses a store condition that is at least as strict as the
-request's. If that fails, the HTTP conditions are evaluated on the value that the store returns, and the next attempt
-requires that value to be unchanged.
+absent or unchanged. HTTP allows more complex conditions, so the first attempt uses a store condition that is at least
+as strict as the request's. If that fails, the HTTP conditions are evaluated on the value that the store returns, and
+the next attempt requires that value to be unchanged.
 
 A write whose conditions are not met gets a 412 with the current value, which saves the client a read.
 """

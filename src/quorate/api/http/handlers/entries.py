@@ -174,6 +174,7 @@ async def list_entries(call: Call) -> web.StreamResponse:
 
 
 async def find_entries(call: Call) -> web.StreamResponse:
+    """List the keys of all buckets whose Redis names match a pattern."""
     option = call.options.get
     pattern = KeyPattern(option("match", b"*"), None)
     if pattern.bucket:

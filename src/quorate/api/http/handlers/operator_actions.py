@@ -251,7 +251,7 @@ async def _plan_or_commit(call: Call, change: MembershipChange, plan_id: str | N
 
 
 def _make_plan(call: Call, kind: str, parts: list[str], warnings: list[str], versioned: bool = True) -> IntentDocument:
-    """Make the plan of an action. Its id depends on `parts`, and if it is `versioned`, on the ring's version."""
+    """Make the plan of an action. Its id is a hash of `kind`, `parts` and, if `versioned`, the ring's version."""
     version = call.store.ring().version
     text = "\n".join([kind, str(version if versioned else ""), *parts])
     return IntentDocument(xxh3_64_hexdigest(text.encode()), kind, version, warnings)

@@ -147,8 +147,8 @@ def http_date(unix_s: int) -> str:
 
 
 def _entity_tag(context: Context, siblings: list[Sibling], multipart: bool) -> str:
-    """The entity tag of a response. It ignores the context fields that later releases added, so that all releases
-    compute the same tag."""
+    """The entity tag of a response. It ignores the context fields that were added in later releases, so that all
+    releases compute the same tag."""
     token = encode_context(replace(context, shown=None, operations=(), since=0, unread=()))
     form = "".join([f"|{sibling.actor}:{sibling.counter}" for sibling in siblings])
     return xxh3_64_hexdigest(f"{token}{form}{'|multipart' if multipart else ''}".encode())

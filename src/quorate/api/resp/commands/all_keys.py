@@ -1,11 +1,11 @@
 """Commands on all keys of a database that the user may read: SCAN, KEYS, DBSIZE, RANDOMKEY, FLUSHDB and FLUSHALL.
 
 Every node lists all keys, as a plain client expects. A cluster client scans every node, and would get duplicates. To
-get only each node's own slots, it can end its client name with `@slots`. Most libraries can set a name on all their
-connections.
+get only the keys in each node's own slots, it can end its client name with `@slots`. Most libraries can set a name on
+all their connections.
 
-FLUSHDB deletes every bucket of the database that the user may write. Otherwise `shop:1:x`, which is in the bucket
-`shop`, would survive the flush of a cache with that prefix.
+FLUSHDB deletes every bucket of the database that the user may write. Otherwise a cache with the key prefix `shop:`
+could not be flushed, because its keys are in the bucket `shop`.
 """
 
 from __future__ import annotations
@@ -98,7 +98,7 @@ async def randomkey(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def flush(call: Call, arguments: list[bytes]) -> bytes:
-    """FLUSHDB or FLUSHALL [ASYNC | SYNC]. Both options reply when all keys are deleted."""
+    """FLUSHDB or FLUSHALL [ASYNC | SYNC]. Even with ASYNC, it replies only once all keys are deleted."""
     if len(arguments) == 2 and arguments[1].upper() not in (b"ASYNC", b"SYNC"):
         raise CallerError("syntax error; expected ASYNC or SYNC")
     connection, user = call.connection, call.account.name

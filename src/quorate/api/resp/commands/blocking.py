@@ -39,6 +39,7 @@ def _parse_timeout_ms(text: bytes) -> float:
 
 
 def _parse_pop_end(text: bytes, kind: bytes) -> bool:
+    """Parse LEFT, RIGHT, MIN or MAX. Returns True for the last end, which is RIGHT or MAX."""
     first, last = _END_NAMES_BY_TYPE[kind]
     if text.upper() not in (first, last):
         raise CallerError(f"syntax error; expected {first.decode()} or {last.decode()}")
@@ -65,7 +66,7 @@ def _encode_many_members(taken: queues.Popped, resp3: bool) -> list[bytes]:
 
 
 def _build_pop_request(call: Call, names: list[bytes], kind: bytes, last: bool, count: int, encode: Encode) -> Request:
-    """Build a pop from the first of these keys that has elements. It does not block until it is given a timeout."""
+    """Build a request to pop from the first non-empty key. It blocks only if the caller adds a timeout."""
     named = [call.key(name) for name in names]
     name_of = dict(zip(reversed(named), reversed(names), strict=True))
 

@@ -1,7 +1,7 @@
 """Commands on the connection itself, such as HELLO, AUTH, PING, SELECT, RESET and QUIT.
 
-Commands that are pipelined behind a failed SELECT were meant for another database. So the connection refuses all
-commands until a valid SELECT arrives.
+After a failed SELECT, the connection refuses all commands until a valid SELECT arrives. Otherwise the commands
+pipelined behind it would run in the wrong database.
 """
 
 from __future__ import annotations
@@ -139,6 +139,8 @@ def select(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def _reply_in_database(connection: RespConnection, number: int, reply: bytes) -> None:
+    """Switch to the database `number` once all earlier commands have ended, and then send `reply`."""
+
     def switch() -> bytes:
         connection.database = number
         return reply

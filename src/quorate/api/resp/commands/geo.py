@@ -152,7 +152,8 @@ async def geosearchstore(call: Call, arguments: list[bytes]) -> bytes:
 
 
 def _georadius_command(name: str, center: bytes, may_store: bool) -> Command:
-    """Define a variant of GEORADIUS. It takes the values of GEOSEARCH's options `center` and BYRADIUS by position."""
+    """Define a variant of GEORADIUS, which is GEOSEARCH with the centre and radius as positional arguments. `center` is
+    the equivalent GEOSEARCH option: FROMLONLAT or FROMMEMBER."""
     start = 4 + _GEOSEARCH_OPTIONS[center]
 
     def parse(arguments: list[bytes]) -> tuple[Options, bytes | None]:

@@ -126,6 +126,7 @@ def _requested_expiry_ms(command: bytes, options: dict[bytes, Any], now_ms: int)
 
 
 def _set_field_unless_expired(fields: Fields, name: bytes, value: bytes, expiry_ms: int, now_ms: int) -> int:
+    """Set a field, or delete it if `expiry_ms` has already passed. Returns the field's reply code."""
     if 0 < expiry_ms <= now_ms:
         fields.pop(name, None)
         return _DELETED

@@ -1,4 +1,4 @@
-"""INFO, with Redis's names for the figures that Quorate has. A figure that it does not measure is left out."""
+"""INFO, which reports Quorate's figures under Redis's names, and omits those that Quorate does not measure."""
 
 from __future__ import annotations
 

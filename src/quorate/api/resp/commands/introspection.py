@@ -50,7 +50,7 @@ _UNSUPPORTED_REASONS = {name.decode().lower(): reason for name, reason in REASON
 def command(connection: RespConnection, arguments: list[bytes]) -> None:
     """COMMAND [INFO | DOCS [name …] | COUNT | LIST [FILTERBY PATTERN pattern] | GETKEYS command …]
 
-    Unsupported commands are listed too, and DOCS gives the reason.
+    Unsupported commands are listed too, and DOCS says why they are unsupported.
     """
     table = {entry.name: entry for name, entry in connection.commands.items() if name.lower() == entry.name.encode()}
     known: dict[str, Command | None] = {**table, **dict.fromkeys(_UNSUPPORTED_REASONS)}
@@ -147,7 +147,7 @@ def config(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def _drop_fixed_settings(changes: dict[str, str]) -> dict[str, str]:
-    """Drop the changes that set a fixed setting to its current value. Raises `CallerError` for any other value."""
+    """Remove the `_FIXED_SETTINGS` from `changes`. Raises `CallerError` if one of them would get another value."""
     for name, (value, advice) in _FIXED_SETTINGS.items():
         if changes.pop(name, value).lower() != value:
             raise CallerError(f"'{name}' cannot be set: {advice}")

@@ -128,7 +128,7 @@ def _start_put(connection: RespConnection, request: PutRequest, reply: PutReply,
 
 
 def fast_set_handler(general: Handler, is_in_sequence: bool = False) -> Handler:
-    """Return the handler of SET. It passes other options, errors and oversized values to `general`."""
+    """Return the fast handler of SET. It calls `general` for an oversized value, or any option but a valid EX or PX."""
 
     def handler(connection: RespConnection, arguments: list[bytes]) -> None:
         value = arguments[2]
@@ -164,7 +164,7 @@ def fast_increment_handler(sign: int, general: Handler, is_in_sequence: bool = F
 
 
 def fast_hset_handler(general: Handler, is_in_sequence: bool = False) -> Handler:
-    """Return the handler of HSET. It passes several fields, errors and oversized arguments to `general`."""
+    """Return the fast handler of HSET. It calls `general` for several fields, or for invalid or oversized arguments."""
 
     def handler(connection: RespConnection, arguments: list[bytes]) -> None:
         field, value = arguments[2], arguments[3]

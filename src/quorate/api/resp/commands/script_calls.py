@@ -70,6 +70,7 @@ class ScriptCalls:
             self._call.in_script = False
 
     def is_short(self, arguments: list[bytes]) -> bool:
+        """True if the command needs no pause, whatever its keys hold."""
         call, workspace = self._call, self._call.workspace
         assert workspace is not None, "a script is a transaction"
         if not 1 < len(arguments) <= _SHORT_ARGUMENTS_MAX or arguments[0].upper() not in _SHORT_COMMANDS:
@@ -116,7 +117,7 @@ class ScriptCalls:
             return replies.error("ERR", f"Unknown Redis command called from script: '{replies.quotable_text(name)}'")
         if not command.arguments_min <= len(arguments) <= command.arguments_max:
             return replies.error("ERR", "Wrong number of args calling Redis command from script")
-        # Check this before any key is read.
+        # Check the user's rights before any key is read.
         denied = call.connection.denial(command, arguments, call.account, call.selected)
         if denied:
             return denied

@@ -80,6 +80,7 @@ def _eval_command(name: str, summary: str, read_only: bool) -> Command:
 async def _run_script_at_leader(
     keys: list[Key], digest: bytes, arguments: list[bytes], only_reads: bool, call: Call
 ) -> bytes:
+    """Run a script or function at the leader of its keys. Raises `Declined` if it must run on this node."""
     server, now_ms = call.connection.server, call.database.clock.monotonic_ms()
     scripts, is_function = server.scripts, arguments[0][:1] in b"fF"
     if scripts.was_declined(digest, now_ms) or not programs.group_for(call, keys):

@@ -1,10 +1,10 @@
 """MULTI, EXEC, DISCARD, WATCH and UNWATCH.
 
-EXEC replies with the header of an array, and has the connection replay the queued commands. Their replies follow as the
+EXEC sends an array header, and then the connection replays the queued commands. Their replies become the array's
 elements. So a batch has the limits, rights and ordering of any pipeline. In `conflicts=none` buckets its commands form
 one transaction (`batches`). In other buckets, other clients can read and write between the commands.
 
-A command that its bucket always refuses aborts the batch when it is queued (`bucket_refusals`).
+Queuing a command that its bucket can never accept aborts the batch (`bucket_refusals`).
 
 Clients often pipeline a whole transaction. So after a refused MULTI, commands are still queued, but never run.
 """

@@ -40,7 +40,7 @@ class Program(msgspec.Struct, array_like=True, gc=False):
     has_former_names: bool = False
     """True if the client names keys as the first release did."""
     library: bytes = b""
-    """For FCALL, the id of the library code that the client's node has found for the function."""
+    """For FCALL, the id of the function's library, as looked up by the client's node."""
 
     def all_commands(self) -> Sequence[list[bytes]]:
         return [self.command] if self.command else self.commands

@@ -2,7 +2,7 @@
 
 Each such unit of work is called a *program*. A program includes the connection state that its commands need, so the
 leader keeps no state per client. Its events and messages return with its result, and the client's node publishes them.
-So a retry publishes nothing twice. `runner` is the leader's end.
+So a retry publishes nothing twice. `runner` runs programs at the leader.
 """
 
 from __future__ import annotations
@@ -115,6 +115,7 @@ def group_for(call: Call, keys: Sequence[Key]) -> Group:
 async def _send_alone(
     call: Call, keys: Sequence[Key], only_reads: bool, program: Program, may_wait: bool = False
 ) -> Ran:
+    """Send a program to the leader on its own, outside the connection's ordered sequence."""
     if not (group := group_for(call, keys)):
         raise Declined
     sequence = outbox.Sequence(call.connection.sequence.outbox)

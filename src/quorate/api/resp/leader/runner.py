@@ -84,7 +84,8 @@ class ProgramRunner:
         self._server, self._connection = connection.server, connection
         self._connection.set_unordered(True)
         self._keys_pushed_by_batch: tuple[LeaderKeys | None, set[Key]] = (None, set())
-        """The leader's latest batch of programs, and the keys with blocked clients to which that batch has pushed."""
+        """The leader's latest batch of programs, and the keys that it has pushed to while clients were blocked on
+        them."""
 
     def run(self, encoded_program: bytes, keys: LeaderKeys) -> bytes | None:
         """Run a program, and return its encoded result, or None to decline

@@ -56,7 +56,7 @@ class Sentinel:
         self._probe_task = tasks.add("sentinel", self._probe_and_choose)
 
     def watch(self) -> None:
-        """Begin to watch the master. The other nodes begin too, because this one may be the next to fail."""
+        """Start probing the master, and make the other nodes do so too, because this node may be the next to fail."""
         if self._probe_task.state == "idle":
             self._probe_task.wake()
             self._store.notifications.ask(PROBE_QUESTION, lambda answers: None)

@@ -22,8 +22,8 @@ from quorate.interface.store import Store
 UPDATE_COMMAND: Final = b"SUBSCRIBERS"
 _NAMES_PER_UPDATE: Final = 256
 _PEER_WAIT_MS: Final = 250
-"""The longest that SUBSCRIBE delays its reply while peers receive the new count. Messages are delivered even without
-that count."""
+"""The longest that SUBSCRIBE delays its reply while peers receive the new count. Only PUBLISH's reply depends on that
+count, and not the delivery of messages."""
 _SILENCE_MS: Final = 1_500
 """An unreachable node's subscribers still count for this long after its last update, since it may soon be back."""
 

@@ -48,7 +48,7 @@ class View(msgspec.Struct, frozen=True):
     """Sorted ranges that cover all slots. Adjacent ranges have different coordinators."""
     reachable: frozenset[int]
     candidates: list[Member]
-    """All members, in the order in which they become the master of Sentinel clients."""
+    """All members, in order of preference for the role of master that Sentinel clients see."""
 
     def ranges_of(self, member: int) -> list[SlotRange]:
         return [found for found in self.ranges if found.coordinator.number == member]

@@ -1,7 +1,8 @@
-"""Converts Lua values to and from JSON, MessagePack and binary numbers, with the results of Redis's libraries.
+"""Converts Lua values to and from JSON, MessagePack and binary numbers, as Redis's Lua libraries do.
 
-msgspec does most of the work. It parses only UTF-8, and Lua's strings hold any bytes, so slower parsers take the rest.
-This code runs in Python, where Lua does not enforce a script's time and memory limits, so it checks them itself.
+msgspec does most of the work. It parses only UTF-8, and Lua's strings hold any bytes, so slower parsers handle all
+other input. This code runs in Python, where Lua does not enforce a script's time and memory limits, so it checks them
+itself.
 """
 
 from __future__ import annotations
@@ -210,7 +211,7 @@ class Conversion:
         return table, at
 
     def to_binary(self, number: float, letter: bytes, size: int, little: bool) -> list[bytes]:
-        """Encode a number for the library struct. An integer loses the bytes that do not fit."""
+        """Encode a number for Lua's `struct` library. An integer loses the bytes that do not fit."""
         if letter in b"fd":
             packed = struct.pack(b">" + letter, number if letter == b"d" else array("f", [number])[0])
         else:

@@ -46,7 +46,7 @@ class Function(msgspec.Struct, frozen=True):
 
 
 class Library(msgspec.Struct, frozen=True):
-    """The value of one field, as JSON. This is a stored format."""
+    """A function library. It is stored as JSON in one field of the hash, so these fields are a storage format."""
 
     name: str
     code: bytes

@@ -128,7 +128,7 @@ class _ScriptThread:
         return request
 
     def stop(self) -> None:
-        """Have the thread unwind its script and end. This does not wait, because the garbage collector may call it."""
+        """Make the thread unwind its script and end. This does not wait, because the garbage collector may call it."""
         self.is_stopped = True
         self._replies.put(_STOPPED_REPLY)
 
@@ -165,7 +165,7 @@ class LuaSandbox:
         self._lua_deadline = self._total_deadline = 0.0
         """Two deadlines, in the thread's CPU time: one for the Lua code alone, and one that includes its commands."""
         self._next_time_check = 0.0
-        """When a conversion next reads the processor time, which takes a system call."""
+        """When a conversion must next check the CPU time. Checks are spaced out, because each costs a system call."""
         # A reference cycle through Lua would keep a discarded state alive until Python's next full garbage collection.
         weak = weakref.proxy(self)
         called = {
@@ -224,7 +224,7 @@ class LuaSandbox:
         return (False, self.LATE, 0) if self._needs_steps else outcome
 
     def list_functions(self, library: Any) -> Outcome:
-        """Run a library's own code. The reply has the name, description and flags of each of its functions."""
+        """Run a library's top-level code. The reply has the name, description and flags of each of its functions."""
         return self._run_with_deadline(
             _refuse_command, SCRIPT_LOAD_MS_MAX, self._invoke_script, library, Invocation([], [], False, 0, b""), inf
         )
@@ -456,7 +456,7 @@ class Commands(Protocol):
         """Return the size limit for the arguments of a long script, and for each reply that it gets."""
 
     def limit_by(self, is_late: Callable[[], bool]) -> None:
-        """Have a long command in `reply_to` fail once `is_late` returns True."""
+        """Make a long command in `reply_to` fail once `is_late` returns True."""
 
 
 class Invocation(NamedTuple):

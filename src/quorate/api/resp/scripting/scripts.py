@@ -29,7 +29,8 @@ _DECLINED_MS: Final = 1_000
 """After a leader has declined a script, the script runs on the client's node for this long."""
 _FIRST_LINE_BYTES_MAX: Final = 1024
 _SANDBOX_LOCATION_PATTERN: Final = re.compile(r"^(?:sandbox|bounds|codecs|patterns|random|replies|struct):\d+:")
-"""The start of an error that arose in one of the sandbox's own Lua files, which mean nothing to a script's author."""
+"""Matches the `file:line:` prefix of an error from the sandbox's own Lua files. It is replaced, because it means
+nothing to a script's author."""
 _TOO_MANY_LONG_SCRIPTS: Final = Failure(
     "overloaded", "not done: this node is running too many long scripts; try again", [], 10
 )

@@ -27,7 +27,7 @@ _NAMED_PARAMETERS_MAX: Final = 3
 _REWRITTEN_BYTES_MAX: Final = 256 * KIB
 _BLOCK_OR_VARARG: Final = re.compile(rb"\bfunction\b([^(]*+)\(([^)]*+)\)|\b(?:do|if|end)\b|\.\.\.")
 _SELECT_ALIAS: Final = b"select_of_the_sandbox"
-"""An alias of `select`, which the script may have redefined."""
+"""An alias of Lua's `select` for rewritten code, because the script may redefine `select` itself."""
 
 
 def check_size(body: bytes) -> None:

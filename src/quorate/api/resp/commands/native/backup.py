@@ -71,7 +71,7 @@ def kv_restore(connection: RespConnection, arguments: list[bytes]) -> None:
 
     STAGED id works like RECORDS, but writes to a staged bucket epoch (new contents that clients cannot see yet). MERGE
     source works like RECORDS, for buckets that may already hold keys. HOLD milliseconds [bucket] makes this node refuse
-    clients' writes for that long. ROWS and CHECK serve `bucket load`.
+    clients' writes for that long. `quorate bucket load` uses ROWS and CHECK.
     """
     action, rest, staged, source = arguments[1].upper(), arguments[2:], 0, None
     if action == b"MERGE":
@@ -124,7 +124,8 @@ def _parse_folder_path(folder: bytes) -> str:
 
 
 def _parse_backup_id(name: bytes) -> str:
-    """Check a backup id's length. Its format is checked where files are named after it."""
+    """Check that a backup id is alphanumeric and has the right length. The code that writes the backup's files checks
+    its exact format."""
     if len(name) != BACKUP_ID_BYTES_MAX or not name.isalnum():
         raise CallerError("invalid backup id. An id is the backup's start time, such as 20261223T161500Z")
     return name.decode()

@@ -3,18 +3,18 @@
 KV.GETPART and KV.PUTPART move large collections. KV.SNAPSHOT reads a `conflicts=none` bucket without splitting a
 transaction:
 
-    KV.SNAPSHOT bucket OPEN                -> id; 0: the bucket's kind has no snapshots
+    KV.SNAPSHOT bucket OPEN                -> id; 0 if the bucket is always writable
     KV.SNAPSHOT bucket READ id [cursor]    -> [cursor, [[key, [[value, content type, expiry] ...]] ...]]
-    KV.SNAPSHOT bucket PART id key cursor  -> as KV.GETPART, for a key that READ gives without values
+    KV.SNAPSHOT bucket PART id key cursor  -> as KV.GETPART, for a key that READ lists without values
     KV.SNAPSHOT bucket CLOSE id
 
-After their cursor, READ and PART take the option LIFETIMES of KV.GET.
+READ and PART accept KV.GET's option LIFETIMES after the cursor.
 
 Other buckets are read without a snapshot. A key without values is a large collection, which must be read separately:
 
     KV.SNAPSHOT bucket ROWS [cursor]       -> as READ with LIFETIMES
 
-Without snapshots, an export checks that no transaction has run meanwhile:
+Without snapshots, an export uses these to check that no transaction ran while it was reading:
 
     KV.SNAPSHOT bucket TRACED              -> 0 if no transaction has written one of its keys together with another
     KV.SNAPSHOT bucket KEYS [cursor]       -> as KV.KEYS, with the deleted keys
@@ -74,7 +74,7 @@ async def get_part(call: Call, arguments: list[bytes]) -> bytes:
 
 
 def _asks_for_lifetimes(arguments: list[bytes], start: int) -> bool:
-    """True if the option LIFETIMES, as in KV.GET, is at position `start`. Raises `CallerError`."""
+    """True if the argument at position `start` is the option LIFETIMES. Raises `CallerError`."""
     return bool(parse_options(arguments, start, {b"LIFETIMES": flag}))
 
 

@@ -8,8 +8,8 @@ A context is an opaque token for one key. A write with a context replaces the ve
 write without one replaces all. The empty context replaces none, so its value becomes a sibling.
 
 KV.GET lists the oldest sibling first. Its times are Unix milliseconds, and `expires` is 0 for never. With `LIFETIMES`,
-each row has one more element: 1 if the value uses the bucket's `ttl`, and otherwise 0. It is an option because released
-clients expect an exact number of elements.
+each row has one more element: 1 if the value uses the bucket's `ttl`, and otherwise 0. That element is optional because
+released clients expect an exact number of elements.
 
 In a `conflicts=none` bucket, `IF ABSENT`, `IF PRESENT` and `IF context` make a write conditional, and `CTX` means `IF
 context`. If the condition fails, the reply is that of KV.GET, so the client can retry without another read.

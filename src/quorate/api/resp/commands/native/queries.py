@@ -1,4 +1,4 @@
-"""Commands that read a bucket page by page, and that manage the indexes and change feeds for this.
+"""Commands that read a bucket page by page, and that manage its indexes and change feed.
 
 KV.KEYS bucket [PREFIX text] [page options]
     -> [cursor, [key ...]]

@@ -1,6 +1,6 @@
 """KV.RELAY, with which `quorate backup`, `repair` and `compact` reach all members through one forwarded port.
 
-The node that receives it checks the rights and writes the audit log.
+The node that receives KV.RELAY checks the rights and writes the audit log.
 """
 
 from __future__ import annotations

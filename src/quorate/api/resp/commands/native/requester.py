@@ -1,5 +1,5 @@
-"""The interface through which the commands that KV.RELAY can forward send their replies. A client's connection
-implements it, and so does the object that represents a relaying member."""
+"""Lets an administrative command reply in the same way to a connected client, and to a member that has forwarded the
+command with KV.RELAY."""
 
 from __future__ import annotations
 

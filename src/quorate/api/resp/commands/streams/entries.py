@@ -24,7 +24,7 @@ from quorate.data.types.streams.stored import ID_PART_MAX, INVALID_ID_ERROR, Id,
 
 
 def _parse_trim_options(arguments: list[bytes], adds: bool) -> tuple[TrimOptions | None, bool, int]:
-    """Parse `[NOMKSTREAM] [MAXLEN | MINID [= | ~] threshold] [LIMIT count]`, in any order. Returns the trim,
+    """Parse `[NOMKSTREAM] [MAXLEN | MINID [= | ~] threshold] [LIMIT count]`, in any order. Returns the trim options,
     whether to create the stream, and the position of the first argument after the options."""
     trim, limit, creates, at = None, None, True, 2
     while at < len(arguments):

@@ -118,7 +118,8 @@ def _parse_xread(call: Call, arguments: list[bytes]) -> Request:
 
 
 def _id_to_read_after(with_last: bool, stream: Stream) -> Id:
-    """Return the id after which to read: for `$` the stream's last id, and for `+` the one before its last entry."""
+    """Return the id after which to read. For `$`, that is the stream's last id. For `+` (`with_last`), it is just below
+    the last entry's id, so that this entry is included."""
     last = stream.entries(limit=1, reverse=True) if with_last else []
     return last[0][0] - 1 if last else stream.head().last
 
