@@ -41,6 +41,7 @@ _CLIENT_DISCONNECTED: Final = Failure("unavailable", "the client has disconnecte
 
 
 def builder_of(session: Session) -> Builder | None:
+    """Return the node's builder of page trees. None inside a script, which cannot pause for a build."""
     return None if session.in_script else session.store.transactions().builder()
 
 
@@ -84,6 +85,7 @@ class _TreeBuild:
         yield from self.edit.change({}, self._make_elements(members))
 
     def add_unordered_in_steps(self, members: Iterable[Change]) -> Iterator[None]:
+        """Add members like `add_in_steps`, but leave a sorted set's score tree to `add_score_rows_in_steps`."""
         for _ in self.add_in_steps(members):
             self.edit.backlog.clear()
             yield
@@ -175,7 +177,7 @@ class CollectionCopy:
                 return
 
     async def update(self, session: Session, builder: Builder, collection: Collection) -> int:
-        """Make the copy equal to the `collection` that `session` has read. Returns how many members have changed."""
+        """Make the copy equal to `collection`, which `session` has just read. Returns how many members have changed."""
         if self._build is None:
             self._build = _TreeBuild(self._session, builder, self._target, await _read_target(session, self._target))
         own = session.store.pages(*self._source)  # Inside a transaction, some pages may exist only in its workspace.

@@ -22,6 +22,7 @@ class TransactionTooLarge(CallerError):
 
 
 def too_many_bytes_error(verb: str, bytes_max: int) -> TransactionTooLarge:
+    """Return the error for a transaction that exceeds `bytes_max`. `verb` is "reads" or "writes"."""
     return TransactionTooLarge(
         f"a script or transaction {verb} at most {bytes_max} bytes, so nothing was changed. "
         "Split it, or raise transaction_bytes_max"

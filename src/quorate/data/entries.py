@@ -157,11 +157,11 @@ def _parse_position(text: bytes) -> int:
 
 
 async def save_string(session: Session, key: Key, value: bytes, content_type: str, seen: Context | None) -> bool:
-    """Replace the values that the client has `seen`, or create the key if there is no context.
+    """Replace the values that the context `seen` covers, or create the key if `seen` is None.
 
-    Returns False, and writes nothing, if the key was created, deleted or given another type since. In `conflicts=none`
-    and `lww` buckets, a value that the client has not seen also prevents the write. In other buckets, that value stays
-    as a sibling.
+    Returns False, and writes nothing, if the key was created, deleted or given another type since the client read it.
+    In `conflicts=none` and `lww` buckets, a value that the client has not seen also prevents the write. In other
+    buckets, that value stays as a sibling.
     """
     session.database.check_value(value)
     found = await session.get_before_write(key)

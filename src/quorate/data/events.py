@@ -92,7 +92,7 @@ Write = tuple[Key, Sequence[bytes], Sequence[bytes]]
 
 
 def effects_of(request: PutRequest, result: PutResult) -> list[bytes]:
-    """Return what a put has done to its key. It is empty if the put has changed nothing."""
+    """Return the effects that a put has had on its key. The list is empty if the put has changed nothing."""
     # Skip refused puts, and writes to a bucket that a bulk load is still preparing, which clients cannot see yet.
     if not result.done or bucket_name(request.bucket) != request.bucket:
         return []
@@ -127,7 +127,7 @@ def effects_of_expiry(request: ExpiryRequest, result: ExpiryResult, now_ms: int)
 
 
 def only_removes(effects: list[bytes]) -> bool:
-    """True if a put may have removed the last member of its key."""
+    """True if a put has only removed members, and so may have emptied its key."""
     return len(effects) == 1 and effects[0].startswith(REMOVED)
 
 

@@ -45,12 +45,14 @@ LISTED_PAGES_MAX: Final = 10
 """Once the key listing exceeds this many pages, one ring change empties all always-writable buckets. Continuing could
 take long, because the listing also scans the buckets that the flush spares."""
 _COUNTED_BUCKETS_MAX: Final = 10_000
+"""The most buckets for which a flush keeps a count of the keys that it has listed."""
 _LISTED_BUCKETS_MAX: Final = 3
 """The most buckets whose keys are listed one bucket at a time. Beyond this, a ring change is as cheap."""
 _COMMIT_ATTEMPTS: Final = 2
 """The commit is retried once, because the first attempt fails if this node has not yet received the leader's last log
 entry."""
 _ABSENT_KEY: Final = BATCH_KEY_PREFIX + b"flush"
+"""A dummy key, which a flush deletes if it has found no keys, so that the leader still confirms the listing."""
 
 
 class Flushed(NamedTuple):
@@ -141,8 +143,8 @@ class Flush:
             keys = await self._list_keys_if_few([] if has_wildcards else scope.buckets) if position else None
             if keys is None:
                 return None
-            # Even an empty listing needs the leader's confirmation, because it can miss a key that is being renamed. In
-            # that case, delete a dummy key.
+            # Even an empty listing needs the leader's confirmation, because it can miss a key that is being renamed. So
+            # if the listing is empty, delete a dummy key.
             absent = (next(filterfalse(is_wildcard, scope.buckets), DEFAULT_BUCKET), _ABSENT_KEY)
             result: CommitResult | Failure = await steps.Wait(
                 partial(store.transactions().delete_at, position, keys or [absent])
@@ -159,7 +161,8 @@ class Flush:
         return None
 
     async def _list_keys_if_few(self, only: list[bytes]) -> list[Key] | None:
-        """List the `conflicts=none` keys to delete. None if that fails, or if they are too many."""
+        """List the `conflicts=none` keys to delete, from the buckets in `only` if it has any. Returns None if the
+        listing fails, or if the keys are too many for one commit."""
         session = self._session.fork()
         names = await session.outcome(list_writable_if_few(session, self._pattern, COMMITTED_KEYS_MAX, only))
         if names is None or isinstance(names, Failure):

@@ -54,9 +54,8 @@ def literal_prefix(pattern: bytes) -> bytes:
 
 def compile_glob(pattern: bytes) -> Glob:
     """Split a pattern into the segments that `matches` takes."""
-    if not _SPECIAL_BYTE_PATTERN.search(
-        pattern
-    ):  # Fast path for the usual kind of pattern, because one command may have thousands of patterns.
+    # Fast path for patterns whose only wildcard is `*`, because one command may have thousands of patterns.
+    if not _SPECIAL_BYTE_PATTERN.search(pattern):
         return list(map(_Segment, _STARS_PATTERN.split(pattern)))
     segments: list[list[int | bytes]] = [[]]
     at = 0

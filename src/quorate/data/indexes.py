@@ -109,6 +109,7 @@ def _range_of_query(index: Index, request: Query) -> IndexRange:
 
 
 def _encode_bound(index: Index, text: bytes | None) -> bytes:
+    """Encode one end of a query's range as a term of `index`. An open end (None) becomes empty."""
     if text is None:
         return b""
     if len(text) >= TEXT_BYTES_MAX:

@@ -66,7 +66,7 @@ class KeyPattern:
         return tuple(sorted(found))
 
     def lists(self, bucket: bytes) -> bool:
-        """True if the pattern covers this bucket."""
+        """True if the pattern can match keys in this bucket."""
         return bucket + b":" not in self._hidden_prefixes if self.bucket == ALL_BUCKETS else bucket == self.bucket
 
     def request(self, bucket: bytes, limit: int, cursor: str, rights: list[bytes]) -> KeysRequest:

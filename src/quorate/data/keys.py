@@ -16,7 +16,9 @@ from quorate.values.elements.changes import ALWAYS, IF_UNCHANGED
 Key = tuple[bytes, bytes]
 """A bucket and a key within it."""
 STREAMS_NEED = "streams need"
+"""The start of the error message for streams in an always-writable bucket (`needs_no_conflicts`)."""
 FIELD_TTLS_NEED = "TTLs of hash fields need"
+"""The start of the error message for TTLs of hash fields in an always-writable bucket."""
 
 
 def check_element_name(size: int) -> None:

@@ -19,6 +19,7 @@ from quorate.data.session import Failed, Session
 from quorate.data.types import generic
 
 _JOINED_PAGES_MAX: Final = 20
+"""The most extra pages that one `scan` reads in order to find enough matches."""
 _NAME_OVERHEAD_BYTES: Final = 8
 """The bytes that each name adds to a reply, beyond its own length."""
 

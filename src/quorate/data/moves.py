@@ -129,13 +129,13 @@ async def _release_locks(session: Session, keys: list[Key], token: int) -> list[
 
 
 def begin(session: Session, source: Key, target: Key) -> None:
-    """Prepare a move. Raises `Failed` if a region that needs the copy is unreachable."""
+    """Prepare a move. Raises `Failed` if another region must store the target key, but is unreachable."""
     copy = raise_if_failure(session.store.begin_move(source, target))
     session.moved = None if copy is None else (target, copy)
 
 
 async def remove(session: Session, source: Key, read: GetResult | Elements) -> None:
-    """Remove the value or members that were `read` from the source. Anything written since then stays."""
+    """Remove from the source the value or members in `read`, the result of an earlier read. Later writes stay."""
     await _wait_for_other_regions(session)
     await _remove(session, source, read)
 
@@ -187,7 +187,8 @@ async def remove_large(
 ) -> None:
     """Remove a large collection from the source of a move, after it was copied. Anything written since stays.
 
-    A single write removes it if the key is unchanged since it was `read`. Otherwise each write removes `step` members.
+    A single write removes it if the key is unchanged since the get that returned `read`. Otherwise each write removes
+    `step` members.
     """
     await _wait_for_other_regions(session, REQUEST_TIMEOUT_MAX_MS)
     try:

@@ -134,6 +134,7 @@ def is_cheaper_to_rewrite(removed: int, size: int) -> bool:
 
 
 def size_in_pages(found: GetResult) -> int:
+    """Return the size in bytes of the collection in `found` if it is stored in pages, and otherwise 0."""
     collection = found.collection
     return paged_in(collection.elements[0]).size_bytes if collection is not None and collection.is_paged else 0
 

@@ -101,6 +101,7 @@ class Session:
         self.in_script = False
         """True while Lua is waiting for this command, which therefore cannot pause."""
         self.script_is_late: Callable[[], bool] = _ALWAYS_FALSE
+        """Returns True once the running script has used up its time."""
         self.has_written = False
         self.progress = ""
         """Describes the part of the command that is done, for the error message if the rest fails."""
@@ -218,7 +219,7 @@ class Session:
         return self.workspace is None and not self.is_register(key)
 
     def spans(self, keys: Iterable[Key]) -> bool:
-        """True if a transaction can change these keys together."""
+        """True if all keys are in `conflicts=none` buckets, so that one transaction can change them together."""
         store = self.database.store
         buckets = dict.fromkeys([bucket for bucket, _ in keys])
         return all(store.bucket_properties(one).serialised for one in buckets)
@@ -323,8 +324,8 @@ class Session:
             await self.database.store.transactions().await_waiters(keys)
 
     def _require_support(self, request: PutRequest) -> None:
-        """Raise if the put writes a stream or field TTLs to a bucket that does not support them. The check is here so
-        that it also covers copies and imports."""
+        """Raise if the put writes a stream or field TTLs to a bucket that does not support them. The session checks
+        this, and not each command, so that copies and imports are checked too."""
         if writes_stream(request.changes):
             require_streams(self.database.store, [(request.bucket, request.key)])
         elif sets_field_ttls(request.changes):
@@ -338,7 +339,7 @@ class Session:
         self.note(key, effects)
 
     def note(self, key: Key, effects: Sequence[bytes]) -> None:
-        """Remember what a write has done, in order to announce it when it is committed and the command has ended."""
+        """Record the `effects` of a write, to announce them once the write is committed and the command has ended."""
         if effects and self.workspace is not None:
             self.workspace.after_commit.append(partial(self._writes.append, (key, effects, self.command)))
         elif effects:
@@ -362,7 +363,7 @@ class Session:
         return result
 
     async def ask(self, ask: Callable[[R, Callable[[T | Failure], None]], None], request: R) -> T:
-        """Send `request` to the store with this command's time limit, and return the result."""
+        """Send `request` through the store's method `ask`, with this command's time limit, and return the result."""
         request = replace(request, timeout_ms=self.left_ms())
         answer: T | Failure = await steps.Wait(partial(ask, request))
         return raise_if_failure(

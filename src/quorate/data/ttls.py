@@ -17,7 +17,8 @@ from quorate.values.requests import PutRequest
 
 NEVER: Final = 0
 BUCKET: Final = -1
-"""The key has no TTL of its own. The bucket's `ttl`, if any, counts from the last write."""
+"""In place of a TTL or expiry: the key has no TTL of its own. The bucket's `ttl`, if any, counts from the last
+write."""
 TTL_MS_MAX: Final = TTL_S_MAX * 1000
 
 

@@ -106,7 +106,7 @@ class WaitQueue:
             self._watch_key_or_close()
 
     def on_nothing_found(self, seen: Context) -> None:
-        """Report that the attempt has found nothing in the version `seen`."""
+        """Report that the attempt to pop has found nothing. `seen` is the version of the key that it read."""
         is_undecided = self.is_woken and seen.clock == self._seen_version.clock
         self._seen_version, self._is_serving = seen, False
         if is_undecided and self._waiters:

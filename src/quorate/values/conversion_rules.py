@@ -66,6 +66,7 @@ def converted_record(record: Record, conflicts: Conflicts, now_ms: int) -> Recor
 
 
 def _with_latest_winning(record: Record, now_ms: int) -> Record:
+    """Rewrite `record` so that its latest live sibling also wins under last-write-wins."""
     if len(record.siblings) < 2:
         return record
     found = key_epoch_of(record, now_ms)
@@ -120,7 +121,7 @@ def _with_one_ttl(record: Record, now_ms: int) -> Record:
 
 
 def _ends_before(expiry_ms: int, found: KeyEpoch) -> bool:
-    """True if `expiry_ms` (0: never) is earlier than the key's current expiry in `found`."""
+    """True if `expiry_ms` (0: never) is earlier than the expiry of the key epoch `found`."""
     return expiry_ms > 0 and not 0 < found.expiry_ms <= expiry_ms
 
 

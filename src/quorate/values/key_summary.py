@@ -1,4 +1,4 @@
-"""The type, size and TTL of a key. `MEMORY USAGE`, `quorate top` and the console all show these figures."""
+"""The type, size and TTL of a key. `MEMORY USAGE`, `quorate top` and the dashboard all show these figures."""
 
 from __future__ import annotations
 

@@ -99,9 +99,11 @@ class Catalog:
         return table
 
     async def describe(self, session: Session, name: str) -> Table:
+        """Read a table's current description, like `find`, but raise `TableError` if the table is absent."""
         return _require_table(await self.find(session, name), name)
 
     async def read(self, session: Session, bucket: bytes) -> Table | None:
+        """Read the description of the table in `bucket`, without using the cache. Returns None if there is no table."""
         require(session.account, Need.READ, bucket)
         if not self.node.serves:
             raise Failed(NOT_SERVING)
@@ -119,6 +121,7 @@ class Catalog:
         return self.node.bucket_properties(bucket).serialised
 
     async def _confirm_ring(self) -> None:
+        """Check with a majority that this node's ring is current, so that it knows the bucket of every table."""
         raise_if_failure(await steps.Wait[Failure | None](self.node.confirm_ring))
 
     def buckets(self) -> list[bytes]:

@@ -81,6 +81,7 @@ class _Completions(msgspec.Struct):
     lost_ms: int = 0
     """The time of the newest record that was evicted for lack of room."""
     kept: list[_Completion] = []
+    """The completion records, oldest first."""
 
 
 _COMPLETIONS_DECODER: Final = msgspec.json.Decoder(_Completions)

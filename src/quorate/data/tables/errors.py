@@ -18,8 +18,8 @@ class TableError(CallerError):
         self.kind = kind
         self.fields = fields
         self.older_wording = message
-        """The wording that DynamoDB uses for this error in scans, batched writes and transactions, which it validates
-        with older code."""
+        """The message that DynamoDB gives for this error in scans, batched writes and transactions. DynamoDB validates
+        those requests with older code."""
 
     def formerly(self, wording: str) -> Self:
         """Set `older_wording`, and return this error."""

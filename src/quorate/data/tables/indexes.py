@@ -49,7 +49,7 @@ async def declare_indexes(node: Store, bucket: bytes, table: Table | None) -> No
 
 
 async def indexes_being_created(session: Session, node: Store, table: Table) -> list[str]:
-    """The names of the added indexes that some node does not know yet, or is still building."""
+    """Return the names of the newly added indexes that some node does not know yet, or is still building."""
     added = [index for index in table.indexes if CREATING_UNTIL_SETTING in index.settings]
     known = [index.name for index in added if index.settings[CREATING_UNTIL_SETTING] <= session.now_ms()]
     built = []

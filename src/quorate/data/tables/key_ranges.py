@@ -44,7 +44,8 @@ class KeyRange(NamedTuple):
 
 
 def split_key_conditions(expression: Node) -> dict[str, KeyCondition]:
-    """Split a key condition into one condition for each attribute. Raises `TableError` unless AND joins them."""
+    """Split a key condition into one condition for each attribute. Raises `TableError` if the parts are not joined by
+    AND, or if two restrict the same attribute."""
     found: dict[str, KeyCondition] = {}
     waiting = [expression]
     while waiting:
@@ -85,7 +86,8 @@ def parse_key_condition(call: Call) -> tuple[str, KeyCondition]:
 
 
 def range_of(table: Table, index: Index | None, conditions: dict[str, KeyCondition]) -> KeyRange:
-    """The range of a table or index that the key conditions select. Raises `TableError` unless they fit its schema."""
+    """Return the range of a table or index that the key conditions select. Raises `TableError` if the conditions do not
+    fit the key schema."""
     schema = (index or table).schema
     used = _conditions_in_key_order(schema, conditions)
     sorts = len(used) > len(schema.partition)

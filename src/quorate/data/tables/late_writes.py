@@ -65,6 +65,7 @@ async def resolve_in_doubt(database: Database, catalog: Catalog) -> None:
 
 
 async def _resolve_write(session: Session, catalog: Catalog, table: Table, key: Item) -> None:
+    """Settle a write of `key` whose outcome is unknown, and add its stream record if that is missing."""
     if await _current_table(session, catalog, table) is not None:
         # This no-op takes a new Paxos ballot. Afterwards the in-doubt write has either taken effect or never will.
         await session.put(PutRequest(*table.key_of(key), delete=True, condition=IF_ABSENT, repeated=True))
@@ -74,7 +75,8 @@ async def _resolve_write(session: Session, catalog: Catalog, table: Table, key: 
 async def record_if_missed(
     session: Session, catalog: Catalog, used: Table, item: Item, change: tuple[Item | None, Item | None] | None = None
 ) -> None:
-    """Add a stream record for `item` if a stream was enabled after its writer read the table description `used`."""
+    """Add a stream record for `item` if a stream was enabled after the item's writer read the table's description.
+    `used` is the description that the writer read."""
     table = await _current_table(session, catalog, used)
     if table is not None and table.stream not in (None, used.stream):
         await _record_current_state(session, catalog, table, item, change)

@@ -15,6 +15,7 @@ DIGITS_MAX: Final = 38
 EXPRESSION_BYTES_MAX: Final = 4 * KIB
 PLACEHOLDER_BYTES_MAX: Final = 255
 SUBSTITUTED_BYTES_MAX: Final = 2 * MIB
+"""The limit on the total size of the names and values that replace a request's placeholders."""
 OPERATORS_MAX: Final = 300
 IN_OPERANDS_MAX: Final = 100
 STATEMENT_CHARACTERS_MAX: Final = 8_192
@@ -26,6 +27,7 @@ BATCH_REPLY_BYTES_MAX: Final = 16 * MIB
 TRANSACTION_ITEMS_MAX: Final = 100
 TRANSACTION_BYTES_MAX: Final = 4 * MIB
 TOKEN_TTL_MS: Final = 10 * 60_000
+"""How long a `ClientRequestToken` identifies its transaction. Retries of a write are expected within this time."""
 LOCAL_INDEXES_MAX: Final = 5
 GLOBAL_INDEXES_MAX: Final = 20
 PROJECTED_ATTRIBUTES_MAX: Final = 100
@@ -33,6 +35,7 @@ TAGS_MAX: Final = 50
 STREAM_RETENTION_MS: Final = 24 * 3_600_000
 ITERATOR_TTL_MS: Final = 15 * 60_000
 RECORDS_MAX: Final = 1_000
+"""The most stream records that one GetRecords request returns."""
 COUNT_INTERVAL_MS: Final = 6 * 3_600_000
 """How often the items of a table are counted."""
 EXPIRED_MS_MAX: Final = 5 * 365 * 86_400_000

@@ -41,9 +41,8 @@ async def _read_table_in(session: Session, bucket: bytes) -> Table | None:
     key = (bucket, DESCRIPTION_KEY)
     if not session.is_register(key):
         return None
-    found = await privileged_session(session).get(
-        key
-    )  # The protection also applies to users who may not read the table.
+    # Read with all rights, because the protection also applies to users who may not read the table.
+    found = await privileged_session(session).get(key)
     try:
         return TABLE_DECODER.decode(found.siblings[-1].value)
     except (IndexError, ValueError, RecursionError):

@@ -45,7 +45,8 @@ class StreamSearch:
     async def latest(
         self, session: Session, table: Table, head: Key, key: Key, first_page: int
     ) -> tuple[streams.Record | None, int]:
-        """Find the item's latest record in the pages from `first_page` on. Also returns the head's page number."""
+        """Find the latest record of the item `key`, in the pages from `first_page` on. Also returns the number of the
+        shard's newest page, its head."""
         number, records = await streams.read_head_records(session, head)
         found, end = streams.latest_of(table, key, records), number
         while found is None and end > first_page:

@@ -132,6 +132,7 @@ class Table(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
 
     @cached_property
     def stream(self) -> Stream | None:
+        """The table's enabled stream, or None."""
         return self.streams[-1] if self.streams and not self.streams[-1].disabled_ms else None
 
     def index(self, name: str) -> Index | None:

@@ -98,6 +98,8 @@ class TableUpkeep:
                 await session.pause()
 
     def _due_buckets(self) -> list[bytes]:
+        """Return the buckets that this node is responsible for, and whose next step is due. It also forgets the buckets
+        that are no longer its responsibility."""
         node, now_ms = self._node, self._database.clock.monotonic_ms()
         members = [member.number for member in node.ring().members if node.reachable(member.number)]
         buckets = self._catalog.buckets() if members and node.serves else []

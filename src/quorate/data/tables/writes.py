@@ -313,7 +313,8 @@ def _has_new_stream(session: Session, table: Table) -> bool:
 
 
 def _item_after(write: Write, old: Item | None, is_met: bool) -> Item | None:
-    """The item after the write, or None if it is absent. Raises `TableError` unless the write's condition `is_met`."""
+    """Return the item after the write, or None if it is absent. `is_met` tells whether the write's condition holds.
+    Raises `TableError` if it does not."""
     if not is_met:
         fields = {"Item": old} if write.reports_item and old else {}
         if write.is_insert:

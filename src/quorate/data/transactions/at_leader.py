@@ -25,7 +25,8 @@ T = TypeVar("T")
 
 
 def run_program(workspace: LeaderWorkspace, operation: Operation[T]) -> T | None:
-    """Run an operation that uses `workspace`. Returns None if it needs a pause, or anything outside its keys."""
+    """Run an operation that uses `workspace`, and return its result. Returns None if the operation would have to wait,
+    or needs a key listing or missing pages."""
     values: list[Any] = [None]
     try:
         while values:

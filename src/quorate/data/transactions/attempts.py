@@ -75,7 +75,8 @@ class Attempts:
             raise Failed(CONTENDED)
 
     def stop_speculating(self) -> None:
-        """Read from a majority from now on. An attempt that used speculative reads does not count against the limit."""
+        """Read from a majority from now on. If the current attempt used speculative reads, do not count it as an
+        attempt."""
         self._attempt_count -= self.has_speculated
         self._may_speculate = self.has_speculated = False
 
@@ -89,8 +90,8 @@ class Attempts:
         return True
 
     async def lock_first(self, keys: Sequence[Key], among: int) -> bool:
-        """Lock `keys` before any other key is read. Reads made earlier could become outdated during the wait for the
-        locks.
+        """Lock `keys` before any other key is read, because earlier reads could become outdated while the transaction
+        waits for these locks. `among` is the total number of keys that the attempt uses.
 
         Returns True if it had to wait for a large transaction.
         """
@@ -253,6 +254,8 @@ class Attempts:
         return result
 
     async def _commit_labelled(self, writes: Sequence[PutRequest], reads: Mapping[Key, Context]) -> CommitResult:
+        """Commit with a *label*, a unique id by which the outcome can be looked up if no answer arrives
+        (`in_doubt`)."""
         if not all(write.condition for write in writes):
             # Use no label: the reply stored for the primary would lack the other writes' outcomes.
             return await self._commit(writes, reads)
@@ -288,6 +291,7 @@ class Attempts:
         return result
 
     def end(self) -> None:
+        """Release the locks that the transaction still holds."""
         if self._locked_keys:
             self._transactions.release(list(self._locked_keys), self._ticket)
             self._locked_keys = {}

@@ -39,12 +39,13 @@ OnKeyRead = Callable[[Key, GetResult], None]
 """A callback that receives each key with its value."""
 
 _ABSENT_PRIMARY: Final = -1
-"""Returned if the first key of a DEL is absent. Committing would give that key a new version, and so wrongly abort a
-WATCH on it. The DEL runs as an ordinary transaction instead, which reads all its keys."""
+"""The result of an attempt at a DEL whose first key, the primary, is absent. Committing would give that key a new
+version, and so wrongly abort a WATCH on it. The DEL runs as an ordinary transaction instead, which reads all its
+keys."""
 _REREADS_MAX: Final = 3
 """How many times a large read may read all its keys again, to check for concurrent changes."""
 _LARGE_DELETE_MS: Final = limits.ISOLATED_MS_MAX // 2
-"""If a DEL of very many keys still loses a race after this time, it deletes them one by one instead."""
+"""If a DEL of very many keys is still losing races after this time, it deletes the keys one by one instead."""
 _LARGE_RETRY_MS: Final = 200
 """How long a large write observes its keys, to find those that other clients are writing. It is also the write's
 longest pause between attempts."""
@@ -216,6 +217,7 @@ def _fits_a_commit(session: Session, keys: Sequence[Key]) -> bool:
 async def _retry_until_done(
     session: Session, keys: Sequence[Key], need: Need, attempt: Callable[[Session, Attempts], Operation[T | None]]
 ) -> T:
+    """Repeat `attempt` until it returns a result. An attempt returns None if it has lost a race."""
     for bucket in dict.fromkeys([bucket for bucket, _ in keys]):
         require(session.account, need, bucket)
     inner = session.fork()

@@ -55,12 +55,13 @@ class Submission:
         self.resume: ResultCallback | None = resume
         """The callback that receives the result. None once it has been called."""
         self.group: Group = ()
-        """The group of the keys, if the caller has just looked it up."""
+        """The replica group of the keys, if the caller has just looked it up."""
         self.may_wait = False
         """True for a blocking pop. If it is alone in its batch, the leader may hold the batch until an element
         arrives."""
 
     def keeps_resolving(self, age_ms: float) -> bool:
+        """True if the command still waits for the outcome of a batch that was sent `age_ms` ago and got no answer."""
         session = self.session
         if self.resume is None or session is None:
             return self.resume is not None and age_ms < limits.ISOLATED_MS_MAX
@@ -86,9 +87,10 @@ class Sequence:
         self._is_paused = False
         self.needs_own_batch = False
         self.advanced_ms = 0.0
-        """When the sequence was last empty, or a leader last answered it."""
+        """The monotonic time of the sequence's last progress: when it was last empty or unpaused, or a leader answered
+        it."""
         self.refusal: Failure | None = None
-        """If set, the waiting commands fail with it."""
+        """If set, the waiting commands are not sent, and get this failure instead."""
 
     def submit(self, submission: Submission) -> None:
         if not self.unanswered:

@@ -33,7 +33,7 @@ P = ParamSpec("P")
 
 _READS_PER_STEP: Final = 256
 _KEEP_READS_MS: Final = limits.TRANSACTION_LOCK_MS // 2
-"""A rerun reuses reads up to this age. Older keys may have changed, and their locks need renewing."""
+"""A rerun reuses reads up to this age. After that, the keys may have changed, and their locks need renewing."""
 _UNCOUNTED_RERUNS_MAX: Final = 12
 """How many times a transaction may rerun to load more keys or pages before such reruns count as attempts."""
 _DECLARED_RACES_MAX: Final = 3
@@ -82,7 +82,7 @@ async def atomically(
 
 
 async def atomically_if_possible(session: Session, keys: Sequence[Key], body: Callable[[Session], Operation[T]]) -> T:
-    """Run `body` atomically, or else, if a key is in an always-writable bucket, without isolation."""
+    """Run `body` as a transaction. If a key is in an always-writable bucket, run it without isolation instead."""
     if session.workspace is not None and len(keys) == 1:
         return await body(session)
     if session.spans(keys):
@@ -223,14 +223,16 @@ class _Batch:
             await attempts.back_off_after_lost_race()
 
     def _is_long(self, writes: list[PutRequest]) -> bool:
-        """True if an attempt takes so long that the writes of other clients would keep breaking its locks."""
+        """True if an attempt takes so long, or writes so much, that other clients' writes would keep breaking its
+        locks."""
         size = len(self._keys) + sum([len(write.changes) for write in writes])
         return bool(writes) and (self._last_run_ms > limits.INTENT_PATIENCE_MS or size > limits.ATOMIC_COMMAND_KEYS_MAX)
 
     async def _run_checked(self, reads: dict[Key, GetResult]) -> _RunResult | None:
         """Run the bodies. Returns None if the caller must run them again, after reading the keys missing from `reads`.
 
-        A result that rests on speculative reads counts only if a commit will check them, or a majority confirms them.
+        A result that is based on speculative reads is returned only if a commit will validate those reads, or a
+        majority has confirmed them.
         """
         attempts = self._attempts
         try:
@@ -369,6 +371,7 @@ class _Batch:
         return workspace
 
     def _try_load_key(self, reads: dict[Key, GetResult], key: Key) -> bool:
+        """Add `key` to `reads` from this node's local copy, without waiting. Returns False if that is not possible."""
         database, count = self._database, len(self._keys) + 1
         if self._loads_all():
             found = self._attempts.read_speculatively(key)

@@ -115,7 +115,7 @@ async def put(session: Session, request: PutRequest, members_before: int, is_ret
         session, key, kind, members_before if is_retry else min(1, members_before)
     )
     if not found.found and not members_before and request.context is None:
-        # This is the first part, which alone sets the TTL.
+        # No earlier part had members, so this one creates the key and sets its TTL.
         await session.put(replace(whole, changes=whole.changes[1:]))
         return True
     condition = only_if_continued(kind, _time_of_first_part(session, request.context or found.context, found))
@@ -140,7 +140,8 @@ def _time_of_first_part(session: Session, first: Context, found: GetResult) -> i
 
 
 async def _write_part(session: Session, whole: PutRequest, changes: tuple[Change, ...], is_retry: bool) -> bool:
-    """Write `changes`, the first of which is a guard. Returns True if the coordinator was able to check that guard."""
+    """Write `changes`, the first of which is an `only_if_continued` guard. Returns True if the coordinator was able to
+    check that guard."""
     try:
         return (await session.put(replace(whole, changes=changes))).outcomes[0] == CONTINUED
     except Failed as error:

@@ -40,7 +40,7 @@ _AGE_STEP_MS: Final = 100
 _LOOKUPS_PER_STEP: Final = 256
 _LARGE_MEMBERS: Final = 100
 _LARGE_BYTES: Final = 64 * KIB
-"""A value counts as large if it exceeds this size or `_LARGE_MEMBERS` members. The first part of a collection that is
+"""A value counts as large if it has this many bytes or `_LARGE_MEMBERS` members. The first part of a collection that is
 exported in parts is always large."""
 _REGION_UNREACHABLE: Final = (
     "cannot check whether an earlier attempt was applied, as another region is unreachable; retry later"
@@ -78,6 +78,7 @@ async def _convert_to_changes(session: Session, request: PutRequest, now_ms: int
 
 
 def _may_undo_writes(request: PutRequest) -> bool:
+    """True if `request` is a retry that could overwrite what other clients have written since its first attempt."""
     if not (request.repeated and request.operation) or request.age_ms == FIRST_ATTEMPT:
         return False
     if request.age_ms >= AGE_ASSUMED:
@@ -96,7 +97,8 @@ async def _read_before_retry(session: Session, request: PutRequest) -> GetResult
 
 
 def _is_untouched(session: Session, request: PutRequest, found: GetResult, is_register: bool) -> bool:
-    """True if nothing has written the key since the first attempt. Raises `Failed` if only a later retry can tell."""
+    """True if nothing has written the key since the first attempt. Raises `Failed` if that cannot be checked, because
+    another region is unreachable."""
     bounds = session.database.store.history_bounds(request.bucket, request.key)
     if not is_register and not bounds.reaches_all_regions:
         raise Failed(Failure("unknown", _REGION_UNREACHABLE))
@@ -109,8 +111,8 @@ def _is_untouched(session: Session, request: PutRequest, found: GetResult, is_re
 
 
 async def _has_grown_from(session: Session, request: PutRequest, found: GetResult, write: PutRequest) -> bool:
-    """True if `write` is large, an earlier attempt has evidently stored its members, and others were added
-    afterwards."""
+    """True if `write` is large, and the key shows that an earlier attempt stored its members and that other members
+    were added afterwards."""
     if found.collection is None or (len(write.changes) <= _LARGE_MEMBERS and len(request.value) < _LARGE_BYTES):
         return False
     wanted = await _assigned_members(session, write)
@@ -128,8 +130,8 @@ async def _has_grown_from(session: Session, request: PutRequest, found: GetResul
         other_times.extend(element.time for element in beside if element.name not in wanted and element.name != HEAD)
         return ()
 
-    # It is enough to read the first `len(names) + 2` members: if the key has any further member, one of them is among
-    # those.
+    # Reading the first `len(names) + 2` members is enough: if the key has members that `write` lacks, at least one of
+    # them is in that range.
     size, step = await paged_reads.read_fetching_pages(session.store, lambda: (len(stored), stored.chunk_members()))
     await paged_reads.read_in_parts(
         session, range(min(size, len(names) + 2)), min(step, _LOOKUPS_PER_STEP), compare, len

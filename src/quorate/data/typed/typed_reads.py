@@ -37,6 +37,7 @@ async def put(session: Session, request: PutRequest) -> PutResult:
 
 
 async def with_whole_before(session: Session, key: Key, result: PutResult) -> PutResult:
+    """If a put was refused, convert the key's current value in its result (`before`) to a typed value."""
     if result.done or result.before is None:
         return result
     return replace(result, before=await as_typed_value(session, key, result.before))

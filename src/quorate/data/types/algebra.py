@@ -22,7 +22,7 @@ from quorate.values.pages import layout
 
 V = TypeVar("V")
 ReadEarlier = Mapping[Key, list[Elements]]
-"""The members of keys that have been read already, in chunks."""
+"""Maps each key that has been read already to its members, in chunks."""
 NONE_READ: Final[ReadEarlier] = {}
 
 
@@ -139,7 +139,8 @@ async def _read_relevant_members(
 
 
 async def _elements_also_in(session: Session, found: GetResult, members: Members, part: Elements) -> Elements:
-    """Return the elements of a collection for the members in `part`, which may be of another type."""
+    """Look up the members of `part` in the collection `members`, and return the elements found there. `part` may come
+    from another type of collection."""
     kind = b"" if found.collection is None else found.collection.elements[0].name[:1]
     names = [kind + name[1:] for name in dict.fromkeys([element.name for element in part])]
     return tuple(chain.from_iterable(await elements.look_up_members_in(session, members, names)))
@@ -208,12 +209,12 @@ class InPlaceCombination(Generic[V]):
         raise NotImplementedError
 
     def merge(self, edit: in_place.Edit, member: bytes, own: Elements, value: V) -> None:
-        """Add to `edit` the change for one member of the other keys. `value` is its combined value there, and `own` are
-        its versions in the target."""
+        """Add to `edit` the change for a `member` that the other keys have. `value` is the member's combined value in
+        those keys, and `own` are its versions in the target."""
         raise NotImplementedError
 
     def keep(self, edit: in_place.Edit, member: bytes) -> None:
-        """Add the change, if any, for a member that only the target has."""
+        """Add to `edit` the change, if any, for a member that only the target has."""
 
     async def edit(self, found: GetResult) -> in_place.Edit | None:
         if self.operator is Operator.DIFFERENCE and self.target in self.keys[1:]:

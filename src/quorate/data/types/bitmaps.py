@@ -78,7 +78,8 @@ async def count(session: Session, key: Key, span: BitRange) -> int:
 
 
 async def position(session: Session, key: Key, bit: int, span: BitRange, open_ended: bool) -> int:
-    """Return the position of the first bit with this value, or -1. If `open_ended`, the string is followed by zeros."""
+    """Return the position of the first bit that equals `bit`, or -1. If `open_ended`, treat the string as followed by
+    zeros."""
     value = await strings.get(session, key)
     if value is None:
         return -bit
@@ -154,8 +155,8 @@ def _apply_field_operation(value: bytearray, field: Field) -> int | None:
 async def combine(
     session: Session, target: Key, sources: Sequence[Key], operation: Callable[[int, int], int] | None
 ) -> int:
-    """Store the AND, OR or XOR of the sources, or the inverse of the only one if `operation` is None. Returns the
-    size."""
+    """Store in `target` the AND, OR or XOR of the sources. If `operation` is None, store the NOT of the single source.
+    Returns the result's size in bytes."""
     if target in sources:
         require_no_conflicts(session.store, [target], BITS_ERROR_PREFIX)
     # For a repeated source, all that matters is whether its count is odd or even. So apply it once or twice.

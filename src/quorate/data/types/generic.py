@@ -186,8 +186,8 @@ async def _copy(
 
 
 async def create(session: Session, request: PutRequest) -> bool:
-    """Create a key in an always-writable bucket, after it was read as absent. Returns False if it has been created
-    since.
+    """Create a key in an always-writable bucket, after a read has found it absent. Returns False if another client has
+    created it since.
 
     `request` either assigns a collection's members, or comes from `string_put` with the context of that read.
     """
@@ -277,7 +277,8 @@ def _expiry_in_target(session: Session, source: Key, found: GetResult, target: K
 def _copy_request(
     session: Session, source: Key, found: GetResult, target: Key, seen: Context | None = None
 ) -> PutRequest:
-    """Build the put that copies `found` to the target. It replaces everything there, or only the versions `seen`."""
+    """Build the put that copies `found` to the target. It replaces the target's whole value or, if the context `seen`
+    is given, only the versions that it covers."""
     expiry_ms = _expiry_in_target(session, source, found, target)
     if found.collection is None:
         string = strings.latest(session.store, found.siblings)

@@ -73,7 +73,8 @@ def point_of(score: float) -> Point:
 
 
 def geohash_text(score: float) -> bytes:
-    """Return the standard geohash of 11 characters, which covers all latitudes. The last is always 0."""
+    """Return the standard geohash of 11 characters. Unlike a score, it spans all latitudes. Its last character is
+    always 0."""
     bits = geohash(point_of(score), 90.0)
     return bytes([_BASE_32[bits >> shift & 31] for shift in range(2 * _COORDINATE_BITS - 5, 0, -5)]) + b"0"
 
@@ -177,7 +178,8 @@ async def _read_squares(
 async def _read_best_squares(
     session: Session, members: Members, how: Search, center: Point, ranges: list[tuple[int, int]]
 ) -> list[Hit]:
-    """Return hits that include the nearest `how.limit`, or the farthest, by a best-first search of the quadtree."""
+    """Find the `how.limit` nearest members (with DESC, the farthest) by a best-first search of the quadtree. The result
+    may include further hits."""
     assert how.limit is not None
     hits, scores, visited = list[Hit](), as_sorted_set(members), 0
     # A heap of squares, ordered by the lowest cost that a member of each could have. A member's cost is its distance,

@@ -59,6 +59,7 @@ class Edit:
 
     def __init__(self) -> None:
         self.size = 0
+        """The number of members that the target has after the edit."""
         self.changes: list[Change] = []
         self.is_possible = True
         """False if the edit does not fit into one write."""

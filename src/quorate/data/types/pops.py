@@ -24,7 +24,8 @@ from quorate.values.elements.changes import REMOVE, Change
 
 T = TypeVar("T")
 Choose = Callable[[Members, Set[bytes]], dict[bytes, T]]
-"""Chooses the members to pop, except those in its second argument. It maps each name to the result for the client."""
+"""A callback that chooses the members to pop, skipping the names in its second argument. It returns a map from each
+chosen name to the result for the client."""
 Rescore = Callable[[T, bytes], T]
 """Updates a result with the score that its member had at removal, which may have changed since the read."""
 

@@ -48,7 +48,7 @@ class Popped(NamedTuple):
     values: Sequence[bytes] = ()
     """The popped members of a set, or the elements of a list from the end inwards."""
     places: Sequence[bytes] = ()
-    """The stored names of the popped elements of a list."""
+    """The stored names of a list's popped elements, which give their positions."""
     entries: Sequence[tuple[float, bytes]] = ()
     """The popped scores and members of a sorted set, from the end inwards."""
     time: int = 0
@@ -174,8 +174,8 @@ class PopRequest(NamedTuple):
 
 
 async def _is_absent_at_leader(session: Session, key: Key) -> bool:
-    """True if this runs at the leader and the key is absent. Job workers often poll several queues, most of them empty,
-    and this check costs far less than a pop that finds nothing."""
+    """True if the transaction runs at the key's leader, and the key is absent. Job workers often poll several queues,
+    most of them empty, and this check costs far less than a pop that finds nothing."""
     workspace = session.workspace
     if workspace is None or not workspace.at_leader or workspace.open_value(key) is not None:
         return False

@@ -116,6 +116,7 @@ async def pop(session: Session, key: Key, count: int, highest: bool) -> list[Ent
 
 
 def _with_score(entry: Entry, score: bytes) -> Entry:
+    """Return `entry` with its score replaced by the encoded `score`."""
     return decode_score(score), entry[1]
 
 

@@ -135,7 +135,7 @@ async def put_many_if_absent(session: Session, values: Mapping[Key, bytes]) -> b
 async def exchange(
     session: Session, key: Key, value: bytes | None, expiry_ms: int = BUCKET, condition: int = ALWAYS
 ) -> bytes | None:
-    """Replace the string, or delete it if `value` is None. Returns the old value, also if the condition is not met."""
+    """Replace the string, or delete it if `value` is None. Returns the old value, even if the condition is not met."""
     _check_write_allowed(session, key, value or b"", condition != ALWAYS)
     changes = [Change(EXCHANGE, b"", value)]
     if expiry_ms != BUCKET:

@@ -15,12 +15,12 @@ _TABLE_BITS_MAX: Final = 1 << 27
 """The largest product of the two lengths, as in Redis. The table then takes 16 MiB."""
 _TABLE_BYTES_PER_STEP: Final = 1 << 18
 _ROW_COST_BYTES: Final = 64
-"""The fixed cost of computing one row of the table, expressed in bytes of `_TABLE_BYTES_PER_STEP`."""
+"""The fixed cost of computing one row of the table. It counts as this many bytes towards `_TABLE_BYTES_PER_STEP`."""
 _CELLS_TRACED_PER_STEP: Final = 8_192
 
 
 class Match(NamedTuple):
-    """A run of bytes that both strings have, by its first position in each."""
+    """A run of bytes that both strings have. `first` and `second` are the offsets at which it begins in each string."""
 
     first: int
     second: int

@@ -100,8 +100,8 @@ def put_for_draft(
 ) -> Divided[PutRequest | None]:
     """Return the put that changes `found` into the draft, or None if there is nothing to write.
 
-    `may_adopt` means that this put will decide the transaction, and so may install a prebuilt tree of pages. Raises
-    `PagesMissing`, or `CallerError` if one put cannot hold the changes.
+    `may_adopt` allows the put to install a prebuilt tree of pages, which only the put that decides the transaction may
+    do. Raises `PagesMissing`, or `CallerError` if one put cannot hold the changes.
     """
     after = got(draft.full_record(), 0, now_ms)
     if not after.found:
@@ -109,7 +109,7 @@ def put_for_draft(
     expiry_ms, done = draft.expiry_ms, (draft.changes or [])[: draft.changed][::-1]
     if len(done) > CHANGES_PER_STEP_MAX:
         yield
-        if (yield from _are_independent_changes(done)):  # Plain changes are sent as they are, without lookups.
+        if (yield from _are_independent_changes(done)):  # Send them unchanged, which needs no lookups.
             return PutRequest(*key, changes=(*(DELETE if draft.replaced else ()), *done, *_expiry_changes(expiry_ms)))
         yield
     if not draft.replaced:
@@ -167,7 +167,8 @@ def _are_independent_changes(changes: list[Change]) -> Divided[bool]:
 
 
 def _net_changes(changes: list[Change], before: Members, after: Members) -> Divided[list[Change] | None]:
-    """Reduce the recorded `changes`, latest first, to their net effect. None if that does not fit into one put."""
+    """Reduce `changes`, which are listed latest first, to their net effect. Returns None if the result does not fit
+    into one put."""
     additions: list[Change] = []
     names: set[bytes] = set()
     for begin in range(0, len(changes), _READ_PER_STEP):

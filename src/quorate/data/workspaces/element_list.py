@@ -26,7 +26,8 @@ _name: Final = attrgetter("name")
 
 
 def edited_names(request: PutRequest) -> frozenset[bytes] | None:
-    """Return the names of the elements that a put changes, or None if it may change or return others."""
+    """Return the names of the elements that a put changes, or None if the put may also change or return other
+    elements."""
     if request.condition or not request.changes or any(one.action in (CLEAR, EXCHANGE) for one in request.changes):
         return None
     return frozenset([change.name for change in request.changes if change.name != EXPIRY])
@@ -69,11 +70,13 @@ class ElementList:
         return _with_values(record, tuple(elements))
 
     def take_edits(self, partial_record: Record, names: Set[bytes]) -> None:
+        """Copy the elements `names` from `partial_record` into the list, and log the replaced ones for `rewind`."""
         for name in sorted(names):
             self._replaced_elements.append(self._replace_elements(name, elements_of(partial_record.elements, name)))
             self._edited_names.append(name)
 
     def rewind(self, edits: int) -> None:
+        """Undo the latest edits, until only the first `edits` remain."""
         while len(self._replaced_elements) > edits:
             self._replace_elements(self._edited_names.pop(), self._replaced_elements.pop())
 

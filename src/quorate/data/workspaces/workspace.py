@@ -54,6 +54,7 @@ Lister = Callable[[], Awaitable[list[bytes]]]
 """Lists the names of keys, outside the transaction."""
 
 _PLACEHOLDER_MEMBER: Final = (1 << 16) - 1
+"""The dummy member number in the actor under which a workspace writes its drafts."""
 _ACTOR_EPOCH_COUNT: Final = 1 << 48
 _PAGE_CLEANUP_THRESHOLD_MIN: Final = 4_096
 _RERUN_FOR_PAGES: Final = Failure("unavailable", "the transaction runs again, with the pages that it lacks")
@@ -120,13 +121,14 @@ class Workspace:
         self.reads = reads
         self.watched: Iterable[Key] = ()
         self.load: Callable[[Key], bool] = lambda _: False
-        """Tries to add a key to `reads` without waiting, which saves a rerun. Returns whether it has."""
+        """A callback that tries to add a key to `reads` without waiting, which saves a rerun. Returns True if it
+        succeeds."""
         self.missing_keys: dict[Key, None] = {}
         """Keys that were used but not read. The runner reads them, and starts again."""
         self.missing_listings: dict[Hashable, Lister] = {}
         """Key listings that were needed but not available. The runner fetches them, and starts again."""
         self.is_requeue = False
-        """True if the writes requeue popped elements, so that even a nearly full disk must take them."""
+        """True if the writes requeue popped elements. A node accepts such writes even if its disk is nearly full."""
         self.after_commit: list[Callable[[], object]] = []
         """Effects outside the store, such as messages. They are called only if this attempt commits."""
         self.missing_pages: list[PagesMissing] = []
@@ -195,7 +197,8 @@ class Workspace:
         return None
 
     def preparing(self, request: PutRequest) -> Iterator[object]:
-        """Do the slow part of `request` in small steps. The next put must be that request."""
+        """Precompute the slow part of `request` in small steps. The caller must then apply `request` as its next
+        put."""
         key = (request.bucket, request.key)
         draft = self._drafts.get(key)
         if draft is not None and draft.element_list is not None and len(draft.element_list.elements) > PAGE_FANOUT**2:
@@ -206,6 +209,7 @@ class Workspace:
             yield from self._precompute_in_steps(request)
 
     def _page_in_steps(self, key: Key, draft: Draft) -> Divided[None]:
+        """Move the collection in `draft` into a tree of pages, in steps."""
         record = draft.full_record()
         if record is not None:
             values = value_elements(record.elements)
@@ -238,7 +242,8 @@ class Workspace:
         return any(draft.written for draft in self._drafts.values())
 
     def lacks(self, keys: Iterable[Key]) -> bool:
-        """True if any of these keys was not read. The next run then reads them."""
+        """True if any of these keys has not been read. It adds those to `missing_keys`, so that the next run reads
+        them."""
         missing = [key for key in keys if key not in self.reads]
         self.missing_keys.update(dict.fromkeys(missing))
         return bool(missing)
@@ -373,7 +378,8 @@ class Workspace:
         return result
 
     def _forget_replaced_pages(self, key: Key) -> None:
-        """Free the pages that no draft or savepoint uses. Each write makes a few, and a script may write very often."""
+        """Free the pages that no draft or savepoint uses. Each write creates a few pages, and a script may write very
+        often."""
         drafts = [held[key] for held in (self._drafts, *self._savepoints) if key in held]
         pages = self._pages[key]
         pages.retain([root for draft in drafts if draft.record is not None for root in roots_of(draft.record.elements)])

@@ -68,8 +68,9 @@ def conflict_report_with_trees(conflict: PagedConflict) -> ConflictReport | None
 
 
 def make_follow_up_record(sent: Record, told: Context, copies: list[Record]) -> Record:
-    """Build the follow-up write for the put `sent`. Its clock removes the members that the replicas reported in `told`.
-    It also keeps the page trees of the replicas' `copies`, which show the increments that it resets (`reset_trees`)."""
+    """Build the follow-up write for the put `sent`. `told` is the context that the replicas have reported, and the
+    write removes the members that it covers. The write also keeps the page trees of the replicas' `copies`, because
+    they show which increments it resets (`reset_trees`)."""
     own = sent.siblings[0]
     clock = {actor: end_of_block(counter) for actor, counter in told.clock.items()}
     return Record(clock, [], reset_trees.reset_trees_for_copies(copies, own.dot, max(own.time, told.time)))

@@ -214,8 +214,8 @@ def _has_seen_all_members(side: _Side, owner: _Side, kind: bytes) -> bool:
 
 
 def _has_seen_no_member(side: _Side, owner: _Side, kind: bytes) -> bool:
-    """True if `side` has certainly seen no element of `owner`'s tree. For a tree that was built in advance
-    (`values.pages.adoption`), this checks the single dot that its elements share."""
+    """True if `side` has certainly seen no element of `owner`'s tree of type `kind`. For a tree that was built in
+    advance (`values.pages.adoption`), this checks the single dot that its elements share."""
     writers = paged_in(owner.trees[kind]).writers if kind in owner.trees else ()
     return all(side.clock.get(actor, 0) < (owner.clock[actor] if is_builder(actor) else 1) for actor, _, _ in writers)
 

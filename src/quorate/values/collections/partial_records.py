@@ -228,8 +228,8 @@ class PartialRecord:
         return {observed.name for observed in resets}
 
     def _expired_member_names(self, top: Element, before: int, names: set[bytes]) -> list[bytes]:
-        """List the expired members that are older than `before`. A write counts them, to limit how many expired members
-        accumulate during a network partition."""
+        """List the expired members that are older than `before`, except those in `names`. A write counts them, to limit
+        how many expired members accumulate during a network partition."""
         found: list[bytes] = []
         for rows in tree.leaves(self._pages, paged_in(top).root, tree.EMPTY, Selection(before=before).may_match_under):
             found += [row[0] for row in rows if row[3] < before and row[0] not in names]
@@ -294,7 +294,7 @@ class PartialRecord:
                 selection = self._survivor_filter(built_on, write.event)
                 top = filter_tree(pages, top, selection)
                 if kind == SORTED_SET and pages.backlog is not None:
-                    pages.backlog.clear()  # `filter_tree` has already rebuilt the index by score.
+                    pages.backlog.clear()  # `filter_tree` has already rebuilt the score tree.
                 before = layout.group_by_name([element for group in before.values() for element in selection.of(group)])
             trees.append(layout.changed(pages, top, before, after, self._fanout))
         others, resets = self._with_fewer_resets(partial_record, resets, write.event)
@@ -365,8 +365,8 @@ class PartialRecord:
         return others, trees
 
     def _has_removed(self, observed: ObservedReset, after: Elements) -> bool:
-        """True if the write has removed the increments that `observed` refers to. False if it has only given them a
-        TTL."""
+        """True if the write has removed the increments that `observed` refers to. False if they remain, for example
+        because the write has only set a TTL."""
         is_named = observed.name in self._loaded_members_by_kind.get(observed.name[:1], ())
         return observed.reset and is_named and is_shard_gone(observed, after)
 
@@ -403,9 +403,8 @@ class RecordWrite:
             if self._adoption.top is not None:
                 time = max(time, self._adoption.top.time + 1)
             elif self._adoption.seen is not None and _may_get_ttl_extension(record, now_ms, rules):
-                raise CallerError(
-                    adoption.KEY_CHANGED_ERROR
-                )  # After this error, RENAME removes only the members that it has read.
+                # After this error, RENAME removes only the members that it has read.
+                raise CallerError(adoption.KEY_CHANGED_ERROR)
         self._precomputed: Record | None = None
         incremental = pages.incremental
         if incremental is not None and incremental.fits(record, changes, actor, rules.linear):
@@ -456,6 +455,8 @@ def _may_get_ttl_extension(record: Record | None, now_ms: int, rules: WriteRules
 
 
 def _observes_all_shards(change: Change) -> bool:
+    """True if `change` replaces the key or gives it a TTL, so that the write must record every counter shard's
+    total."""
     value = change.value
     return change.action in (CLEAR, EXCHANGE) or (change.name == EXPIRY and isinstance(value, int) and value > 0)
 
@@ -477,6 +478,6 @@ def _is_plain(record: Record, changes: list[Change], now_ms: int) -> bool:
 
 
 def _is_regular(record: Record, now_ms: int) -> bool:
-    """True if `record` holds one value, of which nothing has expired. The times of its elements then do not matter."""
+    """True if `record` holds a single value, and none of its elements has expired. Their times then do not matter."""
     is_alone = len(value_elements(record.elements)) == 1 and all(one.kind == TOMBSTONE for one in record.siblings)
     return is_alone and not hidden_before(record, now_ms)

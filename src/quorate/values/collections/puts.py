@@ -107,8 +107,8 @@ def resets_after(record: Record, partial_record: Record, trees: list[Element], r
 def removed_sums(
     pages: PageSet, record: Record, replaced: VersionVector, actor: Actor, beside: list[Element]
 ) -> list[Element]:
-    """Return the counter shards that a put by `actor` removes, and whose totals it must therefore record. Skips the
-    trees in `beside`.
+    """Return the counter shards that a put by `actor` removes, because the put must record their totals. The trees in
+    `beside` are skipped.
 
     Raises `LongSelection`, `PagesMissing`, `CallerError`.
     """
@@ -140,8 +140,8 @@ def load_elements_for_totals(pages: PageSet, record: Record, kept: list[Element]
 def load_members_with_resets(
     pages: PageSet, record: Record, kept: list[Element], sums: list[Element], more: Sequence[ObservedReset]
 ) -> list[Element]:
-    """Load the members that survive the put (those in the trees `kept`) and for which `more` holds a counter reset. If
-    the put may drop resets that the record already holds, load the members of those resets too."""
+    """Load the surviving members (those in the trees `kept`) that have a counter reset in `more`. If the put may drop
+    resets that the record already holds, also load the members that those resets refer to."""
     resets = (
         [*more, *observed_resets_in(record.elements)] if kept and may_drop_resets(record.elements, sums, 0) else more
     )
@@ -169,8 +169,8 @@ def make_stand_ins(record: Record, trees: Iterable[Element], seen: VersionVector
 
 
 def partial_record_of(record: Record, members: Iterable[Element]) -> Record:
-    """Return `record` with `members` in place of its trees. If two have the same name and dot, the later one is
-    kept."""
+    """Return `record` with `members` in place of its trees. Of two members with the same name and dot, the one listed
+    last is kept."""
     places = {element_sort_key(element): element for element in members}
     return with_members(record, tuple([places[place] for place in sorted(places)]))
 
@@ -189,9 +189,11 @@ def whole(pages: PageSet, partial_record: Record, trees: list[Element], resets: 
 
 
 def with_trees_of(partial_record: Record, record: Record) -> Record:
+    """Return `partial_record` with the member trees and reset trees of `record` in place of its own members."""
     return with_members(partial_record, (*reset_trees.trees_in(record.elements), *trees_of(record)))
 
 
 def with_members(record: Record, members: Elements) -> Record:
+    """Return `record` with `members` in place of its collections and reset trees."""
     others = [element for element in reset_trees.without_trees(record.elements) if not can_be_paged(element.name)]
     return Record(record.clock, record.siblings, layout.join_elements(others, members))

@@ -112,8 +112,9 @@ def require_room_for_trees(before: int, after: int) -> None:
 
 
 def as_reset_tree(top: Element, seen: VersionVector, dot: Dot, time: int, reset: bool) -> Element:
-    """Build the element that keeps the collection's tree `top` as a reset tree of the write `dot`. It applies only to
-    the increments that the clock `seen` covers. If `reset` is False, it takes effect only when they expire."""
+    """Build the element that keeps the collection's tree `top` as a reset tree of the write `dot`. The tree resets only
+    the increments that the clock `seen` covers. If `reset` is False, it is a tree of checkpoints, which takes effect
+    only when those increments expire."""
     name = (
         _make_tree_name(top.name, _PURPOSE_RESETS, dot[1])
         if reset
@@ -153,8 +154,8 @@ def with_new_trees(held: Elements, new: Iterable[Element], since: int) -> Elemen
 def with_removals(
     pages: PageSet, held: Elements, resets: list[ObservedReset], dot: Dot, time: int, fanout: int
 ) -> Elements:
-    """Add `resets` to a reset tree that belongs to the actor of `dot`, and return the updated list `held`. All `resets`
-    must be of the same collection type."""
+    """Add `resets` to a reset tree that belongs to the actor of `dot`. `held` are the record's reset trees, and the
+    result replaces them. All `resets` must be of the same collection type."""
     kind = resets[0].name[:1]
     own = [
         element

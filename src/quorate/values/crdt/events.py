@@ -156,8 +156,8 @@ class ElementEvent:
         self.found.siblings = [one for one in self.found.siblings if one.dot not in dots]
 
     def remove_copies(self, elements: list[Element]) -> list[tuple[bytes, Actor, int]]:
-        """Mark the copies of `elements` that an earlier write put into an expired epoch (`_copies_for_replaced`), so
-        that `result` leaves them out. Returns the sort keys that such copies would have."""
+        """Make `result` leave out any copies of `elements` that an earlier write put into an expired epoch
+        (`_copies_for_replaced`). Returns the sort keys that such copies would have."""
         places = [(element.name, element.actor, element.counter + 2) for element in elements]
         if self.found.expired:
             self._removed_copies.update(places)
@@ -435,8 +435,8 @@ class ElementEvent:
         return string
 
     def _own_expiry_elements(self, lives: bool, keeps_from: int) -> list[Element]:
-        """The elements that hold the key's own TTL (`EXPIRY`) in the new record. The last expired epoch keeps its
-        element, so that its TTL also applies to concurrent writes."""
+        """Return the elements that hold the key's own TTL (`EXPIRY`) in the new record. The last expired epoch keeps
+        its `EXPIRY` element, so that this TTL also applies to concurrent writes."""
         kept: list[Element] = []
         ended: Element | None = None
         if not self.cleared and has_data_elements(self._record.elements):

@@ -86,7 +86,8 @@ def last_writer(record: Record | None, since: int) -> int:
 
 
 def put_writers(record: Record, known: VersionVector) -> list[int]:
-    """Return the nodes that may have coordinated a put which is in the history of `record`, but not in `known`.
+    """Return the nodes that may have coordinated a put that the clock of `record` covers, but the clock `known` does
+    not.
 
     A put that has lost under last-write-wins leaves only an entry in the clock. So the result includes the node of
     every actor whose counter has advanced, unless that actor has written elements.
@@ -292,8 +293,8 @@ class UncorrectedWrite:
 
         If two coordinators add the same member concurrently, each learns of the other's write, and both clients could
         be told that it already existed. So `first` is kept if all missed writes came after this write. Timestamps
-        decide that order only for writes from other regions (`rivals`). They cannot be trusted otherwise: with clock
-        skew, a write in this region can have a later timestamp and yet have finished earlier.
+        decide that order only for writes from other regions (`rivals`). Within this region they cannot be trusted: with
+        clock skew, a write can have a later timestamp and yet have finished earlier.
         """
         outcomes = list(informed)
         for place, change in enumerate(changes):

@@ -40,8 +40,8 @@ NEEDS_REPLICA_ERROR: Final = (
 
 
 def replicas_to_overlap(n: int, bucket_w: int, w: int) -> int:
-    """How many of `n` replicas must be contacted to find every write that `bucket_w` of them have acknowledged. The
-    result is at most the request's `w`, and is 1 if the bucket's write quorums need not overlap."""
+    """Return how many of `n` replicas a request must contact to find every write that `bucket_w` replicas have
+    acknowledged. The result is at most the request's `w`, and is 1 if the bucket's write quorums need not overlap."""
     return max(1, min(w, n - bucket_w + 1)) if 2 * bucket_w > n else 1
 
 

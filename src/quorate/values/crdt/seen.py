@@ -41,7 +41,8 @@ def encode_element_versions(elements: Iterable[Element]) -> bytes:
 
 
 def includes(context: Context, string: Sibling) -> bool:
-    """True if the client has read `string`, or an earlier attempt at the same put (`name_of_put`)."""
+    """True if the read that returned `context` has seen `string`, or an earlier attempt at the same put
+    (`name_of_put`)."""
     if string.time < context.since:
         return False
     known = context.clock.get(string.actor, 0)

@@ -58,7 +58,7 @@ class Sketch(NamedTuple):
     absorbed: int = 0
     """The `run` of the oldest sketch that was merged into this one, or 0 if none was."""
     thinned_bytes: int = 0
-    """The size of the log when its superseded additions were last removed."""
+    """The size of the log just after its superseded additions were last removed."""
     log: bytes = b""
 
     def encoded(self) -> bytes:
@@ -66,7 +66,7 @@ class Sketch(NamedTuple):
         return b"".join([self.registers, head, self.log])
 
     def with_registers(self, registers: bytes, time: int) -> Sketch:
-        """Return this sketch with `registers` added by a write at the HLC `time`."""
+        """Return this sketch after a write at the HLC `time` has added `registers` to it."""
         log, thinned_bytes = self.log, self.thinned_bytes
         if time > self.logged_after:
             places = [found.start() for found in _NONZERO_BYTE_PATTERN.finditer(registers)]

@@ -267,8 +267,8 @@ def require_room_for_resets(count: int, name_bytes: int = 0) -> None:
 def with_observed_resets(
     before: Elements, kept: Elements, seen: tuple[ObservedReset, ...], dot: Dot, time: int
 ) -> Elements:
-    """The elements after the put `dot`: those that it has `kept`, plus observed resets for the shards that it has
-    removed from `before`.
+    """Return the elements after the put `dot`. These are the surviving elements, `kept`, plus an observed reset for
+    each shard of `before` that the put has removed.
 
     `seen` are the observed resets in the put's context. Raises `CallerError` if the resets do not fit.
     """
@@ -331,7 +331,7 @@ def _has_type(elements: Elements, kind: bytes) -> bool:
 
 
 def lacks_totals(record: Record | None, seen: Context) -> bool:
-    """True if a put cannot tell how many increments its client has read, from either the context `seen` or `record`."""
+    """True if neither the context `seen` nor `record` shows how many increments a put's client has read."""
     elements = () if record is None else record.elements
     if PARTIAL in seen.marks:
         if record is None or not descends(record.clock, seen.clock):
@@ -365,8 +365,8 @@ def _includes_sketch_read(element: Element, record: Record, seen: Context) -> bo
     """True if the sketch `element` was written under `conflicts=none`, and may include a sketch that the client has
     read.
 
-    Such a sketch is recognised by having no log. A sketch from COPY has no log either, and is told apart by its time,
-    which equals the key's creation time.
+    A sketch written under `conflicts=none` has no log. A sketch from COPY has no log either, and is told apart by its
+    time, which equals the key's creation time.
     """
     if has_log(element):
         return False

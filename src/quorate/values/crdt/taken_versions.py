@@ -54,6 +54,7 @@ def shows_increments(event: ElementEvent) -> bool:
 def versions_removed(
     event: ElementEvent, changes: Sequence[Change], outcomes: Sequence[Outcome]
 ) -> Iterator[VersionRange]:
+    """Yield the versions of members that `changes` have removed."""
     for change, outcome in zip(changes, outcomes, strict=True):
         if change.action == REMOVE and outcome:
             yield from _versions_of(event, elements_of(event.found.elements, change.name))
@@ -112,8 +113,9 @@ class TakeTracker:
         return (*map(_version_of_string, latest), *(() if is_text else self._counter_versions))
 
     def _moved_string_versions(self, read: Context) -> tuple[Take, bool]:
-        """Return the versions of a string or counter that a move such as RENAME removes, given the context it has
-        `read`. For a counter, the context does not list all versions, so they come from the record."""
+        """Return the versions of a string or counter that a move such as RENAME removes, and whether that list may be
+        incomplete. `read` is the context of the move's read. It does not list all versions of a counter, so those come
+        from the record."""
         ranges = [VersionRange(COUNTER, name, 0, 1) for name in read.ended]
         ranges += [_version_of_string(one) for one in self._strings if seen.includes(read, one)]
         is_unchanged = read.clock == self._clock
@@ -121,6 +123,7 @@ class TakeTracker:
 
 
 def completion_of(take: Take, is_vague: bool) -> CompletionRecord | None:
+    """Return the completion record for `take`, or None if there is nothing to record."""
     ranges = tuple([one for one in take.ranges if one.is_handed_out])
     return CompletionRecord(ranges, is_vague=is_vague) if ranges or is_vague else None
 
@@ -145,8 +148,8 @@ def _versions_of(event: ElementEvent, elements: Iterable[Element]) -> Iterator[V
 
 
 def _moved_member_versions(event: ElementEvent, name: bytes, read: Context) -> Iterator[VersionRange]:
-    """Yield the versions of the member `name` that a move to another key takes. These are all versions that the move
-    has `read`, even those that have been removed since."""
+    """Yield the versions of the member `name` that a move, such as SMOVE, takes. `read` is the context of the move's
+    read. The move takes every version that it saw, even one that has been removed since."""
     yield from _versions_of(
         event, [one for one in elements_of(event.found.elements, name) if covers(read.clock, *one.dot)]
     )

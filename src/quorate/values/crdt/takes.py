@@ -84,7 +84,8 @@ def removal_of(take: Take) -> tuple[Change, ...]:
 
 
 def is_known(take: Take, clock: VersionVector) -> bool:
-    """True if `clock` covers every version in `take`. Removing a version that it does not cover has no effect."""
+    """True if `clock` covers every version in `take`. A removal has no effect on a record whose clock lacks the
+    version."""
     if take.string:
         return descends(clock, seen.decode(take.string).clock)
     return all(covers(clock, one.source, one.end) for one in take.ranges)
@@ -108,8 +109,8 @@ def rivals_of(origin_node: OriginNode, completions: Iterable[CompletionRecord]) 
 def unclaimed_share_of(
     changes: Sequence[Change], outcomes: Sequence[Outcome], take: Take, rivals: Iterable[CompletionRecord]
 ) -> tuple[tuple[Outcome, ...] | None, tuple[VersionRange, ...]]:
-    """Return the outcomes and versions of `take` that no command in `rivals` has already returned to its client. The
-    outcomes are None if nothing is left."""
+    """Return the outcomes and versions of `take`, without the data that the completion records `rivals` show as
+    returned to other clients. The outcomes are None if nothing is left."""
     own = _group_by_name([one for one in take.ranges if one.is_handed_out])
     theirs = _group_by_name([one for completion in rivals for one in completion.ranges if one.name in own])
     left = {name: _subtract_ranges(ranges, theirs.get(name, [])) for name, ranges in own.items()}

@@ -408,9 +408,11 @@ class ElementWrite:
         return read.encode_score(score) if isinstance(score, float) else 1
 
     def _keeps_expired(self) -> bool:
+        """True if the record has expired elements that this write may have to keep."""
         return self.event.merges and not self.event.cleared and bool(self.event.found.expired)
 
     def _has_expired(self, name: bytes) -> bool:
+        """True if the element `name` has expired versions that this write may have to keep."""
         return self._keeps_expired() and bool(read.elements_of(self.event.found.expired, name))
 
     def _remove_live_value(self, name: bytes) -> None:
@@ -723,6 +725,8 @@ class ElementWrite:
         return resets
 
     def _remove_moved_value(self, name: bytes, elements: list[Element], value: ElementValue) -> int:
+        """Apply a `WITHDRAW`: remove the element if it still equals `value`, or else subtract `value` from its
+        counter."""
         if name == read.COUNTER:
             strings = self._visible_strings()
             if strings and strings[-1].value == value:

@@ -230,7 +230,8 @@ def keeps_expiry(changes: tuple[Change, ...]) -> bool:
 
 
 def writes_stream(changes: tuple[Change, ...]) -> bool:
-    """True if these changes write to a stream. Only a `CLEAR` can precede the stream's elements."""
+    """True if these changes write to a stream. Checking two is enough, because only a `CLEAR` can precede the stream's
+    elements."""
     if len(changes) > 1 and changes[1].name.startswith(STREAM):
         return True
     return len(changes) > 0 and changes[0].name.startswith(STREAM)

@@ -67,7 +67,8 @@ def without_expired(elements: Elements, since: int) -> Elements:
 
 
 def oldest_time(element: Element) -> int:
-    """The HLC time of `element` or, if it has checkpoints, of the oldest one, whose increments expire first."""
+    """Return the HLC time of the oldest checkpoint in `element`, whose increments expire first. Without checkpoints,
+    return the element's own time."""
     value = element.value
     return value.checkpoints[0][1] if type(value) is SumWithReset and value.checkpoints else element.time
 

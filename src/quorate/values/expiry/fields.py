@@ -23,7 +23,7 @@ from quorate.values.elements.elements import HASH, amount_in, elements_of, encod
 EXPIRY_MS_MAX: Final = (1 << 46) - 1
 """The latest possible expiry, which is in the year 4199, as in Redis."""
 TTL_SUMMARY_STRUCT: Final = Struct(">QQQ")
-"""How many fields of a large hash have a TTL, and their first and last expiry."""
+"""Encodes how many fields of a large hash have a TTL, and the earliest and latest of their expiries."""
 _name: Final = attrgetter("name")
 
 
@@ -41,7 +41,8 @@ def _version_sort_key(element: Element) -> tuple[bool, int, int, int]:
 
 
 def summary_of(paged: Paged) -> tuple[int, int, int]:
-    """The `TTL_SUMMARY_STRUCT` of a large collection. All three numbers are 0 if no field has a TTL."""
+    """Return how many fields of a large hash have a TTL, and their earliest and latest expiry. All three numbers are 0
+    if no field has a TTL."""
     return (
         TTL_SUMMARY_STRUCT.unpack(paged.order[-TTL_SUMMARY_STRUCT.size :])
         if len(paged.order) > TTL_SUMMARY_STRUCT.size

@@ -36,7 +36,7 @@ _since: Final = attrgetter("since")
 
 
 class _Lifetime:
-    """A key's creation time (`since`) and expiry, as the write at the HLC `time` recorded them."""
+    """One *interval*: a key's creation time (`since`) and expiry, as the write at the HLC `time` recorded them."""
 
     __slots__ = ("by_command", "expiry_ms", "is_string", "own", "since", "time")
 
@@ -122,7 +122,7 @@ def is_replaced_after(record: Record, time: int) -> bool:
 
 
 def key_epoch_of(record: Record, now_ms: int) -> KeyEpoch:
-    """What readers of `record` see at the Unix time `now_ms`."""
+    """Return the part of `record` that is live at the Unix time `now_ms`."""
     elements = record.elements
     if not has_data_elements(elements):
         return KeyEpoch(live_siblings(record, now_ms), ())
@@ -138,8 +138,8 @@ def key_epoch_of(record: Record, now_ms: int) -> KeyEpoch:
 
 
 def current_key_epoch(siblings: list[Sibling], heads: Elements, values: Elements, now_ms: int) -> KeyEpoch:
-    """The key's current epoch, with those of `siblings` and `values` that are live in it. `heads` are the record's
-    `LATEST` and `EXPIRY` elements."""
+    """Compute the key's current epoch, and select the `siblings` and `values` that are live in it. `heads` are the
+    record's `LATEST` and `EXPIRY` elements."""
     found = KeyEpoch(siblings, values)
     only = None if siblings else _only_deciding_interval(heads)
     if only is not None and not 0 < (expiry_ms := only.expiry_ms) <= now_ms:

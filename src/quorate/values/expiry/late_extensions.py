@@ -48,6 +48,7 @@ def _periods_without_contact(rules: WriteRules) -> Periods:
 
 
 def _periods_before_handoff(rules: WriteRules) -> Periods:
+    """Return the periods without contact whose hints may not have been delivered yet."""
     losses = [loss for loss in rules.losses() if loss.awaits_hints]
     return [(loss.first_ms - NOTICED_WITHIN_MS, loss.last_ms + _CLOCK_SKEW_MS) for loss in losses]
 

@@ -62,7 +62,7 @@ def kind_of(expiry_ms: int, own: bool) -> int:
 
 
 def with_blind_flag(kind: int) -> int:
-    """The `kind` of a new value, flagged as written without a context."""
+    """Return `kind` with the flag `BLIND`, which marks a value that was written without a context."""
     return (kind or EXPIRY_CHANGED) + BLIND
 
 

@@ -38,7 +38,8 @@ class Adoption(msgspec.Struct, array_like=True, frozen=True, gc=False):
     counter: Counter = 1
     """The counter in the dot of all elements in the tree."""
     seen: VersionVector | None = None
-    """The clock of an earlier read. If set, the write is refused if the key holds anything which that read missed."""
+    """The clock of an earlier read. If set, the write is refused if the key has any write that this clock does not
+    cover."""
 
     def changes(self) -> tuple[Change, ...]:
         """The changes that clear the key and adopt the tree. The caller may append a change of the TTL."""

@@ -13,7 +13,7 @@ from quorate.values.versions.write_rules import WriteRules
 
 
 class IncrementalWrite:
-    """A precomputed write. It is only a cache: if the record or the actor has changed since, the write ignores it."""
+    """A precomputed write. It is only a cache, which is ignored if the record or the actor has changed since."""
 
     def __init__(
         self, base: Record | None, changes: tuple[Change, ...], event: tuple[Actor, int, int], linear: bool
@@ -33,6 +33,7 @@ class IncrementalWrite:
         """The versions of the members that the write removes, in an always-writable bucket."""
 
     def builds_on(self, record: Record | None) -> bool:
+        """True if `record` still equals the record on which the write was precomputed."""
         base = self.base
         if base is None or record is None:
             return base is record
@@ -52,7 +53,8 @@ class IncrementalWrite:
         ) and self.builds_on(record)
 
     def fits(self, record: Record | None, changes: Sequence[Change], actor: Actor, linear: bool) -> bool:
-        """True if the precomputation has finished, and is of this same write to this same record."""
+        """True if the precomputation has finished, and was made for these `changes` by this `actor` on this
+        `record`."""
         return self.outcomes is not None and self.is_same_write(record, changes, actor, linear)
 
 

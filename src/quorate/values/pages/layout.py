@@ -238,6 +238,7 @@ def expired_fields(pages: PageSet, paged: Paged, now_ms: int, limit: int) -> lis
 
 
 def with_order_tree(top: Element, order: bytes) -> Element:
+    """Return `top` with `order` as its second tree, which sorts the members by score or by expiry."""
     return msgspec.structs.replace(top, value=msgspec.structs.replace(paged_in(top), order=order))
 
 
@@ -275,9 +276,8 @@ def unpaged(pages: PageSet, record: Record) -> Record:
 
 def score_tree_key(score: float, member: bytes = b"") -> bytes:
     """Encode the key of a row in a sorted set's score tree. Its bytes sort like (score, member)."""
-    bits = _UINT64_STRUCT.unpack(encode_score(score + 0.0))[
-        0
-    ]  # Adding 0.0 turns -0.0 into 0.0, so that both sort alike.
+    # Adding 0.0 turns -0.0 into 0.0, so that both sort alike.
+    bits = _UINT64_STRUCT.unpack(encode_score(score + 0.0))[0]
     return _UINT64_STRUCT.pack(bits ^ _ALL_BITS if bits & _SIGN_BIT else bits | _SIGN_BIT) + member
 
 

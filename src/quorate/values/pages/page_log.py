@@ -106,7 +106,8 @@ class PageLog:
         self.sealed = 0
         """Entries with lower numbers are *sealed*: they are marked for removal."""
         self.needed: dict[bytes, None] = {}
-        """The pages that must be stored, with their logged descendants, before any entry is removed."""
+        """The pages that must be built and stored before any entry is removed. Their descendants in the log are needed
+        too."""
 
     def add(self, number: int, encoded: bytes, ids: list[bytes]) -> None:
         entry = PageLogEntry(number, encoded)
@@ -122,7 +123,8 @@ class PageLog:
             self.needed[page] = None
 
     def built(self, page: bytes, stored: FindPage, cached: FindPage = _find_no_page) -> bytes | None:
-        """Build a logged page from its patches. None if an entry is damaged, or a base is missing."""
+        """Build a logged page from its patches. Returns None if an entry is damaged, or if a page to which a patch
+        applies is missing."""
         chain: list[list[Edit]] = []
         base, entry = page, self.pages[page]
         while True:

@@ -194,7 +194,8 @@ class PageSet:
         self.sources: dict[bytes, None] = {}
         """The roots of the stored trees that the new pages build on."""
         self.shown: list[bytes] = []
-        """Roots that were returned to a reader. Their pages must be stored even if a later write has replaced them."""
+        """The roots of the trees that were returned to a reader. Their pages must be stored even if a later write has
+        replaced them."""
         self.roots: list[bytes] = []
         """The root pages of the stored trees that this operation reads. Using one calls `on_read`."""
         self.fetched: dict[bytes, Rows] = {}
@@ -202,7 +203,7 @@ class PageSet:
         self.misses = 0
         """How often this operation has had to fetch pages."""
         self.backlog: dict[bytes, Row | None] | None = None
-        """If set, collects the edits of a sorted set's index by score, to be applied later (`long_edits`)."""
+        """If set, collects the edits of a sorted set's score tree, to be applied later (`long_edits`)."""
         self.incremental: IncrementalWrite | None = None
         """The precomputed result of the write that is about to run, if there is one."""
         self.requires_steps = False

@@ -37,8 +37,7 @@ class Selection(NamedTuple):
     since: int = 0
     before: int = _TIME_END
     sums_beside: Actor = 0
-    """If set, select the members that an actor other than this one has incremented. The result has no index by
-    score."""
+    """If set to an actor, select the members that any other actor has incremented. The result has no score tree."""
     seen: tuple[Dot, ...] | None = None
     """A version vector. If set, select the elements that it does not cover. If `sums_beside` is set too, select instead
     the counter shards that it does cover."""
@@ -50,6 +49,7 @@ class Selection(NamedTuple):
     """With `seen` but no `sums_beside`: also select all elements older than this HLC time."""
 
     def may_match_under(self, row: Row) -> bool:
+        """False if the range of times in `row` shows that none of the elements under it can be selected."""
         return row[4] >= self.since and row[3] < self.before and not (self.gap[0] <= row[3] and row[4] < self.gap[1])
 
     def of(self, elements: Elements) -> Elements:

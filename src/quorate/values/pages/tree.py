@@ -191,7 +191,8 @@ def differences(
 
 
 def _descend_into_top(pages: PageSet, stack: list[tuple[int, Row]], after: bytes) -> None:
-    """Replace the top (level, row) of `stack` by the rows of that row's child."""
+    """Pop the top (level, row) of `stack`, and push the rows of the page that it refers to, if their keys are above
+    `after`."""
     level, row = stack.pop()
     stack += [(level - 1, child) for child in reversed(pages.get(row[1])) if child[0] > after]
 
@@ -249,8 +250,10 @@ def _edit_subtree(
     pages: PageSet, above: Row, keys: list[bytes], edits: Edits, fanout: int, is_last: bool
 ) -> Rows | None:
     """Apply the edits of the sorted `keys` to the subtree that the parent row `above` refers to. Returns the parent
-    rows that replace `above`. This fast path returns None if pages must be joined. The root has no parent, so its
-    `above` is a dummy row with only the page id. A result of one row is then a dummy too.
+    rows that replace `above`, or None if pages must be joined, which this fast path cannot do.
+
+    The root has no parent, so its `above` is a dummy row with only the page id. If the root stays one page, the
+    returned row is such a dummy too.
     """
     page = above[1]
     rows, level = pages.get(page), LEAF - page[0]

@@ -57,5 +57,6 @@ def sibling_of_earlier_attempt(record: Record, request: PutRequest) -> Sibling |
 
 
 def is_only_sibling(done: Sibling, record: Record) -> bool:
-    """True if `done` is the record's only current sibling, so that a retry of its put has nothing more to replace."""
+    """True if `done`, which an earlier attempt wrote, is the record's only current sibling. A retry of that put then
+    has nothing more to replace."""
     return len(record.siblings) == 1 or (len(without_losers(record.siblings)) == 1 and not is_loser(done))

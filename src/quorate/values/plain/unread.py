@@ -70,8 +70,8 @@ def context_without_unread(context: Context, record: Record, now_ms: int, rules:
 
 
 def _narrow_to_read(context: Context, read: list[Sibling]) -> Context:
-    """Narrow `context` to the siblings that the client has `read`. This drops the ids of replaced puts (`ended`) that
-    only unread siblings list, because a put that listed those ids could hide the unread siblings."""
+    """Narrow `context` to the siblings in `read`, which the client was shown. This drops the ids of replaced puts
+    (`ended`) that only unread siblings list, because a put that listed those ids could hide the unread siblings."""
     return replace(with_shown(context, read), ended=context_of(Record(context.clock, read)).ended)
 
 
@@ -106,11 +106,11 @@ def without_strings(record: Record, strings: list[Sibling]) -> Record:
 
 
 def _key_epochs_kept(record: Record, expired: list[Element], now_ms: int, rules: WriteRules) -> list[Element]:
-    """The `expired` elements that a put keeps, with the boundaries between their key epochs. Raises `CallerError` if
-    too many must stay.
+    """Return the elements of `expired` that a put keeps, with the boundaries between their key epochs. Raises
+    `CallerError` if too many must stay.
 
-    If there are many epochs, old ones are dropped here. Other kinds of write drop old epochs only when the key has
-    expired.
+    If there are many epochs, old ones are dropped here, because other kinds of write drop old epochs only when the key
+    has expired.
     """
     times = sorted([element.time for element in expired])
     after = {

@@ -356,10 +356,11 @@ def _is_client_request(request: Request) -> bool:
 
 
 def _unmatchable_context(context: Context) -> Context:
-    """Return `context`, altered to match no version of the key. The result is the reply to a retried write that has
-    been overwritten since.
+    """Return `context`, altered to match no version of the key. It goes into the reply to a retried write that has been
+    overwritten since.
 
-    Its time is 0, because clients derive lock tokens from the time and must not get the current lock holder's token.
+    The new context's time is 0, because clients derive lock tokens from the time and must not get the current lock
+    holder's token.
     """
     actor, counter = next(iter(context.clock.items()))
     clock = {**context.clock, actor: counter - 1}

@@ -39,6 +39,7 @@ Merge = Callable[[Record, Record], Record]
 ROUND_MAX: Final = 1 << 48
 """The highest valid round of a ballot. No ballot reaches it, because rounds restart at 1 with each ring version."""
 CLOCK_ENTRIES_MAX: Final = 64
+"""A register's version vector is pruned once it has more actors than this (`prune_clock`)."""
 
 
 def encode_register(
@@ -204,7 +205,7 @@ def is_being_written(body: bytes) -> bool:
 
 
 def is_majority(sides: Sequence[Sequence[int]], members: Collection[int]) -> bool:
-    """True if `members` include a majority of each of these sets of replicas."""
+    """True if `members` include a majority of each set of replicas in `sides`."""
     for side in sides:
         if 2 * len(members) <= len(side):
             return False

@@ -130,7 +130,8 @@ def has_commit_record(pending: Pending | None, transaction: int) -> bool:
 
 
 def _get_under(intent: Intent, value: RegisterValue, request: GetRequest) -> Result | Blocked:
-    """Answer a get of a key that holds `intent`. The result is `Blocked` if the transaction may change it."""
+    """Answer a get of a key that holds `intent`. The result is `Blocked` if the intent's transaction may change the
+    key."""
     if value.record is not None and has_expired(value.record, value.now_ms()):
         return Blocked(intent, None)  # Deleting the expired value is a write, so it must wait.
     found = value.apply(request)

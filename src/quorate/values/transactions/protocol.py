@@ -65,7 +65,7 @@ RUN_BATCH: Final = 15
 NO_VERSION: Final = {1: 1}
 """A version that no key has, because member 0 does not exist."""
 
-# The verdicts. The reply to `CHECK`, `ABORT` or `CONCLUDE` has one of them as its only outcome.
+# The verdicts on a transaction. The reply to `CHECK`, `ABORT` or `CONCLUDE` has one of them as its only outcome.
 OPEN: Final = 0
 """The verdict on a transaction that is neither committed nor aborted yet."""
 COMMITTED: Final = 1
@@ -231,7 +231,8 @@ class Transactions(Protocol):
     def delete_at(
         self, position: int, keys: Sequence[KeyName], reply: Callable[[CommitResult | Failure], None]
     ) -> None:
-        """Delete all of `keys`, but only if no `conflicts=none` key at all was written since `log_position`."""
+        """Delete all of `keys`, but only if no `conflicts=none` key was written since `log_position` returned
+        `position`."""
 
     def group_for(self, keys: Sequence[KeyName]) -> Group:
         """Return the group whose leader can run a program on these keys now, or () if there is none."""
@@ -274,7 +275,8 @@ class Transactions(Protocol):
         """Release the ticket's locks on these keys before their leases end."""
 
     def label(self, request: PutRequest) -> tuple[PutRequest, Callable[[], None]]:
-        """Number `request`, so that its retries count as one write. Call the returned function after the last retry."""
+        """Give `request` a unique number, its *label*, so that its retries count as one write. Call the returned
+        function after the last retry."""
 
     def inquiry(self, labelled: PutRequest) -> PutRequest:
         """Build a put that checks whether the earlier put `labelled` was applied. `label` must have numbered that put.

@@ -77,7 +77,7 @@ def _sync_with_elements(left: Record, right: Record) -> Record:
 
 
 def _has_expiry_origin(siblings: list[Sibling]) -> bool:
-    for sibling in siblings:  # noqa: SIM110 - as in `version_vectors`
+    for sibling in siblings:  # noqa: SIM110 - a loop is faster than `any`
         if sibling.deleted and sibling.kind != TOMBSTONE:
             return True
     return False
@@ -248,8 +248,8 @@ def _winners(siblings: list[Sibling]) -> list[Sibling]:
 
 
 def _needed_losers(siblings: list[Sibling], winners: list[Sibling], with_names: bool) -> list[Sibling]:
-    """The siblings that lost under last-write-wins but must stay, flagged as `losers`, because they hold operation ids
-    that are needed to recognise late retries.
+    """Return the siblings that lost under last-write-wins but must stay, because they hold operation ids that are
+    needed to recognise late retries. Each is flagged as a loser (`losers`).
 
     A loser's own id is needed only if its time is within the clock skew of the winner's. With `with_names`, a loser
     also stays if it lists hashed ids, or if its `ended` list is full and may have dropped the winner's id.

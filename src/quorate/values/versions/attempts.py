@@ -51,11 +51,11 @@ def expiry_rank(sibling: Sibling) -> tuple[int, bool, int]:
 
 
 def latest_of(ended: tuple[int, ...]) -> tuple[int, ...]:
-    """The newest entries of `ended` that fit into a sibling's list, without duplicates.
+    """Return the newest entries of `ended` that fit into a sibling's list, without duplicates.
 
-    Clients' ids have priority over names, because a retry can arrive much later than a second round. Of the entries
-    that record the time of a retry (`retention`), only the latest stays, at the end of the list. A list with such an
-    entry may exceed its usual length to keep all clients' ids.
+    Clients' ids have priority over names (hashes), because a retry can arrive much later than a second round. Some
+    entries record the time of a retry (`retention`). Only the latest of those stays, at the end of the list. A list
+    with such an entry may exceed its usual length to keep all clients' ids.
     """
     entries = dict.fromkeys(ended)
     entries.pop(LOSER, None)
@@ -132,7 +132,8 @@ def unfinished_puts(siblings: list[Sibling], now_ms: int, last_write_wins: bool)
 
 
 def with_puts_read(record: Record | None, seen: Context, now_ms: int, last_write_wins: bool) -> Context:
-    """Add to `seen.ended` the puts that the client has read, if they may still be attempted again."""
+    """Return the context `seen`, with `ended` extended by the puts that its client has read and that may still be
+    retried."""
     siblings, known = ([], {}) if record is None else (record.siblings, record.clock)
     # A put without a context, a delete or last-write-wins may have removed a value that the client read, without ending
     # its operation. A put with a context always ends what it replaces.
@@ -253,7 +254,7 @@ def has_operation(record: Record, operation: int) -> Sibling | None:
 def has_ended(record: Record, operation: int) -> bool:
     """True if `record` shows that `operation` was done, and that its value has been replaced since."""
     for sibling in record.siblings:
-        if sibling.ended and operation and operation != sibling.operation:  # noqa: SIM102 - the name costs more
+        if sibling.ended and operation and operation != sibling.operation:  # noqa: SIM102 - hash only if needed
             if name_of_operation(operation) in sibling.ended:
                 return True
     return lists_as_ended(record, operation)

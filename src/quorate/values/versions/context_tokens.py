@@ -97,7 +97,8 @@ def decode_context(token: str | bytes) -> Context:
 
 
 def _pack_context(context: Any, resets: Sequence[ObservedReset]) -> bytes:
-    """The msgpack of the `Context` with `resets`. Trailing default fields are omitted, to keep usual tokens short."""
+    """Encode `context` as msgpack, with `resets` in place of its `marks`. Trailing default fields are omitted, to keep
+    usual tokens short."""
     fields = [context.clock, context.time, context.key_hash, context.ended, resets, context.shown, context.operations]
     if context.since or context.unread:
         return _encode([*fields, context.since, context.unread])

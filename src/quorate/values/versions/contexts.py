@@ -115,6 +115,7 @@ def join_contexts(left: Context, right: Context) -> Context:
 
 
 def _ids_replaced_by(siblings: list[Sibling]) -> tuple[int, ...]:
+    """Return the ids of the writes that `siblings` have replaced, as many as fit into one `ended` list."""
     ended = [operation for sibling in siblings for operation in sibling.ended]
     return latest_of(tuple(ended)) if ended else ()
 

@@ -131,8 +131,8 @@ def _version_of(value: Sibling) -> Version:
 
 
 def with_latest_expiries(siblings: list[Sibling], left: Record, right: Record) -> list[Sibling]:
-    """Give each edited value in `siblings` the latest expiry that `left` or `right` has for the write at which its TTL
-    began (its *origin*)."""
+    """Give each edited value in `siblings` the latest expiry that `left` or `right` holds for the same *origin*. The
+    origin is the write at which the value's TTL began."""
     versions = [version for record in (left, right) for version in expiry_versions_in(record)]
     return [_with_latest_expiry(one, versions, left, right) if one.origin else one for one in siblings]
 

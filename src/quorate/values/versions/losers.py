@@ -28,7 +28,7 @@ def is_loser(sibling: Sibling) -> bool:
 
 
 def has_loser(siblings: list[Sibling]) -> bool:
-    for sibling in siblings:  # noqa: SIM110 - as in `version_vectors`
+    for sibling in siblings:  # noqa: SIM110 - a loop is faster than `any`
         if is_loser(sibling):
             return True
     return False

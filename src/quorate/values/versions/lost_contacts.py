@@ -14,6 +14,7 @@ LOSSES_MAX: Final = 64
 """The most losses of contact that are remembered for one member. Beyond that, the two that are closest in time are
 merged."""
 HANDOFF_MS_MIN: Final = 10_000
+"""The shortest time that is allowed for hinted handoff after a member has returned."""
 
 
 class ContactLoss(NamedTuple):

@@ -41,7 +41,8 @@ def is_time_entry(entry: int) -> bool:
 
 
 def is_long(ended: tuple[int, ...]) -> bool:
-    """True if the list has the time of a retry, and is so long that a context token may not hold all its ids."""
+    """True if `ended` finishes with the time of a retry, and is so long that a context token may not hold all its
+    ids."""
     return len(ended) >= SHORT_LIST_MAX and is_time_entry(ended[-1])
 
 
@@ -78,5 +79,6 @@ def entries_still_needed(ended: tuple[int, ...], now_ms: int, rules: WriteRules)
 
 
 def _may_be_held_back(rules: WriteRules) -> bool:
-    """True if any member is unreachable. Even one that is not a replica may hold an attempt as a hint."""
+    """True if an old attempt may still arrive, because a member is unreachable. Even a member that is not a replica may
+    hold an attempt as a hint."""
     return rules.apart_since_ms > 0 or rules.misses_member

@@ -27,8 +27,8 @@ class WriteRules:
         """True in a `conflicts=none` bucket, where no writes are concurrent."""
         self.last_write_wins = False
         self.apart_since_ms = apart_since_ms
-        """The Unix time at which a replica of the key became unreachable. It is 0 if no replica is unreachable, or has
-        been recently. That replica may hold changes, such as a longer TTL, that have not arrived here."""
+        """The Unix time at which a replica of the key became unreachable, or 0 if all have been reachable for a while.
+        That replica may hold changes, such as a longer TTL, that have not arrived here."""
         self.misses_member = False
         """True if any member is unreachable, even one that is not a replica of the key."""
         self.has_other_regions = False

@@ -27,6 +27,7 @@ from quorate.data.types.streams.stored import (
 _IDLE_UPDATE_INTERVAL_MS: Final = 1_000
 """A read of pending entries updates its consumer's idle time only this often, because that needs a write."""
 _SCANNED_PER_CLAIM: Final = 10
+"""XAUTOCLAIM examines at most this many pending entries for each one that it may claim."""
 
 
 class GroupProgress:
@@ -110,8 +111,8 @@ def create(stream: Stream, name: bytes, group: Group) -> None:
 
 
 def destroy(stream: Stream, name: bytes) -> Divided[tuple[int, bool]]:
-    """Do one step of deleting a group, which may be absent. Returns 1 if it is gone now, and whether more steps must
-    follow."""
+    """Do one step of deleting a group, which may be absent. Returns the number of groups deleted (0 or 1), and whether
+    more steps must follow."""
     if stream.group(name) is None:
         return 0, False
     if (yield from _drop_pending(stream, name, None))[1]:

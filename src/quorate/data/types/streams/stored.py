@@ -163,6 +163,7 @@ class Stream:
             yield
 
     def first_ids(self, count: int) -> list[Id]:
+        """Return the ids of the `count` oldest entries."""
         return [_id_in_name(element.name) for element in self._elements_in_id_range(_ENTRY, 0, ID_MAX, count)]
 
     def set_entry(self, entry_id: Id, fields: list[bytes] | None) -> None:
