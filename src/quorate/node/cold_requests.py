@@ -113,6 +113,7 @@ class ColdRequests(Component):
         return self._cold_reads.parks(*self._needs_of_request(request), resume, len(getattr(request, "value", b"")))
 
     def _needs_of_request(self, request: _Request) -> _QueuesAndRows:
+        """Return the queue in which a request waits, and a function that lists the rows that it needs from disk."""
         view, name = self._view, request.bucket
         if view.has_bucket_epochs and name == bucket_name(name):
             name = view.bucket_epochs.live(name)

@@ -95,7 +95,8 @@ log = logging.getLogger(__name__)
 
 
 class Node:
-    """A member of the cluster. Implements `interface.store.Store` and `base.ports.PeerHandler`."""
+    """A member of the cluster. Implements `interface.store.Store` and `base.ports.PeerHandler`. The attribute
+    `coordinator` is the `Router`, which each component also gets as its `NodeContext`."""
 
     def __init__(
         self,
@@ -181,6 +182,7 @@ class Node:
         self.storage.epochs.start(ready)
 
     def _save_completeness(self) -> None:
+        """Save the time since which this store has all completion records of pops."""
         try:
             self.storage.completions.save_completeness()
         except StorageError as error:
@@ -402,7 +404,8 @@ class Node:
         self.set_user, self.delete_user = ring_service.users.set, ring_service.users.delete
 
     def _make_background_work(self) -> None:
-        """Build the parts that run in the background: hinted handoff, anti-entropy, tombstone removal and reports."""
+        """Build the components that run in the background: hinted handoff, anti-entropy, tombstone removal and
+        reports."""
         storage, bootstrap = self.storage, self.bootstrap
         ring_service, introductions = self.ring_service, self.introductions
         self.missed = MissedCollections(self.coordinator, introductions)

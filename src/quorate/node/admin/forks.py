@@ -75,7 +75,7 @@ class RingForks(Component):
             del self._queued_forks[0]
 
     async def _merge_fork(self, other: RingValue) -> bool:
-        """Apply the changes of `other` to this node's ring. Returns False if that must be retried."""
+        """Apply the changes of the forked ring `other` to this node's ring. Returns False if the caller must retry."""
         rings, view = self._rings, self._view
 
         def newer(present: ClusterMetadata) -> ClusterMetadata:

@@ -175,7 +175,7 @@ class RingService(Component):
             self._set_members()
 
     def _set_members(self) -> None:
-        """Tell the transport which members to connect to, and which former members to admit."""
+        """Give the transport the members to connect to, and the former members to admit."""
         now_ms, ring = self._ports.clock.monotonic_ms(), self._view.ring
         self._recently_removed = {number: until for number, until in self._recently_removed.items() if until > now_ms}
         self._former_members = [*self._recently_removed, *(gone.number for gone in ring.departed if gone.owes_since_ms)]

@@ -31,6 +31,7 @@ from quorate.node.common.context import NodeContext
 from quorate.replica.streamer import RangeStreamer
 
 _DEFINITE_STATUSES: Final = (Status.OK, Status.ABSENT)
+"""The statuses with which an up-to-date replica reports that it has the key, or does not."""
 
 _BucketAndKey = tuple[bytes, bytes]
 _ReplicasByRegion = dict[str, tuple[int, ...]]

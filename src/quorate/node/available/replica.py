@@ -44,7 +44,7 @@ _UNCERTAIN: Final = int(Status.UNCERTAIN)
 _READ_ONLY: Final = int(Status.FENCED)
 _WANTS_CONFLICTS_FLAGS: Final = FLAG_REPLACES_ALL | FLAG_CHANGES_ELEMENTS
 _PendingConflict = tuple[tuple[int, int], ConflictReport | PagedConflict]
-"""A write's origin (coordinator, request id), and the local versions that its coordinator had missed."""
+"""A pair: the write's (coordinator, request id), and the local versions that the coordinator had missed."""
 
 
 class ExtendedReplica(Replica):
@@ -152,6 +152,8 @@ class ExtendedReplica(Replica):
         self._early_results[member] = message
 
     def _after_commit(self, origin: tuple[int, int], key: bytes, previous_digest: int) -> CommitCallback:
+        """Choose the callback for a write's commit: one that also replies to the client, if an early result has
+        arrived."""
         early = self._early_results.pop(origin[0], None)
         if early is None or early.write_id != origin[1] or self._stored_body(key, previous_digest) is None:
             return self._on_committed

@@ -47,7 +47,7 @@ class Witnesses:
 def witnesses_of(
     node: NodeContext, request: PutRequest, bucket: BucketView, placement: Placement, key: bytes, w: int
 ) -> Witnesses | None:
-    """Return a counter for the true replicas that must store a removal, or None if the write quorum is enough."""
+    """Return a tally of the true replicas that must store a removal, or None if the write quorum is enough."""
     if request.strict or bucket.is_strict(placement):
         return None
     witnesses = Witnesses(node, placement, key, replicas_to_overlap(len(placement.read_replicas), bucket.w, w))

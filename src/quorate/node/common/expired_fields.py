@@ -17,6 +17,7 @@ from quorate.values.requests import PutRequest
 
 
 def hides_expired_fields(found: GetResult) -> bool:
+    """True if the stored hash has expired fields, which the result `found` leaves out."""
     return found.collection is not None and bool(found.collection.fields_expired_ms)
 
 

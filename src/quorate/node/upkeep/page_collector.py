@@ -1,8 +1,8 @@
 """A mark-and-sweep garbage collector for pages. It removes the pages that nothing needs, and verifies the rest.
 
-For each key, it notes the roots of the stored trees in a *guard*, and waits for `PAGES_KEPT_MS`, so that readers and
-messages with an older record can finish. Trees that are used during the wait are noted too. Then it marks these trees,
-and removes all other pages, parents first. No other node is involved.
+For each key, it notes the roots of the stored trees in a set, the *guard*. It then waits for `PAGES_KEPT_MS`, so that
+readers and messages with an older record can finish. Trees that are used during the wait are noted too. Then it marks
+these trees, and removes all other pages, parents first. No other node is involved.
 
 A key is collected once the bytes written to it reach half its size, so the cost per write does not grow with the
 collection. A busy key with many small members waits longer. While records change, a slow scan of all keys with pages
@@ -160,7 +160,7 @@ class PageCollector(Component):
         return 0 if self._may_collect() else None
 
     def _owner_from(self, start: bytes) -> bytes | None:
-        """The storage key that owns the first page at or after the engine's key `start`."""
+        """Find the first page at or after the engine's key `start`, and return the storage key of its collection."""
         first = next(iter(self._ports.engine.scan(Space.DATA, start, LOG_KEY_PREFIX)), None)
         return None if first is None else first[0][len(page_key(b"")) : -ID_BYTES]
 

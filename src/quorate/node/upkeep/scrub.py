@@ -1,7 +1,7 @@
 """The scrub: a slow pass over all records of this node, about once a week.
 
-It verifies each record's checksum on the disk, and anti-entropy then restores a damaged one. It also passes each record
-to the tombstone sweep, which thereby finds the tombstones and TTLs that an older release has stored.
+It verifies each record's checksum on the disk. Anti-entropy then restores any damaged record. It also passes each
+record to the tombstone sweep, which thereby finds the tombstones and TTLs that an older release has stored.
 
 A bucket that becomes last-write-wins is scrubbed and swept immediately, which drops its extra siblings.
 """

@@ -1,14 +1,14 @@
 """Changes the properties of buckets, by a Paxos decision of the members.
 
 Most properties apply from the next ring version. A change of n, r, w or placement needs a *plan*, a staged change that
-may copy data (`node.admin.plans`). The reply comes when all reachable members apply the change, or after
-`PLAN_WAIT_MS` with the pending properties. Concurrent changes run in turn if there is time. Otherwise the second is
-refused.
+may copy data (`node.admin.plans`). The reply comes when all reachable members use the new properties, or after
+`PLAN_WAIT_MS` with the pending properties. Of two concurrent changes, the second waits for the first, and is refused if
+that takes too long.
 
-A change of `conflicts` needs every member, and normally a plan (`values.conversion_rules`). While another plan runs, an
-empty bucket can still change. If that bucket enters or leaves `conflicts=none`, the change is a *switch*: one ring
-version makes the bucket's writes need a majority, and the next changes the mode. A change to `conflicts=none` succeeds
-only when every member has confirmed it.
+A change of `conflicts` needs every member, and normally a plan that converts the records (`values.conversion_rules`).
+While another plan runs, an empty bucket can still change. If that bucket enters or leaves `conflicts=none`, the change
+is a *switch*: one ring version makes the bucket's writes need a majority, and the next changes the mode. A change to
+`conflicts=none` succeeds only when every member has confirmed it.
 
 Changing an empty bucket for a new DynamoDB table needs only a majority of the members. An absent member cannot hold
 writes to that bucket, because that API writes only to `conflicts=none` buckets.
@@ -67,9 +67,12 @@ SWITCH_ABANDONED_MS: Final = 10_000
 """A member cancels a switch of `conflicts` that is still unfinished after this long, plus a random delay of up to the
 same length."""
 RESURVEY_DELAY_MS: Final = 20.0
+"""The pause before the members are asked again whether a bucket is empty, if the ring changed while they answered."""
 SURVEY_INTERVAL_MS: Final = 200.0
+"""The same pause if the ring did not change."""
 SURVEY_TIMEOUT_MS: Final = 1_000
 CHANGES_SHOWN_MAX: Final = 64
+"""The most buckets that `changing_buckets` describes."""
 
 
 class EmptinessSurvey(NamedTuple):
@@ -195,7 +198,7 @@ class BucketChanges(Component):
     async def _wait_and_reply(
         self, bucket: bytes, changes: Mapping[str, str], wanted: BucketProperties, converts: bool, ends_ms: float
     ) -> Admin | Failure:
-        """Wait until the other members know of a decided change, and build the reply."""
+        """Wait until the other members use the ring with the decided change, and build the reply."""
         if not converts or not self._view.bucket(bucket).serialised:
             await wait_until_ring_spreads(self._node, self._view.version)
         elif lagging := await self._lagging_members(bucket, ends_ms):
@@ -246,8 +249,8 @@ class BucketChanges(Component):
             await pause(self._ports, SURVEY_INTERVAL_MS if self._view.version == version else RESURVEY_DELAY_MS)
 
     def _blocking_members(self, bucket: bytes, found: EmptinessSurvey) -> list[int]:
-        """The unreachable members that block a change of `conflicts`. The list is empty for a new DynamoDB table in an
-        empty bucket."""
+        """The unreachable members that block a change of `conflicts`. No member blocks the creation of a DynamoDB table
+        in an empty bucket."""
         is_new_table = _is_new_table(self._view.metadata, bucket)
         return [] if is_new_table and found.empty else found.absent
 
@@ -387,6 +390,7 @@ def _metadata_after_switch(
 
 
 def _is_new_table(present: ClusterMetadata, bucket: bytes) -> bool:
+    """True if the bucket belongs to the DynamoDB API, and does not have `conflicts=none` yet."""
     return is_dynamodb_bucket(bucket) and not present.read_table().properties(bucket).serialised
 
 

@@ -46,6 +46,7 @@ WRITES_AT_RISK_TEXT: Final = (
 )
 ASK_TIMEOUT_MS: Final = 1_500
 ADOPTED_WITHIN_MS: Final = 3_000
+"""How long to wait for the reachable members to use the new ring."""
 
 Change = Callable[[ClusterMetadata, int], BucketEpochs]
 """A function that computes the new bucket epochs from the current metadata and the next ring version. May raise
@@ -98,6 +99,7 @@ class BucketEpochChanges(Component):
         run_command(everywhere(), reply)
 
     async def _unreachable_members(self) -> list[int]:
+        """Send each other member a question, and return those that are down or do not answer."""
         usable = list(filter(self._peers.usable, self._view.other_numbers))
         found = await answers(self._peers, usable, StandingAsk, ASK_TIMEOUT_MS)
         return [member for member in self._view.other_numbers if member not in found]
@@ -174,6 +176,7 @@ class BucketEpochChanges(Component):
     async def _decide_change(
         self, buckets: Sequence[bytes], change: Change, force: bool = False, spared: Sequence[bytes] = ()
     ) -> Admin | Failure:
+        """Have the members decide `change`, and reply with the new epochs of the first of `buckets`."""
         view = self._view
         before = decided = view.bucket_epochs
 
@@ -218,7 +221,7 @@ def _check_names(buckets: Sequence[bytes]) -> None:
 
 
 def _replication_kinds(view: NodeView, buckets: Sequence[bytes], spared: Sequence[bytes]) -> list[BucketView]:
-    """Group the buckets by how they are replicated, and return one representative of each group."""
+    """Return one example bucket for each way in which `buckets` are replicated."""
     exceptions = set(spared)
     names = [DEFAULTS if is_wildcard(name) else name for name in buckets]
     names += [name for name in names_matching(buckets, view.named()) if name not in exceptions]

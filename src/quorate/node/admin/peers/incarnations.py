@@ -6,7 +6,7 @@ two members connect, each sends a `Greeting` that lists the incarnations of othe
 connected. `check_greeting` concludes:
 
 - If the peer remembers an incarnation that this store has forgotten, or remembers one as lasting longer than this store
-  does, this store was restored from a backup.
+  recorded, this store was restored from a backup.
 - If the peer has received more frames (network messages) from this incarnation than this node has sent, the machine was
   restored from a snapshot that includes its memory.
 - If the peer was in contact with a copy of some member while that member was connected here, the peer belongs to a copy
@@ -38,7 +38,8 @@ INCARNATIONS_MET_MAX: Final = 8
 """How many incarnations of each peer a store remembers. The latest alone is not enough: if the peer was restored, the
 evidence is an earlier incarnation that the peer has forgotten."""
 CONTACTS_MAX: Final = 64
-"""The most members that a greeting describes. The receiver comes first, then those most recently in contact."""
+"""The most members in one greeting. A greeting describes its receiver, and then the members most recently in
+contact."""
 AGE_SLACK_MS: Final = 120_000
 """How far a store may underestimate how long an incarnation lasted. The duration is saved once a minute, and a crash
 can lose another 30 s of writes."""

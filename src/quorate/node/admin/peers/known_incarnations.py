@@ -59,6 +59,7 @@ log = logging.getLogger(__name__)
 INCARNATIONS_KEY: Final = b"incarnations"
 FIRST_PEER_WAIT_MS: Final = 5_000.0
 NEVER_MS: Final = -1.0
+"""Stands for the time of an event that has not happened."""
 RECENTLY_CONNECTED_MS: Final = 10_000.0
 """A member that disconnected this recently is still saved as connected. Otherwise a clean shutdown, which closes its
 connections first, would save no members at all."""
@@ -74,6 +75,7 @@ VOTE_DELAY_MS: Final = 5_000.0
 """How long a possibly restored store waits before it votes. If it is a copy of a running store, the peers refuse it
 within this time."""
 CHECKS_IF_OUTDATED: Final = 3
+"""How many times `VOTE_DELAY_MS` a store waits if the members that found no restore may themselves be outdated."""
 
 
 OTHER_CLUSTER_TEXT: Final = (
@@ -123,7 +125,7 @@ class _PeerHistory:
     connected: bool = False
 
     def lasted_until(self, now_ms: float) -> int:
-        """Return the total time for which the member's latest incarnation has been connected."""
+        """Return how long the member's latest incarnation has been connected in total, up to `now_ms`."""
         return self.lasted_ms + (int(now_ms - self.joined_ms) if self.connected else 0)
 
     @property
@@ -138,9 +140,8 @@ class Incarnations(Component):
         super().__init__(node)
         self._on_failure = on_failure
         self._began_ms = self._watching_ms = node.ports.clock.monotonic_ms()
-        """`_began_ms` is when the current incarnation began. `_watching_ms` is the time since which this process has
-        run without a stall.
-        """
+        """`_began_ms` is when the current incarnation began. `_watching_ms` is when this process started or last
+        stalled."""
         self._clocks_at_last_check = (self._began_ms, node.ports.clock.wall_ms())
         """The monotonic clock and the wall clock at the last check."""
         self._check_count = 0
@@ -168,7 +169,7 @@ class Incarnations(Component):
         return self._incarnations[-1]
 
     def start(self) -> None:
-        """Check whether this store may have been restored. If so, serve after `FIRST_PEER_WAIT_MS` at the latest."""
+        """Check for a restore. A store that may be restored starts serving within `FIRST_PEER_WAIT_MS`."""
         self._allow_actor_reuse()
         self._allow_votes()
         if self._rings.may_be_restored:

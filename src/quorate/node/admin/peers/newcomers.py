@@ -41,6 +41,7 @@ _HARMLESS_MESSAGES: Final = (
     ProbeReply,
     IntroductionReply,
 )
+"""The messages that a newcomer may always send."""
 
 
 class Newcomers(Component):
@@ -83,6 +84,7 @@ class Newcomers(Component):
             self._deferred_introductions.pop(gone.number, None)
 
     def _refuse_if_restricted(self, member: int, message: Any, age_ms: float) -> bool:
+        """Return True if this message from a newcomer must not be handled now."""
         if isinstance(message, _HARMLESS_MESSAGES):
             return False
         if not isinstance(message, (Introduction, *_RING_CARRYING_MESSAGES)):

@@ -37,7 +37,7 @@ class OrderlyStop(Component):
         node.peers.dispatch.register({Stopping: self._on_stopping})
 
     def announce(self, done: Callable[[None], None]) -> None:
-        """Tell the peers that this node is stopping, and call `done` when their connections may be closed."""
+        """Announce to the peers that this node is stopping, and call `done` when their connections may be closed."""
         run(self._announce_and_drain(), done)
 
     async def _announce_and_drain(self) -> None:

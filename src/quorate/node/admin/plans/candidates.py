@@ -4,10 +4,10 @@ A candidate announces itself about once a second to every member that it can rea
 any of them. A candidate that stops announcing is forgotten. If there are too many, the one with the oldest announcement
 is dropped.
 
-A candidate that has a member's name is assumed to be that member, restarted with an empty disk. It gets the member's
-identity automatically once more than half of the other members have failed to reach the old process. If another host is
-unreachable too, the network may be split, and an operator must decide. If the old and the new process ever both
-connect, the members refuse one of them (`node.admin.peers.known_incarnations`).
+A candidate that has a member's name is assumed to be that member, restarted with an empty disk. The candidate gets the
+member's identity automatically once more than half of the other members have failed to reach the old process. If
+another host is unreachable too, the network may be split, and an operator must decide. If the old and the new process
+ever both connect, the members refuse one of them (`node.admin.peers.known_incarnations`).
 """
 
 from __future__ import annotations
@@ -78,8 +78,8 @@ class Candidates(Component):
     def candidates_named(self, name: str, if_member: str = "") -> list[Candidacy]:
         """Return the candidate with this name or id, or all waiting workers of the host with this name.
 
-        Raises `CallerError` if there is none. The text `if_member` is appended to the error message if the node has
-        already joined.
+        Raises `CallerError` if there is none. If the node has already joined, the error message ends with the advice
+        `if_member`.
         """
         present = [found for found, _ in self.current_candidates()]
         found = nodes_named(present, name)

@@ -75,7 +75,7 @@ class Departure(Component):
                 return CHECK_INTERVAL_MS
             log.warning("this node has left the cluster (ring version %d); it hands over its hints and stops", version)
             self._is_leaving, self._began_ms, self._progressed_ms = True, now_ms, now_ms
-        # Ask for newer rings, because this node is no longer a member and is not told of them.
+        # Ask for newer rings, because the members no longer send them to this node.
         for number in filter(self._peers.connected, self._view.other_numbers):
             self._rings.ask(number)
         count = self._ports.counters.get("strays_handed_over", 0)

@@ -3,9 +3,9 @@ survives the failure of any one.
 
 Twice a second, a voter checks whether gossip suggests that the next stage may begin (`metadata.plans.advance`). It then
 waits in proportion to its position among the voters, so that usually only one proposes; Paxos settles any race. Before
-it proposes, it asks the members directly, because gossip may still show progress that a node has since lost with its
-disk. Members also report their progress to the first voter, so a plan with little data to move takes only a few round
-trips.
+it proposes, it asks each member for its progress, because gossip may still show progress that a node has since lost
+with its disk. Members also report their progress to the first voter, so a plan with little data to move takes only a
+few round trips.
 
 The driver aborts a plan in two cases:
 
@@ -60,6 +60,7 @@ VETO: Final = (COUNT_MAX, 0)
 """A member vetoes the next stage by sending this as `StandingReply.bootstrapped`. It matches no real plan, so it never
 counts as a finished bootstrap."""
 DELAY_PER_VOTER_RANK_MS: Final = 2_000.0
+"""A voter waits this long for each reachable voter with a lower number, before it advances or aborts a plan."""
 PROGRESS_TIMEOUT_MS: Final = 1_000
 LEAVER_WAIT_MS: Final = 60_000.0
 """How long the last stage waits for an unreachable member that the plan removes."""
@@ -85,7 +86,7 @@ class PlanDriver(Component):
         self.undrained: Callable[[], list[tuple[int, ...]]] = list
         """Returns the replica groups that have not yet handed over the keys that the plan moves to other groups."""
         self._vetoing_members: tuple[int, ...] = ()
-        """The members that vetoed the next stage when this node last asked."""
+        """The members that vetoed the next stage when this node last asked for their progress."""
         self._may_advance_since_ms: float | None = None
         """The monotonic time since which gossip has suggested that the next stage may begin, or None if it does not."""
         self._plan_id = ""
@@ -258,7 +259,7 @@ class PlanDriver(Component):
         return [number for number in leaving if not self._peers.usable(number)]
 
     async def _advance_stage(self) -> None:
-        """Ask the members directly, and propose the next stage if their answers allow it."""
+        """Ask each member for its progress, instead of relying on gossip. Propose the next stage if all are ready."""
         found = await answers(self._peers, self._view.other_numbers, StandingAsk, PROGRESS_TIMEOUT_MS)
         transition = self._view.ring.transition
         barring = [number for number, answer in found.items() if answer.bootstrapped == VETO]

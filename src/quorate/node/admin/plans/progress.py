@@ -1,4 +1,4 @@
-"""Builds the reports of `quorate members`, and of `quorate transfers`, which shows the running ring change (*plan*)."""
+"""Builds the reports for `quorate members`, and for `quorate transfers` (the progress of a ring change)."""
 
 from __future__ import annotations
 

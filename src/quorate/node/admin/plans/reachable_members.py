@@ -26,7 +26,7 @@ ProbeResults = dict[int, list[int]]
 
 
 async def find_reachable(node: NodeContext, members: list[int]) -> tuple[ProbeResults, int]:
-    """Have all nodes probe `members`. Returns the members that answered, and the number of nodes that sent probes."""
+    """Have every reachable node probe `members`. Returns those that answered a probe, and how many nodes took part."""
     others = [number for number in node.view.other_numbers if number not in members]
     question = partial(ReachableAsk, remaining_ms=SURVEY_TIMEOUT_MS, members=members)
     replies = await answers_with_own(

@@ -159,6 +159,7 @@ class Reconfiguration(Component):
         return Admin({**cost, "blocked": blocked} if blocked else cost)
 
     async def _survey_traces_for(self, change: MembershipChange) -> Survey:
+        """Ask the members whether `change` could leave a transaction half applied."""
         change.check()
         lost = self._resolve_members(change) if change.stopped and change.kind in ("leave", "replace") else []
         return await self._trace_survey.run_survey(lost, change.remedy)
@@ -268,6 +269,7 @@ class Reconfiguration(Component):
         return [as_member(found, last_number + place) for place, found in enumerate(candidates, start=1)]
 
     def _resolve_members(self, change: MembershipChange) -> list[int]:
+        """Return the numbers of the members that `change` names, directly or by their region."""
         if change.region is None:
             return self._members_named(change.node)
         return [member.number for member in members_in(self._view.ring.members, change.region)]
@@ -346,7 +348,7 @@ def _apply_and_check_remedy(begun: ClusterMetadata, survey: Survey, remedy: Reme
 def _forced_metadata_and_loss(
     present: ClusterMetadata, lost: list[int], remedy: Remedy
 ) -> tuple[ClusterMetadata, dict[str, Any]]:
-    """Return the metadata after `quorate force` removes the `lost` members, and a report of the data that this loses.
+    """Return the metadata after `quorate force` removes the `lost` members, and a report of the data lost with them.
 
     Raises `CallerError`.
     """

@@ -33,7 +33,7 @@ SURVEY_TIMEOUT_MS: Final = 3_000
 
 
 class ActivityReports(Component):
-    """Collects activity reports from all members, and answers their requests for this node's part.
+    """Collects activity reports from all members, and sends this node's report to the members that ask for it.
     `own_history(since_ms)` returns this node's history. Implements `interface.reports.activity.Activity`."""
 
     def __init__(self, node: NodeContext, log: CommandLog, own_history: Callable[[int], NodeHistory]) -> None:
@@ -61,7 +61,8 @@ class ActivityReports(Component):
         )
 
     async def _gather_from_members(self, kind: type[T], top: bool, since_ms: int) -> tuple[dict[str, T], list[str]]:
-        """Ask all members for their part. Returns the parts by node name, and the names of the nodes that sent none."""
+        """Ask each member for its own report. Returns the reports by node name, and the names of the nodes that sent
+        none."""
         view, peers = self._view, self._peers
         asked = [one for one in view.other_numbers if peers.usable(one)]
 

@@ -58,6 +58,7 @@ CENSUS_TIMEOUT_MS: Final = 15_000
 """How long to wait for a member's reply. The limit is long, because a member needs two seeks in each of its partitions,
 and the disk may be slow."""
 RUNNING_COUNTS_MAX: Final = 16
+"""The most requests for bucket sizes that a node serves at the same time."""
 
 
 class _BucketTally:
@@ -83,8 +84,8 @@ class _BucketTally:
                 self.live_bytes += size_bytes + in_pages
 
     def may_skip_partition(self) -> bool:
-        """True if enough records have been counted to skip the bucket's next partition. Skipped partitions are counted,
-        so that `estimate_size` can extrapolate.
+        """True if enough records have been counted to skip the bucket's next partition. Also records the skip, so that
+        `estimate_size` can extrapolate.
         """
         suffices = self.records >= COUNTED_MAX or self.size_bytes >= COUNTED_BYTES_MAX
         self.skipped_partitions += suffices
@@ -221,7 +222,7 @@ class BucketCensus(Component):
             if tally.live:
                 sizes.append((stored, *tally.estimate_size()))
                 ttls.append(tally.estimate_ttls())
-                # Count a bucket that occupies few partitions several times against the page limit. Other members
+                # A bucket that occupies few partitions uses up several places of the page limit. Other members
                 # probably report different small buckets, and all their replies together must fit into one page.
                 listed += max(1, len(ask.members) // tally.partitions)
             if heads and (listed >= ask.limit or clock.monotonic_ms() >= ends_ms):

@@ -203,8 +203,8 @@ class Inspection(Component):
         return Admin(document)
 
     def _warnings(self, members: list[dict[str, Any]]) -> list[Risk]:
-        """Warnings about what the failure of one host could cost (`metadata.plans.find_risks`), each with a
-        remedy."""
+        """Warnings about the data or availability that the failure of one host could cost
+        (`metadata.plans.find_risks`), each with a remedy."""
         view = self._view
         if not view.serves:
             return []  # Give no warnings: a node that is not serving may have an outdated ring.

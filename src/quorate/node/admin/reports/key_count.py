@@ -48,6 +48,7 @@ PAGE_MS: Final = 250
 """How long a member may spend counting before it returns a page."""
 COUNT_TIMEOUT_MS: Final = 4_000
 RUNNING_COUNTS_MAX: Final = 16
+"""The most requests for key counts that a node serves at the same time."""
 
 
 class _KeyTally:

@@ -29,9 +29,11 @@ from quorate.values.plain.results import got
 
 CHUNK_PAUSE_MS: Final = 5
 SEARCH_VALID_MS: Final = 60_000
+"""The shortest pause between two searches of the disk."""
 SEARCH_PAUSE_FACTOR: Final = 20
 """The pause between two searches is at least this many times as long as the last search took."""
 SIZE_CHECK_VALID_MS: Final = 2_000
+"""The listed keys are measured again if their sizes are older than this."""
 GROWN_BYTES_MAX: Final = 2 * MIB
 """Maximum bytes read in one call of `check_grown`."""
 

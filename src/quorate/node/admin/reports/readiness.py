@@ -24,8 +24,8 @@ from quorate.node.consistent.groups.service import Groups
 MEMBER_WAIT_MS: Final = 5_000.0
 """How long a node waits for members that may hold hints for it, after it starts or regains its first connection."""
 STARTUP_WAIT_MS: Final = 40_000.0
-"""How long a starting node waits until it can vote in its replica groups, and for members that have DNS names.
-Kubernetes caches those names for 30 s."""
+"""How long a starting node waits for two things: its right to vote in its replica groups, and connections to members
+that have DNS names. Kubernetes caches those names for 30 s."""
 _CHECK_INTERVAL_MS: Final = 500.0
 
 
@@ -54,8 +54,8 @@ class Readiness(Component):
         self._awaited_members.pop(member, None)
 
     def check_until_ready(self) -> float | None:
-        """Check readiness periodically until the node is ready. Each check also makes the node catch up, so checks must
-        run even if no load balancer asks for them.
+        """Check readiness periodically until the node is ready. Each check also triggers the fetching of missed writes,
+        so checks must run even if no load balancer asks for them.
         """
         return _CHECK_INTERVAL_MS if self.lacking() and not self._was_ready else None
 

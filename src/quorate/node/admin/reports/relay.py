@@ -16,7 +16,8 @@ from quorate.node.common.context import NodeContext
 
 
 class CommandRelay(Component):
-    """Implements `interface.relay.Relay`. `execute(command, reply)` runs a command on this node."""
+    """Runs a command on another member, and runs theirs here by calling `execute(command, reply)`. Implements
+    `interface.relay.Relay`."""
 
     def __init__(self, node: NodeContext, execute: Callable[[list[bytes], Callable[[bytes], None]], None]) -> None:
         super().__init__(node)

@@ -2,7 +2,7 @@
 
 This creates no version, so a put between the read and the write survives on every replica. It needs no actor id (an
 entry in the vector clock) either, so any node in one of the key's regions can do it. The node holds the key's *lease*,
-a timed lock, so that a concurrent RENAME or other move of the key either copies the new TTL or has finished.
+a timed lock, so a move of the key, such as RENAME, either finishes first or copies the new TTL.
 
 A counter or collection (a key with *elements*) instead gets its TTL through a write at its coordinator.
 
@@ -132,7 +132,7 @@ class ExpiryOperation:
 
     def _needs_replica(self, record: Record) -> bool:
         """True if the change deletes the key, or gives a string an expiry. Such a change needs an answer from an
-        up-to-date replica, because it could make an older value reappear."""
+        up-to-date replica. Otherwise an older value could reappear."""
         expiry_ms = self._request.expiry_ms
         return expiry_ms > 0 and (
             not has_data_elements(record.elements) or expiry_ms <= self._node.ports.clock.wall_ms()

@@ -1,4 +1,5 @@
-"""Stores and reads *completion records* on a majority. They list what recent pops returned (`values.crdt.takes`)."""
+"""Stores *completion records*, which list what recent pops returned, on a majority of replicas
+(`values.crdt.takes`)."""
 
 from __future__ import annotations
 

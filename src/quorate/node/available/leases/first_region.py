@@ -47,8 +47,8 @@ from quorate.values.requests import PutRequest
 LEASE_SHARING_MS: Final = 100
 """After a lease is acquired, further commands for the same key can share it for this long."""
 LEASE_LINGER_MS: Final = 20
-"""A lease that took at least this long to acquire is kept for the same time after the reply. A pop that lost a race can
-then retry without acquiring the lease again.
+"""If a lease took at least this long to acquire, the node keeps it this long after the reply. A pop that lost a race
+can then retry without acquiring the lease again.
 """
 
 _QUEUE_FULL_FAILURE: Final = Failure(
@@ -77,8 +77,8 @@ class FirstRegionSession:
         """True if a pop or GETDEL in this session may have removed data that its client has not received."""
 
     def use_for_writes(self, have_prepares: bool) -> None:
-        """Run this node's writes of the key under this session's lease. Set `have_prepares` if the writes are pops or
-        GETDELs, whose outcome is unknown if the lease is lost (`node.available.leases.origin_nodes`).
+        """Run this node's writes of the key under this session's lease. Set `have_prepares` for pops and GETDELs. Their
+        outcome is unknown if the lease is lost (`node.available.leases.origin_nodes`).
         """
         self.lease.is_in_doubt = have_prepares
         self._first_region.sessions[self._key] = self
@@ -137,7 +137,7 @@ class FirstRegionSession:
         return not records or await self._first_region.completions.store(self._key, records, sides, self._left_ms())
 
     async def _read_majority(self, side: tuple[int, ...]) -> bytes | None:
-        """This node's record merged with those of a majority of the replicas `side`, or None if too few answer."""
+        """Merge this node's record with those of a majority of the replica set `side`. None if too few answer."""
         node, own = self._node, self._node.ports.number
         if not self._placement().stores:
             return None

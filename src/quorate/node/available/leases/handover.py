@@ -32,8 +32,8 @@ from quorate.values.pages.incremental_write import IncrementalWrite
 from quorate.values.requests import OriginNode
 
 PREPARES_MAX: Final = 3
-"""How often the coordinator may send a prepare, which announces the data that one request will remove. If that data
-keeps changing, the request fails and removes nothing.
+"""The most prepares that the coordinator sends for one request. Each announces the data that the request will remove.
+If that data keeps changing, the request fails and removes nothing.
 """
 
 _NO_ORIGIN_FAILURE: Final = Failure(
@@ -48,7 +48,7 @@ class Handover:
     """Sends the prepares before one write, and stores the completion records after it."""
 
     def __init__(self, leases: Leases, key: bytes, lease: QuorumLease | None) -> None:
-        """`lease` is None if the write serves only moves such as RENAME, whose leases are in `move_locks`."""
+        """`lease` is None if the write serves only moves such as RENAME, because `move_locks` holds their leases."""
         self._leases = leases
         self._key = key
         self._lease = lease
@@ -58,8 +58,7 @@ class Handover:
         self._takes_by_request: dict[WaitingRequest, Take] = {}
         self._vague_requests: list[WaitingRequest] = []
         self._has_dropped_request = False
-        """True if a request was dropped from the write after the data that it would remove may have been announced to
-        its client's node.
+        """True if a request was dropped from the write, and its prepare may already have been sent.
         """
 
     def reset(self) -> None:

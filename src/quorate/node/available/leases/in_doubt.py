@@ -144,7 +144,7 @@ class InDoubtTake:
         return (*[one.number for one in before.members], *range(before.last_number + 1, now.last_number + 1))
 
     async def _remove_prepared_data(self) -> bool:
-        """Remove the prepared data. True once a majority has both the write that added the data and its removal, so
+        """Remove the prepared data. Returns True once a majority has stored both the original write and the removal, so
         that the data cannot reappear."""
         result = await self._write_changes(self._removal)
         if isinstance(result, Failure):

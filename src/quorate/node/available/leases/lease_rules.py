@@ -33,7 +33,7 @@ Refusal = tuple[list[WaitingRequest], Failure]
 
 
 def refusal_without_lease(node: NodeContext, requests: list[WaitingRequest], failure: Failure) -> Refusal | None:
-    """The requests to refuse if a majority is reachable, but has not granted the lease."""
+    """Return the requests to refuse if a majority of replicas is reachable, but has not granted the lease."""
     refused = [one for one in requests if needs_lease(one.request.changes)]
     return (refused, node.load.count_failed_put(failure)) if refused else None
 

@@ -44,7 +44,8 @@ class LeaseAsk(PeerRequest, frozen=True, tag=220):
 
 
 class LeaseEnd(PeerMessage, frozen=True, tag=221):
-    """Ends the lease whose `LeaseAsk` had the id `number`. If `id` is 0, the receiver does not reply."""
+    """Ends a lease. `number` is the id of the `LeaseAsk` that requested it. If `id` is 0, the receiver does not
+    reply."""
 
     id: Count
     number: Count

@@ -12,13 +12,13 @@ A command such as SUNIONSTORE, if its destination is also a source, locks that k
 (`data.types.in_place`). Its write carries the lock's token, and is refused if the lock has expired. The lock cannot
 expire while that write runs.
 
-Locks are kept only in memory. They keep a value from being duplicated. Losing a lock never loses a value.
+Locks exist only in memory. Losing a lock can duplicate a value, but never loses one.
 
-A request that has to wait is retried by the node that sent it. If the coordinator held it instead, the coordinator
-would seem slow, and other nodes would choose another one.
+A request that has to wait is retried by the node that sent it. If the coordinator queued the request instead, the
+coordinator would seem slow, and other nodes would choose another one.
 
-A move that finds its source gone cannot simply undo its copy: two moves could each undo the other's, and lose the
-value.
+Without locks, a move that finds its source gone would have to undo its copy. But two moves could each undo the other's,
+and lose the value.
 """
 
 from __future__ import annotations
@@ -79,7 +79,9 @@ _LOCK_BUSY_FAILURE: Final = Failure(
 _LOCK_EXPIRED: Final = Failure("caller", LOCK_LAPSED)
 _MUST_WAIT_RESULT: Final = PutResult(EMPTY_CONTEXT, 0, (None,), done=False)
 _YES_RESULT: Final = PutResult(EMPTY_CONTEXT, 0, (1,))
+"""The reply that grants a lock, or confirms that a released lock was held throughout."""
 _NO_RESULT: Final = PutResult(EMPTY_CONTEXT, 0, (0,))
+"""The reply to a release if the lock was not found, or its lease was lost."""
 
 
 def is_lock_request(request: object) -> bool:

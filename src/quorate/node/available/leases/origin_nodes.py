@@ -1,7 +1,8 @@
 """Keeps a pop or GETDEL in an always-writable bucket from removing data that no client receives.
 
-The *origin node* is the node that the client has asked. Before the coordinator stores the removal, it sends the origin
-node a *prepare* with the data to be taken, and waits for the answer. If the command then fails, there are two cases:
+The *origin node* is the node that the client is connected to. Before the coordinator stores the removal, it sends the
+origin node a *prepare* with the data to be taken, and waits for the answer. If the command then fails, there are two
+cases:
 
 - The origin node has no prepare. Nothing was taken, and the node refuses any prepare that arrives later. If there is
   time, it tries the command once more.
@@ -59,7 +60,8 @@ class PendingTakes:
     def attend(self, request: PutRequest, reply: PutReply, has_left: HasClientLeft) -> tuple[PutRequest, PutReply]:
         """Register `has_left` for a pop or GETDEL, so that nothing is taken after its client disconnects.
 
-        The returned request carries an id in `origin_node`, by which `open` finds `has_left` for each attempt.
+        The returned request carries an id in `origin_node`. For each attempt, `open` uses that id to look up
+        `has_left`.
         """
         if not self._needs_prepare(request):
             return request, reply
@@ -73,8 +75,8 @@ class PendingTakes:
         return replace(request, origin_node=ticket), close
 
     def open(self, asked: PutRequest, reply: PutReply, timeout_ms: int) -> tuple[PutRequest, PutReply]:
-        """Begin an attempt, unless `asked` already belongs to one. Returns the request with the attempt's id, and a
-        `reply` that tries to resolve an unknown outcome."""
+        """Begin an attempt at a pop or GETDEL, unless the request `asked` already belongs to one. Returns the request
+        with the attempt's id, and a `reply` that tries to resolve an unknown outcome."""
         if asked.origin_node in self._attempts or not self._needs_prepare(asked):
             return asked, reply
         has_left = (lambda: False) if asked.origin_node is None else self._clients.get(asked.origin_node)

@@ -215,7 +215,7 @@ class QuorumLease:
         self._hold_ms_min = hold_ms
         self._since_ms = node.ports.clock.wall_ms()
         self._done: Callable[[], None] | None = None
-        """The callback of the caller that waits for the lease to be acquired or ended."""
+        """Called once the lease has been acquired or ended. None if no caller is waiting."""
         self._is_ending = False
         self._is_invalid = False
         self._requires_lease = False
@@ -352,6 +352,7 @@ class QuorumLease:
             peers.requests.remind(self._request_id, REFUSED_WAIT_MS + peers.patience_ms(self._awaited_members))
 
     def _is_contended(self) -> bool:
+        """True if the replicas that granted the lease and those that refused it together form a majority."""
         return are_majorities(self._replica_sets, [*self._granted_digests, *self._refusing_members])
 
     def on_disconnected(self, member: int) -> None:
@@ -446,7 +447,8 @@ class QuorumLease:
         """The HLC time for a conditional write (`values.plain.conditional_writes`), or 0 if the lease must be requested
         again.
 
-        If the previous holder's lease expired, that holder may have written after this lease was first requested.
+        A second request is needed if the previous lease expired: its holder may have written after this node's first
+        request.
         """
         return self._request_time if self.is_held and (self._must_exceed_time or not self.needs_completions) else 0
 

@@ -79,6 +79,7 @@ class Requeuer:
         return False
 
     def _has_time_left(self, began_ms: float) -> bool:
+        """True if a requeue may still be retried. The time limit is `REQUEUE_MS_MAX` while too many are in flight."""
         most_ms = (
             limits.REQUEUE_MS_MAX
             if self._requeues_in_flight > limits.ABANDONED_POPS_MAX

@@ -35,8 +35,8 @@ _WAIT_TIME_DIVISOR: Final = 4
 
 
 class _WatchedCallback:
-    """Wraps a put's callback so that it also calls `watchers`. Only puts that a write waits for are wrapped, so the
-    others pay nothing."""
+    """Wraps a put's callback so that it also calls `watchers`. A put is wrapped only when a write waits for it, so
+    other puts have no overhead."""
 
     def __init__(self, callback: Callable[[Any], None]) -> None:
         self._callback = callback
@@ -106,8 +106,8 @@ def on_read(node: NodeContext, read: Handler, member: int, message: ReadAfterPut
 
 
 async def read_after_open_puts(node: NodeContext, key: bytes, writers: list[int], left_ms: int) -> list[bytes]:
-    """Wait until the members `writers` have finished their puts of `key`. Returns the records of those that are
-    replicas of the key, except this node."""
+    """Wait until the members in `writers` have finished their puts of `key`. Returns the key's record from each of them
+    that is another replica."""
     peers, view = node.peers, node.view
     limit_ms = max(1, min(int(node.ports.options.retry_ms), left_ms // _WAIT_TIME_DIVISOR))
     if peers.own_number in writers:

@@ -20,7 +20,7 @@ one of these steps first. After the step, the next attempt begins.
 A request that changes nothing is answered only when W nodes hold the record that it has read. Otherwise it might report
 a member as gone because of a write that only one node has, and that was never acknowledged.
 
-The steps are callbacks rather than a coroutine, because most writes need none and must not pay for one.
+The steps are callbacks rather than a coroutine, because most writes need no step, and should not pay for a coroutine.
 """
 
 from __future__ import annotations
@@ -88,9 +88,9 @@ class ElementOperation(PendingWrite):
     """Runs one write of a counter or collection: any lease and read, the new record, and its replication."""
 
     def advance(self, after_step: Callable[[Any], None] | None = None, result: Any = None) -> None:
-        """Make attempts until one has sent the write, begun a step or ended the operation.
+        """Attempt the write until it is sent, fails, or must wait for a step such as a lease or a read.
 
-        This is the callback of every step. `after_step(result)` runs first, and may fail some requests, or all.
+        This is the callback of every step. `after_step(result)` runs first, and may fail some or all of the requests.
         """
         try:
             if after_step is not None and self._requests:
@@ -286,8 +286,8 @@ class ElementOperation(PendingWrite):
         return 0
 
     def _full_read_quorum(self) -> int:
-        """Return the number of reachable replicas if a conditional write must read them all to find puts in flight, and
-        otherwise 0.
+        """A conditional write reads all reachable replicas, to find puts in flight. Return their number, or 0 for other
+        writes.
         """
         if not (self._reads_all and self._has_lease()):
             return 0
@@ -354,6 +354,7 @@ class ElementOperation(PendingWrite):
         operation.report_missed_writes(self._on_conflicts)
 
     def _is_plain_add_or_assign(self) -> bool:
+        """True if the write begins with an addition or an assignment, and involves no lease or move."""
         return self._handover is None and self._changes[0][0].action in (ADD, ASSIGN)
 
     def _is_raced(self, message: Conflict) -> bool:

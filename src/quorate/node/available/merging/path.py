@@ -104,9 +104,8 @@ class MergingPath(Path):
 
 
 class _TakeRepeatPolicy(RepeatById):
-    """The forwarding policy for a pop or GETDEL. It gives up on a coordinator that has stopped responding, because this
-    node can learn the outcome from the replicas (`in_doubt`).
-    """
+    """The forwarding policy of the merging path. For a pop or GETDEL, it gives up on a coordinator that has stopped
+    responding, because this node can learn the outcome from the replicas (`in_doubt`)."""
 
     def __init__(self, put: Put, request: PutRequest, leases: Leases) -> None:
         super().__init__(put, request)

@@ -1,6 +1,6 @@
 """The state of one write (*event*) of a counter or collection at its coordinator, and the computation of its record.
 
-Nothing here sends a message or waits; `node.available.merging.operation` does. A *second round* corrects a write whose
+All messages and waiting are in `node.available.merging.operation`. A *second round* corrects a write whose
 coordinator had missed earlier writes (`values.crdt.missed_writes`). A *marker* is the oldest actor that this node may
 reuse (`dynamo.versions.actor`). A *lease* is a timed lock on the key, which a majority of its replicas grants
 (`node.available.leases`).
@@ -309,7 +309,7 @@ class PendingWrite:
         )
 
     def _is_too_late(self, time: int) -> bool:
-        """True if the lease does not allow a write with this HLC time. Call this method after `_set_outcomes`."""
+        """True if the lease does not allow a write with this HLC time. Call `_set_outcomes` first."""
         if self._lease is None:
             return False
         is_met = any(type(one.outcome) is tuple and is_conditional(one.request.changes) for one in self._requests)

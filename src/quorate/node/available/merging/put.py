@@ -52,7 +52,7 @@ class ElementPut(ExtendedPut):
     on_conflicts: Callable[[list[Conflict]], None] | None = None
     """Runs the second round, in place of the reply, if replicas report writes that the coordinator has missed."""
     is_raced: Callable[[Conflict], bool] | None = None
-    """Returns whether a conflict that a replica reports requires the write to be corrected. Set only if the coordinator
+    """Returns True if a replica's conflict report means that the write must be corrected. Set only if the coordinator
     read the key before it wrote.
     """
     _early_result: tuple[Forwarder, PutResult] | None = None

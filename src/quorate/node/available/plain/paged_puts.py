@@ -48,8 +48,9 @@ class PagedPuts:
         first: FirstRound | None = None,
         rules: WriteRules = HEALTHY,
     ) -> PreparedPut:
-        """Compute the put's new record, as `NodeVersions.coordinate` does. If `first` has the outcome of a first round,
-        compute the second round (`values.plain.second_round`). May also raise `StorageError`."""
+        """Compute the put's new record, as `NodeVersions.coordinate` does. If `first` is given, it is the outcome of
+        the put's first round, and this computes the second (`values.plain.second_round`). May also raise
+        `StorageError`."""
         if first is not None:
             return self._run_second_round(key, found, first, last_write_wins)
         record = found[0]

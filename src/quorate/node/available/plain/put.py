@@ -35,9 +35,7 @@ _UNCERTAIN: Final = int(Status.UNCERTAIN)
 def witnesses_for(
     node: NodeContext, request: PutRequest, bucket: BucketView, placement: Placement, key: bytes, w: int
 ) -> Witnesses | None:
-    """Return a counter for the true replicas (not fallbacks) that must store `request`, or None if any `w` nodes are
-    enough.
-    """
+    """Return a tally of the replicas (not fallbacks) that must store `request`, or None if any `w` nodes are enough."""
     if bucket.serialised or not needs_replica(request, bucket.last_write_wins, node.view.names, placement.all_replicas):
         return None
     return witnesses_of(node, request, bucket, placement, key, w)
@@ -192,6 +190,7 @@ class ExtendedPut(PutOperation):
         return not self.placement.sides and certain > len(self.placement.write_replicas) - self.tally.needed
 
     def _unknown(self) -> Failure:
+        """Return the failure for a put that is stored, but may have missed older values or other regions."""
         text = "the write is stored, but unreachable nodes may hold an older value that it has not replaced"
         if self._regions_awaited or self._regions_missed:
             text = "the write is stored in this region, and reaches the other regions when they reconnect"
@@ -220,7 +219,7 @@ class ExtendedPut(PutOperation):
         return successor
 
     def _may_lack_writes(self, record: NewRecord) -> bool:
-        """True if this node may still lack writes of the key, or now stores something other than `record`."""
+        """True if this node may still lack writes of the key, or if its stored record is no longer `record`."""
         try:
             stored = self.node.storage.records.read(self.key)
         except StorageError:

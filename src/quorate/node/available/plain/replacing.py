@@ -52,7 +52,7 @@ class PlainPut(Put):
 
 
 class ReplacingPut(ExtendedPut):
-    """Replicates a whole value, and repeats that if replicas report versions that it should have replaced."""
+    """Replicates a whole value. If replicas report versions that the put should have replaced, it writes again."""
 
     def _may_repeat(self) -> bool:
         return True

@@ -23,8 +23,8 @@ _WOULD_REVIVE_TEXT: Final = (
 
 
 def as_element_changes(request: PutRequest, now_ms: int, timeout_ms: int) -> PutRequest:
-    """Rewrite a SET or DEL of a counter or collection for `node.available.merging.path`, which orders it with the
-    increments."""
+    """Rewrite a SET or DEL of a counter or collection as changes of elements. `node.available.merging.path` then orders
+    it with the key's increments."""
     changes = [Change(CLEAR, b"")]
     if not request.delete:
         changes.append(Change(EXCHANGE, b"", request.value))

@@ -1,4 +1,4 @@
-"""The reads from other nodes that a coordinator needs before it writes a put.
+"""Reads from other nodes before a put, if the coordinator's own record is not enough.
 
 `catch_up` reads the key's other replicas. That is needed if the put is a retry (`repeats`), if its context had no room
 for all counter totals (`values.crdt.sums`), or if it must keep expired members of a collection (`values.plain.unread`).
@@ -120,7 +120,7 @@ async def _read_other_region(node: NodeContext, put: Put, replicas: tuple[int, .
 def build_retry_question(
     node: NodeContext, placement: Placement, key: bytes, request: PutRequest, first: FirstRound | None
 ) -> ReplacementQuestion | None:
-    """Build the question that asks the members whether an earlier attempt at `request` was replaced. None if there is
+    """Build a question for the members: has a newer write replaced an earlier attempt at `request`? None if there is
     no need to ask. Before a second round, `first` is the outcome of the first."""
     if first is None and (placement.coordinates or not is_repeat(request)):
         return None

@@ -69,6 +69,7 @@ def needs_version(context: Context) -> bool:
 
 
 def is_repeat(request: PutRequest) -> bool:
+    """True if `request` is a retry of a put with an operation id."""
     return request.repeated and request.operation != 0 and request.age_ms != FIRST_ATTEMPT
 
 

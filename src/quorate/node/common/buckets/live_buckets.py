@@ -84,7 +84,7 @@ def _begins_a_write(put: PutRequest) -> bool:
 
 
 class LiveBuckets(Component):
-    """Adds the live epoch to a request's bucket name, and retries the request if that epoch ends."""
+    """Adds the live epoch to a request's bucket name, and retries the request if the bucket is deleted or replaced."""
 
     def of_get(self, request: GetRequest) -> GetRequest:
         """Return the get, directed to the epoch of its bucket that reads now use."""
@@ -134,7 +134,8 @@ class LiveBuckets(Component):
             self._node.rings.newer(self._view.version, CLOSED_BUCKET_WAIT_MS).start(end)
 
     def has_ended(self, stored: bytes) -> bool:
-        """True if no write may begin now in `stored`, a bucket's name with its epoch."""
+        """True if the bucket is retired or closed, so that no write may begin in it. `stored` is its name with its
+        epoch."""
         table = self._view.bucket_epochs
         return table.is_retired(stored) or table.is_closed(stored)
 

@@ -1,4 +1,4 @@
-"""Detects *lone* writes: those with w=1, made while this node is cut off and may have missed their bucket's deletion.
+"""Detects *lone* writes: w=1 writes that this node accepts while cut off, when it may have missed a bucket's deletion.
 
 A write is not lone if the node has *contact*: a recent answer from another member of its region
 (`replica.late_write_rules`). While w=1 writes arrive, the node keeps asking for such answers. After an idle period, a
@@ -43,7 +43,7 @@ class _WaitingWrite(NamedTuple):
 
 
 class LoneWrites(Component):
-    """Tracks whether another member of the region has answered recently, and delays w=1 writes while it asks again."""
+    """Tracks whether another member of the region has answered recently. If none has, w=1 writes wait for an answer."""
 
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
@@ -70,7 +70,8 @@ class LoneWrites(Component):
         return self._clock.monotonic_ms() < self._contact_until_ms
 
     def renew(self) -> None:
-        """Ask the nearest members to answer, which renews this node's contact. Does nothing if it has just asked."""
+        """Send a `ContactAsk` to the nearest members, unless one was just sent. Any answer renews this node's
+        contact."""
         now_ms = self._clock.monotonic_ms()
         if now_ms < self._next_ask_ms:
             return

@@ -51,7 +51,7 @@ class VacantAsk(PeerMessage, frozen=True, tag=118):
 
 
 class ContactReply(PeerMessage, frozen=True, tag=121):
-    """Answers a `ContactAsk` with the time of the last deletion or replacement of a bucket."""
+    """Answers a `ContactAsk`. It reports when the sender last saw a bucket deleted or replaced."""
 
     id: Count
     changed: Count

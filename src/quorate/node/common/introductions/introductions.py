@@ -1,4 +1,4 @@
-"""Introductions: two nodes describe their stores to each other before either uses the other.
+"""Introductions: two nodes describe their stores to each other before they exchange any data.
 
 The handshake proves who a peer is, but the peer's store may be empty or out of date. So each side sends an
 `Introduction`, and a member counts as connected only once it has answered. Reads, writes, hints and repair all wait for

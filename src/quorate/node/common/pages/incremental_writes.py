@@ -28,6 +28,7 @@ _UNSAVED_PAGES_MAX: Final = 1_024
 """Up to this many new pages stay in memory until the write stores its record. If there are more, they are saved
 early."""
 _WRITE_HOLDER: Final = 0
+"""The holder id under which the page store protects the pages that a write saves early."""
 _TIMED_OUT_FAILURE: Final = Failure(
     "unavailable", "the write could not be prepared in time; change fewer members in one command"
 )

@@ -139,8 +139,8 @@ class PageTransfer(Component):
         self.supply(missing, member, done)
 
     def supply(self, missing: PagesMissing, member: int, done: Callable[[bool], None]) -> None:
-        """Fetch the pages, or prepare the long merge, that the exception `missing` asks for. Then call
-        `done(succeeded)`."""
+        """Resolve the exception `missing`: fetch the pages that it lists, and prepare its long merge if it has one.
+        Then call `done(succeeded)`."""
         merged = missing.record if isinstance(missing, LongMerge) else None
         self.fetch(missing.pages.key, missing.ids, member, done, merged)
 
@@ -260,7 +260,8 @@ class PageTransfer(Component):
     # --- for readers ---
 
     def read(self, missing: PagesMissing, reply: Callable[[Failure | None], None]) -> None:
-        """Fetch the pages, or build the filtered copy, that a read is missing. Then call `reply`."""
+        """Give a read what it lacks: fetch missing pages, or build a filtered copy of the collection. Then call
+        `reply`."""
         if not isinstance(missing, LongSelection):
             run(self._fetch_for_read(missing.pages, missing.ids), reply)
         elif self._read_only_mode.reason:  # Building a filtered tree (`replica.pages.selections`) writes pages.

@@ -29,7 +29,7 @@ _OFFER_TIMEOUT_MS: Final = PAGES_KEPT_MS // 2
 
 
 class TreeBuilder:
-    """Begins the page trees of new large collections, and chooses the dot of each. Implements
+    """Starts a page tree for each new large collection, and chooses its dot (actor and counter). Implements
     `values.pages.adoption.Builder`."""
 
     def __init__(self, node: NodeContext) -> None:

@@ -61,8 +61,8 @@ class Clocks:
     def _clock_problems(self) -> tuple[str, str]:
         """Return (error, warning), each of which may be empty.
 
-        The error says that this node's clock is wrong. The warning says that clocks differ, but no majority shows which
-        is right.
+        The error means that this node's clock is wrong. The warning means that clocks differ, but no majority shows
+        which is right.
         """
         offsets_ms, hosts = self._offsets_ms()
         skew_ms, needed = self._ports.options.clock_skew_max_ms, majority(hosts)
@@ -78,7 +78,7 @@ class Clocks:
         return "", f"its clock is {_describe_offset(far_ms[0])} that of another host. {_CLOCK_ADVICE}" if far_ms else ""
 
     def _offsets_ms(self) -> tuple[list[float], int]:
-        """Return how far this clock is ahead of each other host that has sent its time, and the number of hosts.
+        """Return this clock's lead over each host that has sent its time, and the number of hosts in the cluster.
 
         Members on one host share a clock, so they count once. But if all members have the same `host` label, each
         counts as a host of its own.

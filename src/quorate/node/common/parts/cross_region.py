@@ -39,6 +39,7 @@ OWN_REGION_TIMEOUT_MS: Final = 2_000
 FAR_HINTS_DIVISOR: Final = 2
 """Hints for other regions may use only half of the space for hints."""
 DELAY_SMOOTHING_WEIGHT: Final = 0.05
+"""The weight of the newest sample in the moving averages of `delays_ms`."""
 
 OnRegionStored = Callable[[bool], None]
 """Called with True if the region has stored the record."""

@@ -41,8 +41,8 @@ class WaitingRequest:
         self.begun = False
         """True once an operation has started on this request, so that a timeout leaves its outcome unknown."""
         self.waits = 0
-        """How many times this request has waited for its keys, if it is a whole command or script that runs at the
-        leader (`node.consistent.groups.programs`).
+        """For a command or script that runs at a group's leader: how many times it has waited for its keys
+        (`node.consistent.groups.programs`).
         """
         self.waits_until_ms = 0.0
         """The time at which a blocking pop stops waiting for elements (`node.consistent.groups.waiting_pops`)."""

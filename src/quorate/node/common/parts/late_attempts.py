@@ -56,6 +56,7 @@ class ReplacementQuestion(NamedTuple):
 
 
 def question_about(key: bytes, record: Record) -> ReplacementQuestion:
+    """Build the question of whether any possible retry in `record` has been replaced by a newer write."""
     operations = [one.operation for one in attempts_in_doubt(record)[:DEDUPLICATION_ASKED_MAX]]
     return ReplacementQuestion(key, record.clock, operations, tuple([one.dot for one in record.siblings]))
 
@@ -102,7 +103,7 @@ class LateAttempts:
             self._on_key_in_doubt()
 
     def must_ask(self, key: bytes, record: Record) -> bool:
-        """True if a request must call `ask` before it uses `record`, because a sibling may be a replaced attempt.
+        """True if a request must call `ask` before it uses `record`, because a sibling may be an outdated retry.
 
         A put's second round (`values.plain.second_round`) also counts as an attempt, and is common on busy keys. It
         needs `ask` only after contact with a member was lost, because nothing else can make it arrive late.
@@ -113,7 +114,7 @@ class LateAttempts:
         return any(map(self._peers.usable, self._unasked_members(question_about(key, record))))
 
     async def ask(self, question: ReplacementQuestion, left_ms: float) -> bool:
-        """Ask the members `question`, and store the deduplication entries that they return. Waits at most half of
+        """Send `question` to the members, and store the deduplication entries that they return. Waits at most half of
         `left_ms`. Returns True if all members answered."""
         key, peers = question.key, self._peers
         members = [one for one in self._unasked_members(question) if peers.usable(one)]

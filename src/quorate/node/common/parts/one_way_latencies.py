@@ -86,7 +86,8 @@ class RoundTrips:
     def __init__(self) -> None:
         self.count = 0
         self.least_ms = inf
-        """The shortest round trip, minus the *age* of its reply (how much longer that reply took than the fastest one).
+        """The least value of a round trip minus the *age* of its reply (how much longer that reply took than the
+        fastest one).
         """
         self.age_histogram = [0] * BUCKETS
         """The histogram of the replies' ages."""

@@ -27,8 +27,7 @@ class NodePeers(Peers):
         self._disconnected_members: set[int] = set()
         """The disconnected members that may hold writes for this node. A member that was never connected holds none."""
         self._suspected_members: set[int] = set()
-        """The members that the failure detector suspects, and whose loss has already been recorded in
-        `lost_contact_ms`."""
+        """The suspected members that `lost_contact_ms` already accounts for."""
         self.lost_contact_ms = 0
         """When (Unix ms) this node last lost contact with a member: a connection ended, or a write found that the
         failure detector had begun to suspect a replica."""

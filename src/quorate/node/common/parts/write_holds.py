@@ -77,8 +77,8 @@ class WriteHolds:
                 put(request, reply)
 
     def delays(self, put: Put, request: PutRequest, reply: Reply) -> bool:
-        """Queue the write if the disk is behind, and return True if it was queued. Retries, steps of transactions and
-        writes with their own deadline are never queued."""
+        """Queue the write if the disk is behind, and return True if it was queued. Writes that can be retried by id,
+        steps of transactions and writes with their own deadline are never queued."""
         if request.timeout_ms or request.operation or request.step is not None or request.delivery is not None:
             return False
         has_room = len(self._waiting_writes) < WAITING_MAX and self._waiting_bytes < WAITING_BYTES_MAX

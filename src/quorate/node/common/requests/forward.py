@@ -1,5 +1,5 @@
-"""Extends the paper's forwarding: a put with an operation id may be sent again, and the coordinator may send the result
-ahead of the write's acknowledgements.
+"""Extends the paper's forwarding in two ways. A put with an operation id may be sent again, and the coordinator may
+send its result before the replicas have acknowledged it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The base class of the three coordinators (*paths*) among which `node.router` chooses for each request."""
+"""The base class of the three coordinators (*paths*). `node.router` chooses one of them for each request."""
 
 from __future__ import annotations
 
@@ -54,6 +54,7 @@ class Path(Coordinator):
         return bool(request.value) or is_ordinary(request.step)
 
     def _refusal_as_fallback(self, put: Put) -> Failure | None:
+        """Return the failure for `put` if this node cannot coordinate it as a fallback, and otherwise None."""
         placement, view = put.placement, self.node.view
         if view.is_member and not placement.may_act_as_fallback and not self._is_read_only_for(put):
             own = view.region or ""

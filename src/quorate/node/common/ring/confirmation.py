@@ -1,8 +1,8 @@
 """Asks the members which ring they use: to see that a change has spread, or that this node's ring is current.
 
 After a stall, a node may still have its connections and yet have missed a new ring. A request for a key would reveal
-the missed ring, because the replicas reject an old ring version. An answer that comes from the ring alone, such as "no
-such table", involves no replica, and so needs `confirm_ring`.
+the missed ring, because the replicas reject an old ring version. But a reply that is based only on the ring, such as
+"no such table", involves no replica, and so needs `confirm_ring`.
 """
 
 from __future__ import annotations

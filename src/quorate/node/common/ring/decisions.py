@@ -139,7 +139,7 @@ class RingDecisions(Component):
         return failure
 
     def refusal(self, change: Change) -> Failure | None:
-        """Try `change` on this node's metadata, to reject an invalid one even if no majority is reachable."""
+        """Try `change` on this node's metadata, and return a failure if it is invalid. This needs no majority."""
         try:
             change(self._view.metadata)
         except CallerError as error:

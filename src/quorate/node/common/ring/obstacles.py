@@ -1,7 +1,7 @@
 """Explains to the operator which unreachable members block a ring change (a *plan*), and what to do about each.
 
-A plan can finish without some members, as far as the rules of `metadata.plans.advance` allow. An unreachable member
-that the plan does need is named in the reply to the command, and wherever the plan is shown.
+A plan can finish without some members, as far as the rules of `metadata.plans.advance` allow. If the plan does need an
+unreachable member, the command's reply and every report of the plan name that member.
 """
 
 from __future__ import annotations
@@ -118,6 +118,7 @@ def removal_command(view: NodeView, lost: Collection[int], may_plan: bool = True
 
 
 def _with_advice(peers: Peers, away: list[int], text: str) -> str:
+    """Append to `text` the advice to start the members in `away`, or to remove them by force."""
     lost = " ".join(f"--lost {quote_shell_word(name)}" for name in peers.names(away))
     them = "enough of them; if they are" if len(away) > 1 else "it; if it is"
     return f"{text}. Start {them} lost for good, run `quorate force {lost}`"

@@ -1,4 +1,5 @@
-"""Lets a node that has lost its disk vote on ring changes again, by asking the other voters. `recovery` has the rules.
+"""Lets a node that has lost its disk vote on ring changes again, by asking the other voters
+(`metadata.paxos.recovery`).
 
 Before the loss, the node may have confirmed a newer ring than it knows now. Serving under an older ring could miss
 writes (`plans.advance`), so the node serves only after it has found the current one.
@@ -82,7 +83,8 @@ class VoterRecovery(Component):
         return ASK_INTERVAL_MS
 
     def _ask_voters(self) -> RecoveryRound:
-        """Ask the voters of this node's newest ring, and return the round that collects their answers."""
+        """Ask the voters of this node's newest ring for their Paxos state. Returns the round that collects their
+        answers."""
         base = self._rings.chain.ring
         if self._current_round is None or self._current_round.base.id != base.id:
             nonce = int.from_bytes(self._ports.rng.token_bytes(NONCE_BYTES), "big") ^ self._ports.rng.below(1 << 62)
@@ -114,7 +116,7 @@ class VoterRecovery(Component):
             self._evaluate_round(recovery)
 
     def _ask_about_new_ring(self) -> None:
-        """Ask about a newly learned ring without waiting for the next interval."""
+        """Send the recovery question to the voters of a newly learned ring, without waiting for the next interval."""
         if self._is_asking and self._current_round is None:
             self._ask_voters()
 

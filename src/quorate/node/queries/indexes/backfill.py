@@ -106,7 +106,7 @@ class Backfill(Component):
             log.info("built index '%s' of bucket '%s'", build.index.name, build.bucket.decode(errors="replace"))
 
     def _walk_records(self, build: IndexBuild) -> Iterator[tuple[bytes, bytes | None]]:
-        """Yield (storage key, record) for the bucket's records, from where the build has stopped.
+        """Yield (storage key, record) for the bucket's records, starting at the build's `position`.
 
         Each partition starts with an extra (position, None), so that empty partitions count towards a step's limit too.
         """

@@ -1,4 +1,4 @@
-"""Checks that the replicas that answered an index query together hold every write that a get would see."""
+"""Checks that enough replicas answered an index query: together, they must hold every write that a get would see."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from quorate.node.queries.listing.scanner import Scanner
 
 
 def complete(node: NodeContext, scanner: Scanner, build: IndexBuild, stored: bytes, asked: Iterable[int]) -> list[int]:
-    """Return those of the partitions `asked` in which this replica has stored and indexed every record of the bucket
-    `stored`.
+    """Return the partitions in `asked` for which this replica has stored and indexed the whole bucket. `stored` is the
+    bucket's name with its epoch.
     """
     bucket, bootstrap = node.view.bucket(stored), node.bootstrap
     placements, done = bucket.placements, build.partitions_done(node.view.ring.partitions)

@@ -1,6 +1,6 @@
 """This replica's index entries. They are derived from its own records, and are written in the same batch.
 
-So repair, hints, transfers, restores and the removal of tombstones maintain the indexes without knowing about them. A
+So repair, hints, transfers, restores and the removal of tombstones update the indexes automatically. A
 *build* is this node's copy of one index, and a *term* is an encoded value under which a key is indexed. A build has
 these rows:
 

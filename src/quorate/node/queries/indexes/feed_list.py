@@ -2,7 +2,7 @@
 
     "e"  stored bucket  number     → the entry
     "t"  storage key               → the entry's number, a hash of the record, and the timer
-    "x"  Unix time  storage key    → a *timer*: then the value expires, or a removed record's entry is deleted
+    "x"  Unix time  storage key    → a *timer*: at that time the value expires, or a removed record's entry is deleted
     "h"                            → the last number, and the number at which each recent run of the node ended
 
 A key has one entry, so the list grows with the bucket and not with its writes. After a record is removed, its entry

@@ -140,8 +140,8 @@ class Feeds(Component):
         waiting.clear()
 
     def on_ring(self) -> None:
-        """Wake all readers, as members, feeds or rights may have changed. Also start the task that adds expired keys to
-        change feeds, if any feed exists. It ends when no feed is left."""
+        """Wake all readers, because members, feeds or access rights may have changed. If any feed exists, also start
+        the task that adds expired keys to the feeds. That task ends when no feed is left."""
         self._changed_ms = dict.fromkeys([feed.bucket for feed in self._all_feeds()], self._ports.clock.monotonic_ms())
         for bucket in list(self._readers_by_bucket):
             self._wake_readers(bucket)

@@ -1,4 +1,4 @@
-"""Collects the entries in a range of an index from the replicas of all partitions.
+"""Looks up a range of an index, by collecting its entries from the replicas of all partitions.
 
 Each member has one ordered list for all its partitions, so a query costs it one seek. Every reachable replica is asked,
 and r replicas of each partition must answer. So the entries include those of every write that a get would see.
@@ -75,8 +75,8 @@ class IndexLookup(Component):
                 )
             is_stale = any(answer.status == Status.STALE_RING for answer in answers.values())
             if failure is not None and version == self._view.version and not is_stale:
-                # All requests for one page must ask the same members, so a retry would not help even after other
-                # members have caught up.
+                # All requests for one page must go to the same members. So do not advise a retry: it would not help
+                # even if other members caught up.
                 return replace(failure, retry_after_ms=0) if request.members else failure
             await pause(self._ports, RING_DELAY_MS)
         return Failure("unavailable", "the ring kept changing during the query; try again")

@@ -1,7 +1,7 @@
 """Lets a scan jump over deleted keys, such as those at the head of a queue.
 
 Tombstones are kept for a day. So a replica remembers each *run* of consecutive *dead* (deleted or expired) records that
-a scan has crossed, until a key in its range is written. The runs live only in memory.
+a scan has crossed, until a key in that run is written. The runs live only in memory.
 
 In a `conflicts=none` bucket, a delete counts only if a majority has it. A replica therefore reports the XOR of the
 digests that it has left out, and the coordinator compares those (`listing`).

@@ -26,6 +26,7 @@ from quorate.node.queries.listing.messages import RootsAsk, RootsReply
 from quorate.node.queries.listing.scanner import Scanner
 
 REMEMBERED_BYTES_MAX: Final = 2 * MIB
+"""The memory limit for the Merkle roots of partitions that listings have found empty."""
 
 
 class RootSurvey:
@@ -89,7 +90,7 @@ class EmptyPartitions(Component):
         return RootSurvey(roots, when_empty)
 
     def _replica_sets(self, bucket: bytes, among: tuple[bytes, ...] = ()) -> dict[tuple[int, ...], int]:
-        """Return the distinct replica sets that a listing of `bucket` asks, each with one partition that it stores."""
+        """Map each distinct replica set that a listing of `bucket` reads from to one of that set's partitions."""
         listed = self._view.listed(bucket, among)
         return {
             replicas: partition for view in listed for replicas, partition in self._cached_replica_sets(view).items()

@@ -126,15 +126,14 @@ class Listing:
         self._partition = 0
         self._next_key = b""
         self._asked_replicas: dict[int, list[int]] = {}
-        """The replicas that the latest request has asked, by partition."""
+        """The replicas to which the latest scan was sent, by partition."""
         self._silent_replicas: dict[int, bool] = {}
         """The members that have failed to answer. They are not asked again for this page."""
         self._lagging_replicas: list[int] = []
         """Those of `_silent_replicas` that are up, but are still catching up or have a newer ring than this node."""
         self._skips_dead_records = not request.deleted
         self._differed_at: bytes | None = None
-        """The key at which the replicas' lists ended when they last disagreed on which deleted records they had
-        skipped.
+        """Where the replicas' lists ended, the last time that the replicas had skipped different deleted records.
         """
         self._partitions_per_request = SCAN_PARTITIONS_MAX
         """How many partitions the next request asks for. It shrinks if replies cover only a few."""
@@ -230,7 +229,7 @@ class Listing:
                 raise CallerError(OTHER_SEGMENT)
 
     async def _ask_replicas(self) -> Answers | Failure:
-        """Ask R replicas of each of the next partitions."""
+        """Request the keys of the next partitions, from R replicas each."""
         positions: dict[int, list[ScanPosition]] = {}
         self._asked_replicas = {}
         for partition in self._partitions_left()[: self._partitions_per_request]:

@@ -32,7 +32,7 @@ UNKNOWN_DIGEST: Final = 0
 class ScannedKey(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """A key in a replica's list. `live` is False for a tombstone or an expired value.
 
-    Such a key is listed only in a `conflicts=none` bucket, or as the last key, to show how far the scan came.
+    Such a key is listed only in a `conflicts=none` bucket, or as the last key, to show how far the scan got.
     """
 
     key: ListedKey

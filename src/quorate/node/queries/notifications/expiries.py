@@ -42,6 +42,7 @@ _RETRY_MS: Final = 1_000
 _ARRIVAL_DELAY_MS_MAX: Final = 10_000
 """No expiry is announced for a record that arrives more than this long after it has expired."""
 _FIRED_ROWS_MAX: Final = 100_000
+"""The most rows that are remembered as already announced while the first scan runs."""
 _END_OF_KEYS: Final = b"\xff\xff\xff"
 _KEY_EXPIRES: Final = b"k"
 _FIELD_EXPIRES: Final = b"f"

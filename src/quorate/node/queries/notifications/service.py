@@ -1,7 +1,7 @@
 """Sends key changes to the nodes that listen for them, and lets a listener detect that it has missed some.
 
 A listener renews a lease at every member each second. The reply has the number of messages that the listener should
-have received. So one comparison detects a dropped message, a broken connection, a restart and a lapsed lease. A
+have received. So one comparison detects a dropped message, a broken connection, a restart and an expired lease. A
 listener also assumes lost messages if a member stops answering it, and for as long as other members can still reach
 that member.
 """
@@ -41,7 +41,7 @@ RENEWAL_MS: Final = 1_000
 LEASE_MS: Final = 10_000
 _ANSWER_TIMEOUT_MS: Final = 2_000
 _DOUBT_MS: Final = 2_000
-"""For this long after a call of `doubt`, listeners are told that they may have missed changes, because a write with an
+"""For this long after a call of `doubt`, listeners must assume that they have missed changes, because a write with an
 unknown outcome may still take effect."""
 _FEED_EVENTS: Final = {b"del": b"del", b"rename_from": b"del", b"expired": b"expired"}
 """Maps event names to the names that are published for a bucket with a change feed. Such a bucket also publishes the
@@ -197,7 +197,8 @@ class NotificationService:
     # --- Listening ---
 
     def listen(self, interest: int, reply: Callable[[], None]) -> None:
-        """Register for the kinds of event in `interest`, and reply once the members have been asked."""
+        """Register at every member for the kinds of event in `interest`, and reply once they have answered or timed
+        out."""
         if interest & ~self._confirmed_interest:
             self.renew(reply)
         else:

@@ -67,7 +67,7 @@ class Conversion(Component):
         changes.
         """
         self.finish_transactions: Callable[[bytes, Pending], Coroutine[Any, Any, bool]]
-        """Finishes the open transactions on a key. The node sets this to `Recovery.finish`."""
+        """Finishes the open transactions on a key. The node sets this to `TransactionRecovery.finish`."""
         self._records_read = 0
         self._task = node.ports.tasks.add(
             "bucket-conversion", self._run_conversion, progress=lambda: f"records read: {self._records_read:,}"
@@ -148,7 +148,8 @@ class Conversion(Component):
         return [copy for copy in chunk.copies if self._is_being_converted(copy.key) and _is_decodable(copy.body)]
 
     async def _unconverted_copies(self, copies: list[Copy], rank: RingRank) -> list[Copy]:
-        """The `copies` that still need work: some replica lacks that exact record, or the record must be rewritten."""
+        """Return the `copies` that still need work: some replica lacks that exact record, or the record must be
+        rewritten."""
         found = {copy.key: copy for copy in copies if self._needs_rewrite(copy)}
         shared: dict[int, list[Copy]] = {}
         for copy in copies:

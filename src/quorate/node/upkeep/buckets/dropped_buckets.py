@@ -51,8 +51,9 @@ class DroppedBuckets(Component):
         """A ring version. This node has finished the transactions in all buckets that were deleted or replaced up to
         that version."""
         self._last_pass_versions = (0, 0)
-        """Two ring versions, as of the last complete pass: that of the latest bucket deletion, and the one up to which
-        all members had finished their transactions. A new pass begins when either changes."""
+        """Two ring versions, saved by the last complete pass. The first is that of the latest bucket deletion. Up to
+        the second, all members had finished the transactions in deleted buckets. A new pass begins when either
+        changes."""
         self._due_ms = 0.0
         self._task = node.ports.tasks.add("deleted-buckets", self._remove_if_due, 0, self._describe_progress)
         serve_questions(self._peers, DroppedAsk, self._answer_dropped_ask)
@@ -88,6 +89,8 @@ class DroppedBuckets(Component):
             self._last_pass_versions, self._finished_version = state, state[0]
 
     async def _ask_members(self) -> None:
+        """Ask all members how far they have finished the transactions in deleted buckets, and advance
+        `drained_version`."""
         members = self._view.other_numbers
         if all(map(self._peers.usable, members)):
             found = await answers(self._peers, members, DroppedAsk, RETRY_MS)

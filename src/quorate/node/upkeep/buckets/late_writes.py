@@ -43,6 +43,7 @@ log = logging.getLogger(__name__)
 CHECK_INTERVAL_MS: Final = 100
 ASK_TIMEOUT_MS: Final = 1_000
 BUCKETS_REMEMBERED_MAX: Final = 4_096
+"""The most buckets for which a pass caches the period of late writes."""
 
 
 class LateWrites(Component):

@@ -10,8 +10,9 @@ holds data under it, and no write is under way. One member takes these steps:
    yet to one that has.
 4. Another ring change *frees* the names that are still vacant, by removing their entries, and reopens the others.
 
-If the member fails after step 2, the member that takes over reopens all names. A store that is restored from before
-step 2 removes the old records that the other replicas lack (`node.upkeep.tombstones.missed_collections`).
+If the member fails after step 2, the member that takes over reopens all names. If a store is later restored from a
+backup taken before step 2, it removes the old records that the other replicas lack
+(`node.upkeep.tombstones.missed_collections`).
 """
 
 from __future__ import annotations

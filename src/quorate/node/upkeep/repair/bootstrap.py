@@ -47,8 +47,8 @@ class PlanBootstrap(Component):
     """The partitions that this node must still fetch or compare for the current plan."""
 
     def __init__(self, node: NodeContext, on_bootstrapped: Callable[[RingRank], None]) -> None:
-        """Calls `on_bootstrapped` once all data is copied and that is recorded durably. Its argument identifies the
-        ring that began the plan."""
+        """`on_bootstrapped` is called once all data is copied, and the completion is on disk. Its argument identifies
+        the ring that began the plan."""
         super().__init__(node)
         self._on_bootstrapped = on_bootstrapped
         self._plan_rank: RingRank = NOT_BOOTSTRAPPED
@@ -56,8 +56,8 @@ class PlanBootstrap(Component):
         self.total = 0
         """The number of partitions that this node must fetch or compare for the current plan."""
         self.waiting: dict[PlacedPartition, dict[int, bool]] = {}
-        """For each unfinished partition, maps each member compared so far to whether that member's copy was
-        complete."""
+        """For each unfinished partition, the members that it has been compared with. The value is True if that member's
+        copy was complete."""
         self._just_compared: dict[PlacedPartition, bool] = {}
         """The partitions whose comparison has just finished, and that `_finish_just_compared` has yet to check."""
         self._has_work = False

@@ -48,7 +48,8 @@ class BlockWrites(Component):
         node.peers.dispatch.register({WriteBlock: self._on_block, BlockReply: node.peers.dispatch.on_reply})
 
     async def write(self, blocks: Mapping[int, Block], timeout_ms: int) -> dict[int, list[bytes]]:
-        """Send each member its block. For each member that stored all of it, returns the keys that it already had."""
+        """Send each member its block. The result maps each member that stored its whole block to the keys that it
+        already had."""
         members = [member for member in blocks if self._peers.usable(member)]
         replies = await together(self._send_block(member, blocks[member], timeout_ms) for member in members)
         stored: dict[int, list[bytes]] = {}

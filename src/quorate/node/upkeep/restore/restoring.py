@@ -196,7 +196,7 @@ class RestoreService(Component):
         return await self._send_and_count(writes, sent)
 
     async def _drop_revived(self, writes: list[_RestoredWrite], now_ms: int) -> bool:
-        """Remove the expired collection elements that would reappear in a bucket that keeps only a key's latest sibling
+        """Remove the expired collection elements that would reappear when a record is reduced to its latest sibling
         (`node.upkeep.buckets.conversion`). False if that fails."""
         for write in writes:
             if write.reviving_record is not None:
@@ -216,8 +216,8 @@ class RestoreService(Component):
             stored = await together(Wait(partial(run, self._store_on_replicas(write))) for write in sent)
         if all(stored):
             counted = await self._count_outcomes(writes)
-            # Count the records that did not reach every replica. Only `bucket load` needs this, so count only those for
-            # bucket contents that clients cannot see yet.
+            # Count the records that did not reach every replica. Only `bucket load` needs this count, so it covers only
+            # contents that clients cannot see yet.
             missed = sum([write.is_missed and not table.is_live(write.name[0]) for write in writes])
             return Admin({**counted.document, "missed": missed}) if missed and isinstance(counted, Admin) else counted
         problem = f"{stored.count(False)} of {len(stored)} records did not reach enough replicas"

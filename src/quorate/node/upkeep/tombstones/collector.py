@@ -57,6 +57,7 @@ from quorate.storage.record_cache import Stored
 from quorate.values.registers.registers import pending_in
 
 _ROOM_POLL_MS = 1_000.0
+"""How often a sweep checks again whether another batch may begin."""
 _IN_FLIGHT_POLL_MS = 20.0
 _CONFIRMATION_KEPT_FACTOR = 10
 """A member forgets its confirmation if no second round comes within this multiple of `collect_quiet_ms`."""
@@ -87,7 +88,8 @@ class _ConcurrencyLimiter:
 
 
 class TombstoneCollector(Component):
-    """Leads the collection of this node's batches, and answers `CollectAsk` and `Collect` from other members."""
+    """Leads the garbage collection of the batches that this node proposes, and answers `CollectAsk` and `Collect` from
+    other members."""
 
     def __init__(self, node: NodeContext, guests: Callable[[], bool]) -> None:
         """`guests()` returns True while a node that has left the cluster may still hand over old records."""
@@ -121,8 +123,7 @@ class TombstoneCollector(Component):
         return self._ports.clock.wall_ms() - max(options.grace_ms, options.collect_quiet_ms)
 
     def forget_proofs(self) -> None:
-        """Drop all batches that await their second round. Call this when a member has restarted, since it would refuse
-        them.
+        """Drop the batches that await their second round. Call this after a member restarts, as it would refuse them.
 
         If the round ran anyway, the other members would record a removal that never happens. A member restored from a
         backup would then conclude that it had missed that removal.
@@ -343,7 +344,8 @@ class TombstoneCollector(Component):
         return Status.OK
 
     def _confirmable(self, entries: Sequence[Entry], horizon_ms: int, whole: bool = False) -> list[int]:
-        """The indexes of the `entries` of which this node has no older copy. Raises `StorageError`.
+        """Return the indexes of the `entries` that this node can confirm, because it has no older copy of their
+        records. Raises `StorageError`.
 
         If this node is a replica of the key, it must hold exactly the listed record, and part of that record must be
         dead. Otherwise it must hold no record of the key. In both cases it must hold no hint for the key.

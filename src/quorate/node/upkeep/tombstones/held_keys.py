@@ -1,4 +1,4 @@
-"""Tells a peer which of its records this node holds too, so that replicas that agree exchange only digests.
+"""Reports to a peer which of its records this node holds too, so that replicas that agree exchange only digests.
 
 A peer that hands over or converts records then sends only the missing ones. A peer that was restored from a backup
 removes those that no replica holds, because they may have been deleted since (`missed_collections`).

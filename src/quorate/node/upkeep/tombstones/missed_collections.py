@@ -58,6 +58,7 @@ log = logging.getLogger(__name__)
 
 CHECK_INTERVAL_MS: Final = 500.0
 MISSED_CONVERSION_KEY: Final = b"missed conversion"
+"""This key and the next two name flags on disk. Each flag records a change of buckets that this store has missed."""
 MISSED_PLAN_KEY: Final = b"missed conversion plan"
 MISSED_FREEING_KEY: Final = b"missed freeing"
 
@@ -229,7 +230,7 @@ class MissedCollections(Component):
         if done and not self._storage.stamps.missed:
             log.info("this store has caught up with the deletions that it had missed")
 
-    # --- getting rid of old copies ---
+    # --- removing old copies ---
 
     async def _remove_old_copies(self, partition: int) -> bool:
         """Remove a partition's records and hints that the other replicas have deleted. False if it must be retried."""
@@ -260,7 +261,7 @@ class MissedCollections(Component):
                 return True
             return may_be_collected(decode_record(body), self._storage.stamps.missed.get(key[0] << 8 | key[1], 0))
         except msgspec.DecodeError:
-            return False  # Keep the undecodable record. The periodic scan of all records (`sweep`) logs it.
+            return False  # Keep the undecodable record. `node.upkeep.scrub` logs it.
 
     def _has_old_ballot(self, key: bytes, ballot: Ballot) -> bool:
         precedes_plan = MISSED_PLAN_KEY in self._missed_flags and ballot.ring_version < (
@@ -289,8 +290,8 @@ class MissedCollections(Component):
     async def _indexes_to_keep(
         self, partition: int, replicas: tuple[int, ...], entries: list[tuple[bytes, int]], version: int
     ) -> frozenset[int] | None:
-        """Ask the other replicas about `entries`, and return the indexes of those that this node must keep. None if no
-        replica can answer now."""
+        """Ask the other replicas which of `entries` they hold, and return the indexes of those that this node must
+        keep. None if no replica can answer now."""
         stamp = self._storage.stamps.missed.get(partition, 0)
         others = [member for member in replicas if member != self._ports.number]
         found = await self._streamer.ask_holders(others, entries, version, COLLECT_TIMEOUT_MS, stamp)

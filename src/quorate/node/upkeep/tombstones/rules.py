@@ -15,8 +15,8 @@ The same proof lets a live record drop its old trees of counter resets (`values.
 cannot confirm prevents collection, which costs only space.
 
 No event in a record's clock has a later HLC time than its latest sibling, or than a sibling collected earlier. So if
-all siblings were dead before the horizon, every older version is from before the horizon, whatever the wall clocks
-said. An older version, or the record itself, could be in these places when it is removed:
+all siblings were dead before the horizon, every older version is from before the horizon, even if wall clocks were
+wrong. An older version, or the record itself, could be in these places when it is removed:
 
 1. A replica. It has confirmed that it holds this record, so it holds no older one.
 2. A replica that misses `Collect`. It may spread the dead record again, which is then collected again. That record's
@@ -44,8 +44,8 @@ said. An older version, or the record itself, could be in these places when it i
 14. A late or repeated `Collect`. It applies only to a record with the digest that was confirmed.
 
 Wall clocks decide only how long dead siblings are kept. Each member refuses a horizon that is ahead of its own by more
-than the allowed skew. Collecting the latest sibling leaves a clock that covers a later event than any sibling, but a
-new put would need a timestamp more than `grace_ms` in the past to be earlier than that event.
+than the allowed skew. If the latest sibling is collected, the record's clock still covers its event, which is later
+than any remaining sibling. That is harmless, unless a new put has a timestamp more than `grace_ms` in the past.
 """
 
 from __future__ import annotations

@@ -138,7 +138,7 @@ class Strays(Component):
         return max(CLEAR_INTERVAL_MS, min(rest_ms, SWEEP_INTERVAL_MIN_MS))
 
     async def _confirmed_trees(self, partitions: list[int], version: int) -> dict[int, list[TreeId]]:
-        """Return, by partition, the Merkle trees of strays for which all current replicas have the same root."""
+        """Return, by partition, this node's Merkle trees of strays whose root matches that of every current replica."""
         trees = self._storage.trees
         asked: dict[int, list[TreeId]] = {}
         awaited: dict[TreeId, int] = {}

@@ -56,8 +56,8 @@ class Sweep(Component):
         self._streamer = RangeStreamer(node.parts)
         self._collector = collector
         self._open_batches = {False: Batch(False), True: Batch(True)}
-        """The two batches being filled for the collector: under True the records that are entirely dead, and under
-        False those that are partly dead."""
+        """The two batches being filled for the collector. The key is True for entirely dead records, and False for
+        partly dead ones."""
         self._full_batches: list[Batch] = []
         self._records_read = 0
         first_ms = self.interval_ms() * (0.1 + 0.9 * self._ports.rng.random())

@@ -28,6 +28,7 @@ from quorate.node.common.parts.one_way_latencies import (
 
 FRESHNESS_QUANTILES = {"p99": 0.99, "p999": 0.999, "p9999": 0.9999}
 RULE_OF_THREE = 3.0
+"""An event that was not seen in k samples has a probability below 3/k, at 95% confidence."""
 _ZERO_WAIT_QUANTILES = dict.fromkeys(QUANTILES, 0.0)
 """The quantiles of the waiting time for a get with r=1. All are zero, because it waits for no other replica."""
 
@@ -121,8 +122,8 @@ def _quantile_ms(lags: Sequence[int], share: float) -> float:
 
 
 def _quantiles(counts: Sequence[int]) -> dict[str, float] | None:
-    """The `QUANTILES` of a histogram, each rounded up to the end of its histogram bucket. None if the histogram is
-    empty."""
+    """The `QUANTILES` of a latency histogram, each rounded up to the end of its histogram bucket. None if the histogram
+    is empty."""
     total = sum(counts)
     if not total:
         return None

@@ -90,9 +90,9 @@ class Trials:
         """The number of trials that have run."""
         self.lag_counts = {(r, w): LagCounts() for r in range(1, n + 1) for w in range(1, n + 1) if r + w <= n}
         self.write_waits = [[0] * BUCKETS for _ in range(n)]
-        """For each w, from 1: the histogram of how long puts wait for their acknowledgements."""
+        """At index w - 1, the histogram of how long puts wait for their acknowledgements."""
         self.read_waits = [[0] * BUCKETS for _ in range(n)]
-        """For each r, from 1: the histogram of how long gets wait for other replicas."""
+        """At index r - 1, the histogram of how long gets wait for other replicas."""
         self.has_read_latencies = all(link.read_away is not None for group in groups for link in group)
         self._draw_commit_ms = commit
         self._link_groups = groups
