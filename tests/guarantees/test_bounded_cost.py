@@ -64,7 +64,7 @@ def test_a_listing_finds_one_key_among_thousands_of_deleted_ones(dead: Record) -
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_a_listing_page_finishes_in_time_however_many_deleted_keys_lie_between_two_live_keys(
+def test_a_listing_page_finishes_in_time_despite_many_deleted_keys(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(scanner, "LISTED_RECORDS_MAX", 3)

@@ -97,7 +97,7 @@ def test_a_request_waits_for_replicas_that_are_catching_up(
     assert call(cluster, *line.replace("@", f"b:{key_elsewhere(cluster)}").split(), node=node) == reply
 
 
-def test_a_strict_put_needs_no_third_replica_while_the_others_catch_up() -> None:
+def test_a_strict_put_waits_for_two_lagging_replicas_if_the_third_is_down() -> None:
     cluster = five_nodes(strict=True)
     first, _, third = cluster.replicas
     collect_hints_while_away(cluster)
@@ -142,7 +142,7 @@ def test_batched_reads_and_feeds_wait_for_replicas_that_catch_up() -> None:
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("command", [("GET",), ("KV.DEL",)], ids=lambda words: words[0])
-def test_a_request_that_waited_for_catch_up_sees_the_write_that_was_in_flight(command: tuple[str]) -> None:
+def test_a_request_that_waits_for_catch_up_sees_hinted_writes(command: tuple[str]) -> None:
     cluster = five_nodes()
     collect_hints_while_away(cluster)
     name = f"b:{key_elsewhere(cluster)}"

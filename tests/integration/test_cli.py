@@ -49,7 +49,7 @@ def test_connecting_to_the_wrong_port_gives_an_error_that_names_the_client_port(
     assert b"is running, so its client port has another address. Name that with --node" in done.stderr
 
 
-def test_cli_commands_work_with_one_node_down_and_name_the_missing_nodes_with_two_down(cluster: Cluster) -> None:
+def test_cli_commands_tolerate_one_dead_node_and_report_two(cluster: Cluster) -> None:
     cluster.output("put", "b", "k", "v")
     cluster.node(3).kill()
     assert cluster.output("get", "b", "k") == b"v"

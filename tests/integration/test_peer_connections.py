@@ -42,7 +42,7 @@ def test_a_newer_connection_from_a_peer_replaces_the_older_one(run: Callable[[An
     run(main())
 
 
-def test_a_member_removed_while_its_connection_is_replaced_is_refused(run: Callable[[Any], None]) -> None:
+def test_a_member_is_refused_if_it_is_removed_while_reconnecting(run: Callable[[Any], None]) -> None:
     """When the handler learns that the older connection is lost, it removes the member whose newer one is being
     admitted."""
 

@@ -291,7 +291,7 @@ def test_a_removal_notice_on_an_incoming_connection_is_ignored(run: Callable[[An
     run(main())
 
 
-def test_a_node_ignores_an_unproven_removal_notice_from_an_address_that_it_dials(
+def test_a_dialing_node_ignores_an_unproven_removal_notice(
     run: Callable[[Any], None],
 ) -> None:
     """A refusal without proof of the secret is only logged."""
@@ -336,7 +336,7 @@ def test_a_node_whose_address_differs_from_the_ring_dials_all_members(run: Calla
     run(main())
 
 
-def test_nodes_that_all_changed_address_reconnect_through_one_configured_peer_address(
+def test_one_known_address_lets_moved_nodes_reconnect(
     run: Callable[[Any], None],
 ) -> None:
     async def main() -> None:

@@ -441,7 +441,7 @@ def test_reset_markers_are_dropped_once_a_returned_replica_has_caught_up() -> No
     assert here.write(2_000 + CATCH_UP_MS, Change(CLEAR, b""))
 
 
-def test_a_delete_after_a_ttl_change_resets_all_counters_of_a_nearly_full_record() -> None:
+def test_a_nearly_full_counter_record_can_be_deleted_after_a_ttl_change() -> None:
     there, here, fields = with_too_many_counters()
     there.write(1_001, *[Change(REMOVE, field) for field in fields[:100]])
     here.record = there.record

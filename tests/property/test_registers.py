@@ -105,7 +105,7 @@ def test_the_search_agrees_with_the_definition_on_nearly_linearizable_histories(
 
 @examples(50)
 @given(register_histories())
-def test_the_operations_that_the_zone_checker_reports_are_enough_to_show_the_violation(
+def test_the_zone_checkers_evidence_is_enough_to_show_the_violation(
     history: list[Operation],
 ) -> None:
     """The explanation must be sufficient without the rest of the history."""

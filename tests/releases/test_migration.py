@@ -81,7 +81,7 @@ def test_a_node_of_this_version_refuses_to_join_a_cluster_at_too_low_a_feature_l
     assert not nodes.ask("KV.MEMBERS")["candidates"]
 
 
-def test_nodes_start_from_an_old_cluster_file_after_the_previous_release_has_raised_the_feature_level(nodes):
+def test_nodes_start_from_an_old_cluster_file_after_a_feature_level_raise(nodes):
     """The cluster file of `quorate up` is still at level 1. Members that lose their disks start from its ring."""
     nodes.found(PREVIOUS, 3, founder=SECOND)
     write_keys(nodes)

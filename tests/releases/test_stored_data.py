@@ -165,7 +165,7 @@ def test_this_version_reads_the_data_directories_exports_and_backups_of_each_rel
 
 
 @pytest.mark.slow
-def test_export_and_import_keep_a_key_apart_from_the_same_key_with_the_prefix_default(nodes):
+def test_export_and_import_keep_a_literal_default_prefix_in_a_key(nodes):
     nodes.found(CURRENT, 1, founder=FIRST)
     values = {"x": "plain", "default:x": "prefixed"}
     for key, value in values.items():

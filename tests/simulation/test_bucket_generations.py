@@ -19,7 +19,7 @@ def test_reads_see_one_generation_of_a_bucket_under_faults(seed: int) -> None:
 
 
 @pytest.mark.extended
-def test_a_late_reply_to_an_earlier_bucket_operation_does_not_end_the_live_generation() -> None:
+def test_a_late_reply_does_not_end_the_live_bucket_generation() -> None:
     """With this seed, a retry of the first round's delete is answered while the second round's swap is undecided."""
     options = SimOptions(workload="buckets", seconds=6, slow_reads=True, faults=(*KINDS, *HOST_KINDS))
     assert run(4200284, options).violations == []

@@ -210,7 +210,7 @@ def test_a_bug_search_stops_after_its_seeds_and_reports_its_progress() -> None:
 
 
 @pytest.mark.slow
-def test_bug_searches_use_separate_seeds_and_their_median_includes_failed_searches() -> None:
+def test_repeated_bug_searches_use_separate_seeds() -> None:
     mutant = find_mutant("replicas-acknowledge-and-store-nothing")
     found = search_ranges(mutant, 2, seeds_max=5)
     assert [one.seed - (one.caught_at or 0) + 1 for one in found] == [1, 100_001]

@@ -40,7 +40,7 @@ def record_outcomes(outcomes: list[Any], process: int | None = None) -> PhaseRec
 
 @given(OUTCOMES)
 @settings(max_examples=25)
-def test_the_combined_figures_of_several_processes_equal_those_of_one_process_with_the_same_operations(
+def test_splitting_operations_among_processes_does_not_change_the_figures(
     outcomes: list[Any],
 ) -> None:
     one = record_outcomes(outcomes)

@@ -174,7 +174,7 @@ def test_nothing_is_sent_without_a_connection() -> None:
     assert not lab.send(1, 2, 7)
 
 
-def test_killing_a_process_resets_its_connections_and_its_successor_gets_none_of_its_frames() -> None:
+def test_a_restarted_process_gets_no_frames_meant_for_its_predecessor() -> None:
     lab = NetworkFixture()
     lab.send(1, 2, 1)
     lab.die(2)

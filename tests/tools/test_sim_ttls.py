@@ -56,7 +56,7 @@ def rewritten_records(*counters: int) -> list[Record]:
     return [record({A: counter}, sibling(A, counter, b"one")) for counter in counters]
 
 
-def test_a_value_that_was_rewritten_more_often_than_its_client_sent_it_is_reported() -> None:
+def test_a_value_that_was_rewritten_too_often_is_reported() -> None:
     once = [write(b"one", acked={A: 1})]
     assert check_no_value_rewritten(once, observer_of(FIRST_RECORD, REWRITTEN_RECORD)) == [], (
         "a put may have a second round"

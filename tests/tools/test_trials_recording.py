@@ -96,9 +96,7 @@ def test_checking_the_last_batch_skips_processes_that_wrote_nothing(tmp_path: Pa
     assert read_incarnation(tmp_path, NAME, 3).verdict == (1, True)
 
 
-def test_the_next_process_records_that_a_finished_batch_is_missing_from_the_store(
-    tmp_path: Path, engine: FragileEngine
-) -> None:
+def test_a_restarted_process_records_a_lost_batch(tmp_path: Path, engine: FragileEngine) -> None:
     RecordingEngine(engine, tmp_path, NAME).write([put(b"a")])
     engine.write([put(b"a", b"something else")])
     RecordingEngine(engine, tmp_path, NAME)

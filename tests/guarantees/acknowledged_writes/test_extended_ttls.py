@@ -314,7 +314,7 @@ def test_an_expired_string_is_retained_while_another_replica_keeps_failing(write
 
 
 @pytest.mark.sources
-def test_a_counter_with_too_many_retained_expired_sums_refuses_increments_until_it_is_deleted(monkeypatch):
+def test_a_counter_refuses_increments_if_it_retains_too_many_expired_sums(monkeypatch):
     monkeypatch.setattr(late_extensions, "EXPIRED_SUMS_MAX", 10)
     cluster = persist_at_cut_off_replica("INCRBY @ 50")
     cluster.call(cluster.second, on_numbered_key(0, "INCR @; PEXPIRE @ 5; wait 10; " * 10 + "GET @"))
@@ -324,7 +324,7 @@ def test_a_counter_with_too_many_retained_expired_sums_refuses_increments_until_
 
 @pytest.mark.extended
 @pytest.mark.parametrize("write", [*WRITE_COMMANDS, "KV.PUT @ 1 CTX ?; INCR @"])
-def test_a_late_ttl_extension_revives_its_string_even_after_later_values_have_expired(write):
+def test_a_late_ttl_extension_revives_its_string_despite_later_expiries(write):
     cluster = two_regions()
     call_with_contexts(cluster, EU, 0, f"{write}; PEXPIRE @ 900")
     cluster.world.run(910)

@@ -126,7 +126,7 @@ def test_moving_a_key_copies_all_its_siblings() -> None:
 
 
 @pytest.mark.extended
-def test_moving_a_key_with_w_1_keeps_the_source_until_a_majority_stores_the_copy() -> None:
+def test_a_move_with_w_1_keeps_the_source_until_a_majority_has_the_copy() -> None:
     """A majority without the copy would return the destination's earlier value."""
     cluster = LossyRegions(target="r=1 w=1")
     move = cluster.create()

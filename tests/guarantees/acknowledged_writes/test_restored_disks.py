@@ -372,7 +372,7 @@ def test_a_new_connection_is_not_mistaken_for_a_restored_disk() -> None:
     assert "former_incarnations_found" not in cluster.nodes[2].ports.counters
 
 
-def test_peers_that_have_restarted_still_detect_another_nodes_restored_disk() -> None:
+def test_restarted_peers_still_detect_a_restored_disk() -> None:
     cluster, disk = with_a_copy_of_n2()
     add_sibling(cluster, 2, b"2")
     for peer in (1, 3):
@@ -453,7 +453,7 @@ def restore_snapshot(cluster: SmallCluster, number: int, picture: MachineSnapsho
 
 
 @pytest.mark.parametrize("since", [[b"2", b"3"], [b"2"]], ids=["several messages", "one message"])
-def test_a_machine_that_is_restored_with_its_memory_loses_no_write(since: list[bytes]) -> None:
+def test_a_machine_resumed_from_a_snapshot_loses_no_write(since: list[bytes]) -> None:
     cluster = SmallCluster(anti_entropy=len(since) > 1)
     add_sibling(cluster, 2, b"1")
     picture = take_machine_snapshot(cluster, 2)
@@ -479,7 +479,7 @@ def test_a_node_keeps_its_incarnation_number_when_it_loses_a_connection() -> Non
     assert cluster.counter("incarnations_begun_anew") == 0
 
 
-def test_a_machine_restored_from_a_snapshot_cannot_undo_a_metadata_change_that_it_voted_for() -> None:
+def test_a_restored_machine_cannot_undo_its_metadata_vote() -> None:
     """The machine's earlier votes count as forgotten, as they do after a disk restore."""
     cluster = SmallCluster()
     picture = take_machine_snapshot(cluster, 2)

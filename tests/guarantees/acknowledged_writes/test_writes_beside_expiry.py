@@ -93,7 +93,7 @@ def test_a_write_with_a_context_keeps_an_expired_string_that_it_did_not_read(
 
 
 @pytest.mark.extended
-def test_a_write_with_a_context_keeps_a_string_whose_ttl_was_extended_across_a_partition() -> None:
+def test_a_write_with_a_context_keeps_an_unseen_persisted_string() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_numbered_key(0, "SET @ milk EX 2"))
     cluster.part(cluster.first, cluster.fallback)
@@ -223,7 +223,7 @@ def test_a_key_that_is_put_again_after_each_expiry_does_not_grow(conflicts: str)
     assert b"hmilk" in [element.name for element in record.elements]
 
 
-def test_the_context_of_a_key_recreated_after_expiry_is_accepted_in_another_region() -> None:
+def test_another_region_accepts_the_context_of_a_recreated_key() -> None:
     cluster = two_regions()
     extend_ttl_just_before_expiry(cluster, 0, "INCRBY @ 100", "EXISTS @")
     context = cluster.call(EU, on_numbered_key(0, "INCR @; KV.GET @"))[0].decode()
@@ -301,7 +301,7 @@ COUNTER_RESET_CASES = [
 @pytest.mark.slow
 @each_always_writable_kind
 @pytest.mark.parametrize("creation", COUNTER_CREATIONS)
-def test_a_read_and_reset_of_a_counter_keeps_increments_from_across_a_partition(conflicts: str, creation: str) -> None:
+def test_a_counter_reset_keeps_increments_from_across_a_partition(conflicts: str, creation: str) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     for key, (writes, total, ttl_s) in enumerate(COUNTER_RESET_CASES):
         assert across_a_partition(cluster, creation, "INCRBY @ 7", writes, key) == b"%d" % total, writes

@@ -478,9 +478,7 @@ def test_the_stores_high_water_mark_advances_only_after_the_data_is_written(fold
 
 
 @pytest.mark.extended
-def test_table_files_that_the_manifest_does_not_list_yet_are_not_reported_as_damage(
-    store: dict[str, bytes], folder: Path
-) -> None:
+def test_unlisted_table_files_are_not_reported_as_damage(store: dict[str, bytes], folder: Path) -> None:
     """A process that dies while it writes or merges tables leaves some that its manifest does not mention."""
     finished = {**store, "rocksdb/000099.sst": store[newest_file_with(store, ".sst")]}
     outcome, report, _ = open_and_read(write_store_files(folder / "n1", finished))

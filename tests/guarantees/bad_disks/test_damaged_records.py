@@ -93,7 +93,7 @@ def test_a_damaged_hint_never_delivers_a_wrong_value() -> None:
 
 
 @pytest.mark.slow
-def test_a_node_with_damaged_metadata_starts_unchanged_or_explains_why_it_cannot() -> None:
+def test_damaged_metadata_is_either_harmless_or_explained_at_startup() -> None:
     cluster = SmallCluster(options=OPTIONS)
     configure_bucket(cluster, ttl="777")
     ring = cluster.nodes[1].ring()

@@ -454,7 +454,7 @@ def cluster_with_claimed_epoch(epoch: int) -> SmallCluster:
 
 
 @pytest.mark.parametrize("epoch", [EPOCH_MASK, EPOCH_GIVEN_MAX + 1, EPOCH_GIVEN_MAX])
-def test_a_node_can_still_write_and_restart_after_a_peer_sends_it_the_highest_possible_epoch(epoch: int) -> None:
+def test_a_node_survives_receiving_the_highest_possible_epoch(epoch: int) -> None:
     cluster = cluster_with_claimed_epoch(epoch)
     assert isinstance(cluster.put(1, b"k", b"v"), PutResult)
     for _ in range(3):

@@ -143,7 +143,7 @@ class Clients:
 
 
 @pytest.mark.parametrize("name", ["GET", "KV.GET", "MGET"])
-def test_pipelined_gets_start_only_while_their_values_fit_in_the_clients_memory_share(name: str) -> None:
+def test_pipelined_gets_stay_within_the_clients_memory_share(name: str) -> None:
     clients = Clients(bytes_max=10 * CLIENT_SHARE_BYTES)
     assert clients.ask("SET", "big", VALUE) == b"OK"
     greedy = clients.connect()

@@ -487,7 +487,7 @@ def test_restoring_a_later_backup_of_another_cluster_replaces_an_earlier_restore
         assert agreed_values(new) == [value]
 
 
-def test_a_deleted_value_stays_deleted_after_a_restore_shortens_its_version_vector() -> None:
+def test_a_shortened_version_vector_does_not_let_a_restore_revive_a_deleted_value() -> None:
     cluster = converted_cluster(3, "lww")
     actors = [make_actor(1, epoch) for epoch in range(1, CLOCK_ENTRIES_MAX + 2)]
     backup = encode_record(Record(dict.fromkeys(actors, 1), [], (Element(COUNTER, actors[0], 1, 1 << 16, 7),)))
@@ -537,7 +537,7 @@ def test_a_merging_restore_waits_for_the_replicas_that_may_have_a_later_write() 
     assert not any(cluster.bodies(b"k"))
 
 
-def test_the_restore_command_determines_the_kind_and_cluster_that_each_backed_up_bucket_came_from() -> None:
+def test_a_restore_determines_the_source_of_each_backed_up_bucket() -> None:
     metadata = converted_cluster(3, "none").nodes[1].view.metadata
     part = Part("id", "", "n1", 1, "", "", ["n1"], msgspec.msgpack.encode(metadata).hex(), [], False, 0, [])
     backup = Backup("id", Path(), {"n1": part}, {})

@@ -139,7 +139,7 @@ def with_a_slow_clock(conflicts: str) -> RedisCluster:
 
 
 @each_bucket_kind
-def test_a_ttl_change_that_arrives_after_its_own_expiry_time_expires_the_key(conflicts: str) -> None:
+def test_a_ttl_change_that_arrives_too_late_expires_the_key(conflicts: str) -> None:
     cluster = with_a_slow_clock(conflicts)
     for key, written in enumerate(["SET @ v", "SET @ 1; INCR @", "INCR @", "SADD @ a"]):
         cluster.call(cluster.first, on_numbered_key(key, f"wait 2000; {written}"))

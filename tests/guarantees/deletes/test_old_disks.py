@@ -97,7 +97,7 @@ def test_a_restored_founder_revives_no_deleted_value_after_another_crash() -> No
 
 
 @pytest.mark.parametrize("alone_ms", [500, QUIET_MS + 1_000])
-def test_a_restored_founder_revives_no_deleted_value_even_after_collecting_other_tombstones(alone_ms: float) -> None:
+def test_a_restored_founder_revives_no_deleted_value_after_its_own_collection(alone_ms: float) -> None:
     """The value and its tombstone were gone before the other members joined. The founder is then restored to a snapshot
     that has the value, and runs its own collection in the same partition."""
     cluster = MembershipCluster(1, anti_entropy=True, options=QUICK_COLLECTION)

@@ -302,7 +302,7 @@ def check_nothing_comes_back(cluster: MembershipCluster) -> None:
 
 
 @pytest.mark.extended
-def test_a_node_that_is_cut_off_while_n_is_lower_revives_no_deleted_value() -> None:
+def test_a_node_that_misses_a_change_of_n_revives_no_deleted_value() -> None:
     """The change of n waits for the node that is cut off, so the operator eventually aborts that change."""
     cluster = cluster_with_absent_node()
     changes = {"n": "2", "r": "1", "w": "2"}
@@ -396,7 +396,7 @@ def test_a_put_concurrent_with_a_delete_is_kept_beside_the_tombstone() -> None:
         assert live_values(store) == [b"%d" % concurrent]
 
 
-def test_a_tombstone_that_arrives_after_it_was_collected_does_not_delete_the_new_value() -> None:
+def test_a_late_copy_of_a_collected_tombstone_deletes_no_new_value() -> None:
     """A copy of the tombstone stays in flight, longer than any real message can, while all replicas collect theirs."""
     cluster = SmallCluster(size=4, options=OPTIONS)
     write_replicas, (fallback, *_) = cluster.preference_list(b"k")

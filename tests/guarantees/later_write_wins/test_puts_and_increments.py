@@ -72,7 +72,7 @@ def test_a_put_and_an_increment_that_each_see_the_other_are_serialized(
 
 
 @each_always_writable_kind
-def test_an_increment_builds_on_a_put_that_completes_between_its_read_and_its_write(conflicts: str) -> None:
+def test_an_increment_builds_on_a_put_that_completes_while_it_runs(conflicts: str) -> None:
     cluster = SlowLinks(conflicts)
     first, second, third = cluster.first, cluster.second, third_replica_of(cluster)
     writer = begin_command(cluster, first, "INCR @", 1.5)
@@ -85,7 +85,7 @@ def test_an_increment_builds_on_a_put_that_completes_between_its_read_and_its_wr
 
 @each_always_writable_kind
 @pytest.mark.parametrize("puts", [1, 20])
-def test_an_increment_that_begins_between_the_rounds_of_a_put_builds_on_that_put(conflicts: str, puts: int) -> None:
+def test_an_increment_builds_on_a_put_that_is_between_its_rounds(conflicts: str, puts: int) -> None:
     cluster = SlowLinks(conflicts)
     first, second, third = cluster.first, cluster.second, third_replica_of(cluster)
     cluster.held = {(first, third): [], (second, third): []}

@@ -110,7 +110,7 @@ SEEDS = 60
 
 
 @pytest.mark.parametrize("write", VALUES_AFTER_WRITE)
-def test_an_edit_survives_if_it_reaches_a_replica_before_the_put_that_it_read(write: str) -> None:
+def test_an_edit_survives_overtaking_the_put_that_it_read(write: str) -> None:
     cluster = SlowLinks("lww")
     (editor, other, setter), _ = cluster.preference_list(b"{k}")
     cluster.held = {(setter, other): [], (editor, setter): []}
@@ -125,7 +125,7 @@ def test_an_edit_survives_if_it_reaches_a_replica_before_the_put_that_it_read(wr
 
 @pytest.mark.parametrize("line", PUT_COMMANDS)
 @pytest.mark.parametrize("write", VALUES_AFTER_WRITE)
-def test_a_put_does_not_reappear_when_its_second_round_races_with_an_edit(write: str, line: str) -> None:
+def test_an_edited_put_does_not_reappear_in_its_second_round(write: str, line: str) -> None:
     cluster = SlowLinks("siblings")
     (editor, other, setter), _ = cluster.preference_list(b"{k}")
     cluster.held = {link: [] for node in (editor, other) for link in ((setter, node), (node, setter))}
@@ -413,7 +413,7 @@ def test_the_list_of_replaced_operation_ids_reserves_room_for_values_that_were_r
     assert latest_of(read) == read[-ENDED_MAX:]
 
 
-def test_the_second_round_of_a_put_keeps_an_increment_that_built_on_that_put() -> None:
+def test_the_second_round_of_a_put_keeps_a_later_increment() -> None:
     cluster, (editor, other, setter) = cluster_with_held_links("siblings")
     cluster.shorten_retry_interval(editor)
     cluster.begin(other, "SET b:{k} 7")

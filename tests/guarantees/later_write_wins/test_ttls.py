@@ -377,7 +377,7 @@ MISSED_CHANGES = [
 
 @pytest.mark.extended
 @each_always_writable_kind
-def test_del_reports_whether_the_key_existed_although_its_coordinator_has_missed_a_change(conflicts: str) -> None:
+def test_an_outdated_coordinator_replies_correctly_to_del(conflicts: str) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     transmit, origins = cluster.transmit, (cluster.first, cluster.second, cluster.fallback)
 

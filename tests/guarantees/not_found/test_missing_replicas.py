@@ -307,7 +307,7 @@ def test_removing_a_lost_member_lets_an_empty_disk_finish_its_bootstrap() -> Non
 
 
 @pytest.mark.extended
-def test_force_lets_an_empty_disk_bootstrap_while_another_of_three_members_is_down() -> None:
+def test_force_unblocks_a_bootstrap_that_waits_for_a_dead_member() -> None:
     cluster = MembershipCluster(3, anti_entropy=True)
     cluster.stock()
     cluster.kill(2)
@@ -350,7 +350,7 @@ def test_a_read_from_another_region_needs_r_replicas(reaches_two: bool) -> None:
 # --- A restarted node waits for its peers before it accepts clients.
 
 
-def test_a_restarted_node_waits_only_for_peers_in_its_region_and_only_if_fallbacks_exist() -> None:
+def test_a_restarted_node_waits_only_for_possible_fallbacks_in_its_region() -> None:
     assert awaited_peers(SmallCluster(3).nodes[2]) == []
     assert awaited_peers(SmallCluster(5).nodes[2]) == [1, 3, 4, 5]
     assert awaited_peers(SmallCluster(8, regions=("eu", "us")).nodes[2]) == [4, 6, 8]

@@ -167,9 +167,7 @@ def test_a_put_has_an_unknown_outcome_if_only_bootstrapping_replicas_acknowledge
 @pytest.mark.extended
 @pytest.mark.parametrize("delete", [False, True])
 @pytest.mark.parametrize("quarter_ms", range(0, 40, 2))
-def test_a_put_acknowledged_during_a_ring_change_survives_although_replicas_are_bootstrapping(
-    delete: bool, quarter_ms: int
-) -> None:
+def test_a_put_acknowledged_during_a_ring_change_survives_a_bootstrap(delete: bool, quarter_ms: int) -> None:
     """The ring may change at any moment of the put."""
     cluster, (first, second, third), others = cluster_with_one_copy_left()
     cluster.delay_ms[second] = 400

@@ -82,7 +82,7 @@ def test_getdel_returns_the_value_that_it_removed_even_if_the_key_changes_while_
 
 
 @pytest.mark.slow
-def test_a_pop_returns_its_element_in_the_error_if_the_region_that_orders_pops_is_unreachable() -> None:
+def test_a_pop_that_cannot_be_confirmed_returns_its_element_in_the_error() -> None:
     cluster = Regions()
     cluster.call(2, on_key("SET @ job; wait 500; PING"))
     cluster.world.at(190, lambda: [cluster.cut(one, other) for one in US for other in EU + AP])

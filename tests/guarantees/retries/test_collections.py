@@ -153,7 +153,7 @@ def test_retrying_the_first_part_of_a_large_put_keeps_the_later_parts(conflicts:
         (2, 2, "HSET b:k more 1"),
     ],
 )
-def test_a_retried_collection_put_is_not_acknowledged_merely_because_its_members_exist(
+def test_existing_members_do_not_prove_that_a_retried_put_was_applied(
     conflicts: str, members: int, held: int, then: str
 ) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")
@@ -174,7 +174,7 @@ def test_a_part_of_a_large_put_is_not_appended_to_a_different_collection(conflic
     assert values_and_expiries(cluster) == before
 
 
-def test_a_part_of_a_large_put_extends_a_list_that_workers_are_popping() -> None:
+def test_a_put_part_can_extend_a_list_that_workers_are_popping() -> None:
     cluster = RedisCluster("conflicts=none")
     send_attempt(cluster, "list", document=collection_json("list", 0, 100))
     assert cluster.call(1, f"LPOP b:k 60; {putpart_command('list', 100, 150)}; LLEN b:k") == 90

@@ -365,7 +365,7 @@ def test_a_retry_of_a_deleted_write_succeeds_and_the_value_stays_deleted(conflic
 
 
 @pytest.mark.parametrize("conflicts", KINDS)
-def test_an_unmarked_retry_of_a_deleted_put_has_an_unknown_outcome_after_all_nodes_restart(conflicts: str) -> None:
+def test_an_unmarked_retry_has_an_unknown_outcome_after_all_nodes_restart(conflicts: str) -> None:
     cluster = outcome_cluster(3, conflicts)
     cluster.put(1, REPEATED_KEY, b"first", operation=7)
     execute(cluster, 1, "DEL b:k")
@@ -403,9 +403,7 @@ def heal(cluster: MembershipCluster) -> None:
 
 @each_single_value_kind
 @ORDERS
-def test_a_bucket_conversion_keeps_the_latest_value_rather_than_a_late_retry_of_an_earlier_put(
-    conflicts: str, nodes: tuple[int, ...]
-) -> None:
+def test_a_bucket_conversion_prefers_the_latest_value_to_a_late_retry(conflicts: str, nodes: tuple[int, ...]) -> None:
     cluster = three_isolated_nodes()
     put_alone(cluster, nodes[0], b"retried", operation=7)
     put_alone(cluster, nodes[1], b"latest")

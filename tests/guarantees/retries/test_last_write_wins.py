@@ -116,7 +116,7 @@ def after_a_lost_race() -> RedisCluster:
     return cluster
 
 
-def test_a_quickly_retried_put_replaces_an_older_value_that_has_a_later_timestamp() -> None:
+def test_a_quick_retry_replaces_an_older_value_from_a_fast_clock() -> None:
     cluster = after_a_lost_race()
     retried = cluster.put(third_replica_of(cluster), KEY, b"new", operation=25, repeated=True, age_ms=1_500)
     assert isinstance(retried, PutResult)
@@ -160,7 +160,7 @@ def race_puts(winner: str = "", third_misses_the_loser: bool = False) -> tuple[R
 @pytest.mark.extended
 @pytest.mark.parametrize("winner", ["SET @ 7", "SET @ 7; DEL @"])
 @pytest.mark.parametrize("end", ["SREM @ a", "wait 30000"])
-def test_a_write_that_lost_by_timestamp_does_not_return_when_a_set_replaces_the_winner(winner: str, end: str) -> None:
+def test_a_losing_write_does_not_return_when_a_set_replaces_the_winner(winner: str, end: str) -> None:
     cluster, first, third = race_puts(winner, third_misses_the_loser=True)
     assert cluster.call(third, on_numbered_key(0, "SADD @x a; SUNIONSTORE @ @x; EXPIRE @ 30")) == 1
     cluster.heal()
@@ -178,9 +178,7 @@ def test_retrying_a_put_that_won_by_timestamp_adds_no_sibling_and_keeps_the_ttl(
 @pytest.mark.parametrize(
     ("winner", "addition", "left"), [("SET @ 7", "INCR @", [b"7"]), ("SET @ 7; DEL @", "SADD @ a", [])]
 )
-def test_a_write_that_lost_by_timestamp_is_garbage_collected_from_a_key_with_elements(
-    winner: str, addition: str, left: list[bytes]
-) -> None:
+def test_a_losing_write_is_garbage_collected_from_a_collection(winner: str, addition: str, left: list[bytes]) -> None:
     cluster, first, _ = race_puts(winner)
     cluster.call(first, on_numbered_key(0, addition))
     record = after_collection(

@@ -171,7 +171,7 @@ def test_edits_and_pops_replace_a_retried_write(conflicts: str, edit: str) -> No
 
 
 @pytest.mark.extended
-def test_one_write_can_replace_more_siblings_than_its_list_of_operation_ids_holds() -> None:
+def test_one_write_can_replace_very_many_retried_siblings() -> None:
     cluster, near, far = partitioned()
     for operation in range(1, WRITES):
         put_on_both_sides(cluster, near, far, operation, context=EMPTY_CONTEXT)

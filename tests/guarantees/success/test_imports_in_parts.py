@@ -64,7 +64,7 @@ def test_a_delete_at_another_coordinator_removes_all_acknowledged_import_parts(c
 
 @pytest.mark.extended
 @each_always_writable_kind
-def test_kv_putpart_reports_an_unknown_outcome_if_a_concurrent_delete_removes_the_earlier_parts(conflicts: str) -> None:
+def test_a_concurrent_delete_can_give_kv_putpart_an_unknown_outcome(conflicts: str) -> None:
     cluster, left = tagged_cluster(f"conflicts={conflicts}"), set[int]()
     for delay_ms in range(14):
         key = f"b:{{k}}{delay_ms}"
@@ -140,7 +140,7 @@ def test_clients_may_remove_members_of_a_collection_that_is_still_being_imported
     assert cluster.call(cluster.second, f"SPOP b:k 199; {part}") == b"OK" and cluster.call(1, "SCARD b:k") == 201
 
 
-def test_kv_putpart_refuses_a_context_that_is_not_from_the_first_part_of_its_key() -> None:
+def test_kv_putpart_accepts_only_the_context_of_the_first_part() -> None:
     cluster = tagged_cluster()
     absent = cluster.context()
     part, other = put_first_part(cluster, "b:k")[0], put_first_part(cluster, "b:other")[1].split()[-1]

@@ -233,7 +233,7 @@ def test_an_export_snapshot_needs_a_majority_and_works_only_for_its_own_bucket()
         assert "too few replicas" in str(cluster.client(1).call("KV.SNAPSHOT", "b", *words))
 
 
-def test_a_replica_that_lost_its_disk_does_not_count_towards_the_quorum_of_an_export_snapshot() -> None:
+def test_a_wiped_replica_does_not_count_towards_an_export_quorum() -> None:
     cluster = cluster_with_accounts()
     cluster.wipe(2)
     cluster.kill(3)

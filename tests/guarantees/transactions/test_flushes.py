@@ -220,7 +220,7 @@ def test_writes_that_run_concurrently_with_a_flush_get_no_error():
 
 
 @pytest.mark.extended
-def test_a_write_that_races_with_a_flush_has_an_unknown_outcome_if_leaders_cannot_pause(monkeypatch):
+def test_a_write_during_a_flush_can_have_an_unknown_outcome_if_leaders_cannot_pause(monkeypatch):
     async def do_nothing(self, members):
         pass
 

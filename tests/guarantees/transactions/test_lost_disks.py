@@ -255,7 +255,7 @@ def test_rolling_back_to_data_from_before_a_disk_loss_blocks_its_keys_again() ->
 
 
 @pytest.mark.slow
-def test_a_bucket_can_be_rolled_back_after_a_disk_loss_once_the_operator_accepts_partial_transactions() -> None:
+def test_accepting_partial_transactions_allows_a_rollback_after_a_disk_loss() -> None:
     cluster, _ = cluster_with_blocked_key()
     replace_keys(cluster)
     accept_partial_transactions(cluster, (1, 3))
@@ -298,7 +298,7 @@ def test_changing_n_or_conflicts_is_refused_for_a_bucket_that_lost_disks_have_bl
 
 @pytest.mark.slow
 @pytest.mark.parametrize("joins", [False, True])
-def test_a_plan_that_started_before_disks_were_lost_waits_for_the_operator(joins: bool) -> None:
+def test_a_running_plan_waits_for_the_operator_after_disks_are_lost(joins: bool) -> None:
     cluster, credited = five_nodes_with_half_transfer()
     kill_and_wait(cluster, (1, 3))
     if joins:
@@ -515,7 +515,7 @@ def test_a_bucket_without_transactions_recovers_from_losing_all_its_disks() -> N
 
 
 @pytest.mark.slow
-def test_a_bucket_stays_blocked_if_the_other_members_lose_their_disks_one_by_one() -> None:
+def test_a_bucket_stays_blocked_through_further_disk_losses() -> None:
     """Each new disk is filled from the others, so the debit outlives all disks that it was written to."""
     cluster, credited = five_nodes_with_half_transfer()
     for numbers in ([1, 3], [2], [4], [5]):

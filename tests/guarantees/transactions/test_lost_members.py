@@ -207,7 +207,7 @@ def test_past_transactions_do_not_block_force_once_their_bucket_is_deleted() -> 
 
 
 @pytest.mark.extended
-def test_records_of_a_transaction_still_block_force_after_a_restore_into_another_bucket() -> None:
+def test_restored_transaction_records_block_force_in_their_new_bucket() -> None:
     cluster = bank_cluster()
     transfer(cluster)
     set_bucket(cluster, b"copy", conflicts="none")

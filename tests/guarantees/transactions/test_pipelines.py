@@ -248,7 +248,7 @@ def test_xreadgroup_runs_at_the_leader_and_requeues_entries_that_were_not_delive
     assert cluster.client(3).call(*read) == [[b"b:log", [[b"7-1", [b"n", b"1"]]]]]
 
 
-def test_keyspace_events_of_a_pipeline_are_published_once_and_in_order_even_if_the_leader_dies():
+def test_a_pipeline_publishes_each_keyspace_event_once_although_the_leader_dies():
     cluster = cluster_with_as_redis()
     cluster.client(1).call("CONFIG", "SET", "notify-keyspace-events", "EA")
     listener, client = cluster.client(3), cluster.client(2)

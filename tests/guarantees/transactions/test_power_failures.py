@@ -143,7 +143,7 @@ def test_a_committed_transaction_stays_whole_when_all_nodes_lose_power(moment: s
 
 @pytest.mark.slow
 @pytest.mark.parametrize("then", ["nothing", "the mark is due", "the primary commits with another key"])
-def test_the_last_of_several_transactions_on_the_same_keys_survives_a_power_failure_whole(then: str) -> None:
+def test_repeated_transactions_stay_whole_through_a_power_failure(then: str) -> None:
     story = TransferScenario()
     for _ in range(3):
         story.ask(lambda: story.table.multi(story.transfer_commands))

@@ -115,7 +115,7 @@ def test_a_write_with_an_old_context_keeps_a_value_that_it_has_not_seen(source: 
         context = written.context
 
 
-def test_a_delete_with_the_context_of_a_retried_put_keeps_an_unseen_concurrent_value() -> None:
+def test_the_context_of_a_retried_put_does_not_cover_an_unseen_value() -> None:
     cluster, context = _race_fast_and_slow_put("get")
     cluster.put(1, b"k", b"new", context, operation=7)
     again = cluster.put(1, b"k", b"new", context, operation=7, repeated=True)
@@ -176,7 +176,7 @@ def test_every_node_refuses_a_put_or_delete_with_the_context_of_another_key_or_b
     assert cluster.values(1, b"k", r=3) == [b"mine"]
 
 
-def test_a_put_accepts_a_context_of_its_own_key_and_a_context_that_names_no_key() -> None:
+def test_a_put_accepts_a_context_for_its_own_key_or_for_no_key() -> None:
     cluster = SmallCluster()
     for context in contexts_of(cluster, b"b", b"k"):
         for same in (context, msgspec.structs.replace(context, key_hash=0), EMPTY_CONTEXT):

@@ -179,7 +179,7 @@ def test_a_replica_with_a_new_disk_refuses_a_context_from_before_a_conversion(co
     assert agreed_reply(cluster, "GET @") == b"8"
 
 
-def test_converting_another_bucket_to_conflicts_none_does_not_make_a_fallback_refuse_contexts() -> None:
+def test_a_fallback_still_accepts_contexts_after_another_bucket_is_converted() -> None:
     cluster = tagged_cluster()
     context = context_after_commands(cluster, "INCRBY @ 5")
     run_commands(cluster, "KV.BUCKET locks conflicts=none; wait 1000; INCRBY @ 3")
@@ -240,7 +240,7 @@ def test_a_counter_keeps_unseen_increments_through_a_bucket_conversion(
 
 @pytest.mark.extended
 @each_always_writable_kind
-def test_a_delete_with_a_context_from_before_a_conversion_keeps_increments_made_after_it(conflicts: str) -> None:
+def test_a_context_from_before_a_conversion_does_not_cover_later_increments(conflicts: str) -> None:
     cluster = tagged_cluster("conflicts=none")
     context = context_after_commands(cluster, "INCRBY @ 5")
     convert_bucket_and_wait(cluster, conflicts)

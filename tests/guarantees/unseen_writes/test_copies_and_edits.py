@@ -115,7 +115,7 @@ def test_a_put_at_a_replica_with_a_slow_clock_wins_over_a_copy_command(conflicts
 
 @pytest.mark.slow
 @each_always_writable_kind
-def test_a_concurrent_put_wins_over_a_large_copy_command_at_a_node_with_a_fast_clock(conflicts: str) -> None:
+def test_a_concurrent_put_wins_over_a_large_copy_from_a_fast_clock(conflicts: str) -> None:
     cluster, replies = with_slow_link(f"conflicts={conflicts}"), set()
     cluster.call(cluster.first, on_numbered_key(0, hset_command(1_100)))
     cluster.ports[cluster.first].skew_ms = 3_000
@@ -150,7 +150,7 @@ def test_concurrent_large_copies_at_two_coordinators_run_one_after_the_other(cou
 @pytest.mark.parametrize(
     "creation", ["SET @a x", hset_command(1), hset_command(1_100)], ids=["string", "hash", "large"]
 )
-def test_a_copied_key_survives_an_earlier_delete_at_a_node_with_a_fast_clock(conflicts: str, creation: str) -> None:
+def test_a_copied_key_survives_an_earlier_delete_from_a_fast_clock(conflicts: str, creation: str) -> None:
     cluster = with_slow_link(f"conflicts={conflicts}")
     cluster.call(cluster.first, on_numbered_key(0, creation))
     for number, (node, delete) in enumerate(product(cluster.nodes, ("DEL", "KV.DEL")), 1):
@@ -163,7 +163,7 @@ def test_a_copied_key_survives_an_earlier_delete_at_a_node_with_a_fast_clock(con
 
 
 @pytest.mark.extended
-def test_a_copied_key_survives_an_earlier_delete_that_arrives_late_from_another_region() -> None:
+def test_a_copied_key_survives_a_delayed_earlier_delete() -> None:
     cluster = two_regions(delay_ms=60)
     cluster.call(1, "KV.BUCKET b conflicts=lww; wait 2000")
     cluster.call(1, on_numbered_key(0, "SET @a x; wait 500; SET @ old; DEL @"))
@@ -215,7 +215,7 @@ def test_a_copy_command_keeps_the_writes_of_the_other_side_of_a_partition() -> N
 
 
 @pytest.mark.extended
-def test_a_copy_command_neither_replaces_nor_expires_a_concurrent_string_of_another_region() -> None:
+def test_a_copy_command_keeps_a_concurrent_string_from_another_region() -> None:
     cluster = two_regions(delay_ms=60)
     cluster.call(1, on_numbered_key(0, "SET @a x; wait 500"))
     cluster.part(2, 4, 6)

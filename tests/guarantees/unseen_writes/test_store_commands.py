@@ -334,7 +334,7 @@ def test_a_store_command_gives_the_same_result_whether_or_not_its_target_is_also
 
 
 @pytest.mark.extended
-def test_sunionstore_keeps_the_other_sources_members_if_its_target_expires_meanwhile() -> None:
+def test_sunionstore_stays_correct_if_its_target_expires_meanwhile() -> None:
     cluster, found = tagged_cluster(), set()
     for number in range(1, 20):
         cluster.call(cluster.first, on_numbered_key(number, f"{CREATE_SETS}; PEXPIRE @ {number}"))

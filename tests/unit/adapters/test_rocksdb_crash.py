@@ -307,7 +307,7 @@ def raise_keyboard_interrupt(*_arguments: object) -> None:
 
 
 @pytest.mark.extended
-def test_a_restored_store_copy_is_detected_even_if_another_store_started_in_between(
+def test_a_restored_store_is_detected_even_after_another_store_has_started(
     tmp_path: Path, loop: asyncio.AbstractEventLoop
 ) -> None:
     open_engine(tmp_path / "n1", loop).close()

@@ -154,9 +154,7 @@ def test_the_commands_that_status_suggests_succeed_if_tombstones_wait_for_dead_n
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("size", "kind"), [(3, "force"), (5, "leave"), (5, "replace")])
-def test_the_commands_that_status_suggests_succeed_if_refilling_a_wiped_node_needs_a_dead_node(
-    size: int, kind: str
-) -> None:
+def test_status_suggests_working_commands_if_a_dead_node_blocks_a_refill(size: int, kind: str) -> None:
     cluster = MembershipCluster(size, anti_entropy=True)
     cluster.stock()
     cluster.kill(3)
@@ -216,7 +214,7 @@ def test_advice_names_a_host_instead_of_each_of_its_workers() -> None:
     assert "leave" not in removal(members[:4], [3, 4], [3]), "two hosts would remain"
 
 
-def test_the_help_of_force_and_leave_explains_when_to_force_although_a_majority_is_up(
+def test_the_help_explains_when_force_is_needed_despite_a_majority(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     assert run(["force", "--help"]) == 0

@@ -21,7 +21,7 @@ from tests.unit.client.examples import FakeTransport, finish_loop_turn, make_fak
 from tests.unit.client_fakes import NEVER_REPLY, FakeCluster
 
 
-def test_requests_of_one_loop_turn_share_a_write_and_split_replies_are_matched_to_them() -> None:
+def test_requests_of_one_loop_turn_share_a_write_and_get_their_own_replies() -> None:
     async def main() -> None:
         traffic = Traffic()
         connection, transport = make_fake_connection(traffic)

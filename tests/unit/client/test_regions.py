@@ -86,7 +86,7 @@ def test_other_regions_are_tried_nearest_first_when_the_clients_own_does_not_ans
     assert router.choose(b"b", sample_put()) is asked[1], "and back once the own region answers"
 
 
-def test_a_call_still_has_time_to_try_the_next_region_if_no_node_of_its_own_answers() -> None:
+def test_a_call_has_time_to_try_another_region_if_its_own_is_silent() -> None:
     for far_ms in (80.0, 300.0):
         router = measured_router(distances_ms={"eu": 1.0, "us": far_ms})
         remaining_ms, tried = 1_000.0, []

@@ -66,7 +66,7 @@ def test_equally_fast_nodes_share_the_load() -> None:
     assert set(picked.values()) == {33}
 
 
-def test_a_node_a_hundred_times_slower_gets_no_requests_however_busy_the_others_are() -> None:
+def test_a_very_slow_node_gets_no_requests_even_if_the_others_are_busy() -> None:
     router = router_of(ring_of([1, 2, 3]))
     slow, *fast = router.replicas(b"b", 0)
     slow.observe(100.0)

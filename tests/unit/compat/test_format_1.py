@@ -90,7 +90,7 @@ def test_a_context_made_from_a_converted_record_round_trips_and_replaces_its_val
     assert decode_context(encode_context(context_of(found))) == context_of(found)
 
 
-def test_a_converted_context_does_not_cover_old_siblings_that_its_writer_has_not_seen():
+def test_a_converted_context_does_not_cover_unseen_siblings():
     seen = decode_context(context_token({A: 1}))
     first = put_with_context(convert_and_decode(THREE_SIBLINGS), seen)
     second = put_with_context(first, context_after(first, seen.clock, first.siblings[-1], 0))

@@ -102,7 +102,7 @@ def test_a_lock_has_one_holder_across_the_migration():
 
 
 @pytest.mark.parametrize("holder", [1, 2, 3])
-def test_a_proposal_left_undecided_by_the_migration_does_not_replace_a_later_write(holder):
+def test_an_undecided_proposal_does_not_replace_a_write_after_the_migration(holder):
     cluster, others = TransactionCluster(), [number for number in (1, 2, 3) if number != holder]
     cluster.client(1).call("SET", "b:x", 1)
     with undecided_at(cluster, holder):

@@ -100,9 +100,7 @@ def test_a_rename_keeps_changes_to_its_source_key_that_were_made_after_its_read(
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("before", [REMOVE_SEEN, RELEASE])
-def test_a_move_that_stalls_until_its_lock_expires_has_an_unknown_outcome_and_loses_no_data(
-    cluster: RedisCluster, before: int
-) -> None:
+def test_a_move_that_outlasts_its_lock_loses_no_data(cluster: RedisCluster, before: int) -> None:
     cluster.call(1, "SADD b:k m")
     meanwhile = f"wait {move_locks.LOCK_HOLD_MS}; SMOVE b:new b:k m"
     assert str(reply_when_interrupted(cluster, "SMOVE b:k b:new m", before, meanwhile)).startswith("UNKNOWN")

@@ -73,7 +73,7 @@ def test_a_watch_fails_exactly_if_a_command_has_changed_the_key() -> None:
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-def test_readding_an_element_is_not_skipped_if_the_coordinator_has_missed_its_delete(conflicts: str) -> None:
+def test_an_outdated_coordinator_does_not_skip_adding_a_deleted_element(conflicts: str) -> None:
     cluster = RedisCluster(f"conflicts={conflicts} strict=true ttl=100")
     cluster.call(cluster.first, "PFADD b:k a b c; wait 50; PING")
     context = cluster.context()

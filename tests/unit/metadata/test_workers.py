@@ -53,7 +53,7 @@ def test_a_membership_change_can_name_a_single_worker() -> None:
     assert [one["name"] for one in cluster.plan(1, MembershipChange("join", "n9.2"))["joining"]] == ["n9.2"]
 
 
-def test_a_join_plan_is_refused_if_another_worker_of_the_host_has_appeared_since() -> None:
+def test_a_join_plan_is_refused_if_the_host_has_gained_a_worker() -> None:
     cluster = with_waiting_host("n9", 4)
     plan = cluster.plan(1, MembershipChange("join", "n9"))
     cluster.wait_to_join(5, name="n9.2", host="h9")

@@ -181,7 +181,7 @@ def keys_in_stream(cluster: TableCluster, arn: str) -> list[str]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("remembered_bytes", [0, limits.STREAM_HASHES_BYTES_MAX])
-def test_a_retry_finds_the_stream_record_of_its_first_attempt_even_after_many_later_pages(
+def test_a_retry_finds_its_stream_record_many_pages_back(
     filled: TableCluster, monkeypatch: pytest.MonkeyPatch, remembered_bytes: int
 ) -> None:
     monkeypatch.setattr(limits, "STREAM_HASHES_BYTES_MAX", remembered_bytes)

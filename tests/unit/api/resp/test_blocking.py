@@ -231,7 +231,7 @@ def test_a_blocking_move_that_cannot_be_delivered_is_undone(
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("pop", BLOCKING_POPS)
 @pytest.mark.parametrize("done", [False, True])
-def test_a_pop_with_an_unknown_outcome_takes_nothing_for_a_client_that_has_left(
+def test_a_pop_in_doubt_takes_nothing_for_a_departed_client(
     pop: str, done: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clients = Clients(3)

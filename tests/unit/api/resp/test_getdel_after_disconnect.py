@@ -28,9 +28,7 @@ def until_ended(cluster: RedisCluster, client: Session) -> None:
 @pytest.mark.sample(2)
 @pytest.mark.parametrize(("creation", "take", "wanted"), TAKES)
 @pytest.mark.parametrize("was_deleted", [False, True])
-def test_a_getdel_that_reaches_its_coordinator_after_its_client_has_left_removes_nothing(
-    creation, take, wanted, was_deleted
-) -> None:
+def test_a_delayed_getdel_removes_nothing_after_its_client_has_left(creation, take, wanted, was_deleted) -> None:
     cluster = tagged_cluster()
     if was_deleted:
         cluster.call(cluster.first, on_key("SET @ old; FLUSHALL; wait 3000; PING"))

@@ -82,7 +82,7 @@ def test_a_score_increment_on_one_side_survives_a_removal_on_the_other(clients: 
     assert clients.on_both("ZSCORE", "board", "ada") == b"5"
 
 
-def test_the_later_of_two_concurrent_zadds_wins_and_keeps_the_other_sides_increment(clients: Clients) -> None:
+def test_the_later_zadd_wins_and_keeps_a_concurrent_increment(clients: Clients) -> None:
     clients.start_partition()
     clients.call(RIGHT, "ZADD", "board", 900, "ada")
     clients.call(RIGHT, "ZINCRBY", "board", 1, "ada")

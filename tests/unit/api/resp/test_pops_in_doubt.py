@@ -209,9 +209,7 @@ def test_a_transaction_that_pops_waits_for_its_outcome_and_runs_once(name: str, 
 
 @pytest.mark.parametrize("done", [False, True])
 @pytest.mark.parametrize("outage_ms", [2_000, limits.ISOLATED_MS_MAX + 2_000])
-def test_a_transaction_without_a_pop_waits_for_its_outcome_only_until_its_time_limit(
-    done: bool, outage_ms: int
-) -> None:
+def test_a_transaction_without_a_pop_stops_waiting_at_its_time_limit(done: bool, outage_ms: int) -> None:
     cluster = TransactionCluster()
     worker, outage = cluster.client(1), Outage(cluster, done)
     worker.send(("EVAL", "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])", 2, "b:one", "b:two"))

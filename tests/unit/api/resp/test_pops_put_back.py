@@ -222,7 +222,7 @@ def test_an_undelivered_element_is_not_put_back_into_a_deleted_bucket(properties
     assert size_after_pop_ends(cluster, client, "EXISTS @") == (not is_deleted)
 
 
-def test_a_deleted_element_does_not_return_while_a_node_keeps_retrying_to_put_it_back() -> None:
+def test_a_repeated_put_back_does_not_revive_a_removed_element() -> None:
     options = NodeOptions(grace_ms=1_000, collect_quiet_ms=1_000, sweep_interval_ms=2_000)
     cluster = RedisCluster(anti_entropy=False, options=options)
     (first, _, _), (node,) = cluster.preference_list(b"{k}")

@@ -117,7 +117,7 @@ def test_a_push_does_not_wait_long_for_a_node_that_has_stalled() -> None:
 
 
 @pytest.mark.parametrize(("level", "key"), [(10, "other"), (9, "jobs")])
-def test_a_push_sends_no_wakeup_without_waiters_or_at_an_old_feature_level(level: int, key: str) -> None:
+def test_a_push_sends_no_unneeded_wakeup_messages(level: int, key: str) -> None:
     cluster = TransactionCluster(level=level)
     cluster.client(1).send(("BLPOP", key, 0))
     cluster.world.run(SHORT_WAIT_MS)

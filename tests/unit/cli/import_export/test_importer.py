@@ -272,7 +272,7 @@ def test_a_user_who_may_not_write_the_bucket_gets_one_error_instead_of_rejected_
     assert rejected_lines(tmp_path) == []
 
 
-def test_an_import_refused_before_its_first_row_leaves_no_journal_that_blocks_the_next(tmp_path: Path) -> None:
+def test_an_import_that_is_refused_at_once_does_not_block_the_next(tmp_path: Path) -> None:
     body = sample_file_body(20, set())
     with pytest.raises(Forbidden):
         run_import(tmp_path, body, FakeSink({call: Forbidden("no") for call in range(1, 21)}))

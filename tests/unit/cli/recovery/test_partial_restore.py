@@ -106,7 +106,7 @@ def test_a_merging_restore_is_refused_if_the_cluster_may_have_collected_tombston
 
 
 @pytest.mark.extended
-def test_merging_an_old_backup_into_another_cluster_is_refused_after_tombstones_were_collected() -> None:
+def test_merging_an_old_foreign_backup_is_refused_after_tombstone_collection() -> None:
     backup, _ = backup_and_state()
     cluster = SmallCluster(options=NodeOptions(grace_ms=1_000, collect_quiet_ms=1_000))
 

@@ -119,7 +119,7 @@ def test_a_retried_write_is_not_applied_again(conflicts: str, writes: int, delet
 
 
 @pytest.mark.parametrize("condition", [IF_ABSENT, IF_PRESENT])
-def test_a_retried_conditional_write_has_an_unknown_outcome_if_its_operation_id_was_dropped(condition: int) -> None:
+def test_a_forgotten_conditional_write_has_an_unknown_outcome_when_retried(condition: int) -> None:
     cluster = outcome_cluster(3, "none")
     if condition == IF_PRESENT:
         cluster.put(1, KEY, b"before")
@@ -384,7 +384,7 @@ def test_a_retry_that_states_no_age_is_treated_as_arbitrarily_old(conflicts: str
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("conflicts", KINDS)
-def test_a_put_in_the_format_of_an_old_importer_overwrites_a_key_that_was_written_many_times(conflicts: str) -> None:
+def test_an_old_importer_can_overwrite_a_frequently_written_key(conflicts: str) -> None:
     cluster = outcome_cluster(3, conflicts, options=OPTIONS)
     overwrite(cluster, REGISTER_OPERATIONS_MAX + 1)
     stop_nodes(cluster, 1, 2, 3)

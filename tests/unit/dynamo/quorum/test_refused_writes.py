@@ -87,7 +87,7 @@ def test_the_tests_catch_a_replica_that_does_not_report_a_missed_put() -> None:
 
 
 @pytest.mark.sources
-def test_the_tests_catch_a_two_round_write_that_returns_the_outdated_reply_of_round_one() -> None:
+def test_the_tests_catch_a_two_round_write_that_keeps_its_first_reply() -> None:
     with caught("a-second-round-keeps-the-first-reply"):
         test_an_increment_adds_to_a_put_that_its_coordinator_missed()
 

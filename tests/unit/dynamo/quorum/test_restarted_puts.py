@@ -17,7 +17,7 @@ FSYNC_PROPERTIES = BucketProperties(n=3, r=2, w=2, durability="fsync")
 
 @pytest.mark.sources
 @pytest.mark.parametrize("w", [1, 3])
-def test_a_put_restarted_by_a_ring_change_counts_its_local_copy_only_once_it_is_durable(w: int) -> None:
+def test_a_restarted_put_counts_its_local_copy_only_once_it_is_durable(w: int) -> None:
     cluster = SmallCluster(3, defaults=FSYNC_PROPERTIES)
     for other in (2, 3):
         cluster.cut(COORDINATOR, other)

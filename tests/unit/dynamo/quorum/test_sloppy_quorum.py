@@ -296,7 +296,7 @@ def test_each_fallback_gets_a_put_once_even_if_a_replica_is_lost_while_it_is_sen
     assert len(hinted) == len(set(hinted)) == 2
 
 
-def test_writes_that_overloaded_replicas_refuse_go_to_fallbacks_only_within_the_retry_budget() -> None:
+def test_overloaded_writes_go_to_fallbacks_only_within_the_retry_budget() -> None:
     """Rejected writes that are retried at once elsewhere spread the overload."""
     cluster = SmallCluster(size=5)
     write_replicas, _ = cluster.preference_list(KEY)

@@ -149,7 +149,7 @@ def test_two_records_of_one_key_in_the_same_block_are_merged() -> None:
     assert trees_are_exact(cluster, 1)
 
 
-def test_a_block_with_an_unreadable_record_gets_an_error_reply_but_its_other_records_are_stored() -> None:
+def test_one_unreadable_record_does_not_stop_the_rest_of_its_block() -> None:
     cluster = SmallCluster()
     send_block(cluster, [(stored_key(cluster, b"bad"), b"no record"), (stored_key(cluster, b"good"), RECORD_BODY)])
     assert wait_for_block_reply(cluster).status != Status.OK

@@ -374,7 +374,7 @@ def test_no_partition_finishes_its_bootstrap_without_a_peer() -> None:
     assert isinstance(cluster.get(3, KEYS[0], r=1), Failure)
 
 
-def test_a_record_that_no_replica_can_read_does_not_block_the_bootstrap_of_its_partition() -> None:
+def test_a_record_that_no_replica_can_read_does_not_block_a_bootstrap() -> None:
     cluster = cluster_with_data()
     put_raw(cluster, 1, b"bad", b"\xc1")
     restart_with_empty_disk(cluster, 3)

@@ -72,7 +72,7 @@ def test_a_bootstrap_also_copies_buckets_with_a_non_default_n(n: str) -> None:
 
 
 @pytest.mark.extended
-def test_a_bootstrap_keeps_all_partitions_pending_while_the_node_may_not_know_all_buckets() -> None:
+def test_a_bootstrap_skips_no_partition_until_it_knows_all_buckets() -> None:
     """The wiped node has not yet learned of the bucket with n=5, for which it must hold every partition."""
     cluster = cluster_with_data(size=5)
     set_bucket(cluster, b"wide", n="5", r="2", w="2")
@@ -84,7 +84,7 @@ def test_a_bootstrap_keeps_all_partitions_pending_while_the_node_may_not_know_al
 
 
 @pytest.mark.extended
-def test_a_bootstrap_finishes_after_lowering_n_makes_some_of_its_partitions_unneeded() -> None:
+def test_a_bootstrap_finishes_after_n_is_lowered() -> None:
     """The partition was held only for a bucket with a larger n. Once that n is lowered, no peer compares it."""
     cluster = cluster_with_data(size=5)
     set_bucket(cluster, b"wide", n="5", r="2", w="2")

@@ -157,7 +157,7 @@ def test_trees_are_ready_immediately_after_a_restart(bench: TreeFixture, clean: 
         assert bench.are_trees_exact()
 
 
-def test_the_hash_tree_is_exact_after_a_crash_that_follows_overwriting_a_damaged_record(bench: TreeFixture) -> None:
+def test_overwriting_a_damaged_record_keeps_the_tree_exact_through_a_crash(bench: TreeFixture) -> None:
     bench.restart()
     bench.damage(KEYS[2])
     bench.write(KEYS[2], b"second")

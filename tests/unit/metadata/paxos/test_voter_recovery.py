@@ -177,7 +177,7 @@ def test_members_that_were_all_restored_in_the_middle_of_a_vote_can_vote_again()
     assert run_proposal(chains, 3, ring(2)) == ring(2)
 
 
-def test_a_wiped_voter_does_not_treat_the_cluster_as_new_if_a_peer_has_accepted_a_vote() -> None:
+def test_a_wiped_voter_does_not_treat_a_cluster_with_votes_as_new() -> None:
     chains = new_cluster_voters()
     cast_vote(chains[2], ring(1), Ballot(1, 2), ring(2, body=b"accepted"))
     wiped = make_voter(1, ring(1), Memory.LOST)

@@ -348,7 +348,7 @@ def test_a_late_write_reaches_a_quorum_of_the_new_replicas_or_is_not_acknowledge
         assert model.step(state, ("deliver", 1, node)) is None, "the late one is refused as stale"
 
 
-def test_a_read_under_the_old_ring_sees_writes_under_the_new_one_or_fails() -> None:
+def test_a_read_under_the_old_ring_never_misses_a_write_under_the_new_one() -> None:
     """This reproduces the race of scylladb#6128."""
     model = Model(ring_chain((1, 2, 3), (4, 1, 2)), DEFAULT_QUORUM)
     state = play_steps(model, model.start((3,)), *STEPS_TO_READ_NEW)
@@ -422,7 +422,7 @@ def test_no_two_replicas_share_a_host_at_any_plan_stage() -> None:
                 assert len({hosts[number] for number in side}) == 3
 
 
-def test_a_join_keeps_n_read_replicas_and_adds_the_new_node_only_once_it_has_the_data() -> None:
+def test_a_joining_node_serves_reads_only_once_it_has_the_data() -> None:
     """The preference list must not be empty just after a join, as it was in riak_core#228."""
     ring = ring_of(3)
     reading_old = start(ring, plan_join(ring, [member(4)], [DEFAULT_QUORUM]))

@@ -174,7 +174,7 @@ def test_a_failed_conditional_write_is_not_applied_by_a_late_first_attempt() -> 
     assert scene.value() == []
 
 
-def test_a_key_keeps_one_completion_record_per_forwarding_node_even_after_that_node_restarts() -> None:
+def test_a_key_keeps_one_completion_record_per_forwarding_node() -> None:
     scene = ForwardingScenario()
     for _ in range(2):
         for _ in range(20):

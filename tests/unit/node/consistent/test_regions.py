@@ -161,7 +161,7 @@ def test_a_bucket_is_stored_only_in_the_regions_that_its_properties_name(named: 
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("forced", [True, False])
-def test_losing_the_deciding_region_keeps_the_latest_copy_from_any_other_region(forced: bool) -> None:
+def test_the_latest_copy_survives_the_loss_of_the_deciding_region(forced: bool) -> None:
     cluster = cluster_with_values()
     cut_off(cluster, US)
     write_all_keys(cluster, 1, b"only ap has a copy")
@@ -241,7 +241,7 @@ def test_a_wiped_node_in_another_region_does_not_wait_for_the_deciding_region() 
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("bucket", [b"b", DEFAULTS])
-def test_a_second_region_gets_copies_of_conflicts_none_keys_and_serves_them_after_a_force(bucket: bytes) -> None:
+def test_a_second_region_serves_conflicts_none_keys_after_a_force(bucket: bytes) -> None:
     cluster = MembershipCluster(3, regions=["eu"])
     set_bucket(cluster, bucket, conflicts="none")
     write_all_keys(cluster, 1, b"first")

@@ -54,7 +54,7 @@ def test_a_backup_part_has_all_earlier_writes_and_shares_unchanged_files(node: N
 
 
 @pytest.mark.extended
-def test_a_backup_copies_a_file_with_the_same_name_and_size_but_different_content(node: Node, tmp_path: Path) -> None:
+def test_a_backup_does_not_trust_a_matching_file_name_and_size(node: Node, tmp_path: Path) -> None:
     """After a node has lost its disk, its new store reuses the old file names."""
     node.write(b"a")
     node.back_up(BACKUP_IDS[0])

@@ -244,7 +244,7 @@ def test_the_context_returned_by_a_retried_delete_does_not_cover_members_added_s
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_a_put_over_a_hash_that_its_coordinator_missed_reads_only_a_few_pages_per_loop_turn(
+def test_a_put_over_a_missed_hash_reads_few_pages_per_loop_turn(
     pages_per_turn: PageCounter,
 ):
     cluster = cluster_of("siblings", fanout=4)

@@ -68,9 +68,7 @@ def test_increments_on_the_other_side_of_a_partition_do_not_revive_reset_counts(
 @pytest.mark.parametrize(
     "line", [line for line in RESET_COMMANDS if line.split()[0] not in ("RENAME", "ZREMRANGEBYRANK")]
 )
-def test_resetting_a_large_collection_of_counters_and_writing_it_again_read_few_pages_per_loop_turn(
-    line: str, pages_per_turn: PageCounter
-):
+def test_resetting_and_rewriting_many_counters_reads_few_pages_per_loop_turn(line: str, pages_per_turn: PageCounter):
     cluster, first, _ = cluster_with_leaderboard(3)
     if line.endswith("CTX"):
         line += " " + client(cluster, first).call("KV.GET", "b:k")[0].decode()

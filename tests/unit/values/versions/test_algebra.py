@@ -95,7 +95,7 @@ def test_merging_two_records_returns_the_one_that_already_contains_the_other() -
     assert sync(twin, first) is twin
 
 
-def test_merging_records_with_equal_clocks_drops_a_sibling_that_one_of_them_removed() -> None:
+def test_a_merge_of_equal_clocks_drops_a_sibling_that_one_side_removed() -> None:
     """One last-write-wins replica dropped A's event, and another overwrote B's. Both events are gone after the
     merge."""
     both = put(put(None, EMPTY_CONTEXT, A, 10), EMPTY_CONTEXT, B, 11)

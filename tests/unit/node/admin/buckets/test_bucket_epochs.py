@@ -250,7 +250,7 @@ def test_data_kept_for_rollback_survives_a_join_and_bucket_property_changes() ->
 
 
 @pytest.mark.parametrize(("action", "expected"), [(APPLY, b"1"), (COMMIT, None)])
-def test_a_transaction_stays_atomic_when_the_bucket_of_its_primary_key_is_deleted(action: int, expected: bytes) -> None:
+def test_a_transaction_stays_atomic_when_its_primary_bucket_is_deleted(action: int, expected: bytes) -> None:
     cluster = TransactionCluster()
     cluster.interrupt(3, action, [("INCR", "a:k"), ("INCR", "y:k"), ("INCR", "z:k")])
     delete_buckets(cluster, b"a")
@@ -259,7 +259,7 @@ def test_a_transaction_stays_atomic_when_the_bucket_of_its_primary_key_is_delete
     assert [cluster.client(1).call("GET", name) for name in ("a:k", "y:k", "z:k")] == [None, expected, expected]
 
 
-def test_deleting_a_bucket_aborts_a_transaction_that_watches_it_and_later_transactions_work() -> None:
+def test_deleting_a_bucket_aborts_only_the_transactions_that_were_watching_it() -> None:
     cluster = TransactionCluster()
     client = cluster.client(2)
     client.call("SET", "a:k", "1")
@@ -270,7 +270,7 @@ def test_deleting_a_bucket_aborts_a_transaction_that_watches_it_and_later_transa
     assert client.multi([("INCR", "a:k"), ("INCR", "a:other")]) == [2, 1]
 
 
-def test_watch_of_an_absent_key_sees_a_write_that_was_deleted_with_its_bucket() -> None:
+def test_watch_notices_a_write_even_if_the_bucket_was_then_deleted() -> None:
     cluster = TransactionCluster()
     client = cluster.client(2)
     client.call("WATCH", "a:k", "b:k")

@@ -63,7 +63,7 @@ def test_a_ring_from_an_unknown_peer_is_ignored_while_known_members_are_reachabl
     assert NOBODY not in cluster.nodes[1].view.names
 
 
-def test_a_ring_from_an_unknown_peer_is_trusted_by_a_node_that_reaches_no_member() -> None:
+def test_an_isolated_node_trusts_a_ring_from_an_unknown_peer() -> None:
     """All members that the node knows may have left while it was away."""
     cluster = MembershipCluster()
     connect_intruder(cluster)
@@ -73,7 +73,7 @@ def test_a_ring_from_an_unknown_peer_is_trusted_by_a_node_that_reaches_no_member
     assert NOBODY in cluster.nodes[1].view.names
 
 
-def test_a_node_answers_a_peer_that_joined_and_left_while_the_node_was_down() -> None:
+def test_a_returning_node_answers_a_peer_whose_join_it_missed() -> None:
     """Otherwise the peer could not hand over its data, and would never exit."""
     cluster = MembershipCluster(5)
     cluster.reports_plan_progress = False

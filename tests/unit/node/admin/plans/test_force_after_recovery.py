@@ -136,7 +136,7 @@ def test_a_forced_plan_that_is_stuck_finishes_after_a_second_force() -> None:
     change_bucket_ttl(cluster, 9)
 
 
-def test_force_works_on_voter_state_from_an_earlier_release_after_one_more_ring_change() -> None:
+def test_force_works_on_old_voter_state_after_one_more_ring_change() -> None:
     cluster = MembershipCluster(5)
     change_bucket_ttl(cluster, 1)
     for number in (2, 3):

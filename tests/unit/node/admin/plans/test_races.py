@@ -205,7 +205,7 @@ def test_a_change_is_reported_as_done_only_once_its_ring_is_durable(
     assert isinstance(answers[0], Admin) and answers[0].document["ttl"] == 7, answers
 
 
-def test_a_decided_change_has_an_unknown_outcome_if_its_proposer_cannot_store_the_new_ring(
+def test_a_metadata_change_has_an_unknown_outcome_if_its_proposers_disk_fails(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """n1 hears that its change was decided, and then its disk fails. The other members use the new ring, and n1 does

@@ -122,7 +122,7 @@ def test_a_departed_region_hands_over_its_last_writes_after_a_partition_heals(st
 
 
 @pytest.mark.slow
-def test_a_write_reaches_every_region_even_while_clients_move_to_another_region() -> None:
+def test_w_each_still_reaches_every_region_while_one_region_leaves() -> None:
     cluster = with_second_region()
     cluster.wait_to_join(7, region="ap")
     cluster.begin(1, MembershipChange("join", "n7"))

@@ -138,9 +138,7 @@ def test_a_coordinator_that_has_missed_writes_gives_the_same_reply_as_an_up_to_d
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
 @pytest.mark.parametrize("edit", ["INCR b:k", "APPEND b:k 0", "SET b:k 2 KEEPTTL", "COPY b:k b:c; RENAME b:c b:k"])
-def test_editing_a_string_that_an_old_release_stored_without_expiry_does_not_apply_the_bucket_ttl(
-    conflicts: str, edit: str
-) -> None:
+def test_editing_an_old_permanent_string_does_not_apply_the_bucket_ttl(conflicts: str, edit: str) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")
     node = cluster.first
     # An old release wrote this form both for a value without a TTL and for one with `ttl=0`.
@@ -318,7 +316,7 @@ def test_a_longer_ttl_wins_over_many_shorter_concurrent_ones(once: str, often: s
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("line", "reply"), [("PEXPIRE b:k 100", 0), ("PERSIST b:k", 0), ("GETEX b:k PX 100", None)])
-def test_a_non_replica_reports_a_key_as_absent_with_one_replica_down_but_not_with_two(line: str, reply: object) -> None:
+def test_a_non_replica_needs_two_replicas_to_report_a_key_as_absent(line: str, reply: object) -> None:
     cluster = RedisCluster()
     cluster.kill(cluster.second)
     assert cluster.call(cluster.fallback, line) == reply

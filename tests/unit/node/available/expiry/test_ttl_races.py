@@ -68,7 +68,7 @@ def test_ttls_merge_correctly_after_several_changes_on_both_sides_of_a_partition
     assert {case: read_value_and_ttl(cluster, number) for number, case in enumerate(expected)} == expected
 
 
-def test_appending_to_an_expired_key_keeps_a_value_whose_ttl_was_removed_across_a_partition() -> None:
+def test_append_on_an_expired_key_keeps_a_value_persisted_across_a_partition() -> None:
     cluster = tagged_cluster()
     late = "APPEND @ b; APPEND @ c; EXPIRE @ 100"
     write_on_both_sides(
@@ -106,7 +106,7 @@ def test_racing_edits_and_ttl_changes_both_survive_on_a_healthy_cluster() -> Non
         assert len(cluster.call(cluster.first, on_numbered_key(number, "KV.GET @"))[1]) == 1
 
 
-def test_concurrent_pops_and_appends_get_distinct_replies_while_one_node_considers_the_coordinator_slow() -> None:
+def test_a_slow_coordinator_causes_no_duplicate_pop_or_append_replies() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, "SADD b:{k} a")
     for line, replies in (("SPOP b:{k}", {b"a", None}), ("APPEND b:{k} a", {1, 2})):
@@ -192,9 +192,7 @@ def test_a_peer_cannot_forward_a_malformed_edit() -> None:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("change", ["PERSIST @", "TTL @"])
-def test_popping_an_expired_key_keeps_a_value_whose_ttl_was_removed_across_a_partition(
-    conflicts: str, change: str
-) -> None:
+def test_a_pop_on_an_expired_key_keeps_a_value_persisted_across_a_partition(conflicts: str, change: str) -> None:
     counter, members = "INCRBY @ 50; EXPIRE @ 2", " ".join(map(str, range(2_000)))
     expected = {
         ("SET @ a EX 2", "GETDEL @", "GET @"): b"a",

@@ -148,7 +148,7 @@ def test_two_concurrent_multi_member_pops_get_disjoint_members() -> None:
     assert sorted(early + share + cluster.call(cluster.first, on_key("wait 1000; SMEMBERS @"))) == members
 
 
-def test_getdel_of_a_constantly_changing_key_keeps_a_value_written_after_its_read() -> None:
+def test_getdel_keeps_a_value_written_after_its_read() -> None:
     cluster = tagged_cluster()
     notices = change_after_each_prepare(cluster, 100, lambda message: False)
     assert cluster.call(cluster.second, on_key("GETDEL @")) == b"%d" % (len(notices) - 1)

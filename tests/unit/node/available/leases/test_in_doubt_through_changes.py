@@ -157,7 +157,7 @@ def test_a_replica_restored_from_a_snapshot_does_not_cause_a_duplicate_pop(is_to
     assert (client.replies() or [reply_of(cluster, client)]) == [None]
 
 
-def test_an_unanswered_pop_returns_its_data_in_the_error_if_most_replicas_were_restored_from_snapshots() -> None:
+def test_a_pop_in_doubt_returns_its_data_in_the_error_after_replicas_are_restored() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
     client, others = start_pop_in_doubt(cluster, "GETDEL @"), current_replicas(cluster)[1:]

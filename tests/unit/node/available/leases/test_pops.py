@@ -118,7 +118,7 @@ def test_the_region_that_orders_pops_can_pop_without_the_other_regions() -> None
 
 
 @pytest.mark.extended
-def test_a_pop_is_answered_only_after_the_region_that_orders_pops_has_stored_it() -> None:
+def test_a_pop_is_answered_only_once_the_ordering_region_has_stored_it() -> None:
     cluster = Regions()
     cluster.call(2, on_key("SET @ a; wait 500; PING"))
     cluster.world.at(190, lambda: [cluster.cut(one, other) for one in US for other in EU + AP])
@@ -242,9 +242,7 @@ def test_a_popped_value_does_not_reappear_beside_concurrent_increments(conflicts
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("missed", ["INCRBY @ 5", "SET @ old"])
 @pytest.mark.parametrize("take", ["GETDEL @", "GETSET @ 7", "RENAME @ @to", "GETDEL @; SET @ 7", "GETSET @ 7; INCR @"])
-def test_a_put_that_needs_a_second_replication_round_does_not_bring_back_a_popped_value(
-    conflicts: str, missed: str, take: str
-) -> None:
+def test_a_two_round_put_does_not_bring_back_a_popped_value(conflicts: str, missed: str, take: str) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}", "strict=true")
     first, _, then = take.partition("; ")
     outcomes = set()
@@ -307,9 +305,7 @@ def test_a_renamed_value_does_not_return_to_its_source_key_after_a_concurrent_ov
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("size", [3, 600, 1_500])
-def test_a_collection_of_any_size_can_be_stored_in_a_key_after_getdel_removed_its_value(
-    conflicts: str, size: int
-) -> None:
+def test_a_key_can_hold_a_collection_of_any_size_after_getdel(conflicts: str, size: int) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     members = " ".join(f"m{number}" for number in range(size))
     cluster.call(cluster.first, on_key(f"SADD @set {members}; SET @ v; GETDEL @"))

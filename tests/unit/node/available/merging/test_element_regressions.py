@@ -106,7 +106,7 @@ def test_a_counter_sum_that_peers_could_not_decode_is_refused() -> None:
 
 
 @pytest.mark.parametrize("gap_ms", range(4))
-def test_an_increment_is_kept_if_it_reaches_a_replica_before_the_put_that_it_builds_on(gap_ms: int) -> None:
+def test_an_increment_survives_overtaking_the_put_that_it_builds_on(gap_ms: int) -> None:
     """INCR overtakes SET, as can happen when writes are resent after a ring change. The second round of the SET must
     not erase the increment."""
     cluster = SmallCluster()

@@ -139,7 +139,7 @@ def test_a_delete_resets_the_counters_of_both_replicas_when_their_trees_differ()
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("assigned", [False, True])
-def test_a_put_that_cannot_fetch_counter_pages_has_an_unknown_outcome_and_resets_nothing(assigned: bool):
+def test_a_delete_that_cannot_fetch_counter_pages_resets_nothing(assigned: bool):
     cluster, first, _, third = cluster_with_missed_counters()
     if assigned:
         run_command(cluster, first, "ZADD 1 plain")

@@ -206,7 +206,7 @@ def test_a_conflicts_none_bucket_that_names_several_regions_decides_by_their_maj
 
 
 @pytest.mark.extended
-def test_a_region_with_one_node_left_receives_writes_and_its_other_nodes_catch_up_when_they_return() -> None:
+def test_a_region_with_one_node_left_still_receives_writes() -> None:
     nodes = three_region_cluster()
     nodes.kill(US[0])
     nodes.kill(US[1])

@@ -42,7 +42,7 @@ def test_no_peer_counts_as_silent_if_more_than_half_of_them_stop_responding(
     assert len(silence.peers) == judged
 
 
-def test_a_peer_no_longer_counts_as_silent_once_the_other_peers_fall_silent_too() -> None:
+def test_no_peer_counts_as_silent_once_all_peers_fall_silent() -> None:
     silence = SilenceDetector()
     assert silence.update({2: 30.0}, {}, 2, 1_000.0) == [2]
     silence.update({2: 40.0, 3: 30.0}, {}, 2, 1_010.0)

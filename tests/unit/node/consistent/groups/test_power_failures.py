@@ -150,7 +150,7 @@ def test_failing_ring_renewals_do_not_delay_the_advice_to_use_force():
     assert "`quorate force --lost n3`" in result.message
 
 
-def test_after_power_failures_at_feature_level_10_the_advised_force_command_restores_voting():
+def test_the_advised_force_command_restores_voting_at_feature_level_10():
     cluster = group_cluster(level=10)
     cut_power(cluster, 3)
     cluster.world.run(20_000)

@@ -58,7 +58,7 @@ def test_workers_are_served_in_order_of_arrival(apart_ms, pause_ms):
     assert [worker.reply()[1] for worker in workers] == [b"a", b"b", b"c"]
 
 
-def test_a_blocked_pop_from_a_silent_node_gets_no_element_after_its_wait_has_expired():
+def test_an_expired_blocked_pop_from_a_silent_node_takes_no_element():
     cluster, _ = cluster_with_workers(2)
     cluster.drops = lambda sender, target, message: 2 in (sender, target)
     cluster.world.run(POP_WAIT_MS)

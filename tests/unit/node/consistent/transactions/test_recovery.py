@@ -128,7 +128,7 @@ def test_tombstones_with_an_intent_or_a_commit_record_are_not_collected(cluster:
     assert node.collector._confirmable(entries, far_ms) == node.collector._remove(entries, far_ms) == []
 
 
-def test_a_committed_write_to_a_hash_keeps_the_ttl_that_its_transaction_read(cluster: TransactionCluster) -> None:
+def test_an_interrupted_transaction_keeps_the_ttl_of_a_hash(cluster: TransactionCluster) -> None:
     client = cluster.client(2)
     client.multi([["HSET", "c:h", "f", 1], ["PEXPIRE", "c:h", 200]])
     cluster.interrupt(1, APPLY, [["SET", "b:x", 1], ["HSET", "c:h", "g", 2]])

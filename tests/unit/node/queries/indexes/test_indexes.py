@@ -133,7 +133,7 @@ def test_a_query_sees_each_acknowledged_write_and_no_outdated_entry() -> None:
 
 
 @pytest.mark.parametrize("remembered_bytes", [1 << 20, 0])
-def test_an_index_query_returns_a_key_whose_indexed_value_moves_backwards_between_pages(
+def test_an_index_query_finds_a_key_that_moves_backwards_between_pages(
     monkeypatch: pytest.MonkeyPatch, remembered_bytes: int
 ) -> None:
     """If the replicas no longer have the key's former index entry, the page ends before its second listing."""

@@ -134,7 +134,7 @@ def test_writes_that_only_hints_hold_are_converted() -> None:
     assert not cluster.hints()
 
 
-def test_a_write_that_lost_under_last_write_wins_does_not_reappear_after_a_conversion_to_siblings() -> None:
+def test_a_losing_write_does_not_reappear_after_a_conversion_to_siblings() -> None:
     cluster = converted_cluster(3, "lww")
     cluster.isolate(1)
     cluster.put(1, b"k", b"lost", w=1)

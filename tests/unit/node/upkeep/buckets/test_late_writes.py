@@ -109,9 +109,7 @@ def test_a_bucket_delete_keeps_only_the_later_writes_of_a_cut_off_node(
 
 
 @pytest.mark.parametrize(("count", "restores"), [(1, False), (1, True), (200, False)])
-def test_a_collection_at_a_cut_off_node_keeps_only_members_added_after_the_bucket_delete(
-    count: int, restores: bool
-) -> None:
+def test_a_cut_off_collection_keeps_only_members_added_after_a_bucket_swap(count: int, restores: bool) -> None:
     cluster = MembershipCluster()
     backed_up, old, late = ([f"{kind}{index}" for index in range(count)] for kind in ("backed up", "old", "late"))
     add_members(cluster, backed_up)
@@ -134,7 +132,7 @@ def increment(cluster: MembershipCluster, key: bytes, amount: int, node: int = 3
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("away", ["cut off", "paused", "restarted"])
-def test_counters_and_hyperloglogs_of_a_node_that_missed_a_bucket_delete_keep_only_later_additions(away: str) -> None:
+def test_a_missed_bucket_delete_drops_only_earlier_increments_and_additions(away: str) -> None:
     cluster = MembershipCluster()
     admin_document(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"w": "1"})))
     cluster.until_steady()
@@ -199,7 +197,7 @@ def test_a_write_after_a_bucket_delete_survives_clock_jumps_restarts_and_long_pa
 
 
 @pytest.mark.extended
-def test_writes_of_a_fallback_and_of_a_removed_member_survive_an_earlier_bucket_delete() -> None:
+def test_writes_after_a_bucket_delete_survive_the_removal_of_their_node() -> None:
     cluster = MembershipCluster(5)
     partition_network(cluster, 5)
     delete_buckets(cluster, b"b")
