@@ -29,7 +29,7 @@ from quorate.node.consistent.groups.service import in_leader_order
 
 BUCKET = "locks"
 BEFORE_S, AFTER_S = 1.0, 2.0
-LIMIT_S = 1.0
+OUTAGE_MAX_S = 1.0
 REPLICAS = 3
 
 
@@ -44,8 +44,10 @@ def main() -> None:
     ):
         outages_s = asyncio.run(measure(nodes, options.kills, options.keys))
     worst_s, median_s = max(outages_s), statistics.median(outages_s)
-    met = "ok  " if worst_s <= LIMIT_S else "MISS"
-    say(f"{met} {len(outages_s)} outages: median {median_s:.2f} s, worst {worst_s:.2f} s (required: ≤ {LIMIT_S:g} s)")
+    met = "ok  " if worst_s <= OUTAGE_MAX_S else "MISS"
+    say(
+        f"{met} {len(outages_s)} outages: median {median_s:.2f} s, worst {worst_s:.2f} s (required: ≤ {OUTAGE_MAX_S:g} s)"
+    )
 
 
 async def measure(nodes: Nodes, kills: int, count: int) -> list[float]:

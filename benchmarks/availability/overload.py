@@ -22,7 +22,7 @@ from benchmarks.shared.local_nodes import Nodes, running_cluster, say
 from quorate.net.address import split_address
 
 CONNECTIONS = 192
-PEAK_S, AFTER_S, PROMPT_S = 5, 10, 0.25
+PEAK_S, AFTER_S, PROMPT_REPLY_MAX_S = 5, 10, 0.25
 RECOVERY_MAX_S, TAKEOVERS_MAX = 5, 3
 INCR_TEMPLATE = b"*2\r\n$4\r\nINCR\r\n$9\r\nk%04d%04d\r\n"
 KEYS_PER_CONNECTION = 50
@@ -45,7 +45,7 @@ def main() -> int:
         after = asyncio.run(offer_load(nodes, AFTER_S, peak / 4))
         elections = count_takeovers(nodes) - before
     recovery_s = max(
-        (sent for sent, answered, is_done in after if not is_done or answered - sent > PROMPT_S), default=0.0
+        (sent for sent, answered, is_done in after if not is_done or answered - sent > PROMPT_REPLY_MAX_S), default=0.0
     )
     say(f"peak {peak:.0f} writes/s; {goodput:.0f} writes/s while twice the peak was offered for {seconds} s")
     say(f"normal after {recovery_s:.1f} s (required: ≤ {RECOVERY_MAX_S}); {elections} takeovers (≤ {TAKEOVERS_MAX})")
@@ -86,7 +86,7 @@ async def offer_load(nodes: Nodes, seconds: int, rate: float) -> list[Outcome]:
             except TimeoutError:
                 continue
             outcomes.append((pending.popleft(), now_s(), line.startswith(b":")))
-        outcomes.extend((sent_s, now_s(), False) for sent_s in pending if now_s() - sent_s > PROMPT_S)
+        outcomes.extend((sent_s, now_s(), False) for sent_s in pending if now_s() - sent_s > PROMPT_REPLY_MAX_S)
         writer.transport.abort()
 
     await asyncio.gather(*map(connection, range(CONNECTIONS)))

@@ -37,7 +37,7 @@ CONNECTIONS = 64
 KEYS = 2_048
 RATES = (100, 300, 1_000, 3_000, 10_000)
 SMALL_BYTES, MEDIUM_BYTES, LARGE_BYTES = 100, 1_000, 10_000
-LARGE_RATE = 1_000
+LARGE_VALUE_RATE = 1_000
 """The request rate for comparing the cost of large and small values."""
 SETTLE_S = 0.15
 """A pause before each measurement, in which the nodes finish the previous one and accept the new connections."""
@@ -122,8 +122,11 @@ def interpolate(curve: list[Point], rate: float) -> float:
 
 
 def cores_per_megabyte(points: Points, column: Workload) -> float:
-    extra_cores = points[column._replace(value_bytes=LARGE_BYTES), LARGE_RATE].cores - points[column, LARGE_RATE].cores
-    return max(0, extra_cores) / (LARGE_RATE * (LARGE_BYTES - SMALL_BYTES) / 1e6)
+    extra_cores = (
+        points[column._replace(value_bytes=LARGE_BYTES), LARGE_VALUE_RATE].cores
+        - points[column, LARGE_VALUE_RATE].cores
+    )
+    return max(0, extra_cores) / (LARGE_VALUE_RATE * (LARGE_BYTES - SMALL_BYTES) / 1e6)
 
 
 def report_cores(points: Points) -> None:
@@ -177,7 +180,7 @@ async def measure_all(nodes: Nodes, rounds: int, seconds: float) -> Points:
     for bucket in BUCKETS:
         await write_keys(nodes, Workload(bucket, 1, LARGE_BYTES), KEYS)
     for column in sorted(PURE_WORKLOADS * rounds, key=lambda one: one.writes):
-        await take_turn(column._replace(value_bytes=LARGE_BYTES), LARGE_RATE, LARGE_RATE)
+        await take_turn(column._replace(value_bytes=LARGE_BYTES), LARGE_VALUE_RATE, LARGE_VALUE_RATE)
     return {case: Point(*map(statistics.median, zip(*found, strict=True))) for case, found in turns.items()}
 
 

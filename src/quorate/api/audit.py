@@ -24,7 +24,7 @@ EVENT_KINDS_MAX: Final = 256
 """How many distinct events can have their own repeat counter. Beyond that, events share one counter, except that denied
 requests get up to this many extra counters, one for each user and address."""
 VALUE_LENGTH_MAX: Final = 256
-OTHER_USERS: Final = "(others)"
+OVERFLOW_PLACEHOLDER: Final = "(others)"
 UNKNOWN_USER: Final = "(unknown)"
 ACCEPTED: Final = "ok"
 ACCEPTED_OLD_PASSWORD: Final = "ok, with the old password"
@@ -68,13 +68,13 @@ class Audit:
     def _log_or_count(self, kind: _EventKind) -> None:
         if kind not in self._repeat_counts and len(self._repeat_counts) >= EVENT_KINDS_MAX:
             event, user, host, _ = kind
-            kind = (event, user, host, OTHER_USERS)
+            kind = (event, user, host, OVERFLOW_PLACEHOLDER)
             # Denied requests still get a counter for each user and address. Otherwise a user could hide its name and
             # address by making many different requests.
             if event != "denied" or (
                 kind not in self._repeat_counts and len(self._repeat_counts) >= 2 * EVENT_KINDS_MAX
             ):
-                kind = (event, OTHER_USERS, OTHER_USERS, OTHER_USERS)
+                kind = (event, OVERFLOW_PLACEHOLDER, OVERFLOW_PLACEHOLDER, OVERFLOW_PLACEHOLDER)
         if kind in self._repeat_counts:
             self._repeat_counts[kind] += 1
         else:

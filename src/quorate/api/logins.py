@@ -180,7 +180,7 @@ class Logins:
 
         def judged(outcome: Outcome) -> None:
             if outcome is not WRONG_PASSWORD:
-                self._clear_failures(host)
+                self._refund_failure(host)
             if isinstance(outcome, Login):
                 _add_to_bounded_cache(self._known_logins, (host, digest), True)
                 self._failures_by_address.pop(host, None)
@@ -280,7 +280,7 @@ class Logins:
 
     def _rate_limit_delay_ms(self, host: str) -> float:
         """Return how long a login from `host` must wait. This also counts the login as a failure, until
-        `_clear_failures` is called."""
+        `_refund_failure` is called."""
         now_ms = self._clock.monotonic_ms()
         forgiven_ms = max(now_ms, self._failures_expire_ms.pop(host, 0.0)) + FAILURE_INTERVAL_MS
         _add_to_bounded_cache(self._failures_expire_ms, host, forgiven_ms, ADDRESSES_MAX)
@@ -289,7 +289,7 @@ class Logins:
         )
         return forgiven_ms - now_ms - FAILURES_WITHOUT_DELAY * FAILURE_INTERVAL_MS
 
-    def _clear_failures(self, host: str) -> None:
+    def _refund_failure(self, host: str) -> None:
         """Take back the one failure that `_rate_limit_delay_ms` counted in advance for a login."""
         if host in self._failures_by_address:
             self._failures_by_address[host] -= 1

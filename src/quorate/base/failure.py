@@ -47,7 +47,8 @@ class Failure(msgspec.Struct, array_like=True, frozen=True, tag=3, gc=False):
     """Names of the replicas that did not answer."""
     retry_after_ms: Count = 0
     taken: Annotated[tuple[Body, ...], Meta(max_length=2 * CHANGES_MAX)] = ()
-    """The data that a pop or GETDEL with an unknown outcome may have removed (`node.available.leases.origin_nodes`)."""
+    """The data that a pop or GETDEL with an unknown outcome may have removed
+    (`node.available.leases.pending_takes`)."""
 
     @property
     def code(self) -> Code | None:

@@ -21,7 +21,7 @@ from quorate.base.errors import CallerError, WrongType
 from quorate.client.unknown_fields import Field, check_agreement, refusal, unknown_fields
 from quorate.client.values import JSON_TYPE, Codec, Got, Merging
 
-_TYPES_KEPT_MAX: Final = 256
+_CODECS_CACHED_MAX: Final = 256
 _MASKED_SECRET: Final = b'"**********"'
 """What Pydantic writes in place of a `SecretStr`."""
 
@@ -165,7 +165,7 @@ class TypedCodec:
         return f"{first['msg']} - at `{'.'.join(['$', *map(str, first['loc'])])}`"
 
 
-_typed_codec: Final = lru_cache(_TYPES_KEPT_MAX)(TypedCodec)
+_typed_codec: Final = lru_cache(_CODECS_CACHED_MAX)(TypedCodec)
 
 
 def _is_dataclass(kind: Any) -> bool:

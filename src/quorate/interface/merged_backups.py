@@ -66,7 +66,7 @@ def may_merge(record: Record, source: Source, copies: Sequence[Record], serialis
         return False
     if serialised or source is not Source.WRITABLE:
         return descends(record.clock, held.clock)
-    return not (_may_have_forgotten(held.clock, record.clock) or _may_have_forgotten(record.clock, held.clock))
+    return not (_may_have_dropped_actor(held.clock, record.clock) or _may_have_dropped_actor(record.clock, held.clock))
 
 
 def holds_elements_expired_in(record: Record, copies: Sequence[Record], now_ms: int) -> bool:
@@ -113,7 +113,7 @@ def _has_changed_ttl(held: Record) -> bool:
     return any(sibling.kind >= 2 * EXPIRY_CHANGED for sibling in held.siblings)
 
 
-def _may_have_forgotten(clock: VersionVector, other: VersionVector) -> bool:
+def _may_have_dropped_actor(clock: VersionVector, other: VersionVector) -> bool:
     """True if `clock` may once have had an actor that `other` still has. A `conflicts=none` key drops old actors when
     its vector clock grows too long."""
     if len(clock) < CLOCK_ENTRIES_MAX // 2:

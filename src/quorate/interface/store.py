@@ -113,7 +113,7 @@ class KeysPage(msgspec.Struct, frozen=True):
     """True if too few replicas have answered a partial index query, so that keys may be missing or outdated."""
 
 
-FIXED_REGION: Final = "a node cannot change its region. Join a new node there, and remove this one"
+FIXED_REGION_MESSAGE: Final = "a node cannot change its region. Join a new node there, and remove this one"
 MembershipChangeKind = Literal["join", "leave", "replace", "weight", "relocate", "rename"]
 
 
@@ -167,7 +167,7 @@ class MembershipChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         if self.region is None and self.kind != "rename":
             return
         if self.kind not in ("join", "leave", "rename"):
-            raise CallerError(FIXED_REGION)
+            raise CallerError(FIXED_REGION_MESSAGE)
         if self.node:
             raise CallerError("name a node or a region, not both")
 

@@ -38,7 +38,7 @@ SALT_BYTES: Final = 16
 DIGEST_BYTES: Final = 32
 PASSWORD_LENGTH_MIN: Final = 12
 PASSWORD_BYTES_MAX: Final = 512
-BUCKETS_REMEMBERED_MAX: Final = 1_024
+RIGHTS_CACHE_BUCKETS_MAX: Final = 1_024
 """An account caches its rights for up to this many buckets, and then clears the cache."""
 
 _N, _R, _P = 1 << 14, 8, 1
@@ -224,7 +224,7 @@ class Account:
 
     def _check_and_cache(self, bucket: bytes, judged: dict[bytes, bool], patterns: list[bytes]) -> bool:
         may = self.everything or any(covers(pattern, bucket) for pattern in patterns)
-        if len(judged) >= BUCKETS_REMEMBERED_MAX:
+        if len(judged) >= RIGHTS_CACHE_BUCKETS_MAX:
             judged.clear()
         # Cache only valid bucket names. Callers look up a key's unchecked `bucket:` prefix here, and a key with an
         # invalid one belongs to the default bucket, whose rights may differ.

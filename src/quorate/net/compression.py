@@ -18,7 +18,7 @@ _ZLIB_LEVEL: Final = 1
 _COMPRESSIBLE_BYTES_MIN: Final = 256
 _SIZE_FRACTION_MAX: Final = 0.9
 """A body is sent uncompressed unless it shrinks to this fraction of its size."""
-_FRAMES_SKIPPED: Final = 31
+_FRAMES_TO_SKIP: Final = 31
 """After a body that compresses badly, skip compression for this many bodies, to save processor time."""
 
 
@@ -40,7 +40,7 @@ class Compressor:
         small = zlib.compress(body, _ZLIB_LEVEL)
         if len(small) <= _SIZE_FRACTION_MAX * len(body):
             return small
-        self._frames_skipped = _FRAMES_SKIPPED
+        self._frames_skipped = _FRAMES_TO_SKIP
         return body
 
 

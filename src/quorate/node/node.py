@@ -149,7 +149,7 @@ class Node:
         self.begin_move = partial(begin_move, self.coordinator)
         self.get: Callable[[GetRequest, GetReply], None] = self.coordinator.get
         self.put: Callable[[PutRequest, PutReply], None] = self.coordinator.put
-        self.attend = self.coordinator.leases.origin_nodes.attend
+        self.attend = self.coordinator.leases.pending_takes.attend
         self.change_expiry = self.coordinator.change_expiry
         self._saved_trees = SavedTrees(self.ports, self.storage)
         self._register_handlers()

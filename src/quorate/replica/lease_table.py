@@ -58,7 +58,7 @@ for waiting in line."""
 EXPIRED_GRANT_KEPT_MS: Final = 60_000
 """How long a replica remembers an expired grant, unless it grants the lease to another request first."""
 GRANTS_MAX: Final = 100_000
-LOCK_LAPSED: Final = Code.LOCK_EXPIRED.value
+LOCK_EXPIRED_ERROR: Final = Code.LOCK_EXPIRED.value
 """The error text for a command whose lease has expired, and was granted to another command."""
 
 

@@ -64,10 +64,10 @@ from quorate.values.versions.algebra import resolve_last_write_wins, sync, updat
 from quorate.values.versions.attempts import (
     has_ended,
     hash_of_dot,
+    hash_of_operation,
     is_later_attempt,
     latest_of,
     lists_as_ended,
-    name_of_operation,
     name_of_put,
     with_needed_retries,
     with_puts_read,
@@ -151,7 +151,7 @@ def _earlier_outcome(record: Record, marker: int, request: PutRequest, name: int
 def _was_read_and_replaced(own: Sibling, here: Record, told: Context) -> bool:
     """True if a later write has read and replaced the put `own`. That write lists a hash of the put's dot or id. `here`
     is the local record, and `told` is what the replicas reported."""
-    names = (hash_of_dot(own.actor, own.counter), name_of_operation(own.operation))
+    names = (hash_of_dot(own.actor, own.counter), hash_of_operation(own.operation))
     return any(name in told.ended or lists_as_ended(here, name) for name in names)
 
 
@@ -163,7 +163,7 @@ def _lost_to_later_timestamp(here: Record, new: Record, told: Context, last_writ
     if all(map(is_loser, new.siblings)):
         return last_write_wins and bool(here.siblings) and told.time < context_of(here).time
     operations = [one.operation for one in new.siblings if one.operation]
-    return any(one in told.ended or name_of_operation(one) in told.ended for one in operations)
+    return any(one in told.ended or hash_of_operation(one) in told.ended for one in operations)
 
 
 def _without_old_retries(new: Record, dot: Dot, now_ms: int, rules: WriteRules) -> Record:

@@ -213,10 +213,10 @@ class NodeProcess:
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(_log_exception)
         watch_stop(loop, self._stopping, self.attached, self._on_supervisor_line, self._reloading.reload)
-        self._files = allow_open_files(OPEN_FILES_WANTED)
-        if self._files < OPEN_FILES_WANTED:
+        self._open_files_max = allow_open_files(OPEN_FILES_WANTED)
+        if self._open_files_max < OPEN_FILES_WANTED:
             text = "the limit of open files is %d, and %d are recommended. Raise it with `ulimit -n`"
-            log.warning(text, self._files, OPEN_FILES_WANTED)
+            log.warning(text, self._open_files_max, OPEN_FILES_WANTED)
         self._scheduler = scheduler = LoopScheduler(loop)
         engine = self._open_engine()
         if self.wrap_engine is not None:
@@ -277,9 +277,14 @@ class NodeProcess:
         transport.set_members(node.ring().members, node.ring().departed)
         await transport.start()
         await wait_for_peers(node, self._stopping)
-        connect, waiting = cast(Callable[[], asyncio.Protocol], resp.connect), min(LISTEN_BACKLOG, self._files // 4)
+        connect, waiting = (
+            cast(Callable[[], asyncio.Protocol], resp.connect),
+            min(LISTEN_BACKLOG, self._open_files_max // 4),
+        )
         client_server = await open_port("redis", clients, connect, waiting, self._tls, node.count)
-        web_server = await open_port("http", web, http, min(LISTEN_BACKLOG, self._files // 32), self._tls, node.count)
+        web_server = await open_port(
+            "http", web, http, min(LISTEN_BACKLOG, self._open_files_max // 32), self._tls, node.count
+        )
         node.ports.tasks.add("readiness", node.readiness.check_until_ready, 0)
         node.ports.tasks.add("huge-pages", _move_to_huge_pages, _HUGE_PAGES_AFTER_MS)
         self._report_ready()
@@ -416,7 +421,7 @@ class NodeProcess:
             value_bytes_max=self.configuration.value_bytes_max,
             # With a low limit on open files, Redis clients get half of the descriptors, and connections that are being
             # refused get a quarter. That leaves enough for the store.
-            connections_max=min(CLIENT_CONNECTIONS_MAX, self._files // 2),
+            connections_max=min(CLIENT_CONNECTIONS_MAX, self._open_files_max // 2),
             backups=backups,
             memory=node.load.memory,
             first_release_names=node.view.metadata.first_release_names,
@@ -441,7 +446,7 @@ class NodeProcess:
             value_bytes_max=self.configuration.value_bytes_max,
             # With a low limit on open files, HTTP clients get an eighth of the descriptors. That leaves another eighth
             # for the store and the peers.
-            connections_max=min(HTTP_CONNECTIONS_MAX, self._files // 8),
+            connections_max=min(HTTP_CONNECTIONS_MAX, self._open_files_max // 8),
             memory=node.load.memory,
         )
         http.redis = resp

@@ -71,13 +71,13 @@ class HostilePeer:
         """Replace the fuzzed cluster with a new one, and check that it serves requests."""
         self._clusters_created += 1
         self._checks = 0
-        self._seen: deque[list[Any]] = deque(maxlen=REAL_MESSAGES_MAX)
+        self._real_messages: deque[list[Any]] = deque(maxlen=REAL_MESSAGES_MAX)
         self._findings.context = "a new cluster"
         self.world = FuzzCluster(self._seed * 1_000 + self._clusters_created, self._findings)
         self.world.network.on_deliver = self._record_real_message
-        self._meant = PeerValues(self.world, self._rng)
+        self._peer_values = PeerValues(self.world, self._rng)
         """Generates plausible field values, and holds the current message's sender and receiver."""
-        self._values = TypedValues(self._rng, self._meant.named, TRUSTED_FIELDS)
+        self._values = TypedValues(self._rng, self._peer_values.named, TRUSTED_FIELDS)
         self.world.check([])
 
     def run(self, messages: int) -> None:
@@ -100,9 +100,9 @@ class HostilePeer:
 
     def _record_real_message(self, source: int, target: int, message: PeerMessage) -> None:
         plain = _decode_untyped(_encode(message))
-        self._seen.append(plain)
+        self._real_messages.append(plain)
         if message.replies:
-            self._meant.request_ids_by_member.setdefault(source, deque(maxlen=16)).append(plain[1])
+            self._peer_values.request_ids_by_member.setdefault(source, deque(maxlen=16)).append(plain[1])
 
     def _send_client_request(self) -> None:
         """Send a client request, so that the fuzzer's messages meet requests in progress."""
@@ -121,7 +121,7 @@ class HostilePeer:
     # --- sending ---
 
     def _send_fuzzed_message(self) -> None:
-        machines, meant = self.world.machines, self._meant
+        machines, meant = self.world.machines, self._peer_values
         meant.victim = 1 + self._rng.below(len(machines))
         meant.source = 1 + (meant.victim + self._rng.below(len(machines) - 1)) % len(machines)
         victim = machines[meant.victim].node
@@ -129,7 +129,7 @@ class HostilePeer:
             self.world.advance(1_000)
             return
         self.sent += 1
-        message = self._mutated_message() if self._seen and self._rng.chance(0.5) else self._random_message()
+        message = self._mutated_message() if self._real_messages and self._rng.chance(0.5) else self._random_message()
         self._recent_messages.append(f"n{meant.source} → n{meant.victim} {message!r}"[:600])
         self._findings.context = "\n".join(self._recent_messages)
         try:
@@ -145,11 +145,11 @@ class HostilePeer:
         """Decode a frame and pass its messages to `victim`, as `adapters.transport.connection` does."""
         try:
             for decoded in CODEC.decode(frame):
-                victim.on_message(self._meant.source, decoded, 0.1)
+                victim.on_message(self._peer_values.source, decoded, 0.1)
         except PeerError:
             self.refused += 1
             if self._rng.chance(RESET_SHARE):
-                self.world.network.reset(self._meant.source, self._meant.victim)
+                self.world.network.reset(self._peer_values.source, self._peer_values.victim)
         except Exception as error:
             self._findings.record_exception(error)
 
@@ -158,7 +158,7 @@ class HostilePeer:
 
     def _mutated_message(self) -> list[Any]:
         """Return a real message with one or two fields changed."""
-        message = list(self._rng.choice(self._seen))
+        message = list(self._rng.choice(self._real_messages))
         kind = self._message_types[message[0]]
         for _ in range(1 + self._rng.below(2)):
             place = self._rng.below(len(message) - 1) if len(message) > 1 else -1

@@ -84,7 +84,7 @@ RING_LIMIT_MS = 20_000
 """Time limit for all nodes to adopt the newest ring, once the cluster is healthy."""
 DEPARTURE_LIMIT_MS = 60_000
 """Time limit for removed nodes to exit, once their plan has finished."""
-CLEAR_LIMIT_MS = 60_000
+STRAY_REMOVAL_LIMIT_MS = 60_000
 """Time limit for nodes to delete the records that they no longer replicate, once replicas have converged."""
 POLL_STEP_MS = 50
 COLLECTION_LIMIT_MS = 120_000
@@ -301,7 +301,7 @@ class Simulation:
         if not self.wait_until(self._all_replicas_vote, VOTES_LIMIT_MS, REPAIR_STEP_MS):
             self._report_violation("heal", "some replicas of conflicts=none keys did not resume voting")
         if self.planning and not self.wait_until(
-            lambda: not self.judge.stray_records(), CLEAR_LIMIT_MS, REPAIR_STEP_MS
+            lambda: not self.judge.stray_records(), STRAY_REMOVAL_LIMIT_MS, REPAIR_STEP_MS
         ):
             self._report_violation(
                 Check.CONVERGENCE, f"former replicas did not delete their copies: {self.judge.stray_records()[:5]}"

@@ -41,7 +41,7 @@ from quorate_testing.trials.recording import (
     read_incarnation,
 )
 
-CLOCKS_KEPT_MAX: Final = 50_000
+CLOCK_CACHE_ENTRIES_MAX: Final = 50_000
 Contents = dict[Space, dict[bytes, bytes]]
 
 
@@ -177,7 +177,7 @@ class Replay:
             return {}
         clock = self._clock_cache.get((key, stored))
         if clock is None:
-            if len(self._clock_cache) >= CLOCKS_KEPT_MAX:
+            if len(self._clock_cache) >= CLOCK_CACHE_ENTRIES_MAX:
                 self._clock_cache.clear()
             clock = self._clock_cache[key, stored] = known_clock(key, stored)
         return clock

@@ -31,7 +31,7 @@ from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketTable
 from quorate.dynamo.ring.transition import staged
 from quorate.dynamo.store.hint import Hint, hint_key, pack_hint, unpack_hint
-from quorate.dynamo.versions.actor import EPOCH_GIVEN_MAX, EPOCH_MASK
+from quorate.dynamo.versions.actor import EPOCH_ADOPTED_MAX, EPOCH_MASK
 from quorate.dynamo.versions.record import Context, Record, Sibling, decode_record, encode_record
 from quorate.metadata.contents import ClusterMetadata, decode_ring_value, encode_metadata
 from quorate.metadata.paxos.protocol import RingValue, why_ring_is_invalid
@@ -453,7 +453,7 @@ def cluster_with_claimed_epoch(epoch: int) -> SmallCluster:
     return cluster
 
 
-@pytest.mark.parametrize("epoch", [EPOCH_MASK, EPOCH_GIVEN_MAX + 1, EPOCH_GIVEN_MAX])
+@pytest.mark.parametrize("epoch", [EPOCH_MASK, EPOCH_ADOPTED_MAX + 1, EPOCH_ADOPTED_MAX])
 def test_a_node_survives_receiving_the_highest_possible_epoch(epoch: int) -> None:
     cluster = cluster_with_claimed_epoch(epoch)
     assert isinstance(cluster.put(1, b"k", b"v"), PutResult)

@@ -18,7 +18,7 @@ from quorate.values.elements.changes import ASSIGN, Change
 from quorate.values.elements.elements import value_elements
 from quorate.values.requests import PutRequest
 from quorate.values.versions.algebra import live_siblings, resolve_last_write_wins, sync
-from quorate.values.versions.attempts import latest_of, name_of_operation
+from quorate.values.versions.attempts import hash_of_operation, latest_of
 from quorate.values.versions.write_rules import WriteRules
 from tests.guarantees.support.clusters import configure_bucket, record_at
 from tests.guarantees.support.commands import PUT_COMMANDS, each_always_writable_kind
@@ -387,7 +387,7 @@ def test_the_first_attempt_of_a_retried_put_does_not_remove_a_later_write() -> N
 
 
 def test_a_retried_edit_wins_over_the_put_that_it_replaced_in_every_merge_order() -> None:
-    ended = (name_of_operation(7),)
+    ended = (hash_of_operation(7),)
     edit, its_retry = [Sibling(actor, 1, time, b"new", operation=8, ended=ended) for actor, time in ((2, 5), (1, 6))]
     records = [Record({one.actor: 1}, [one]) for one in (edit, its_retry, Sibling(3, 1, 7, b"v", operation=7))]
 
@@ -402,13 +402,13 @@ def test_a_full_list_of_replaced_operation_ids_drops_the_oldest() -> None:
     cluster = SlowLinks("siblings")
     context, names = cluster.call(cluster.first, "KV.PUT b:{k} v OP first").decode(), []
     for number in range(2 * ENDED_MAX):
-        names.append(name_of_operation(stored_siblings(cluster, cluster.first)[0].operation))
+        names.append(hash_of_operation(stored_siblings(cluster, cluster.first)[0].operation))
         context = cluster.call(cluster.first, f"KV.PUT b:{{k}} v CTX {context} OP {number + 1}").decode()
     assert list(stored_siblings(cluster, cluster.first)[0].ended) == names[-ENDED_MAX:]
 
 
 def test_the_list_of_replaced_operation_ids_reserves_room_for_values_that_were_read() -> None:
-    retries, read = tuple(range(1, ENDED_MAX + 1)), tuple(map(name_of_operation, range(100, 140)))
+    retries, read = tuple(range(1, ENDED_MAX + 1)), tuple(map(hash_of_operation, range(100, 140)))
     assert latest_of(retries + read) == retries + read[-READ_OPERATIONS_MIN:]
     assert latest_of(read) == read[-ENDED_MAX:]
 

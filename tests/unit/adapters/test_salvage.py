@@ -18,7 +18,7 @@ from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.adapters.storage.salvage import (
     LOST_WRITES_FILE_NAME,
     finish_interrupted_salvage,
-    kept_gaps,
+    read_recorded_gaps,
     refuse_lossy_log_truncation,
     salvage,
 )
@@ -94,7 +94,7 @@ def test_salvaging_a_damaged_table_file_loses_only_the_keys_that_it_may_have_hel
     assert lost and all(any(gap.start <= key < gap.end for gap in gaps) for key in lost)
     assert lost.isdisjoint(key for newer in TABLE_FILE_CONTENTS[layer + 1 :] for key in newer)
     assert how != "flip" or len(lost) < 50
-    assert kept_gaps(store) == gaps and any(store.glob("damaged/1/*.sst"))
+    assert read_recorded_gaps(store) == gaps and any(store.glob("damaged/1/*.sst"))
 
 
 @pytest.mark.sample(1)

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from quorate.api.audit import EVENT_KINDS_MAX, OTHER_USERS, REPEAT_LOG_INTERVAL_MS, Audit
+from quorate.api.audit import EVENT_KINDS_MAX, OVERFLOW_PLACEHOLDER, REPEAT_LOG_INTERVAL_MS, Audit
 from quorate.api.logins import (
     ADDRESSES_MAX,
     DEFAULT_LOGIN,
@@ -290,7 +290,7 @@ def test_a_flood_of_wrong_passwords_from_many_addresses_logs_a_bounded_number_of
         lock_table.check(f"user{number}\n", "guess", f"10.0.{number >> 8}.{number & 255}:1")
     found = audit_log_lines(caplog)
     assert len(found) == EVENT_KINDS_MAX + 1
-    assert OTHER_USERS in found[-1]
+    assert OVERFLOW_PLACEHOLDER in found[-1]
     assert not any("\n" in line for line in found)
 
 

@@ -6,8 +6,8 @@ import pytest
 
 from quorate.base.errors import CallerError
 from quorate.metadata.users import (
-    BUCKETS_REMEMBERED_MAX,
     PATTERNS_MAX,
+    RIGHTS_CACHE_BUCKETS_MAX,
     SALT_BYTES,
     Account,
     User,
@@ -55,11 +55,11 @@ def test_an_admin_has_every_right() -> None:
 
 def test_the_cache_of_checked_buckets_is_bounded() -> None:
     account = Account("shop", SHOP_USER)
-    for number in range(3 * BUCKETS_REMEMBERED_MAX):
+    for number in range(3 * RIGHTS_CACHE_BUCKETS_MAX):
         assert not account.reads(b"b%d" % number)
     assert not account.reads(b"x" * 1_000_000)
     assert not account.reads(b"payroll")
-    assert len(account.readable) <= BUCKETS_REMEMBERED_MAX
+    assert len(account.readable) <= RIGHTS_CACHE_BUCKETS_MAX
     assert max(map(len, account.readable)) < 100
 
 

@@ -32,7 +32,7 @@ from quorate._platform import MEMORY_FOLDER, MemoryFile, read_memory_file, remov
 
 MEMORY: Final = MEMORY_FOLDER
 """The shared-memory folder that holds the high-water mark files."""
-STALE_FILES_MAX: Final = 1_024
+FILES_EXAMINED_MAX: Final = 1_024
 """One start examines at most this many high-water mark files, to remove those of deleted stores."""
 RECENT_FILES_KEPT: Final = 256
 """This many of the newest high-water mark files are kept even if their stores are missing, because a missing store may
@@ -131,7 +131,7 @@ def _remove_marks_of_deleted_stores() -> None:
     """Remove the high-water marks of deleted stores, which would otherwise use memory until the next reboot."""
     with contextlib.suppress(OSError):
         files = list(MEMORY.glob(f"{_mark_file_prefix()}*"))
-        for file in sorted(files, key=_modified_time_ns)[:-RECENT_FILES_KEPT][:STALE_FILES_MAX]:
+        for file in sorted(files, key=_modified_time_ns)[:-RECENT_FILES_KEPT][:FILES_EXAMINED_MAX]:
             path = os.fsdecode(read_memory_file(file)[_NUMBERS_BYTES:])
             if not path or not Path(path).exists():
                 file.unlink(missing_ok=True)

@@ -115,7 +115,7 @@ def salvage(store: Path, check: Callable[[Snapshot], None] = lambda snapshot: No
     return count, gaps
 
 
-def kept_gaps(store: Path) -> list[Gap]:
+def read_recorded_gaps(store: Path) -> list[Gap]:
     """Return the unreadable key ranges of all damaged databases that are still kept.
 
     If such a list is itself unreadable, it counts as one range over all keys.

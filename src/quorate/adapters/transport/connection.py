@@ -240,7 +240,7 @@ class PeerConnection:
         """Queue `message` for the next frame. Returns False if the output buffer is full."""
         weight = self._codec.weigh(message)
         queued_bytes = self._queued_bytes + weight
-        if queued_bytes > self._room_bytes and not self._make_room(queued_bytes, weight):
+        if queued_bytes > self._room_bytes and not self._has_room(queued_bytes, weight):
             return False
         self._queued_bytes = queued_bytes
         queue = self._queued_messages
@@ -426,7 +426,7 @@ class PeerConnection:
             else:
                 self._write_frame(body)
 
-    def _make_room(self, queued_bytes: int, weight: int) -> bool:
+    def _has_room(self, queued_bytes: int, weight: int) -> bool:
         """True if a message of `weight` bytes fits in a frame, and the output buffer has room for `queued_bytes`."""
         assert self._transport is not None
         if weight > MESSAGE_BYTES_MAX:

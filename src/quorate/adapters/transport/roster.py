@@ -29,14 +29,14 @@ class Roster:
         self._own_number = own_number
         self._guests: dict[int, Member] = {}
         """The admitted peers that have joined in a newer ring than this node's, by member number."""
-        self._recently_removed: dict[int, Member] = {}
+        self._lingering_peers: dict[int, Member] = {}
         self._departed_ids: set[str] = set()
         self._highest_member_number = own_number
 
     def change(self, members: Sequence[Member], departed: Sequence[Departed], lingering: Sequence[int]) -> list[int]:
         """Replace the lists of members, departed members and lingering peers (`Transport.set_members`). Returns the
         numbers of the peers that are no longer admitted."""
-        before = {**self._recently_removed, **self._guests, **self.members}
+        before = {**self._lingering_peers, **self._guests, **self.members}
         guests = self._guests
         self.changes += 1
         self.own = next((member for member in members if member.number == self._own_number), None)
@@ -44,7 +44,7 @@ class Roster:
         self.departed, self._departed_ids = tuple(departed), {gone.id for gone in departed}
         self._highest_member_number = max(self._own_number, 0, *self.members, *(gone.number for gone in departed))
         self._guests = {}
-        self._recently_removed = {
+        self._lingering_peers = {
             gone.number: known
             if (known := before.get(gone.number)) and known.id == gone.id
             else _departed_placeholder(gone)
@@ -53,7 +53,7 @@ class Roster:
         }
         dropped = []
         for number, peer in before.items():
-            member = self.members.get(number) or self._recently_removed.get(number)
+            member = self.members.get(number) or self._lingering_peers.get(number)
             if member is not None and member.id == peer.id:
                 continue
             if number in guests and self._is_newcomer(peer):
@@ -65,12 +65,12 @@ class Roster:
     @property
     def expected_members(self) -> dict[int, Member]:
         """The peers whose identity is known: the members, and former members that may still hand over data."""
-        return {**self._recently_removed, **self.members}
+        return {**self._lingering_peers, **self.members}
 
     @property
     def removed(self) -> list[Departed]:
         """The former members that may no longer connect. The handshake informs them of their removal."""
-        return [gone for gone in self.departed if gone.number not in self._recently_removed]
+        return [gone for gone in self.departed if gone.number not in self._lingering_peers]
 
     def admits(self, peer: Member) -> bool:
         """True if the authenticated `peer` may be connected."""
@@ -89,7 +89,7 @@ class Roster:
         self._guests.pop(number, None)
 
     def peer(self, number: int) -> Member | None:
-        return self.members.get(number) or self._guests.get(number) or self._recently_removed.get(number)
+        return self.members.get(number) or self._guests.get(number) or self._lingering_peers.get(number)
 
     def is_far(self, number: int) -> bool:
         """True if this member is in another region than this node."""

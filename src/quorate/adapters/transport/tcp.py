@@ -257,7 +257,7 @@ class TcpTransport:
             connection.refuse(RefusalCode.RUNNING, f"another process with the identity of {peer.name} is connected")
         else:
             assert self._handler is not None
-            self._handler.ask(peer.number, partial(self._close_duplicate_connections, connection, older, peer))
+            self._handler.ask(peer.number, partial(self._choose_between_duplicates, connection, older, peer))
 
     def connection_ready(self, connection: PeerConnection) -> None:
         number = connection.member
@@ -301,7 +301,7 @@ class TcpTransport:
 
     # Admitting peers.
 
-    def _close_duplicate_connections(
+    def _choose_between_duplicates(
         self, newcomer: PeerConnection, older: PeerConnection, peer: Member, answered: bool
     ) -> None:
         """Choose between two processes that claim to be `peer`. The one that connected first stays if it has answered a

@@ -41,8 +41,8 @@ from quorate.data.tables.values import TOO_DEEP_ERROR, Item, checked_item, depth
 
 _WRITE_KINDS_BY_VERB: Final = {"UPDATE": writes.UPDATE, "DELETE": writes.DELETE_ITEM, "EXISTS": writes.CHECK}
 _MISSING_KEY_MESSAGE: Final = "Where clause does not contain a mandatory equality on all key attributes"
-_MIXED_STATEMENTS: Final = "Read and write statements cannot be mixed in one request. Send them separately"
-_BAD_TOKEN: Final = "Given NextToken is not valid. Send it unchanged, with the same statement and parameters"
+_MIXED_STATEMENTS_MESSAGE: Final = "Read and write statements cannot be mixed in one request. Send them separately"
+_BAD_TOKEN_MESSAGE: Final = "Given NextToken is not valid. Send it unchanged, with the same statement and parameters"
 _TABLE_AND_INDEX_SHAPE: Final = structure(TableName=TABLE_NAME, IndexName=NAME)
 _TOKEN_DIGEST_BYTES: Final = 8
 _CODES_BY_FAILURE_KIND: Final = {"overloaded": "ThrottlingError", "caller": "ValidationError"}
@@ -169,7 +169,7 @@ def _remaining_queries(parts: list[statement_keys.Query], start: bytes, reverse:
     for at, part in enumerate(parts):
         if part.places.contains(start):
             return [part._replace(places=part.places.after(start, reverse)), *parts[at + 1 :]]
-    raise invalid(_BAD_TOKEN)
+    raise invalid(_BAD_TOKEN_MESSAGE)
 
 
 def _next_token(request: Document, table: Table, index: Index | None, last: Item) -> Document:
@@ -194,7 +194,7 @@ def _parse_next_token(request: Document) -> Item | None:
             return checked_item(msgspec.msgpack.decode(raw[_TOKEN_DIGEST_BYTES:], type=dict[str, dict[str, str]]))
     except ValueError:
         pass
-    raise invalid(_BAD_TOKEN)
+    raise invalid(_BAD_TOKEN_MESSAGE)
 
 
 async def batch_execute_statement(call: Call, request: Document) -> Document:
@@ -253,7 +253,7 @@ def _batch_error(error: Exception) -> Document:
 def _are_all_reads(verbs: Sequence[str]) -> bool:
     """True if all statements are reads, and False if none is. Raises `TableError` if they are mixed."""
     if 0 < verbs.count("SELECT") < len(verbs):
-        raise invalid(_MIXED_STATEMENTS)
+        raise invalid(_MIXED_STATEMENTS_MESSAGE)
     return "SELECT" in verbs
 
 

@@ -80,7 +80,7 @@ async def list_streams(call: Call, request: Document) -> Document:
     return {"Streams": found[:limit], **more}
 
 
-async def _with_stream(
+async def _locate_and_read_stream(
     call: Call, arn: str, read: Callable[[_LocatedStream], sessions.Operation[Document]]
 ) -> Document:
     """Find a stream and read it. Retry if its table is deleted during the read, because that moves the stream."""
@@ -118,7 +118,7 @@ def _shard_ids(stream: Stream) -> list[str]:
 
 
 async def describe_stream(call: Call, request: Document) -> Document:
-    return await _with_stream(call, request["StreamArn"], partial(_describe_located_stream, request))
+    return await _locate_and_read_stream(call, request["StreamArn"], partial(_describe_located_stream, request))
 
 
 async def _describe_located_stream(request: Document, found: _LocatedStream) -> Document:
@@ -159,7 +159,7 @@ async def get_shard_iterator(call: Call, request: Document) -> Document:
             raise invalid(
                 f"{parameter} must {'not ' * (parameter in request)}be specified with ShardIteratorType {kind}"
             )
-    return await _with_stream(call, request["StreamArn"], partial(_create_shard_iterator, request))
+    return await _locate_and_read_stream(call, request["StreamArn"], partial(_create_shard_iterator, request))
 
 
 async def _create_shard_iterator(request: Document, found: _LocatedStream) -> Document:
@@ -194,13 +194,15 @@ async def get_records(call: Call, request: Document) -> Document:
         if shard >= stream.shards:
             raise invalid("Invalid ShardIterator")
         is_closed, name = found.is_closed, f"{table.id} {streams.head_key(table, stream, shard)[1]!r}"
-        page, end = await streams.read(session, found.head(shard), position, request.get("Limit", limits.RECORDS_MAX))
+        page, end = await streams.read(
+            session, found.head(shard), position, request.get("Limit", limits.STREAM_RECORDS_PER_READ_MAX)
+        )
         records = [_format_stream_record(call, stream, f"{name} {at}", at, record) for at, record in page]
         if is_closed and not records:
             return {"Records": []}
         return {"Records": records, "NextShardIterator": f"{arn}|{shard}|{end}|{now_ms}"}
 
-    return await _with_stream(call, arn, read)
+    return await _locate_and_read_stream(call, arn, read)
 
 
 def _format_stream_record(call: Call, stream: Stream, name: str, position: int, record: streams.Record) -> Document:
@@ -254,6 +256,8 @@ OPERATIONS: Final = {
     "GetShardIterator": Operation(get_shard_iterator, _GET_ITERATOR_SHAPE),
     "GetRecords": Operation(
         get_records,
-        structure("ShardIterator", ShardIterator=Shape(str, 1, 2_048), Limit=Shape(int, 1, limits.RECORDS_MAX)),
+        structure(
+            "ShardIterator", ShardIterator=Shape(str, 1, 2_048), Limit=Shape(int, 1, limits.STREAM_RECORDS_PER_READ_MAX)
+        ),
     ),
 }

@@ -17,7 +17,7 @@ from quorate.data.tables.errors import TableError, invalid, invalid_parameter, n
 from quorate.data.tables.table import Table
 
 _LISTED_TABLES_MAX: Final = 100
-_REQUESTS_KEPT: Final = 16
+_REQUEST_IDS_KEPT: Final = 16
 """How many recent request ids a table's description keeps, so that retries can be recognised."""
 _ENDPOINT_CACHE_MINUTES: Final = 1_440
 _QUOTAS: Final = {"Account": 80_000, "Table": 40_000}
@@ -31,7 +31,7 @@ def _is_retry(call: Call) -> bool:
 def _with_request_id(call: Call, table: Table) -> Table:
     if call.attempt is None:
         return table
-    return replace(table, requests=(*table.requests, call.attempt.request_id)[-_REQUESTS_KEPT:])
+    return replace(table, requests=(*table.requests, call.attempt.request_id)[-_REQUEST_IDS_KEPT:])
 
 
 async def create_table(call: Call, request: Document) -> Document:

@@ -62,7 +62,7 @@ class Call:
         return self.login.account
 
     @property
-    def has_conditions(self) -> bool:
+    def supports_conditions(self) -> bool:
         """True if the request's bucket supports conditional writes, which needs `conflicts=none`."""
         return self.store.bucket_properties(self.path["bucket"]).serialised
 

@@ -222,7 +222,7 @@ IF_MATCH = Parameter(
     "`conflicts=none` bucket, as all conditions of writes do.",
     parse_write_etags,
 )  # fmt: skip
-IF_ABSENT_ONLY = Parameter(
+IF_NONE_MATCH = Parameter(
     "If-None-Match", "header", "Write only if the key's value has none of these `ETag`s, or with `*`: if it is absent.",
     parse_write_etags,
 )  # fmt: skip

@@ -97,7 +97,7 @@ _ELEMENT_PATH = f"{_KEY_PATH}/cells/{{cell}}"
 _INDEX_PATH = "/v1/buckets/{bucket}/indexes/{index}"
 _FEED_PATH = "/v1/buckets/{bucket}/changes"
 _QUORUM_OPTIONS = (p.W, p.TIMEOUT_MS, p.STRICT)
-_WRITE_HEADERS = (p.CONTEXT, p.OPERATION, p.RETRY_AGE, p.IF_MATCH, p.IF_ABSENT_ONLY, p.IF_UNMODIFIED_SINCE)
+_WRITE_HEADERS = (p.CONTEXT, p.OPERATION, p.RETRY_AGE, p.IF_MATCH, p.IF_NONE_MATCH, p.IF_UNMODIFIED_SINCE)
 _PAGE_OPTIONS = (p.LIMIT, p.CURSOR, p.TIMEOUT_MS)
 _CHANGE_ANSWERS = (Answer(204, "Done."), _WRONG_TYPE)
 _SUM_ANSWERS = (Answer(200, "The sum.", media=("text/plain",)), _WRONG_TYPE)
@@ -110,7 +110,7 @@ _ASSET_ANSWERS = (
 _REDIRECT_ANSWERS = (Answer(308, "To the page.", media=("text/plain",), headers=("Location",)),)
 
 
-def _store_route(
+def _route_using_store(
     group: str,
     method: str,
     path: str,
@@ -131,14 +131,14 @@ def _store_route(
     )
 
 
-_on_values, _on_buckets = partial(_store_route, "values"), partial(_store_route, "buckets")
+_values_route, _buckets_route = partial(_route_using_store, "values"), partial(_route_using_store, "buckets")
 
 
-def _get_route(
+def _json_get_route(
     path: str, name: str, summary: str, handler: Handler, need: Need, document: object, *parameters: p.Parameter
 ) -> Route:
     """A GET route that returns a JSON document."""
-    return _store_route(
+    return _route_using_store(
         "cluster", "GET", path, name, summary, handler, need, (Answer(200, summary, document),), *parameters
     )
 
@@ -154,7 +154,7 @@ def _action_route(
     """A route for an operator's action, which is first planned and then committed with the plan's id."""
     answers = (Answer(200, "The plan: nothing has been done yet.", plan), Answer(202, "Started.", result), _REFUSED)
     body = Body("The change. Add the plan's id as `commit` to start it.", request)
-    return _store_route(
+    return _route_using_store(
         "operators", "POST", f"/v1/cluster/{kind}", kind, summary, handler, Need.ACTION, answers, body=body
     )
 
@@ -179,79 +179,79 @@ HEALTH = (
 
 ROUTES: tuple[Route, ...] = (
     # Values.
-    _on_values("GET", _KEY_PATH, "getValue", "Get a value.", values.get_value, Need.READ, _GET_ANSWERS,
+    _values_route("GET", _KEY_PATH, "getValue", "Get a value.", values.get_value, Need.READ, _GET_ANSWERS,
                p.R, p.TIMEOUT_MS, *p.READ_CONDITIONS),
-    _on_values("PUT", _KEY_PATH, "putValue", "Store a value.", values.put_value, Need.WRITE,
+    _values_route("PUT", _KEY_PATH, "putValue", "Store a value.", values.put_value, Need.WRITE,
                (*_VALUE_ANSWERS, _WRITE_DONE, _CONDITION_UNMET, _KEY_ABSENT), p.TTL, *_QUORUM_OPTIONS, p.RETURN,
                *_WRITE_HEADERS, body=Body("The value. Its Content-Type is kept with it.")),
-    _on_values("DELETE", _KEY_PATH, "deleteValue", "Delete a key.", values.delete_value, Need.WRITE,
+    _values_route("DELETE", _KEY_PATH, "deleteValue", "Delete a key.", values.delete_value, Need.WRITE,
                (_WRITE_DONE, _CONDITION_UNMET, _TOO_LARGE, _BODY_COMPRESSED), *_QUORUM_OPTIONS, *_WRITE_HEADERS),
-    _on_values("GET", _ELEMENT_PATH, "getCell", "A field of a hash, or a member of a set or sorted set.",
+    _values_route("GET", _ELEMENT_PATH, "getCell", "A field of a hash, or a member of a set or sorted set.",
                elements.get_element, Need.READ, _GET_ELEMENT_ANSWERS,
                p.EXPECTED_TYPE, p.R, p.TIMEOUT_MS, *p.READ_CONDITIONS[:2]),
-    _on_values("PUT", _ELEMENT_PATH, "putCell", "Set a field or score, or add a member.", elements.put_element,
+    _values_route("PUT", _ELEMENT_PATH, "putCell", "Set a field or score, or add a member.", elements.put_element,
                Need.WRITE, _CHANGE_ANSWERS, p.ELEMENT_TYPE, p.COLLECTION_TTL, *_QUORUM_OPTIONS,
                body=Body("The field's value, or the score. A set's member has none.")),
-    _on_values("DELETE", _ELEMENT_PATH, "deleteCell", "Remove a field or member.", elements.delete_element, Need.WRITE,
+    _values_route("DELETE", _ELEMENT_PATH, "deleteCell", "Remove a field or member.", elements.delete_element, Need.WRITE,
                (*_CHANGE_ANSWERS, _TOO_LARGE, _BODY_COMPRESSED), p.ELEMENT_TYPE, *_QUORUM_OPTIONS),
-    _on_values("POST", _ELEMENT_PATH, "addToCell", "Add to the number in a field, or to a score.",
+    _values_route("POST", _ELEMENT_PATH, "addToCell", "Add to the number in a field, or to a score.",
                elements.add_to_element, Need.WRITE, _SUM_ANSWERS, p.ELEMENT_TYPE, p.COLLECTION_TTL, *_QUORUM_OPTIONS,
                body=Body("A number.")),
-    _on_values("POST", _KEY_PATH, "addToValue", "Add to the number that a key holds.", elements.add_to_value,
+    _values_route("POST", _KEY_PATH, "addToValue", "Add to the number that a key holds.", elements.add_to_value,
                Need.WRITE, _SUM_ANSWERS, p.COLLECTION_TTL, *_QUORUM_OPTIONS, body=Body("A number.")),
-    _on_values("POST", "/v1/buckets/{bucket}/transaction", "transact",
+    _values_route("POST", "/v1/buckets/{bucket}/transaction", "transact",
                "Write several keys atomically, if conditions hold.", transactions.transact,
                Need.WRITE,  # The handler also checks the buckets that the body names.
                (Answer(204, "All conditions held, and all writes are done."),
                 _problem_answer(412, "Nothing was written; `unmet` has the conditions that do not hold.")),
                body=Body("Conditions and writes, in conflicts=none buckets.", transactions.TransactionRequest)),
     # Buckets. Some listings are open to every user. They show only what that user may read.
-    _get_route("/v1/buckets", "listBuckets", "Buckets that hold keys or have properties.", buckets.list_buckets,
+    _json_get_route("/v1/buckets", "listBuckets", "Buckets that hold keys or have properties.", buckets.list_buckets,
                Need.NOTHING, buckets.BucketsDocument, p.CURSOR, p.CONFIGURED),
-    _get_route("/v1/buckets/{bucket}", "getBucket", "A bucket's properties.", buckets.get_bucket, Need.READ,
+    _json_get_route("/v1/buckets/{bucket}", "getBucket", "A bucket's properties.", buckets.get_bucket, Need.READ,
                buckets.BucketDocument),
-    _on_buckets("PUT", "/v1/buckets/{bucket}", "putBucket", "Change a bucket's properties.", buckets.put_bucket,
+    _buckets_route("PUT", "/v1/buckets/{bucket}", "putBucket", "Change a bucket's properties.", buckets.put_bucket,
                 Need.ACTION, (Answer(200, "The new state.", buckets.BucketDocument),), body=_PROPERTIES_BODY),
-    _on_buckets("DELETE", "/v1/buckets/{bucket}", "deleteBucket", "Delete all keys of a bucket.", buckets.delete_bucket,
+    _buckets_route("DELETE", "/v1/buckets/{bucket}", "deleteBucket", "Delete all keys of a bucket.", buckets.delete_bucket,
                 Need.ACTION, (Answer(200, "The bucket is empty.", buckets.BucketDocument), _REFUSED), p.FORCE),
-    _get_route("/v1/defaults", "getDefaults", "The default properties of all buckets.", buckets.get_defaults,
+    _json_get_route("/v1/defaults", "getDefaults", "The default properties of all buckets.", buckets.get_defaults,
                Need.NOTHING, buckets.DefaultsDocument),
-    _on_buckets("PUT", "/v1/defaults", "putDefaults", "Change the defaults of all buckets.", buckets.put_defaults,
+    _buckets_route("PUT", "/v1/defaults", "putDefaults", "Change the defaults of all buckets.", buckets.put_defaults,
                 Need.ACTION, (Answer(200, "The new state.", buckets.DefaultsDocument),), body=_PROPERTIES_BODY),
-    _get_route("/v1/buckets/{bucket}/keys", "listKeys", "A page of a bucket's keys.", buckets.list_keys, Need.READ,
+    _json_get_route("/v1/buckets/{bucket}/keys", "listKeys", "A page of a bucket's keys.", buckets.list_keys, Need.READ,
                buckets.KeysDocument, p.PREFIX, *_PAGE_OPTIONS),
-    _get_route("/v1/buckets/{bucket}/range", "getRange", "A page of the keys that share a tag, in order.",
+    _json_get_route("/v1/buckets/{bucket}/range", "getRange", "A page of the keys that share a tag, in order.",
                buckets.get_range, Need.READ, buckets.RangeDocument, p.TAGGED_PREFIX, p.FROM, p.TO, p.REVERSE,
                p.WITH_VALUES, *_PAGE_OPTIONS),
     # Indexes and change feeds.
-    _on_buckets("GET", "/v1/buckets/{bucket}/indexes", "listIndexes", "A bucket's indexes, and how far they are built.",
+    _buckets_route("GET", "/v1/buckets/{bucket}/indexes", "listIndexes", "A bucket's indexes, and how far they are built.",
                 indexes.list_indexes, Need.READ, (_INDEXES_ANSWER,)),
-    _on_buckets("PUT", _INDEX_PATH, "putIndex", "Create an index.", indexes.put_index, Need.ACTION,
+    _buckets_route("PUT", _INDEX_PATH, "putIndex", "Create an index.", indexes.put_index, Need.ACTION,
                 (_INDEXES_ANSWER, _REFUSED), body=Body("The field to index.", indexes.IndexRequest)),
-    _on_buckets("DELETE", _INDEX_PATH, "deleteIndex", "Drop an index.", indexes.delete_index, Need.ACTION,
+    _buckets_route("DELETE", _INDEX_PATH, "deleteIndex", "Drop an index.", indexes.delete_index, Need.ACTION,
                 (_INDEXES_ANSWER, _REFUSED)),
-    _on_buckets("GET", _INDEX_PATH, "queryIndex", "Find keys by a field's value or range.", indexes.query_index,
+    _buckets_route("GET", _INDEX_PATH, "queryIndex", "Find keys by a field's value or range.", indexes.query_index,
                 Need.READ, (Answer(200, "A page of keys.", indexes.QueryDocument),),
                 *indexes.QUERY_PARAMETERS, p.REVERSE, p.WITH_VALUES, p.LIMIT, p.CURSOR, p.PARTIAL, p.TIMEOUT_MS),
-    _on_buckets("PUT", _FEED_PATH, "putFeed", "Turn the change feed on.", feeds.enable_feed, Need.ACTION,
+    _buckets_route("PUT", _FEED_PATH, "putFeed", "Turn the change feed on.", feeds.enable_feed, Need.ACTION,
                 (_INDEXES_ANSWER, _REFUSED)),
-    _on_buckets("DELETE", _FEED_PATH, "deleteFeed", "Turn the change feed off.", feeds.disable_feed, Need.ACTION,
+    _buckets_route("DELETE", _FEED_PATH, "deleteFeed", "Turn the change feed off.", feeds.disable_feed, Need.ACTION,
                 (_INDEXES_ANSWER, _REFUSED)),
-    _on_buckets("GET", _FEED_PATH, "getChanges", "The keys that have changed since a cursor.", feeds.get_changes,
+    _buckets_route("GET", _FEED_PATH, "getChanges", "The keys that have changed since a cursor.", feeds.get_changes,
                 Need.READ,
                 (Answer(200, "A page, or server-sent events if Accept asks for them.", feeds.ChangesDocument,
                         (feeds.EVENT_STREAM,)),),
                 feeds.CURSOR_PARAMETER, feeds.LAST_EVENT_ID_HEADER, p.LIMIT, p.PARTIAL, p.TIMEOUT_MS),
     # The dashboard's key browser and command line.
-    _get_route("/v1/buckets/{bucket}/entries", "listEntries", "A page of keys, with their types, sizes and TTLs.",
+    _json_get_route("/v1/buckets/{bucket}/entries", "listEntries", "A page of keys, with their types, sizes and TTLs.",
                entries.list_entries, Need.READ, entries.EntriesDocument, p.PREFIX, entries.MATCH_PARAMETER,
                *_PAGE_OPTIONS),
-    _get_route("/v1/entries", "findEntries", "A page of keys of all buckets, by their Redis names.",
+    _json_get_route("/v1/entries", "findEntries", "A page of keys of all buckets, by their Redis names.",
                entries.find_entries, Need.NOTHING, entries.EntriesDocument, entries.MATCH_PARAMETER, *_PAGE_OPTIONS),
-    _get_route("/v1/buckets/{bucket}/entry", "getEntry", "A page of the contents of a key of any type.",
+    _json_get_route("/v1/buckets/{bucket}/entry", "getEntry", "A page of the contents of a key of any type.",
                entries.get_entry, Need.READ, entries.EntryDocument, entries.KEY_PARAMETER, entries.AFTER_PARAMETER,
                entries.CONTAINS_PARAMETER, entries.REVERSE_PARAMETER, p.LIMIT, p.TIMEOUT_MS),
-    _on_values("POST", "/v1/buckets/{bucket}/entry", "editEntry", "Edit a key, and keep its TTL.", entries.edit_entry,
+    _values_route("POST", "/v1/buckets/{bucket}/entry", "editEntry", "Edit a key, and keep its TTL.", entries.edit_entry,
                Need.WRITE,
                (*_CHANGE_ANSWERS, _problem_answer(412, "Nothing was written: the key is not as the edit expects.")),
                entries.KEY_PARAMETER, body=Body("The edit.", entries.EditRequest)),
@@ -260,27 +260,27 @@ ROUTES: tuple[Route, ...] = (
           (Answer(200, "The replies, which may be errors.", commands.RepliesDocument), _TOO_LARGE, _BODY_NOT_JSON,
            _UNAVAILABLE), (), Body("The commands.", commands.CommandsRequest), "values"),
     # The cluster.
-    _get_route("/v1/cluster", "getCluster", "The cluster as this node sees it.", cluster.get_cluster, Need.ADMIN,
+    _json_get_route("/v1/cluster", "getCluster", "The cluster as this node sees it.", cluster.get_cluster, Need.ADMIN,
                reports.ClusterDocument),
-    _get_route("/v1/cluster/ring", "getRing", "The owner of each partition.", cluster.get_ring, Need.NOTHING,
+    _json_get_route("/v1/cluster/ring", "getRing", "The owner of each partition.", cluster.get_ring, Need.NOTHING,
                reports.RingDocument),
-    _get_route("/v1/cluster/staleness", "getStaleness", "How soon reads see writes, from this node's measurements.",
+    _json_get_route("/v1/cluster/staleness", "getStaleness", "How soon reads see writes, from this node's measurements.",
                cluster.get_staleness, Need.ADMIN, reports.StalenessDocument, p.BUCKET_IN_QUERY),
-    _get_route("/v1/cluster/members", "getMembers", "Members and candidates.", cluster.get_members, Need.ADMIN,
+    _json_get_route("/v1/cluster/members", "getMembers", "Members and candidates.", cluster.get_members, Need.ADMIN,
                reports.MembersDocument),
-    _get_route("/v1/cluster/transfers", "getTransfers", "The change in progress.", cluster.get_transfers, Need.ADMIN,
+    _json_get_route("/v1/cluster/transfers", "getTransfers", "The change in progress.", cluster.get_transfers, Need.ADMIN,
                reports.TransfersDocument),
-    _get_route("/v1/cluster/hints", "getHints", "The hints on each node.", cluster.get_hints, Need.ADMIN,
+    _json_get_route("/v1/cluster/hints", "getHints", "The hints on each node.", cluster.get_hints, Need.ADMIN,
                reports.HintsDocument),
-    _get_route("/v1/cluster/tasks", "getTasks", "Each node's background tasks.", cluster.get_tasks, Need.ADMIN,
+    _json_get_route("/v1/cluster/tasks", "getTasks", "Each node's background tasks.", cluster.get_tasks, Need.ADMIN,
                reports.TasksDocument),
-    _get_route("/v1/cluster/repair", "getRepair", "This node's repair progress.", cluster.get_repair, Need.ADMIN,
+    _json_get_route("/v1/cluster/repair", "getRepair", "This node's repair progress.", cluster.get_repair, Need.ADMIN,
                reports.RepairDocument),
-    _get_route("/v1/cluster/top", "getTop", "Hot keys, large keys and slow commands.", cluster.get_top, Need.ADMIN,
+    _json_get_route("/v1/cluster/top", "getTop", "Hot keys, large keys and slow commands.", cluster.get_top, Need.ADMIN,
                TopDocument),
-    _get_route("/v1/cluster/history", "getHistory", "An hour of figures, and recent events.", cluster.get_history,
+    _json_get_route("/v1/cluster/history", "getHistory", "An hour of figures, and recent events.", cluster.get_history,
                Need.ADMIN, HistoryDocument, p.SINCE_MS),
-    _get_route("/v1/where/{bucket}/{key}", "getWhere", "What each replica of a key holds.", cluster.get_where,
+    _json_get_route("/v1/where/{bucket}/{key}", "getWhere", "What each replica of a key holds.", cluster.get_where,
                Need.READ, reports.WhereDocument),
     _action_route("join", "Join a candidate.", actions.join_node, actions.JoinRequest),
     _action_route("leave", "Remove a member.", actions.remove_node, actions.LeaveRequest),

@@ -218,7 +218,7 @@ def _start_exec_plan(
 def _sort_patterns_of(connection: RespConnection, arguments: list[bytes]) -> list[bytes]:
     """Return the patterns by which a SORT reads other keys, as canonical names."""
     given = [values[0] for option, values in sort_clauses(arguments) if option in (b"BY", b"GET")]
-    return [connection.present_name(pattern) for pattern in given if b"*" in pattern]
+    return [connection.canonical_name_of(pattern) for pattern in given if b"*" in pattern]
 
 
 def _key_usage_of(command: Command, keys: list[Key], patterns: int, transactional: set[bytes]) -> _KeyUsage | None:
@@ -296,7 +296,7 @@ class _ExecRunner:
     """The array header of EXEC's reply. Empty if it has been sent already."""
     _replies: dict[int, bytes] = field(default_factory=dict)
     """The replies so far, by the position of their command."""
-    _bodies_bytes: int = 0
+    _replies_bytes: int = 0
 
     def start(self, connection: RespConnection) -> None:
         connection.run_in_order(Command("exec", handler_of(self._run_and_encode_reply), 1, 1, "", WRITE), [EXEC])
@@ -349,9 +349,9 @@ class _ExecRunner:
                 self._store_reply(call, place, await execute(inside, table.all[arguments[0].upper()], arguments))
                 # Check the size of the written values: SETRANGE, SETBIT and COPY make large ones from short commands.
                 inside.database.check_transaction_bytes(workspace.string_bytes, "writes")
-                if self._bodies_bytes > limits.TRANSACTION_REPLIES_BYTES_MAX:
+                if self._replies_bytes > limits.TRANSACTION_REPLIES_BYTES_MAX:
                     raise CallerError(_REPLIES_TOO_LARGE)
-                if self._bodies_bytes > limits.CLIENT_UNCOUNTED_BYTES and not call.connected:
+                if self._replies_bytes > limits.CLIENT_UNCOUNTED_BYTES and not call.connected:
                     raise CallerError(
                         "the connection is closed, possibly because the node ran out of memory for clients"
                     )
@@ -388,5 +388,5 @@ class _ExecRunner:
     def _store_reply(self, call: Call, place: int, reply: bytes) -> None:
         more_bytes = len(reply) - len(self._replies.get(place, b""))
         self._replies[place] = reply
-        self._bodies_bytes += more_bytes
+        self._replies_bytes += more_bytes
         call.hold(more_bytes)

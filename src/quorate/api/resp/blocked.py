@@ -136,7 +136,7 @@ class BlockedClient:
         self._queues_to_leave: dict[Key, tuple[WaitQueue, bool]] = {}
         """The wait queues that the client has yet to leave. Each has a flag that is true if the client has its turn in
         that queue."""
-        self._step_is_due = False
+        self._is_step_scheduled = False
         self._queues_with_turn: deque[WaitQueue] = deque()
         """The wait queues in which it is this client's turn. The next attempt uses the first of them."""
         self._pop: Pop[Taken] | None = None
@@ -365,12 +365,12 @@ class BlockedClient:
         attempts on local keys never yield to other requests."""
         if len(self._request.keys) <= _LINES_PER_STEP:
             self.advance()
-        elif not self._step_is_due:
-            self._step_is_due = True
+        elif not self._is_step_scheduled:
+            self._is_step_scheduled = True
             self._server.scheduler.call_soon(self._run_deferred_step)
 
     def _run_deferred_step(self) -> None:
-        self._step_is_due = False
+        self._is_step_scheduled = False
         self._leave_next_queues()
         self._join_next_queues()
         self.advance()

@@ -26,9 +26,13 @@ from quorate.data.types.lists import LISTS_ERROR_PREFIX
 from quorate.interface.store import KeyStore
 from quorate.values.elements.elements import LIST, STREAM
 
-_NEEDS_BY_COMMAND_GROUP: Final = {"list": LISTS_ERROR_PREFIX, "stream": STREAMS_NEED, "scripting": "scripts need"}
+_ERROR_PREFIXES_BY_COMMAND_GROUP: Final = {
+    "list": LISTS_ERROR_PREFIX,
+    "stream": STREAMS_NEED,
+    "scripting": "scripts need",
+}
 """All commands of these groups need `conflicts=none`."""
-_NEEDS_BY_MEDIA_TYPE: Final = {
+_ERROR_PREFIXES_BY_MEDIA_TYPE: Final = {
     MEDIA_TYPES[LIST].encode(): LISTS_ERROR_PREFIX,
     MEDIA_TYPES[STREAM].encode(): STREAMS_NEED,
 }
@@ -75,8 +79,8 @@ def check_queued(store: KeyStore, command: Command, arguments: list[bytes], data
 def _keys_needing_isolation(command: Command, arguments: list[bytes], keys: list[Key]) -> tuple[list[Key], str] | None:
     """Return the keys that need a `conflicts=none` bucket, and the feature to name in the error."""
     name = command.name
-    if command.group in _NEEDS_BY_COMMAND_GROUP:
-        return keys, _NEEDS_BY_COMMAND_GROUP[command.group]
+    if command.group in _ERROR_PREFIXES_BY_COMMAND_GROUP:
+        return keys, _ERROR_PREFIXES_BY_COMMAND_GROUP[command.group]
     if BLOCKING in command.flags:
         return keys, f"{name.upper()} needs"
     if name in _CONDITION_TESTS_BY_COMMAND and _CONDITION_TESTS_BY_COMMAND[name](arguments):
@@ -94,10 +98,12 @@ def _keys_needing_isolation(command: Command, arguments: list[bytes], keys: list
     ):
         return keys[:1], BITS_ERROR_PREFIX
     ordered = (
-        [_NEEDS_BY_MEDIA_TYPE[one] for one in arguments[3:] if one in _NEEDS_BY_MEDIA_TYPE] if name == "kv.put" else []
+        [_ERROR_PREFIXES_BY_MEDIA_TYPE[one] for one in arguments[3:] if one in _ERROR_PREFIXES_BY_MEDIA_TYPE]
+        if name == "kv.put"
+        else []
     )
     if name == "restore":
-        ordered = [need for kind, need in _NEEDS_BY_MEDIA_TYPE.items() if dumps.has_type(arguments[3], kind)]
+        ordered = [need for kind, need in _ERROR_PREFIXES_BY_MEDIA_TYPE.items() if dumps.has_type(arguments[3], kind)]
     return (keys, ordered[0]) if ordered else None
 
 

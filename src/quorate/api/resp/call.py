@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final, cast
 
 from quorate.api.resp import replies
-from quorate.api.resp.command import ANY_NUMBER, WRITE, Command, Handler
+from quorate.api.resp.command import USUAL_ARGUMENTS_MAX, WRITE, Command, Handler
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.pipeline import PendingReply
 from quorate.base.errors import CallerError
@@ -186,7 +186,7 @@ def with_optional_target(
             target = None  # The handler refuses the command with the same error.
         return arguments[1:2] if target is None else [arguments[1], target]
 
-    command = on_key(name, run, arguments_min, ANY_NUMBER, summary, (*WRITE, "movablekeys"), group)
+    command = on_key(name, run, arguments_min, USUAL_ARGUMENTS_MAX, summary, (*WRITE, "movablekeys"), group)
     command.find_keys, command.on_one_key = find_keys, False
     return command
 

@@ -14,9 +14,9 @@ from quorate.api.resp import replies
 from quorate.api.resp.pipeline import CHANGES, MEMBERS, NO_KEYS, READS, SETS
 from quorate.base.limits import COMMAND_ARGUMENTS_MAX
 
-ANY_NUMBER = 1 << 16
+USUAL_ARGUMENTS_MAX = 1 << 16
 """The usual limit on the number of a command's arguments. A handler may process that many without yielding."""
-VERY_MANY = COMMAND_ARGUMENTS_MAX
+BULK_ARGUMENTS_MAX = COMMAND_ARGUMENTS_MAX
 """The argument limit for commands that take long lists of keys or members. Their handlers must yield regularly."""
 
 Handler = Callable[[Any, list[bytes]], None]
@@ -136,7 +136,7 @@ class Command:
         return self.arguments_min if self.arguments_min == self.arguments_max else -self.arguments_min
 
     def wrong_arity_error(self, count: int) -> bytes:
-        limit = f": it takes at most {self.arguments_max}" if count > self.arguments_max >= ANY_NUMBER else ""
+        limit = f": it takes at most {self.arguments_max}" if count > self.arguments_max >= USUAL_ARGUMENTS_MAX else ""
         return replies.error("ERR", f"wrong number of arguments for '{self.name}' command{limit}")
 
     def handled_by(self, handler: Handler) -> Command:

@@ -91,7 +91,7 @@ class RespConnection(Client):
         self.store: Store = cast(Store, RetryingStore(self, server))
         self.commands = commands
         """The commands that the client may run in its current state, such as before AUTH or after SUBSCRIBE."""
-        self.held_because = ""  # The reason why the client is restricted to `commands` (see `hold`), or empty.
+        self.restriction_reason = ""  # The reason why the client is restricted to `commands` (see `hold`), or empty.
         self.subscriber: Subscriber | None = None
         self.tracker: Tracker | None = None  # Set while CLIENT TRACKING is on.
         self._held_messages: list[bytes] = []  # Push messages held back until EXEC's reply is complete.
@@ -263,7 +263,7 @@ class RespConnection(Client):
             self.deferred[place] = resume
             self.flush_soon()
 
-    def present_name(self, name: bytes) -> bytes:
+    def canonical_name_of(self, name: bytes) -> bytes:
         """Return the canonical name of the key that this client calls `name`."""
         if self.database:
             return databases.PREFIXES[self.database] + name
@@ -277,7 +277,7 @@ class RespConnection(Client):
 
     def key(self, name: bytes) -> Key:
         """Return the bucket and key that this client calls `name`. Raises `CallerError`."""
-        return split_name(self.present_name(name))
+        return split_name(self.canonical_name_of(name))
 
     def key_names(self, command: Command, arguments: list[bytes], selected: int | None = None) -> list[bytes]:
         """Return the canonical name of each key of a command. Rights, ordering and transactions are based on these.
@@ -430,13 +430,13 @@ class RespConnection(Client):
 
     def hold(self, why: str, commands: dict[bytes, Command]) -> None:
         """Refuse all commands except `commands`, with the reason `why`, until `release` is called."""
-        self.held_because = why
+        self.restriction_reason = why
         self.commands = commands
 
     def release(self) -> None:
         """Undo `hold`: drop any queued transaction, and allow the usual commands again."""
         self.transaction = None
-        self.held_because = ""
+        self.restriction_reason = ""
         self.commands = self.server.commands.all if self.authenticated else self.server.commands.before_login
 
     def block(self, pending: PendingReply, pop: Blocked) -> None:
@@ -683,7 +683,7 @@ class RespConnection(Client):
             self.start(command, arguments)
         elif len(arguments) > limits.PIPELINE_REQUEST_ARGUMENTS:
             self.run_in_order(command, arguments)
-        elif command.on_one_key and self.key_order.free(key := self.present_name(arguments[1])):
+        elif command.on_one_key and self.key_order.free(key := self.canonical_name_of(arguments[1])):
             self._start_alone(key, command, arguments)
         else:
             self.run_in_order(command, arguments)
@@ -737,12 +737,12 @@ class RespConnection(Client):
         command = table.find(name)
         if self.transaction is not None:
             return self._queue_for_exec(self.transaction, command, arguments)
-        if self.held_because:
+        if self.restriction_reason:
             denied = b""
             if command is not None and command.arguments_min <= len(arguments) <= command.arguments_max:
                 denied = self.denial(command, arguments)
             return denied or replies.error(
-                "ERR", f"'{replies.quotable_text(name)}' was not executed: {self.held_because}"
+                "ERR", f"'{replies.quotable_text(name)}' was not executed: {self.restriction_reason}"
             )
         if command is not None and not self.authenticated:
             return replies.error("NOAUTH", "Authentication required.")
@@ -813,7 +813,7 @@ class RespConnection(Client):
         if command.on_one_key:
             if kind == SETS and (len(arguments) > 3 or len(arguments[2]) > self.server.value_bytes_max):
                 kind = CHANGES
-            return Ticket(kind, [self.present_name(arguments[1])], frozenset(arguments[command.members]))
+            return Ticket(kind, [self.canonical_name_of(arguments[1])], frozenset(arguments[command.members]))
         is_huge = len(arguments) > _ORDERED_KEYS_MAX
         names = [] if command.lists or is_huge else self.key_names(command, arguments)
         if names:

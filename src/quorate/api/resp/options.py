@@ -17,7 +17,7 @@ from quorate.net.age import FrameAge
 from quorate.values.requests import AGE_MAX_MS, AGE_UNKNOWN, FIRST_ATTEMPT
 
 INTEGER_MAX: Final = (1 << 63) - 1
-CLOCK_MAX_MS: Final = 10**15
+CLIENT_CLOCK_MAX_MS: Final = 10**15
 _AT_SIGN: Final = ord("@")
 
 TimeLimit = tuple[int, int, int | None]
@@ -61,7 +61,7 @@ def parse_time_limit(text: bytes) -> TimeLimit:
     and `attempt` counts from 1."""
     at = index_of(text, _AT_SIGN, DIGITS_MAX)
     limit, clock = decimal_in(text, 0, at), decimal_in(text, at + 1, len(text))
-    if 1 <= limit <= REQUEST_TIMEOUT_MAX_MS and 0 <= clock <= CLOCK_MAX_MS:
+    if 1 <= limit <= REQUEST_TIMEOUT_MAX_MS and 0 <= clock <= CLIENT_CLOCK_MAX_MS:
         return limit, clock, None  # The Python client sends this form with every first attempt.
     limit_ms, dated, sent = text.partition(b"@")
     limit = parse_integer(limit_ms, "TIMEOUT (ms)", 1, REQUEST_TIMEOUT_MAX_MS)
@@ -73,7 +73,7 @@ def parse_time_limit(text: bytes) -> TimeLimit:
         if counted
         else None
     )
-    return limit, parse_integer(clock_ms, "the clock in TIMEOUT", 0, CLOCK_MAX_MS), age_ms
+    return limit, parse_integer(clock_ms, "the clock in TIMEOUT", 0, CLIENT_CLOCK_MAX_MS), age_ms
 
 
 def _decode_retry_age_ms(attempt: int) -> int | None:

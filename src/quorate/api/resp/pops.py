@@ -173,7 +173,7 @@ def can_requeue(call: Call, keys: Sequence[Key]) -> bool:
     return call.workspace is None and call.spans(keys)
 
 
-def will_undo(call: Call, keys: Sequence[Key]) -> bool:
+def may_be_undone(call: Call, keys: Sequence[Key]) -> bool:
     """True if the pop may have to be undone, either by this node or by the node that sent the pop here."""
     return call.taken is not None or can_requeue(call, keys)
 
@@ -273,7 +273,7 @@ async def run_take(call: Call, take: queues.PopRequest) -> queues.Popped | queue
         ran = await programs.run_take(call, take)
         return ran.popped or ran.moved
 
-    here = partial(take.run, will_undo=will_undo(call, keys))
+    here = partial(take.run, will_undo=may_be_undone(call, keys))
     taken = cast("queues.Popped | queues.Moved | None", await run_nonblocking_pop(call, keys, here, there))
     if taken is not None and call.taken is not None:
         call.taken.append(taken)
@@ -303,7 +303,7 @@ async def pop_in_sequence(call: Call, keys: Sequence[Key], arguments: list[bytes
     return replies[0]
 
 
-async def take_value(call: Call, key: Key) -> bytes | None:
+async def run_getdel(call: Call, key: Key) -> bytes | None:
     """Run GETDEL. It is never undone, because that could revive a value that another client has deleted."""
 
     def take(session: Call) -> Operation[bytes | None]:

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from quorate.api.resp.command import ANY_NUMBER, Command
+from quorate.api.resp.command import USUAL_ARGUMENTS_MAX, Command
 from quorate.api.resp.options import SCAN_OPTIONS, parse_options, transact_clauses
 from quorate.api.resp.pipeline import READS
 from quorate.api.resp.subscriptions import CHANNEL, PATTERN, SENTINEL_CHANNELS, SHARDED, bucket_of
@@ -173,11 +173,13 @@ def one_per_bucket(command: Command, names: list[bytes]) -> list[bytes]:
 
     The prefix decides the bucket, and parsing every name would stall the event loop. Raises `CallerError`.
     """
-    if command.arguments_max <= ANY_NUMBER:
+    if command.arguments_max <= USUAL_ARGUMENTS_MAX:
         return names
     by_prefix = {name[: name.find(b":") + 1]: name for name in names}
-    if len(by_prefix) > ANY_NUMBER:
-        raise CallerError(f"one command cannot use keys from more than {ANY_NUMBER} buckets; split the command")
+    if len(by_prefix) > USUAL_ARGUMENTS_MAX:
+        raise CallerError(
+            f"one command cannot use keys from more than {USUAL_ARGUMENTS_MAX} buckets; split the command"
+        )
     return list(by_prefix.values())
 
 

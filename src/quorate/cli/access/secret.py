@@ -20,7 +20,7 @@ from quorate.cli.exit_codes import ERROR, OK, UNAVAILABLE
 from quorate.cli.output.tables import show_document, show_line
 
 REMOVED_NODE_TEXT = "a removed node that may still have writes to hand over"
-_UNDO_ADVICE = (
+_RECONNECT_ADVICE = (
     " To bring it back, copy cluster.json from the data directory of a running node to its host, and start it once "
     "with `quorate start --data DIR --cluster cluster.json`."
 )
@@ -134,4 +134,4 @@ def _print_rotation(document: dict[str, Any]) -> None:
             "The cluster accepts only its new secret. `quorate secret show --data DIR` prints it on a member's host."
         )
         for name in document.get("cut_off", []):
-            show_line(f"Cut off: {name}.{'' if name == REMOVED_NODE_TEXT else _UNDO_ADVICE}")
+            show_line(f"Cut off: {name}.{'' if name == REMOVED_NODE_TEXT else _RECONNECT_ADVICE}")

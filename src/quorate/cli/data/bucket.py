@@ -30,7 +30,7 @@ PLANS_MAX = 20
 """A command gives up after waiting for this many changes that other operators have started."""
 CONFIRMATION_S = 10.0
 """How long the command waits for all members to adopt `conflicts=none` after the change has ended."""
-_HIDDEN_PROPERTIES = {"regions": ALL_REGIONS, "placement": "spread"}
+_OMITTED_PROPERTY_DEFAULTS = {"regions": ALL_REGIONS, "placement": "spread"}
 """Default values of properties. A node omits a property from its reply if it has this value."""
 _PROPERTY_NAMES = BucketSettings.__struct_fields__
 NOTES_BY_CONFLICTS = {
@@ -161,9 +161,11 @@ def set_command(
             if before["conflicts"] != "none" and document["conflicts"] == "none":
                 _wait_for_every_member(link, ended["ring_version"])
     changes = dict(text.split("=", 1) for text in properties)
-    omitted = {name: value for name, value in _HIDDEN_PROPERTIES.items() if name in changes and name not in document}
+    omitted = {
+        name: value for name, value in _OMITTED_PROPERTY_DEFAULTS.items() if name in changes and name not in document
+    }
     show_document(document, as_json, lambda shown: _print_properties(shown | omitted))
-    if wanted is not None and not no_wait and not wanted.items() <= (_HIDDEN_PROPERTIES | document).items():
+    if wanted is not None and not no_wait and not wanted.items() <= (_OMITTED_PROPERTY_DEFAULTS | document).items():
         click.echo(
             "the change was aborted by an operator, or because a member did not answer. Check `quorate status`, and "
             "try again",

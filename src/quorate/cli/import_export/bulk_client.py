@@ -30,7 +30,7 @@ _MEMBERS_MISSING_TEXT = (
     "the key has fewer members than were imported: it has expired, or clients have removed members or replaced it. "
     "Import the whole collection again to replace it"
 )
-_UNKNOWN_TO_OLD_NODES = (
+_OLD_NODE_REPLY_CODES = (
     ReplyCode.UNKNOWN_OPTION,
     ReplyCode.UNKNOWN_COMMAND,
     ReplyCode.WRONG_ARGUMENT_COUNT,
@@ -52,7 +52,7 @@ def old_nodes_refused() -> Iterator[None]:
     try:
         yield
     except CallerError as error:
-        if code_of(error) not in _UNKNOWN_TO_OLD_NODES:
+        if code_of(error) not in _OLD_NODE_REPLY_CODES:
             raise
         raise NodeTooOld(
             f"a node is older than Quorate 0.10 ({error}). Upgrade the cluster, or use the `quorate` of its release"

@@ -30,7 +30,7 @@ from quorate.cli.import_export.export_format import with_format_marker
 from quorate.cli.import_export.exporter import (
     Exporter,
     SnapshotExport,
-    can_split_transactions,
+    accepts_transactions,
     is_stream,
     open_output,
     spool_lines,
@@ -327,7 +327,7 @@ async def _export_bucket(
     async with ClusterAccess(*cluster, patience.attempt_ms) as access:
         properties = await patience.call(access.bucket(name).properties)
         has_ttl = bool(properties["ttl"])
-        if not accepts_partial and can_split_transactions(properties):
+        if not accepts_partial and accepts_transactions(properties):
             with spool_lines(write) if to_stream else contextlib.nullcontext(out) as file:
                 count = await SnapshotExport(access, name, file, patience, on_page, has_ttl).run()
         else:
@@ -336,7 +336,7 @@ async def _export_bucket(
             async for line in exporter.lines():
                 write(with_format_marker(line, names_format))
                 names_format = False
-            if not accepts_partial and can_split_transactions(await patience.call(access.bucket(name).properties)):
+            if not accepts_partial and accepts_transactions(await patience.call(access.bucket(name).properties)):
                 raise Unavailable("the bucket began to accept transactions during the export. Run the export again")
             count = exporter.keys
     if terminal:

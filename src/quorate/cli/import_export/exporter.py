@@ -41,7 +41,7 @@ _NO_SNAPSHOTS_MESSAGE: Final = (
 )
 
 
-def can_split_transactions(properties: dict[str, Any]) -> bool:
+def accepts_transactions(properties: dict[str, Any]) -> bool:
     """True if transactions can write to this bucket, now or after its pending change, so exports need a snapshot."""
     kinds = (properties["conflicts"], properties.get("becomes", {}).get("conflicts"))
     return "none" in kinds and not properties.get("read_only")

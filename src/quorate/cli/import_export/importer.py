@@ -45,10 +45,10 @@ ROW_IN_DOUBT_REASON = (
     "this row may have been stored before an interruption, and clients may have changed its key since; the key was "
     "left as it is"
 )
-_FIELDS_EXPIRED = "expired"
+_FIELDS_EXPIRED_CONTEXT = "expired"
 """A placeholder for the context of a hash's first part, if all fields of that part have expired. The next part then
 creates the hash."""
-_EARLIER_PART_REJECTED = (
+_EARLIER_PART_REJECTED_REASON = (
     "an earlier part of this collection was rejected. Fix that part, and import the whole collection again"
 )
 
@@ -176,7 +176,7 @@ class Importer:
                 if not isinstance(result, CallerError):
                     first = begun
                     break
-                rejected += [_make_rejection(part, _EARLIER_PART_REJECTED) for part in parts]
+                rejected += [_make_rejection(part, _EARLIER_PART_REJECTED_REASON) for part in parts]
                 parts = []
             # If the collection's first part was in another file, append the later parts to the key's current value.
             self._first_parts[key] = first or self._first_part_of(rows[0])
@@ -199,15 +199,15 @@ class Importer:
         if len(row.values) == 1 and row.values[0].content_type.startswith(COLLECTION_TYPE_PREFIX):
             context = await self._put_part(row, self._first_part_of(row))
             has_ended = b'"expires_at_ms"' in row.values[0].data and await self._is_absent(row.key)
-            return _FIELDS_EXPIRED if has_ended else context
+            return _FIELDS_EXPIRED_CONTEXT if has_ended else context
         await self._put_row(row)
         return ""
 
     async def _put_later_part(self, row: Row) -> str:
         first = self._first_parts[row.key]
         if first.is_rejected:
-            raise CallerError(_EARLIER_PART_REJECTED)
-        if first.context != _FIELDS_EXPIRED:
+            raise CallerError(_EARLIER_PART_REJECTED_REASON)
+        if first.context != _FIELDS_EXPIRED_CONTEXT:
             return await self._put_part(row, first)
         value = replace(row.values[0], members_before=0, expires_ms=first.expires_ms)
         context = await self._put_first_row(replace(row, values=[value]))

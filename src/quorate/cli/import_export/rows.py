@@ -224,7 +224,7 @@ class CsvRows(Rows):
         super().__init__(file)
         self._key_field = key_field
         self._position_after_first_line = (0, 0)
-        self._first_line = b""
+        self._record_first_line = b""
         start, head = self.offset, file.read(HEAD_BYTES_MAX)
         self.header = find_header(head, key_field, layout)
         self._columns = self.header.columns
@@ -296,11 +296,14 @@ class CsvRows(Rows):
                 fields = next(reader, None)
             except (csv.Error, CallerError) as error:
                 self.seek(*self._position_after_first_line)
-                yield line, Rejected(line, str(error), excerpt(self._first_line))
+                yield line, Rejected(line, str(error), excerpt(self._record_first_line))
                 continue
             if fields is None:
                 return
-            if any(field.strip(" \t\x1a") for field in fields) and self._first_line.strip() not in self._header_lines:
+            if (
+                any(field.strip(" \t\x1a") for field in fields)
+                and self._record_first_line.strip() not in self._header_lines
+            ):
                 yield line, fields
 
     def _lines_of_record(self) -> Iterator[str]:
@@ -308,7 +311,7 @@ class CsvRows(Rows):
         length = 0
         while body := self._next_line():
             if not length:
-                self._first_line, self._position_after_first_line = body, (self.offset, self.line)
+                self._record_first_line, self._position_after_first_line = body, (self.offset, self.line)
             length += len(body)
             self._check_length(length, "; is a closing quote missing?")
             try:

@@ -35,7 +35,7 @@ from quorate.data.tables.values import checked_item
 from quorate.metadata.table_names import BUCKET_PREFIX
 
 _decode_json_row: Final = msgspec.json.Decoder(dict[str, Any], float_hook=Decimal).decode
-_KEY_OF_A_TABLE: Final = re.compile(rb"[ir][0-9a-f]{4}\{|s\d+\.")
+_TABLE_KEY_PATTERN: Final = re.compile(rb"[ir][0-9a-f]{4}\{|s\d+\.")
 """Matches the start of the keys in a table's bucket: those of items, idempotency records and stream records."""
 _STREAM_RENEWAL_ATTEMPTS: Final = 20
 
@@ -103,7 +103,7 @@ class TableTarget:
             raise CallerError(f"a table needs conflicts=none. Run `quorate bucket set {self._bucket} conflicts=none`")
         first = next(iter(export), None)
         export.seek(0, 0)
-        if self._table and not exported and isinstance(first, Row) and not _KEY_OF_A_TABLE.match(first.key):
+        if self._table and not exported and isinstance(first, Row) and not _TABLE_KEY_PATTERN.match(first.key):
             raise CallerError(
                 f"this is the export of a bucket, so table '{self._table_name}' would not show its keys. To store its "
                 "JSON values as items, import the output of `jq -c .value`"

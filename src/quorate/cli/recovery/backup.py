@@ -63,7 +63,7 @@ class NoBackup(QuorateError):
 
 
 @contextmanager
-def _unavailable_as_error() -> Iterator[None]:
+def _unavailable_as_no_backup() -> Iterator[None]:
     """Make the command exit with code 1 if a node or the object store is unreachable. The usual code, 5, would mislead
     scheduled jobs: for `backup`, it means that the backup is good but lacks some nodes."""
     try:
@@ -122,7 +122,7 @@ def backup_command() -> None:
 @click.option("--full", is_flag=True, help="Copy every file, and share none with earlier backups.")
 @click.option("--region", help="Copy only the nodes in this region. Leaves out buckets that the region does not store.")
 @node_options
-@_unavailable_as_error()
+@_unavailable_as_no_backup()
 def create_command(
     folder: Path | ObjectStore,
     keep: int | None,
@@ -338,7 +338,7 @@ def _read_for_list(archive: Archive, backup_id: str) -> Backup:
 @folder_argument
 @click.argument("backup_id", metavar="[ID]", required=False)
 @json_option
-@_unavailable_as_error()
+@_unavailable_as_no_backup()
 def verify_command(folder: Path | ObjectStore, backup_id: str | None, as_json: bool) -> int:
     """Read the backup ID in DEST, or the latest, as a restore would: all files and all records.
 

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from ssl import SSLContext  # `ssl` is slow to import, and few programs need it.
 
 _ID_BYTES_SHOWN: Final = 64
-_IMMEDIATE_FAILURES: Final = (FailureKind.REFUSED, FailureKind.MALFORMED, FailureKind.OVERLOADED)
+_FAILURES_REPORTED_BEFORE_RING: Final = (FailureKind.REFUSED, FailureKind.MALFORMED, FailureKind.OVERLOADED)
 
 
 class Handshake(msgspec.Struct, frozen=True):
@@ -98,7 +98,7 @@ class Handshake(msgspec.Struct, frozen=True):
     def _classify_refusal(self, failure: AttemptFailure) -> AttemptFailure:
         if failure.kind is FailureKind.DENIED:
             return failure
-        if self.cluster_id is None and failure.kind in _IMMEDIATE_FAILURES:
+        if self.cluster_id is None and failure.kind in _FAILURES_REPORTED_BEFORE_RING:
             return failure
         if failure.kind is FailureKind.OVERLOADED:
             return _not_sent_failure(f"{failure.message}; retry in {failure.retry_after_ms} ms")

@@ -25,7 +25,7 @@ keys.
 CONTENDED_REQUEST_MS: Final = 10_000
 """The time limit of each request in a contended update or transaction. Retrying sooner would only add load."""
 CONTENDED_PAUSE_MAX_MS: Final = 1_000
-_CONTENDED_PAUSE_ATTEMPTS_MAX: Final = 8
+_CONTENDED_PAUSE_FACTOR_MAX: Final = 8
 
 
 class Pauses:
@@ -79,7 +79,7 @@ class _ContentionEstimate:
         self._conflict_count = 0
 
     def pause_ms(self, now_ms: float, least_ms: float) -> float:
-        longest_ms = (now_ms - self._began_ms) * min(self._conflict_count, _CONTENDED_PAUSE_ATTEMPTS_MAX)
+        longest_ms = (now_ms - self._began_ms) * min(self._conflict_count, _CONTENDED_PAUSE_FACTOR_MAX)
         pause_ms = max(least_ms, min(longest_ms, CONTENDED_PAUSE_MAX_MS) * (now_ms % 1))
         self._conflict_count += 1
         self._began_ms = now_ms + pause_ms

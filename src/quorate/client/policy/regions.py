@@ -40,7 +40,7 @@ NodeT = TypeVar("NodeT", bound=Measured)
 _NODES_MEASURED_PER_REGION: Final = 2
 _SWITCH_DISTANCE_RATIO: Final = 0.5
 """A client switches to another region only if its distance is below this fraction of the current region's."""
-_NEARER_MS: Final = 2
+_SWITCH_MARGIN_MS: Final = 2
 """A further margin for switching regions, so that noise in very short distances does not cause a switch."""
 _CONNECT_ROUND_TRIPS: Final = 3
 """How many round trips it takes to connect to a node and get its first reply."""
@@ -79,7 +79,8 @@ class Regions(Generic[NodeT]):
         if self.wanted is not None and self.wanted in distances:
             self.own = self.wanted
         elif (
-            self.own not in distances or distances[nearest] < distances[self.own] * _SWITCH_DISTANCE_RATIO - _NEARER_MS
+            self.own not in distances
+            or distances[nearest] < distances[self.own] * _SWITCH_DISTANCE_RATIO - _SWITCH_MARGIN_MS
         ):
             self.own = nearest
         others = sorted((region for region in distances if region != self.own), key=distances.__getitem__)

@@ -208,7 +208,7 @@ class Router(Generic[NodeT]):
         self.gateway: NodeT | None = None
         """A seed whose address belongs to no member, such as a forwarded port. It gets all requests while no member is
         reachable."""
-        self._view: _RoutingTables[NodeT] | None = None
+        self._tables: _RoutingTables[NodeT] | None = None
         self._default_n = 0
         self._placements_by_bucket: Mapping[bytes, Placement] = {}
         self._default_placement = Placement()
@@ -221,7 +221,7 @@ class Router(Generic[NodeT]):
     def unconnected_copy(self) -> Router[NodeT]:
         """Return a router with the same ring and unconnected nodes, for another process or event loop."""
         router = Router(self.make_node, self.regions.wanted, self._allowed_addresses)
-        view = self._view
+        view = self._tables
         if view is not None:
             router.set_buckets(self._placements_by_bucket)
             router.install(view.ring, None, self._default_n, self._default_placement)
@@ -252,12 +252,12 @@ class Router(Generic[NodeT]):
 
     @property
     def ring(self) -> Ring | None:
-        return None if self._view is None else self._view.ring
+        return None if self._tables is None else self._tables.ring
 
     @property
     def cluster_id(self) -> str | None:
         """The id of the cluster whose ring was installed first, or None before that. It never changes."""
-        return None if self._view is None else self._view.ring.cluster_id
+        return None if self._tables is None else self._tables.ring.cluster_id
 
     def install(
         self, ring: Ring, source: NodeT | None = None, default_n: int = 0, defaults: Placement | None = None
@@ -316,27 +316,27 @@ class Router(Generic[NodeT]):
         defaults."""
         if self._placements_by_bucket != placement:
             self._placements_by_bucket = placement
-            if self._view is not None:
-                self._build_tables(self._view.ring, self._view.by_number)
+            if self._tables is not None:
+                self._build_tables(self._tables.ring, self._tables.by_number)
 
     def settle(self) -> None:
         """Choose the client's region again, because new distances may have been measured."""
-        if self._view is not None and len(self.regions.nodes) > 1:
+        if self._tables is not None and len(self.regions.nodes) > 1:
             self.regions.settle()
             self._reserve_ms, self._farthest_ms = self.regions.next_ms, self.regions.farthest_ms
-            if self._view.region != self.regions.own:
-                self._build_tables(self._view.ring, self._view.by_number)
+            if self._tables.region != self.regions.own:
+                self._build_tables(self._tables.ring, self._tables.by_number)
 
     def _build_tables(self, ring: Ring, by_number: Mapping[int, NodeT]) -> None:
         """Build the routing tables for `ring`, as seen from the client's own region."""
         self.regions.settle()
         self._reserve_ms, self._farthest_ms = self.regions.next_ms, self.regions.farthest_ms
         schemes = Schemes(self._placements_by_bucket, self._default_n, self._default_placement, regions_of(ring))
-        self._view = _RoutingTables(ring, by_number, schemes, self.regions.own)
+        self._tables = _RoutingTables(ring, by_number, schemes, self.regions.own)
 
     def replicas(self, bucket: bytes, slot: int) -> tuple[NodeT, ...]:
         """Return the replicas of `slot` in `bucket`. For a command without a slot, return all nodes of the region."""
-        view = self._view
+        view = self._tables
         if slot == NO_SLOT or view is None:
             return tuple(self.regions.nodes[self.regions.own])
         return view.replicas(bucket, slot)
@@ -383,7 +383,7 @@ class Router(Generic[NodeT]):
 
     def far_ms(self, bucket: bytes, command: Command) -> float:
         """Return how long the coordinator of `command` is expected to wait for other regions."""
-        view = self._view
+        view = self._tables
         if not self._farthest_ms or view is None:
             return 0.0
         return view.schemes.trips(bucket, command) * self._farthest_ms

@@ -188,7 +188,7 @@ _REPEATED_TIMEOUT_TEMPLATE: Final = b"$7\r\nTIMEOUT\r\n$26\r\n%05d@%012d:%07d\r\
 """The format of the TIMEOUT option for a write that may be repeated. Its last number encodes the write's age."""
 _DATED_TIMEOUT_PATTERN: Final = re.compile(rb"\r\nTIMEOUT\r\n\$\d\d\r\n\d{5}@(\d{12})(?::(\d{7}))?\r\n\Z")
 _DATED_TIMEOUT_BYTES_MAX: Final = 64
-_TIME_LIMITS_KEPT_MAX: Final = 4_096
+_ENCODED_TIMEOUTS_CACHED_MAX: Final = 4_096
 _encoded_timeout_cache: Final[dict[int, bytes]] = {}
 
 
@@ -221,7 +221,7 @@ def time_limit(attempt_ms: float) -> bytes:
     encoded = _encoded_timeout_cache.get(allowed_ms)
     if encoded is None:
         encoded = option(b"TIMEOUT", b"%d" % allowed_ms)
-        if len(_encoded_timeout_cache) < _TIME_LIMITS_KEPT_MAX:
+        if len(_encoded_timeout_cache) < _ENCODED_TIMEOUTS_CACHED_MAX:
             _encoded_timeout_cache[allowed_ms] = encoded
     return encoded
 

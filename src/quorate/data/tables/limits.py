@@ -34,11 +34,11 @@ PROJECTED_ATTRIBUTES_MAX: Final = 100
 TAGS_MAX: Final = 50
 STREAM_RETENTION_MS: Final = 24 * 3_600_000
 ITERATOR_TTL_MS: Final = 15 * 60_000
-RECORDS_MAX: Final = 1_000
+STREAM_RECORDS_PER_READ_MAX: Final = 1_000
 """The most stream records that one GetRecords request returns."""
 COUNT_INTERVAL_MS: Final = 6 * 3_600_000
 """How often the items of a table are counted."""
-EXPIRED_MS_MAX: Final = 5 * 365 * 86_400_000
+TTL_AGE_MS_MAX: Final = 5 * 365 * 86_400_000
 """An item does not expire if its TTL attribute is more than this far in the past, because the number is probably not a
 Unix time."""
 

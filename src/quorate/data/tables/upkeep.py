@@ -39,10 +39,10 @@ _FINAL_PAUSE_MS_MAX: Final = 500
 """The longest pause at the end of a table scan. It is capped because it delays the work on all other tables."""
 _PASS_INTERVAL_MS: Final = 5_000
 """The time from the end of one pass over a table to the start of the next."""
-_ABSENT_MS_PER_BUCKET: Final = 50
+_DELETED_TABLE_CHECK_MS_PER_BUCKET: Final = 50
 """Spaces out the checks of buckets whose table was deleted. The interval between two checks of such a bucket grows by
 this much for each bucket that the node maintains."""
-_ABSENT_INTERVAL_MS_MAX: Final = 60_000
+_DELETED_TABLE_CHECK_MS_MAX: Final = 60_000
 _ARCHIVE_STEP_MS: Final = 200
 """How long one step copies the streams of a table that is being deleted."""
 
@@ -119,7 +119,7 @@ class TableUpkeep:
             await indexes.declare_indexes(self._node, bucket, None if table is None or table.deleting else table)
             if table is None or table.deleting:
                 is_gone = table is None or await self._catalog.drop(session, bucket, _ARCHIVE_STEP_MS)
-                absent_ms = min(_ABSENT_MS_PER_BUCKET * len(self._due_ms), _ABSENT_INTERVAL_MS_MAX)
+                absent_ms = min(_DELETED_TABLE_CHECK_MS_PER_BUCKET * len(self._due_ms), _DELETED_TABLE_CHECK_MS_MAX)
                 return max(_PASS_INTERVAL_MS, absent_ms) if is_gone else 0
             await self._activate_indexes(session, table)
             counts = session.now_ms() - (table.counted_ms or table.created_ms) >= _count_interval_ms(table)
@@ -199,7 +199,7 @@ class TableUpkeep:
 def _expired_ttl_range(session: Session) -> tuple[int, int]:
     """Return the range of TTL attribute values, in Unix seconds, for which an item counts as expired."""
     now_s = session.now_ms() // 1000
-    return now_s - limits.EXPIRED_MS_MAX // 1000, now_s - 1
+    return now_s - limits.TTL_AGE_MS_MAX // 1000, now_s - 1
 
 
 def _count_interval_ms(table: Table) -> int:

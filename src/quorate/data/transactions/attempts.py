@@ -89,7 +89,7 @@ class Attempts:
         self._ticket = (began_ms << _TICKET_RANDOM_BITS) + int(self._database.random() * (1 << _TICKET_RANDOM_BITS))
         return True
 
-    async def lock_first(self, keys: Sequence[Key], among: int) -> bool:
+    async def lock_before_reading_others(self, keys: Sequence[Key], among: int) -> bool:
         """Lock `keys` before any other key is read, because earlier reads could become outdated while the transaction
         waits for these locks. `among` is the total number of keys that the attempt uses.
 

@@ -36,7 +36,7 @@ _KEEP_READS_MS: Final = limits.TRANSACTION_LOCK_MS // 2
 """A rerun reuses reads up to this age. After that, the keys may have changed, and their locks need renewing."""
 _UNCOUNTED_RERUNS_MAX: Final = 12
 """How many times a transaction may rerun to load more keys or pages before such reruns count as attempts."""
-_DECLARED_RACES_MAX: Final = 3
+_RACES_BEFORE_LOCKING_ALL: Final = 3
 """After this many lost races, a script with many undeclared keys locks them all. Until then it locks only its declared
 keys, which is usually enough. A long-running script gets only three attempts, so it locks all its keys one race
 earlier."""
@@ -296,12 +296,14 @@ class _Batch:
             )
 
         if not reads:
-            if self._is_large() and await self._attempts.lock_first(self._declared_keys, self._expected_key_count()):
+            if self._is_large() and await self._attempts.lock_before_reading_others(
+                self._declared_keys, self._expected_key_count()
+            ):
                 # Another transaction ran first, so the script may now need other undeclared keys.
                 self._keys = list(self._declared_keys)
             self._reads_began_ms = self._database.clock.monotonic_ms()
             self._charge_memory(-self._held_bytes)
-        spares = self._is_large() and self._attempts.lost_races + self._attempts.is_firm < _DECLARED_RACES_MAX
+        spares = self._is_large() and self._attempts.lost_races + self._attempts.is_firm < _RACES_BEFORE_LOCKING_ALL
         unreserved = set(self._keys[len(self._declared_keys) :] if spares else ())
         for count, key in enumerate(self._speculatively_read_keys(), 1):
             if key not in reads and (found := self._attempts.read_speculatively(key)) is not None:

@@ -35,7 +35,7 @@ from quorate.values.requests import FIRST_ATTEMPT, PutRequest
 
 _EXPIRY_SLACK_MS: Final = 5_000
 """Tolerance for comparing expiries. A TTL is rounded to seconds, and counts from the arrival of its attempt."""
-_AGE_STEP_MS: Final = 100
+_RETRY_AGE_ROUNDING_MS: Final = 100
 """Clients round the age of a retry to a multiple of this."""
 _LOOKUPS_PER_STEP: Final = 256
 _LARGE_MEMBERS: Final = 100
@@ -139,7 +139,7 @@ async def _has_grown_from(session: Session, request: PutRequest, found: GetResul
     if not times or len(times) < len(names) or not other_times or min(other_times) <= min(times):
         return False
     # Allow for no clock skew here, or an earlier put of the same value could be mistaken for this one.
-    return (min(times) >> LOGICAL_BITS) + _AGE_STEP_MS >= session.now_ms() - age_of(request)
+    return (min(times) >> LOGICAL_BITS) + _RETRY_AGE_ROUNDING_MS >= session.now_ms() - age_of(request)
 
 
 def _start_of_ttl(session: Session, request: PutRequest, found: GetResult) -> int | None:

@@ -152,7 +152,7 @@ async def read_target(session: Session, target: Key) -> GetResult:
     return await reader.get_before_write(target)
 
 
-def _require_type(session: Session, found: GetResult, target: Key) -> None:
+def _require_target_supports_type(session: Session, found: GetResult, target: Key) -> None:
     """Raise `CallerError` if the target's bucket cannot hold the type of collection in `found`."""
     kind = b"" if found.collection is None else found.collection.elements[0].name[:1]
     if kind == LIST:
@@ -169,7 +169,7 @@ async def _copy(
     found = await session.get_before_write(source)
     if not found.found:
         return False
-    _require_type(session, found, target)
+    _require_target_supports_type(session, found, target)
     if builder := builder_to_copy(session, found):
         return (
             None
@@ -225,7 +225,7 @@ async def _rename(
         raise CallerError("no such key")
     if source == target:
         return overwrite
-    _require_type(session, found, target)
+    _require_target_supports_type(session, found, target)
     moves.begin(session, source, target)
     if builder := builder_to_copy(session, found):
         if copied is None:

@@ -136,7 +136,7 @@ class Workspace:
         self.string_bytes = 0
         """The total size of the latest string written to each key."""
         self._string_sizes: dict[Key, int] = {}
-        self._fetched = fetched or RerunState(lambda: 0.0)
+        self._rerun_state = fetched or RerunState(lambda: 0.0)
         self._random_numbers_used = 0
         self._writes: list[PutRequest] | None = None
         self._pages: dict[Key, PageSet] = {}
@@ -204,11 +204,11 @@ class Workspace:
         if draft is not None and draft.element_list is not None and len(draft.element_list.elements) > PAGE_FANOUT**2:
             names = edited_names(request)
             if names and (is_long(request.changes) or not draft.element_list.can_edit(request, names)):
-                yield from self._page_in_steps(key, draft)
+                yield from self._move_into_pages_in_steps(key, draft)
         if is_long(request.changes):
             yield from self._precompute_in_steps(request)
 
-    def _page_in_steps(self, key: Key, draft: Draft) -> Divided[None]:
+    def _move_into_pages_in_steps(self, key: Key, draft: Draft) -> Divided[None]:
         """Move the collection in `draft` into a tree of pages, in steps."""
         record = draft.full_record()
         if record is not None:
@@ -232,9 +232,9 @@ class Workspace:
             pages.incremental = incremental
 
     def random(self) -> float:
-        draws = self._fetched.draws
+        draws = self._rerun_state.draws
         if self._random_numbers_used == len(draws):
-            draws.append(self._fetched.random())
+            draws.append(self._rerun_state.random())
         self._random_numbers_used += 1
         return draws[self._random_numbers_used - 1]
 
@@ -283,7 +283,7 @@ class Workspace:
         reply(Failure("caller", "a transaction cannot list keys"))
 
     def pages(self, bucket: bytes, key: bytes) -> PageSet:
-        name, shared = (bucket, key), self._fetched.pages
+        name, shared = (bucket, key), self._rerun_state.pages
         if name not in self._pages:
             pages = self._pages[name] = shared[name] = shared.get(name) or self._store.pages(bucket, key)
             collection = self.reads[name].collection

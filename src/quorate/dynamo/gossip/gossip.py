@@ -19,7 +19,7 @@ Invariants:
   moves to a higher generation.
 - States are relayed as the bytes that arrived, so an older release passes on fields that it does not know.
 - A message carries the rank (`RingRank`) of its sender's ring, so the receiver can fetch a newer ring from the sender.
-- A message carries at most `STATES_BYTES_MAX` of states. The rest follows in later rounds.
+- A message carries at most `MESSAGE_STATES_BYTES_MAX` of states. The rest follows in later rounds.
 
 A state may be out of date. So a decision that affects correctness may rely only on facts that stay true once they are
 true.
@@ -45,7 +45,7 @@ ROUND_INTERVAL_MS: Final = 1_000.0
 STATE_GROUPS: Final = 16
 """Members' states are divided into this many groups by member number. Each group is compared by one hash."""
 STATE_BYTES_MAX: Final = 1 * KIB
-STATES_BYTES_MAX: Final = 64 * KIB
+MESSAGE_STATES_BYTES_MAX: Final = 64 * KIB
 """The most bytes of states in one message."""
 DIGEST_ENTRY: Final = struct.Struct(">IQII")
 """One state in a digest: member number, generation, sequence, and the low 32 bits of the state's hash."""
@@ -56,7 +56,7 @@ SEQUENCE_MAX: Final = 2**32 - 1
 SOFTWARE_CHARACTERS_MAX: Final = 32
 _GROUP_HASHES_STRUCT: Final = struct.Struct(f">{STATE_GROUPS}Q")
 
-assert STATE_BYTES_MAX <= STATES_BYTES_MAX
+assert STATE_BYTES_MAX <= MESSAGE_STATES_BYTES_MAX
 assert _WALL_CLOCK_MS_MAX < GENERATION_MAX
 
 RingRank = tuple[Count, Count]
@@ -370,7 +370,7 @@ class Gossip:
         The list starts after the member whose state was sent last, so that every state gets its turn.
         """
         states: list[bytes] = []
-        room = STATES_BYTES_MAX
+        room = MESSAGE_STATES_BYTES_MAX
         after = [number for number in numbers if number > self._last_sent_member]
         for number, encoded in self.table.encoded([*after, *numbers[: len(numbers) - len(after)]]):
             room -= len(encoded)
@@ -381,9 +381,9 @@ class Gossip:
         return states
 
     def _merge_states(self, message: GossipStates, ring_newer: bool, generation_max: int) -> GossipResult:
-        if sum(map(len, message.states)) > STATES_BYTES_MAX or len(message.states) > MEMBERS_MAX:
+        if sum(map(len, message.states)) > MESSAGE_STATES_BYTES_MAX or len(message.states) > MEMBERS_MAX:
             raise PeerError(
-                f"a peer's gossip exceeds the limit of {STATES_BYTES_MAX} bytes or {MEMBERS_MAX} member states"
+                f"a peer's gossip exceeds the limit of {MESSAGE_STATES_BYTES_MAX} bytes or {MEMBERS_MAX} member states"
             )
         if len(message.wanted) > MEMBERS_MAX:
             raise PeerError(

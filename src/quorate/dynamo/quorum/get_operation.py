@@ -317,7 +317,7 @@ class GetOperation:
         try:
             record = self._merge_answers()
         except _UnreadableRecord as found:
-            return self._skip_replica(found.digest)
+            return self._discard_unreadable_record(found.digest)
         return self._conclude(record)
 
     def _merge_answers(self) -> Record | None:
@@ -351,11 +351,11 @@ class GetOperation:
         except msgspec.DecodeError as error:
             raise _UnreadableRecord(digest) from error
 
-    def _skip_replica(self, digest: int) -> int:
+    def _discard_unreadable_record(self, digest: int) -> int:
         """Continue as if the members that sent the unreadable record with this digest had failed."""
         self.parts.ports.count("records_unreadable")
         verdict = WAIT
-        for member in self.tally.skip_replica(digest):
+        for member in self.tally.discard_record(digest):
             if verdict == ASK_ANOTHER:
                 self._send_read(self.tally.take_unasked(), True)
             if verdict != FAIL:

@@ -102,7 +102,7 @@ class GetTally:
         self.decided = True
         return FAIL
 
-    def skip_replica(self, digest: int) -> list[int]:
+    def discard_record(self, digest: int) -> list[int]:
         """Discard the unreadable record with `digest`, and reopen the get. Returns the members that sent it."""
         self.decided = False
         del self.bodies[digest]

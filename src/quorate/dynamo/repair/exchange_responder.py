@@ -123,7 +123,7 @@ class ExchangeResponder:
             raise PeerError(
                 f"a peer listed {len(message.entries)} keys in one message; the limit is {EXCHANGE_KEYS_MAX}"
             )
-        if (status := self._record_read_status(message)) == Status.OK:
+        if (status := self._status_for_reading_records(message)) == Status.OK:
             self._reply_when_done(member, self._compare_key_list(message))
         else:
             self._ports.transport.send(member, LeafKeysReply(message.id, status, [], [], b""))
@@ -132,12 +132,12 @@ class ExchangeResponder:
         if self._drop_if_expired(message, age_ms):
             return
         _check_ascending_below(message.leaves, self._storage.trees.leaf_count)
-        if (status := self._record_read_status(message)) == Status.OK:
+        if (status := self._status_for_reading_records(message)) == Status.OK:
             self._reply_when_done(member, self._list_recent_keys(message))
         else:
             self._ports.transport.send(member, RecentKeysReply(message.id, status, [], []))
 
-    def _record_read_status(self, message: KeyList | RecentKeys) -> Status:
+    def _status_for_reading_records(self, message: KeyList | RecentKeys) -> Status:
         """Return OK if this node can read its records for `message`, and otherwise the status that refuses it."""
         status = self._exchange_status(message)
         if status == Status.OK and not self._is_replica(message.n, message.partition):

@@ -105,7 +105,7 @@ class LeafScan:
         prefix, is_compared = b"", False
         for key, stored in rows:
             if not (prefix and key.startswith(prefix)):
-                prefix, is_compared = self._bucket_of(key)
+                prefix, is_compared = self._bucket_prefix_and_coverage(key)
             if is_compared and (leaves is None or leaf_of(key, leaf_count) in leaves):
                 try:
                     digest, _, body = unpack(key, stored)
@@ -118,7 +118,7 @@ class LeafScan:
                         return key
         return b""
 
-    def _bucket_of(self, key: bytes) -> tuple[bytes, bool]:
+    def _bucket_prefix_and_coverage(self, key: bytes) -> tuple[bytes, bool]:
         """Return the key's prefix up to its bucket name (empty if malformed), and whether this tree covers that
         bucket."""
         trees = self._storage.trees

@@ -45,7 +45,7 @@ ALL_PARTITIONS = b"1"
 """Stored in place of a list of partitions, to mean all of them. A damaged list means the same."""
 HINT_POLL_INTERVAL_MS = 500.0
 """How often peers are asked whether they still have hints for this node."""
-SERVING_INTERVAL_MS = 50.0
+SERVING_CHECK_INTERVAL_MS = 50.0
 """After a power failure, how often the bootstrap checks whether the node serves requests yet. The bootstrap cannot end
 until it does."""
 
@@ -131,7 +131,7 @@ class Bootstrap:
         if self._view.serves:
             self._finish_if_complete(list(self.partitions))
             return None
-        return SERVING_INTERVAL_MS
+        return SERVING_CHECK_INTERVAL_MS
 
     def begin(self, partitions: Iterable[int] | None = None) -> None:
         """Start the bootstrap of `partitions` (None: all) from the beginning. Raises `StorageError`."""
@@ -248,7 +248,7 @@ class Bootstrap:
         """
         if not self._view.serves:
             return True
-        out_of_reach = self._unreachable_replicas()
+        out_of_reach = self._unreachable_peers()
         in_reach = False
         for partition, awaited in self._awaited_replicas(partitions, out_of_reach).items():
             if awaited:
@@ -293,7 +293,7 @@ class Bootstrap:
             found[partition] = awaited
         return found
 
-    def _unreachable_replicas(self) -> list[int]:
+    def _unreachable_peers(self) -> list[int]:
         """The peers that are disconnected or suspected, or whose last exchange with this node failed."""
         return [
             peer for peer in self._view.other_numbers if not self._peers.usable(peer) or peer in self._failing_peers
@@ -303,7 +303,7 @@ class Bootstrap:
         """The unreachable members for which the bootstrap waits. Partitions that can still progress are ignored."""
         if not self.partitions or not self._view.serves:
             return []
-        out_of_reach = self._unreachable_replicas()
+        out_of_reach = self._unreachable_peers()
         missing: dict[int, None] = {}
         for awaited in self._awaited_replicas(self.partitions, out_of_reach).values():
             if awaited and awaited[0] in out_of_reach:

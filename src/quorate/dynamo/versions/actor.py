@@ -36,13 +36,13 @@ EPOCH_BITS: Final = 48
 EPOCH_MASK: Final = (1 << EPOCH_BITS) - 1
 ACTOR_MAX: Final = (1 << (MEMBER_BITS + EPOCH_BITS)) - 1
 
-EPOCH_GIVEN_MAX: Final = EPOCH_MASK - (1 << 44)
+EPOCH_ADOPTED_MAX: Final = EPOCH_MASK - (1 << 44)
 """The highest epoch to which a wall clock or a peer's report can advance a store. The limit ensures that the store
 never runs out of epochs."""
 
 FIRST_EPOCH_RANDOM_BITS: Final = 7
 """The number of random low bits in a new store's first epoch (`first_epoch`)."""
-_FIRST_EPOCH_MS_MAX: Final = EPOCH_GIVEN_MAX >> FIRST_EPOCH_RANDOM_BITS
+_MS_SINCE_2020_MAX: Final = EPOCH_ADOPTED_MAX >> FIRST_EPOCH_RANDOM_BITS
 """The latest time at which a new store can be created, in milliseconds since 2020."""
 _UNIX_MS_2020: Final = 1_577_836_800_000
 
@@ -117,7 +117,7 @@ def first_epoch(wall_ms: int, random_bits: int) -> int:
     collision less likely then. Raises `StartupError` if the clock is clearly wrong.
     """
     since_2020_ms = wall_ms - _UNIX_MS_2020
-    if not 0 <= since_2020_ms < _FIRST_EPOCH_MS_MAX:
+    if not 0 <= since_2020_ms < _MS_SINCE_2020_MAX:
         raise StartupError(
             f"the clock shows {wall_ms} ms since 1970, but a new store needs a date between 2020 and 2085. Set the "
             "clock, and start again"

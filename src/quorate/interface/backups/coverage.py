@@ -58,7 +58,7 @@ def _uncovered_in_region(
         incomplete = [number for number in near if number in receiving or copies.get(number, everything)]
         if properties.get(bucket, properties[DEFAULTS]).strict or len(near) <= quorum.before.n:
             replicated[quorum] = None
-        elif _copies_among(incomplete, near, quorum, metadata) >= _guaranteed_copies(quorum.before):
+        elif _most_copies_held_by(incomplete, near, quorum, metadata) >= _guaranteed_copies(quorum.before):
             return [True] * ring.partitions
 
     def covered(partition: int) -> bool:
@@ -75,7 +75,7 @@ def _uncovered_in_region(
     return [not covered(partition) for partition in everything]
 
 
-def _copies_among(members: list[int], near: list[int], quorum: Quorum, metadata: ClusterMetadata) -> int:
+def _most_copies_held_by(members: list[int], near: list[int], quorum: Quorum, metadata: ClusterMetadata) -> int:
     """Return the most copies of one write that `members` can hold. `near` lists all members of their region."""
     hosts = {member.number: member.host for member in metadata.ring.members}
     has_enough_hosts = len({hosts[number] for number in near}) >= quorum.before.n

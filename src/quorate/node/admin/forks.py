@@ -89,7 +89,7 @@ class RingForks(Component):
             if failure is not None and rings.chain.confirmed.position <= other.position:
                 return False
         theirs = decode_ring_value(other)
-        for bucket, changes in lost_settings(view.metadata.buckets, theirs.buckets).items():
+        for bucket, changes in settings_only_in_fork(view.metadata.buckets, theirs.buckets).items():
             reply = await Wait[Admin | Failure](partial(self._bucket_changes.set, bucket, changes))
             if isinstance(reply, Failure) and reply.kind != "caller":
                 return False
@@ -132,7 +132,7 @@ class RingForks(Component):
         return await self._decisions.decided(merged) is None
 
 
-def lost_settings(present: BucketTable, other: BucketTable) -> dict[bytes, dict[str, str]]:
+def settings_only_in_fork(present: BucketTable, other: BucketTable) -> dict[bytes, dict[str, str]]:
     """Return the bucket settings that are set in `other` and unset in `present`, as {bucket: {property: text}}.
 
     A setting with different values in the two tables is logged and left out.

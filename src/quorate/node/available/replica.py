@@ -107,7 +107,9 @@ class ExtendedReplica(Replica):
         if view.has_bucket_epochs and view.discards(key):
             self._acknowledge(origin, True)
             return
-        stored = self._after_commit(origin, key, previous_digest) if self._early_results else self._on_committed
+        stored = (
+            self._choose_commit_callback(origin, key, previous_digest) if self._early_results else self._on_committed
+        )
         if flags & FLAG_REGISTER:
             self._storage.registers.learn(key, body, synced, self._on_committed, origin)
             return
@@ -151,7 +153,7 @@ class ExtendedReplica(Replica):
     def on_early_result(self, member: int, message: EarlyResult, age_ms: float) -> None:
         self._early_results[member] = message
 
-    def _after_commit(self, origin: tuple[int, int], key: bytes, previous_digest: int) -> CommitCallback:
+    def _choose_commit_callback(self, origin: tuple[int, int], key: bytes, previous_digest: int) -> CommitCallback:
         """Choose the callback for a write's commit: one that also replies to the client, if an early result has
         arrived."""
         early = self._early_results.pop(origin[0], None)

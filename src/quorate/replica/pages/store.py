@@ -60,7 +60,7 @@ log: Final = logging.getLogger(__name__)
 
 _CACHED_PAGE_BYTES: Final = 300
 """The memory that Python needs for a cache entry, in addition to the page."""
-_YOUNG_ROWS_MAX: Final = 8_192
+_ROWS_PER_CACHE_CALLBACK: Final = 8_192
 _URGENT_WRITTEN_BYTES: Final = 1 << 62
 """A byte count larger than any real one. Storing it in `PageStore.written` makes the garbage collector check a key's
 pages soon."""
@@ -118,7 +118,7 @@ class PageStore:
         write a disk read."""
         self._newly_cached_rows = 0
         self.on_rows_cached: Callable[[], None] = _do_nothing
-        """Called whenever the cache has gained another `_YOUNG_ROWS_MAX` decoded rows."""
+        """Called whenever the cache has gained another `_ROWS_PER_CACHE_CALLBACK` decoded rows."""
         self.guards: dict[bytes, GarbageGuard] = {}
         self.written: dict[bytes, int] = {}
         """For each storage key, the bytes of pages written since its last garbage collection."""
@@ -239,7 +239,7 @@ class PageStore:
         while self._cached_bytes > PAGE_CACHE_BYTES:
             self._cached_bytes -= len(self._cache.popitem(last=False)[1][0]) + _CACHED_PAGE_BYTES
         self._newly_cached_rows += new_rows
-        if self._newly_cached_rows > _YOUNG_ROWS_MAX:
+        if self._newly_cached_rows > _ROWS_PER_CACHE_CALLBACK:
             self._newly_cached_rows = 0
             self.on_rows_cached()
 

@@ -54,9 +54,9 @@ class Held:
 
 _decode_head: Final = msgspec.msgpack.Decoder(RegisterHead).decode
 _ABSENT_REGISTER: Final = Held(None, 0, ABSENT_DIGEST, b"")
-_DECODED_BYTES_MAX: Final = 8 * KIB
+_CACHED_REGISTER_BYTES_MAX: Final = 8 * KIB
 """Maximum encoded size of a register in the cache of decoded registers."""
-_ALL_DECODED_BYTES_MAX: Final = 2 * MIB
+_DECODED_CACHE_BYTES_MAX: Final = 2 * MIB
 _DECODED_ENTRY_BYTES: Final = 512
 """Estimated memory of one cache entry, in addition to its encoded size."""
 
@@ -215,12 +215,12 @@ class RegisterStore:
 
     def remember(self, key: bytes, body: bytes, register: Register) -> None:
         """Cache `register` as the decoded form of `body`, unless it is large."""
-        if len(body) > _DECODED_BYTES_MAX:
+        if len(body) > _CACHED_REGISTER_BYTES_MAX:
             return
         known: Any = self._decoded_cache.get(key) or self._older_decoded_cache.pop(key, None)
         self._decoded_bytes += len(body) + (len(key) + _DECODED_ENTRY_BYTES if known is None else -len(known[0]))
         self._decoded_cache[key] = (body, register)
-        while self._decoded_bytes > _ALL_DECODED_BYTES_MAX:
+        while self._decoded_bytes > _DECODED_CACHE_BYTES_MAX:
             if not self._older_decoded_cache:
                 self._older_decoded_cache, self._decoded_cache = self._decoded_cache, self._older_decoded_cache
             evicted_key, (evicted, _) = self._older_decoded_cache.popitem()

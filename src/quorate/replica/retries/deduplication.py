@@ -28,9 +28,9 @@ from quorate.replica.retries.messages import DeduplicationEntry
 from quorate.values.versions.algebra import resolve_last_write_wins
 from quorate.values.versions.attempts import (
     has_ended,
+    hash_of_operation,
     is_derived,
     is_later_attempt,
-    name_of_operation,
     name_of_put,
     representatives,
 )
@@ -73,7 +73,7 @@ def new_entries(old: Record | None, new: Record) -> list[DeduplicationEntry]:
     known = {0, LOSER}
     for sibling in before.siblings:
         known.update([entry for entry in sibling.ended if entry != sibling.operation])
-    ids = {name_of_operation(one.operation): one.operation for one in before.siblings if one.operation}
+    ids = {hash_of_operation(one.operation): one.operation for one in before.siblings if one.operation}
     entries: list[DeduplicationEntry] = []
     for sibling in changed:
         operations = [
@@ -159,7 +159,7 @@ def _with_replaced_ids_restored(sibling: Sibling, ended_at: dict[int, int]) -> S
     ended = sibling.ended
     if sibling.operation in ended_at or not may_have_dropped(ended):
         return sibling
-    names = [name_of_operation(one) for one, at in ended_at.items() if at <= sibling.time]
+    names = [hash_of_operation(one) for one, at in ended_at.items() if at <= sibling.time]
     names = [name for name in names if name not in ended]
     if names and is_time_entry(ended[-1]):
         names.append(ended[-1])  # The entry with the last retry's time must stay last (`values.versions.retention`).

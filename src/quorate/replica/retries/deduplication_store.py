@@ -22,7 +22,7 @@ from quorate.replica.retries.deduplication import attempts_in_doubt, new_entries
 from quorate.replica.retries.messages import DeduplicationEntry
 from quorate.storage.commit_queue import CommitQueue, no_waiter
 from quorate.storage.documents import add_checksum, strip_checksum
-from quorate.values.versions.attempts import name_of_operation
+from quorate.values.versions.attempts import hash_of_operation
 
 ENTRY_ROW_PREFIX: Final = b"\xffe"
 """The prefix of an entry's row. The key's hash and the operation id follow. The first byte, 0xff, makes backups include
@@ -40,7 +40,7 @@ def _entry_row_key(key: bytes, operation: int) -> bytes:
 
 def row_keys_of(key: bytes, operation: int) -> tuple[bytes, bytes]:
     """Return the two keys under which an entry for `operation` may be stored: by its id, and by the id's hash."""
-    return _entry_row_key(key, operation), _entry_row_key(key, name_of_operation(operation))
+    return _entry_row_key(key, operation), _entry_row_key(key, hash_of_operation(operation))
 
 
 def read_entries(read: Callable[[bytes], bytes | None], key: bytes, operation: int) -> list[DeduplicationEntry]:

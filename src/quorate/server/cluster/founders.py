@@ -47,17 +47,17 @@ class Founders:
     def __init__(self, own: Candidacy) -> None:
         self._own_candidacy = own
         self._present_candidates: dict[str, _PresentCandidate] = {}
-        self._announced_first_s = -inf
+        self._answered_founder_s = -inf
         """When this node last answered the founder, which is the first node on the list."""
 
     def on_asked(self, candidacy: Candidacy, now_s: float) -> None:
         """Record that this node, while still a candidate, has answered another candidate's request."""
         if candidacy.peer_address == self._own_candidacy.peers[0]:
-            self._announced_first_s = now_s
+            self._answered_founder_s = now_s
 
     def accepts_reply(self, asked_s: float) -> bool:
         """True if this node may become a member through the reply to a request that it sent at `asked_s`."""
-        return asked_s > self._announced_first_s
+        return asked_s > self._answered_founder_s
 
     def on_answer(self, address: str, candidacy: Candidacy, asked_s: float, now_s: float) -> str:
         """Record that the node at `address` has answered as a candidate to the request sent at `asked_s`.

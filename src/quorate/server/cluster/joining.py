@@ -261,7 +261,7 @@ class JoinWaiter:
                     if address not in self._ask_tasks:
                         self._ask_tasks[address] = asyncio.create_task(self._send_candidacy(address))
                 await wait_unless_stopped(self._next_round_event, stopping, CANDIDACY_INTERVAL_MS / 1000)
-                self._log_founders()
+                self._report_wait_reason()
         finally:
             tasks = list(self._ask_tasks.values())
             for task in tasks:
@@ -374,7 +374,7 @@ class JoinWaiter:
         log.info("creating cluster %s with %s", cluster.cluster_id, ", ".join(member.name for member in members))
         self._become_member(members[0], cluster, newborn=True)
 
-    def _log_founders(self) -> None:
+    def _report_wait_reason(self) -> None:
         """Report what prevents the cluster from being founded or joined, as long as no member has answered."""
         if self._has_answer or self._finished:
             return

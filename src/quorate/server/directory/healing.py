@@ -29,7 +29,7 @@ from quorate.adapters.storage.salvage import (
     DAMAGED_FOLDER_NAME,
     LOST_WRITES_FILE_NAME,
     finish_interrupted_salvage,
-    kept_gaps,
+    read_recorded_gaps,
     refuse_lossy_log_truncation,
     salvage,
 )
@@ -90,7 +90,7 @@ class StoreHealing:
             raise StartupError(f"{damage} (It cannot be rebuilt: {self._rebuild_obstacle}.)") from damage
         log.error("rebuilding the damaged store in %s: %s", self._path, damage.reason)
         try:
-            count, gaps = salvage(self._path, self._check_ledger)
+            count, gaps = salvage(self._path, self._require_readable_ring)
         except (StorageError, OSError) as error:
             # The rebuild has failed, but the node still starts if the damaged store can be opened.
             self._rebuild_obstacle = str(error)
@@ -102,7 +102,7 @@ class StoreHealing:
         """Check the rebuilt store before the node serves. Raises `StartupError` if it would serve outdated values."""
         self._check_lost_writes(node)
         damage = node.storage.records.damage
-        damage.lost_ranges = [(gap.start, gap.end) for gap in kept_gaps(self._path) if gap.space == Space.DATA]
+        damage.lost_ranges = [(gap.start, gap.end) for gap in read_recorded_gaps(self._path) if gap.space == Space.DATA]
         damage.has_other_replicas = lambda key: _is_replicated(node, node.view.bucket_of(key))
 
     def _check_lost_writes(self, node: Node) -> None:
@@ -185,7 +185,7 @@ class StoreHealing:
         if len(self._rebuild_times_s) >= REBUILDS_MAX and time.time() - self._rebuild_times_s[0] < REBUILDS_PERIOD_S:
             self._rebuild_obstacle = f"it was damaged {REBUILDS_MAX} times within an hour, so the disk needs replacing"
 
-    def _check_ledger(self, snapshot: Snapshot) -> None:
+    def _require_readable_ring(self, snapshot: Snapshot) -> None:
         """Refuse to rebuild the store of a cluster's only member if its ring is unreadable, because no other copy of
         the bucket properties and users exists."""
         if self.is_only_member:

@@ -82,7 +82,7 @@ def own_peers_entry(configuration: NodeConfiguration) -> str:
                 f"{listed}"
             )
         return configuration.peer_advertise
-    found = [entry for entry in entries if _is_local_address(entry, configuration.peer_listen)]
+    found = [entry for entry in entries if _is_own_entry(entry, configuration.peer_listen)]
     if len(found) > 1:
         raise StartupError(
             f"several entries of --peers are this machine: {', '.join(found)}. Choose this node's entry with "
@@ -96,7 +96,7 @@ def own_peers_entry(configuration: NodeConfiguration) -> str:
     return found[0]
 
 
-def _is_local_address(entry: str, peer_listen: str) -> bool:
+def _is_own_entry(entry: str, peer_listen: str) -> bool:
     host, port = parse_address(entry, "peers")
     addresses = _resolve_host(host)
     if peer_listen:

@@ -19,7 +19,7 @@ from msgspec.structs import asdict, replace
 
 from quorate.base.errors import CallerError, StartupError
 from quorate.base.members import Member
-from quorate.interface.store import FIXED_REGION
+from quorate.interface.store import FIXED_REGION_MESSAGE
 from quorate.server.configuration import NodeConfiguration, check_configuration
 from quorate.server.setting_types import explain_type_error
 
@@ -135,7 +135,7 @@ class ConfigurationReloader:
             return
         if region and member.region and region != member.region:
             has = f"the configuration has region {region}, and the cluster has '{member.region}'"
-            log.warning("%s: %s", has, FIXED_REGION)
+            log.warning("%s: %s", has, FIXED_REGION_MESSAGE)
         for text, command in label_changes(self._file_settings, member):
             log.warning("the configuration has %s. To apply this, run `%s`", text, command)
 

@@ -163,7 +163,7 @@ class PartialRecord:
             for kind, top in self._trees_by_kind.items():
                 self._loaded_members_by_kind[kind].update(self._load_members(top, observed))
             names.update(observed)
-        exact = len(records) > 1 or not _is_regular(records[0], now_ms)
+        exact = len(records) > 1 or not _is_single_live_value(records[0], now_ms)
         self._stand_ins_by_kind = {
             kind: self._stand_ins_for(top, names, exact) for kind, top in self._trees_by_kind.items()
         }
@@ -477,7 +477,7 @@ def _is_plain(record: Record, changes: list[Change], now_ms: int) -> bool:
     return are_members and all(one.kind == TOMBSTONE for one in record.siblings)
 
 
-def _is_regular(record: Record, now_ms: int) -> bool:
+def _is_single_live_value(record: Record, now_ms: int) -> bool:
     """True if `record` holds a single value, and none of its elements has expired. Their times then do not matter."""
     is_alone = len(value_elements(record.elements)) == 1 and all(one.kind == TOMBSTONE for one in record.siblings)
     return is_alone and not hidden_before(record, now_ms)

@@ -86,7 +86,7 @@ def without_older(pages: PageSet, record: Record, since: int) -> Record:
     return with_members(record, (*reset_trees.trees_in(record.elements), *[top for top in later if top is not None]))
 
 
-def as_reset_tree(record: Record, kept: list[Element], actor: Actor) -> list[Element]:
+def trees_to_keep_as_resets(record: Record, kept: list[Element], actor: Actor) -> list[Element]:
     """Return those of the record's trees that must become reset trees (`reset_trees`) when `actor` removes all members
     except those in `kept`. A reset tree shows which increments were removed."""
     held, left = reset_trees.trees_in(record.elements), {top.name: count_foreign_shards(top, actor) for top in kept}
@@ -104,7 +104,7 @@ def resets_after(record: Record, partial_record: Record, trees: list[Element], r
     return reset_trees.with_new_trees(reset_trees.trees_in(record.elements), new, time + 1)
 
 
-def removed_sums(
+def removed_shards(
     pages: PageSet, record: Record, replaced: VersionVector, actor: Actor, beside: list[Element]
 ) -> list[Element]:
     """Return the counter shards that a put by `actor` removes, because the put must record their totals. The trees in

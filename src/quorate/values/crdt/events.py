@@ -155,7 +155,7 @@ class ElementEvent:
         self.removed_strings.update(dots)
         self.found.siblings = [one for one in self.found.siblings if one.dot not in dots]
 
-    def remove_copies(self, elements: list[Element]) -> list[tuple[bytes, Actor, int]]:
+    def mark_copies_for_removal(self, elements: list[Element]) -> list[tuple[bytes, Actor, int]]:
         """Make `result` leave out any copies of `elements` that an earlier write put into an expired epoch
         (`_copies_for_replaced`). Returns the sort keys that such copies would have."""
         places = [(element.name, element.actor, element.counter + 2) for element in elements]
@@ -223,7 +223,7 @@ class ElementEvent:
             if self.must_list_taken_puts() or (elements and self._clears_replaced_put_ids()):
                 siblings = self._with_taken_put_ids(siblings)
         values = tuple(sorted(elements + expired, key=element_sort_key)) if expired else elements
-        boundaries = self._boundaries_after(keeps_from) if found.expired else []
+        boundaries = self._boundaries_for_new_record(keeps_from) if found.expired else []
         if any(element.dot == (self.actor, self.counter + 1) for element in boundaries):
             counter = max(counter, self.counter + 1)
         clock = {**record.clock, self.actor: counter if values else self.counter}
@@ -354,7 +354,7 @@ class ElementEvent:
         end = self._last_old_boundary()
         return first_gap([*[element.time for element in self._boundaries_before(end)], end], self.rules)
 
-    def _boundaries_after(self, keeps_from: int) -> list[Element]:
+    def _boundaries_for_new_record(self, keeps_from: int) -> list[Element]:
         """The epoch boundaries for the new record. One may be added to separate the epoch that has just expired from
         older ones."""
         if self.cleared or not self.merges:

@@ -125,7 +125,7 @@ def add(own: list[Element], added: Element, raises: bool, now_ms: int, rules: Wr
     `raises` is True if the addition changes the key's merged HyperLogLog. Otherwise the addition matters only if
     another node resets the key concurrently.
     """
-    kept_ms, lost_ms = rules.in_flight_max_ms, rules.known_until_ms
+    kept_ms, lost_ms = rules.in_flight_max_ms, rules.replica_lost_ms
     registers, logged = added.value, list(filter(has_log, own))
     assert isinstance(registers, bytes)
     last = max(logged, key=_counter, default=None)

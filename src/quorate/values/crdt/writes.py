@@ -190,7 +190,7 @@ class ElementWrite:
         self._growth, self._reset_names = (0, 0), []
         try:
             outcomes = [self._apply_change(change) for change in changes]
-            self._refuse_growth()
+            self._check_size_limits()
         except CallerError:
             self._visible_type = None
             (
@@ -401,7 +401,7 @@ class ElementWrite:
 
     def _remove(self, change: Change, elements: list[Element]) -> Outcome:
         score = self._visible_value(elements) if change.value == b"" else None
-        if change.value == b"" and self._has_expired(change.name):
+        if change.value == b"" and self._has_expired_versions(change.name):
             self._remove_live_value(change.name)
         else:
             self._replace_versions(change.name, [])
@@ -411,7 +411,7 @@ class ElementWrite:
         """True if the record has expired elements that this write may have to keep."""
         return self.event.merges and not self.event.cleared and bool(self.event.found.expired)
 
-    def _has_expired(self, name: bytes) -> bool:
+    def _has_expired_versions(self, name: bytes) -> bool:
         """True if the element `name` has expired versions that this write may have to keep."""
         return self._keeps_expired() and bool(read.elements_of(self.event.found.expired, name))
 
@@ -420,7 +420,7 @@ class ElementWrite:
         has received them, and the other side of a partition may have extended their TTL."""
         event, elements = self.event, self._versions_of(name)
         event.new_resets += observed_resets_for([element for element in elements if element.actor != self._actor])
-        event.remove_copies(elements)
+        event.mark_copies_for_removal(elements)
         if name == read.COUNTER:
             event.remove_strings([one.dot for one in self._siblings])
             self._siblings = []
@@ -637,7 +637,7 @@ class ElementWrite:
             return strings[-1].value if strings else None
         assert isinstance(change.value, bytes)
         self.event.note_edit_of([])  # If the key was deleted, keep a late retry of that delete from undoing this write.
-        spares = self._has_expired(read.COUNTER) or (bool(change.name) and self._keeps_expired())
+        spares = self._has_expired_versions(read.COUNTER) or (bool(change.name) and self._keeps_expired())
         if spares and len(self._current_elements()) == len(self._versions_of(read.COUNTER)):
             self._remove_live_value(read.COUNTER)
             self.event.forget_expiry()
@@ -672,7 +672,7 @@ class ElementWrite:
         event, clock = self.event, context.clock
         strings = [one for one in self._siblings if name == read.COUNTER and seen.includes(context, one)]
         gone = [element for element in elements if covers(clock, *element.dot) and element.time >= context.since]
-        copies = event.remove_copies(gone)
+        copies = event.mark_copies_for_removal(gone)
         kept = [element for element in elements if element not in gone and element_sort_key(element) not in copies]
         resets = observed_resets_for(gone) + self._resets_of_grown_shards(name, kept, context)
         if not strings and not gone and not resets:
@@ -756,7 +756,7 @@ class ElementWrite:
         """The string that this event has written, if any."""
         return self._siblings[0] if self._siblings and self._siblings[0].dot == self.dot else None
 
-    def _refuse_growth(self) -> None:
+    def _check_size_limits(self) -> None:
         """Raise `CallerError` if the request grows the collection beyond its limits. Shrinking it is always allowed."""
         added, added_bytes = self._growth
         self._unmeasured_room = (self._unmeasured_room[0] - added, self._unmeasured_room[1] - added_bytes)

@@ -65,9 +65,9 @@ def latest_of(ended: tuple[int, ...]) -> tuple[int, ...]:
         if is_time_entry(one) and one > latest_retry:
             latest_retry = one
     if not latest_retry:
-        return _trim_ended_list(once)
+        return _trim_to_usual_length(once)
     once = tuple([one for one in once if not is_time_entry(one)])
-    short = set(_trim_ended_list(once))
+    short = set(_trim_to_usual_length(once))
     return (*[one for one in once if one in short or not is_derived(one)][1 - ENDED_CEILING :], latest_retry)
 
 
@@ -78,7 +78,7 @@ def with_needed_retries(sibling: Sibling, now_ms: int, rules: WriteRules) -> Sib
     return replace(sibling, ended=latest_of(entries_still_needed(sibling.ended, now_ms, rules)))
 
 
-def _trim_ended_list(once: tuple[int, ...]) -> tuple[int, ...]:
+def _trim_to_usual_length(once: tuple[int, ...]) -> tuple[int, ...]:
     if len(once) <= ENDED_MAX:
         return once
     derived = [one for one in once if is_derived(one)]
@@ -102,16 +102,16 @@ def hash_of_dot(actor: Actor, counter: int) -> int:
     return _DOT_HASH_PREFIX << _HASH_BITS | digest >> 64 - _HASH_BITS
 
 
-def name_of_operation(operation: int) -> int:
+def hash_of_operation(operation: int) -> int:
     """Hash an operation id into a *name*. In an `ended` list, the name hides retries just as the id does. Unlike an id,
     it never displaces clients' ids from a full list."""
     return _OPERATION_HASH_PREFIX << _HASH_BITS | xxh3_64_intdigest(b"", operation) >> 64 - _HASH_BITS
 
 
 def as_operation_hashes(names: list[int]) -> list[int]:
-    """Convert the dot hashes among `names` into operation hashes (`name_of_operation`), because even a full `ended`
+    """Convert the dot hashes among `names` into operation hashes (`hash_of_operation`), because even a full `ended`
     list keeps a few entries of that form."""
-    return [name_of_operation(one) if one >> _HASH_BITS == _DOT_HASH_PREFIX else one for one in names]
+    return [hash_of_operation(one) if one >> _HASH_BITS == _DOT_HASH_PREFIX else one for one in names]
 
 
 def unfinished_puts(siblings: list[Sibling], now_ms: int, last_write_wins: bool) -> list[int]:
@@ -121,7 +121,7 @@ def unfinished_puts(siblings: list[Sibling], now_ms: int, last_write_wins: bool)
     for one in siblings:
         if one.operation and not is_derived(one.operation):
             # List a put with a client's id at any age, because a partition can delay its retry indefinitely.
-            names.append(name_of_operation(one.operation))
+            names.append(hash_of_operation(one.operation))
         elif not _may_still_be_retried(one.time, now_ms):
             continue
         elif is_derived(one.operation):
@@ -149,7 +149,7 @@ def with_puts_read(record: Record | None, seen: Context, now_ms: int, last_write
             if (may_have_lost or known.get(actor, 0) < counter) and _may_still_be_retried(seen.time, now_ms):
                 names.append(hash_of_dot(actor, counter))
     if lacks_one:
-        names += map(name_of_operation, seen.operations)
+        names += map(hash_of_operation, seen.operations)
     return replace(seen, ended=latest_of((*seen.ended, *as_operation_hashes(names)))) if names else seen
 
 
@@ -228,7 +228,7 @@ def ids_replaced_by(ender: Sibling, siblings: list[Sibling]) -> tuple[int, ...]:
     """Return the ids of the writes that `ender` has replaced, including writes in `siblings` that it lists by hash."""
     ends, ended = ender.ends, ender.ended
     for sibling in siblings:
-        if ended and sibling.operation and name_of_operation(sibling.operation) in ended:
+        if ended and sibling.operation and hash_of_operation(sibling.operation) in ended:
             ends += (sibling.operation,)
     return ends
 
@@ -255,7 +255,7 @@ def has_ended(record: Record, operation: int) -> bool:
     """True if `record` shows that `operation` was done, and that its value has been replaced since."""
     for sibling in record.siblings:
         if sibling.ended and operation and operation != sibling.operation:  # noqa: SIM102 - hash only if needed
-            if name_of_operation(operation) in sibling.ended:
+            if hash_of_operation(operation) in sibling.ended:
                 return True
     return lists_as_ended(record, operation)
 

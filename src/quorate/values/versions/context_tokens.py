@@ -34,7 +34,7 @@ from quorate.values.versions.retention import SHORT_LIST_MAX
 
 _TOKEN_VERSION: Final = b"\x01"
 _CHECKSUM_BYTES: Final = 4
-_ROOMY_ENTRIES_MAX: Final = 300
+_CLOCK_ENTRIES_WITH_OPERATIONS_MAX: Final = 300
 """With more clock entries than this, a token may have no room for `Context.operations`."""
 _TO_BASE64URL: Final = bytes.maketrans(b"+/", b"-_")
 _FROM_BASE64URL: Final = bytes.maketrans(b"-_+/=", b"+/!!!")
@@ -56,7 +56,7 @@ def context_token(context: Context) -> bytes:
     clock = context.clock
     if not clock and not context.key_hash:
         return b""
-    if len(clock) > _ROOMY_ENTRIES_MAX or not in_order(clock) or context.unread:
+    if len(clock) > _CLOCK_ENTRIES_WITH_OPERATIONS_MAX or not in_order(clock) or context.unread:
         context = _trim_and_sort_context(context)
         clock = context.clock
     if len(context.ended) > SHORT_LIST_MAX:
@@ -129,12 +129,12 @@ def _check_context(context: Context) -> None:
 
 
 def _trim_and_sort_context(context: Context) -> Context:
-    if len(context.clock) + len(context.unread) > _ROOMY_ENTRIES_MAX // 2:
+    if len(context.clock) + len(context.unread) > _CLOCK_ENTRIES_WITH_OPERATIONS_MAX // 2:
         context = without_unread_strings(context)
     actors = sorted(context.clock)
     if len(actors) > CONTEXT_ENTRIES_MAX:
         actors = sorted(sorted(actors, key=epoch_of)[-CONTEXT_ENTRIES_MAX:])
     clock = {actor: context.clock[actor] for actor in actors}
-    if len(clock) > _ROOMY_ENTRIES_MAX:
+    if len(clock) > _CLOCK_ENTRIES_WITH_OPERATIONS_MAX:
         return replace(context, clock=clock, ended=context.ended[-ENDED_MAX:], operations=())
     return replace(context, clock=clock)

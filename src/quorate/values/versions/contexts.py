@@ -28,8 +28,8 @@ from quorate.dynamo.versions.version_vectors import COUNTERS_PER_PUT, covers, en
 from quorate.values.elements.elements import latest_time
 from quorate.values.elements.merge import clock_excluding, unseen_elements
 from quorate.values.versions.attempts import (
+    hash_of_operation,
     latest_of,
-    name_of_operation,
     representatives,
 )
 from quorate.values.versions.losers import without_loser_flag
@@ -167,7 +167,7 @@ def with_all_attempts(record: Record, seen: Context) -> Context:
     for sibling, representative in zip(siblings, representatives(siblings), strict=True):
         if covers(clock, sibling.actor, sibling.counter):
             continue
-        is_known = sibling.operation in known or (sibling.operation and name_of_operation(sibling.operation) in known)
+        is_known = sibling.operation in known or (sibling.operation and hash_of_operation(sibling.operation) in known)
         if not (is_known or covers(clock, representative.actor, representative.counter)):
             unseen.append(sibling.actor)
         elif sibling.actor not in unseen:

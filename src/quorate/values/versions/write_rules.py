@@ -48,7 +48,7 @@ class WriteRules:
         return SUPERSEDED_KEPT_MS if self.has_other_regions else NOTICED_WITHIN_MS
 
     @property
-    def known_until_ms(self) -> int:
+    def replica_lost_ms(self) -> int:
         """The Unix time at which contact with a replica was last lost, or 0 if all are reachable. That replica may hold
         any write from before then."""
         return max(self.apart_since_ms, self.lost_contact_ms) if self.apart_since_ms else 0

@@ -554,7 +554,7 @@ class Node:
         same_ring = self.takes_part(self.ring.version) and peer.takes_part(self.ring.version)
         return same_ring and self.closed.issuperset(self.predecessors(group))
 
-    def cover(self, group: Group, peers: Mapping[int, set[Group]]) -> bool:
+    def peers_hold_all_records(self, group: Group, peers: Mapping[int, set[Group]]) -> bool:
         """True if these peers together store every record below the floors of the group and its predecessors."""
         sources = (group, *self.predecessors(group))
         return all(self.suffice(one, {peer: one in intact for peer, intact in peers.items()}) for one in sources)
@@ -565,7 +565,7 @@ class Node:
         peers = [self]
         if not self.is_complete(group):
             peers = [peer for peer in self.network.reachable(self) if self.may_fetch(group, peer)]
-            if not self.cover(group, {peer.number: peer.intact_groups() for peer in peers}):
+            if not self.peers_hold_all_records(group, {peer.number: peer.intact_groups() for peer in peers}):
                 return None
         recent = {key: record for entry in self.replica(group).tail.entries for key, record in entry.items()}
         return {key: recent.get(key) or newest_record(*(peer.stored(key) for peer in peers)) for key in keys}
@@ -577,7 +577,7 @@ class Node:
         self.learn({key: peer.stored(key) for key in group.keys})
         peers = self.comparing.setdefault(group, {})
         peers[peer.number] = peer.intact_groups()
-        if self.cover(group, peers):
+        if self.peers_hold_all_records(group, peers):
             self.store(group, self.replica(group)._replace(compared=self.ring.version, has_gap=False))
             del self.comparing[group]
 

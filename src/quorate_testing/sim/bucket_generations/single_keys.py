@@ -20,7 +20,7 @@ OTHER_BUCKETS: Final = 8
 """Extra buckets that are deleted in each round."""
 ANSWERED_WITHIN_MS: Final = 250
 """A write that takes longer may overlap the bucket change that should remove it, so its key is not checked."""
-FREEING_MS: Final = (5.0, 20.0, 80.0)
+CLOSED_BUCKET_WRITE_DELAYS_MS: Final = (5.0, 20.0, 80.0)
 """Possible maximum delays of a write to a *closed* bucket: a deleted one whose entry is being removed from the
 ring. How long a bucket stays closed varies by seed.
 """
@@ -86,7 +86,7 @@ class SingleKeyChecker:
             if name in self._deleted_buckets:
                 self._deleted_buckets.remove(name)
                 number, request = self._rng.choice(sorted(cluster.machines)), PutRequest(name, b"new", b"v")
-                delay_ms = self._rng.uniform(0, self._rng.choice(FREEING_MS))
+                delay_ms = self._rng.uniform(0, self._rng.choice(CLOSED_BUCKET_WRITE_DELAYS_MS))
                 cluster.loop.after_ms(delay_ms, partial(self._write, number, request, [b"v"]))
 
     def _write(self, number: int, request: PutRequest, values: list[bytes]) -> None:

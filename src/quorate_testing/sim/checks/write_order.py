@@ -27,7 +27,7 @@ from quorate_testing.sim.observers.observer import Observer
 
 ATTEMPT_MAX_US: Final = 1_000_000
 """A request can take effect up to this long after it was sent, because that is the clients' longest timeout."""
-REPEATED_AFTER_US: Final = 100_000
+RETRY_DELAY_MIN_US: Final = 100_000
 """The minimum time before a forwarded put is retried at another node: a third of the shortest timeout."""
 END_OF_RUN_US: Final = 1 << 62
 
@@ -119,7 +119,7 @@ class _WriteOrderCheck:
         self.values_checked += 1
         ended_us = max(ack.completed_us for ack in write.acks)
         if write.attempts_unknown or (
-            write.operation and any(ack.completed_us - ack.invoked_us >= REPEATED_AFTER_US for ack in write.acks)
+            write.operation and any(ack.completed_us - ack.invoked_us >= RETRY_DELAY_MIN_US for ack in write.acks)
         ):
             ended_us += ATTEMPT_MAX_US
         w_min = max(1, self._n - min(write.w, r) + 1)

@@ -50,7 +50,7 @@ HINT_WAITS_MS = (HOUR_MS, 3_000)
 JOURNAL_SIZES_BYTES = (8_192, 65_536, NodeOptions().journal_bytes_max)
 CACHE_SIZES_BYTES = (64 * MIB, 64 * MIB, 16 * KIB)
 """Possible cache sizes. With the smallest, nodes read nearly everything from their disks."""
-WHOLE_RECORDS_BYTES = (0, 200, 4 * KIB)
+WHOLE_RECORD_LIMITS_BYTES = (0, 200, 4 * KIB)
 """Possible record sizes above which replicas receive only the changes. Simulated records never reach the default."""
 
 
@@ -183,7 +183,7 @@ def _choose_node_options(rng: SeededRng, bursts: bool) -> NodeOptions:
     return NodeOptions(
         batch_requests_min=1 if bursts else 2,
         grace_ms=rng.choice(GRACE_PERIODS_MS),
-        whole_record_bytes_max=rng.choice(WHOLE_RECORDS_BYTES),
+        whole_record_bytes_max=rng.choice(WHOLE_RECORD_LIMITS_BYTES),
         record_cache_bytes=rng.choice(CACHE_SIZES_BYTES),
         anti_entropy_interval_ms=rng.choice(EXCHANGE_INTERVALS_MS),
         hint_home_awaited_ms=rng.choice(HINT_WAITS_MS),

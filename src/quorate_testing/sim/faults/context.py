@@ -77,7 +77,7 @@ class FaultContext:
         """The kinds of faults that may occur in this run."""
         self.survives_power_loss = cluster.defaults.durability == "fsync"
         """True if acknowledged writes survive a power cut without help from other replicas."""
-        self.may_forget: Callable[[int], bool] = lambda number: True
+        self.may_lose_ring_votes: Callable[[int], bool] = lambda number: True
         """Returns True if a fault may destroy this member's votes on ring changes."""
         self.counts: dict[str, int] = {}
         self.injected_names: dict[str, bool] = {}
@@ -138,7 +138,7 @@ class FaultContext:
         rings."""
         if self._another_disk_is_wiped(victim) or not self._ring_keeps_majority(victim):
             return False
-        return self.may_forget(victim) and self.can_lose(
+        return self.may_lose_ring_votes(victim) and self.can_lose(
             victim, wiped=True, others_may_lose_unsynced=self.only_synced_data_counts
         )
 
@@ -192,7 +192,7 @@ class FaultContext:
     def lose_power(self, victim: int, fault: FaultInstance) -> bool:
         """Cut a member's power and drop some of its unsynced data, if that is allowed now."""
         cluster = self.cluster
-        if not self.may_forget(victim):
+        if not self.may_lose_ring_votes(victim):
             self.record_withheld(fault, "power", f"the others could not decide before n{victim} votes again")
             return False
         if not self.survives_power_loss:

@@ -43,7 +43,7 @@ MEMBERS_MIN = 3
 MEMBERS_MAX = 7
 BUCKET_UNUSED = b"spare"
 """A bucket without writes, whose settings the operator changes."""
-SPARE_TTL_REGISTER = "the lifetime of what is in the spare bucket"
+UNUSED_BUCKET_TTL_REGISTER = "the lifetime of what is in the spare bucket"
 RETRY_MS = 1_500.0
 TRIGGER_MESSAGES = (
     "Prepare",
@@ -110,7 +110,7 @@ class MembershipChanges:
         """The member that was permanently killed and is not yet removed, or 0."""
         self._destroyed_members: list[int] = []
         """All members that were permanently killed."""
-        self.log = OperatorLog({SPARE_TTL_REGISTER: 0})
+        self.log = OperatorLog({UNUSED_BUCKET_TTL_REGISTER: 0})
         self._request_numbers_by_plan: dict[str, int] = {}
         """For each plan, the number of its request in `log`."""
         self._spare_bucket_ttl_s = 0
@@ -119,7 +119,7 @@ class MembershipChanges:
         self.counts: dict[str, int] = {}
         # Changes of members and of bucket settings start plans, so faults must leave a majority of the ring's voters.
         if MEMBERSHIP in faults.enabled or PROPERTIES in faults.enabled:
-            faults.scene.may_forget = self._may_lose_ring_votes
+            faults.scene.may_lose_ring_votes = self._may_lose_ring_votes
         cluster.rings.on_newest.append(self._on_newest_ring)
         cluster.on_departed = self._on_departed
 
@@ -300,7 +300,9 @@ class MembershipChanges:
         if node is not None:
             self._spare_bucket_ttl_s += 1  # Each value is unique, so it identifies the request that set it.
             log, cluster = self.log, self._cluster
-            order = log.record_request(SPARE_TTL_REGISTER, self._spare_bucket_ttl_s, cluster.loop.now_us, by=fault.name)
+            order = log.record_request(
+                UNUSED_BUCKET_TTL_REGISTER, self._spare_bucket_ttl_s, cluster.loop.now_us, by=fault.name
+            )
 
             def replied(reply: Admin | Failure) -> None:
                 log.record_reply(order, reply, cluster.loop.now_us)
@@ -439,7 +441,7 @@ class MembershipChanges:
         cluster, now = self._cluster, _membership_plan(ring.transition)
         before = _membership_plan(before)
         properties: dict[str, Value] = {
-            SPARE_TTL_REGISTER: cluster.rings.newest.metadata.buckets.properties(BUCKET_UNUSED).ttl
+            UNUSED_BUCKET_TTL_REGISTER: cluster.rings.newest.metadata.buckets.properties(BUCKET_UNUSED).ttl
         }
         self.log.newest(now.plan if now is not None else None, properties, cluster.loop.now_us)
         if before is not None and now is None:

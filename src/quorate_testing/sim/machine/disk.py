@@ -110,7 +110,7 @@ class Disk:
         self.values: dict[Space, dict[bytes, bytes]] = {space: {} for space in Space}
         self.keys: dict[Space, list[bytes]] = {space: [] for space in Space}
         self._undo: list[list[WriteOperation]] = []
-        self._written_back = 0
+        self._flushed_batch_count = 0
         self._fresh = True
         self._clean = True
         self._suspect = False
@@ -127,7 +127,7 @@ class Disk:
         self.values, self.keys = copy.values, copy.keys
         self.bad_block = None
         self._undo.clear()
-        self._written_back = 0
+        self._flushed_batch_count = 0
         self._fresh, self._clean = False, picture.clean
         self._suspect = not picture.clean
         self._witness = Witness.SILENT if restarted else Witness.DISAGREES
@@ -201,7 +201,7 @@ class Disk:
 
     def write_back(self) -> None:
         """Flush all unsynced batches, as the operating system does over time."""
-        self._flush_up_to(self._written_back + len(self._undo))
+        self._flush_up_to(self._flushed_batch_count + len(self._undo))
 
     def unsynced_batches(self) -> int:
         return len(self._undo)
@@ -233,12 +233,12 @@ class Disk:
                 self._observer(space, key, old, value)
         self._undo.append(undo)
         if len(self._undo) > UNSYNCED_BATCHES_MAX:
-            self._flush_up_to(self._written_back + UNSYNCED_BATCHES_MAX // 2)
+            self._flush_up_to(self._flushed_batch_count + UNSYNCED_BATCHES_MAX // 2)
 
     def sync(self, process: Process, broken: Callable[[], bool], done: Callable[[bool], None]) -> None:
         """Sync all batches so far, and then call `done(True)`. A crash before that may lose any suffix of them. Calls
         `done(False)` if the disk has failed or the engine is `broken`."""
-        position = self._written_back + len(self._undo)
+        position = self._flushed_batch_count + len(self._undo)
 
         def synced() -> None:
             if broken() or "sync" in self._errors_by_operation:
@@ -270,7 +270,7 @@ class Disk:
 
     def mark_clean(self) -> None:
         """Record that the process closed the store cleanly, which also syncs it."""
-        self._flush_up_to(self._written_back + len(self._undo))
+        self._flush_up_to(self._flushed_batch_count + len(self._undo))
         self._clean = True
 
     def recover(self) -> None:
@@ -279,10 +279,10 @@ class Disk:
         self.sync_mean_ms = 1.0
 
     def _flush_up_to(self, position: int) -> None:
-        count = position - self._written_back
+        count = position - self._flushed_batch_count
         if count > 0:
             del self._undo[:count]
-            self._written_back = position
+            self._flushed_batch_count = position
 
     def _set_value(self, space: Space, key: bytes, value: bytes | None) -> None:
         values, keys = self.values[space], self.keys[space]

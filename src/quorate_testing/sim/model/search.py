@@ -45,7 +45,7 @@ ATTEMPTS_MAX: Final = 60
 """After this many attempts, the search gives up on the key, which counts as a violation."""
 COMMANDS_MAX: Final = 8
 """Maximum number of commands in one operation."""
-TIME_LIMIT_US: Final = 1_000_000
+IN_FLIGHT_US_MAX: Final = 1_000_000
 """A forwarded request can be in flight for this long, even if its sender has died."""
 KEEP_LATEST: Final = "KEEP-LATEST"
 """A pseudo-command that stands for a change of `conflicts`."""
@@ -163,7 +163,7 @@ def must_see(first: Operation, second: Operation) -> bool:
         # A write with an unknown outcome may take effect late: until its time limit has passed and another write has
         # succeeded, or until the bucket leaves `conflicts=none`.
         if second.uses_consensus:
-            return _replaces_all(second) and first.began_us + TIME_LIMIT_US <= second.began_us
+            return _replaces_all(second) and first.began_us + IN_FLIGHT_US_MAX <= second.began_us
         return first.round < second.round and "none" not in second.conflicts
     if first.round < second.round or (first.uses_consensus and second.uses_consensus):
         return True
@@ -274,11 +274,11 @@ def _may_reappear(put: Operation, history: Sequence[Operation]) -> bool:
         return False
     if put.known and put.replies not in (["OK"], [1]):
         return False
-    others = [one for one in history if one is not put and _replaces_what_it_read(one)]
+    others = [one for one in history if one is not put and _is_effective_delete_or_ttl_change(one)]
     return any(one.began_us < put.ended_us and put.began_us < one.ended_us for one in others)
 
 
-def _replaces_what_it_read(write: Operation) -> bool:
+def _is_effective_delete_or_ttl_change(write: Operation) -> bool:
     """True for a DEL or a TTL change whose reply shows that the key existed."""
     has_found = any(reply == 1 or isinstance(reply, str) for reply in write.replies or ())
     return has_found and write.commands[0][0] in ("DEL", *_LIFETIME_COMMANDS)

@@ -22,7 +22,7 @@ from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 
-NO_OTHER_FAULTS: Final = SimOptions(workload="buckets", seconds=12, faults=())
+WITHOUT_FAULTS: Final = SimOptions(workload="buckets", seconds=12, faults=())
 WITH_PAUSES: Final = SimOptions(workload="buckets", seconds=18, faults=("pause", "isolate", "kill"))
 PARTITIONED: Final = SimOptions(workload="buckets", seconds=9, faults=("partition",), nodes=3)
 PARTITIONED_FIVE_NODES: Final = replace(PARTITIONED, nodes=5)
@@ -57,13 +57,13 @@ def writes_end_in_a_retired_bucket_generation(patches: Patches) -> None:
 
 
 @mutant(
-    "The previous bucket epoch is removed, so a rollback finds nothing.", ("model",), NO_OTHER_FAULTS, WHY_THESE_OPTIONS
+    "The previous bucket epoch is removed, so a rollback finds nothing.", ("model",), WITHOUT_FAULTS, WHY_THESE_OPTIONS
 )
 def the_previous_bucket_generation_is_removed(patches: Patches) -> None:
     patches.replace(BucketEpochs, "is_dropped", BucketEpochs.is_retired)
 
 
-@mutant("The records of dropped bucket epochs stay on the disks.", ("heal",), NO_OTHER_FAULTS, WHY_THESE_OPTIONS)
+@mutant("The records of dropped bucket epochs stay on the disks.", ("heal",), WITHOUT_FAULTS, WHY_THESE_OPTIONS)
 def dropped_records_stay(patches: Patches) -> None:
     patches.replace(DroppedBuckets, "_remove", lambda self, key: None)
 
@@ -123,7 +123,7 @@ def lone_spans_are_not_stored(patches: Patches) -> None:
 @mutant(
     "The entry of a deleted bucket is freed although the bucket has records.",
     ("model",),
-    NO_OTHER_FAULTS,
+    WITHOUT_FAULTS,
     WHY_THESE_OPTIONS,
 )
 def a_bucket_in_use_is_freed(patches: Patches) -> None:
@@ -133,6 +133,6 @@ def a_bucket_in_use_is_freed(patches: Patches) -> None:
     patches.replace(VacantBuckets, "_with_records", with_records)
 
 
-@mutant("A bucket takes writes while its entry is being freed.", ("model",), NO_OTHER_FAULTS, WHY_THESE_OPTIONS)
+@mutant("A bucket takes writes while its entry is being freed.", ("model",), WITHOUT_FAULTS, WHY_THESE_OPTIONS)
 def a_closed_bucket_takes_writes(patches: Patches) -> None:
     patches.replace(BucketEpochs, "is_closed", lambda self, stored: False)

@@ -19,14 +19,14 @@ from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 
-NO_OTHER_FAULTS: Final = SimOptions(seconds=20, faults=(PROPERTIES,))
+ONLY_BUCKET_CHANGES: Final = SimOptions(seconds=20, faults=(PROPERTIES,))
 _WHY_THESE_OPTIONS: Final = "a bucket must change while clients use it, which half of the seeds do"
 
 
 @mutant(
     "n, r and w of a bucket change without stages.",
     (Check.STALE_READ, Check.HANDOVER, Check.LOST_WRITE),
-    NO_OTHER_FAULTS,
+    ONLY_BUCKET_CHANGES,
     _WHY_THESE_OPTIONS,
 )
 def quorums_change_without_stages(patches: Patches) -> None:
@@ -78,7 +78,7 @@ def joins_bring_no_copies(patches: Patches) -> None:
 @mutant(
     "A node keeps dropping siblings after the bucket has changed from lww to siblings.",
     (Check.LOST_WRITE,),
-    NO_OTHER_FAULTS,
+    ONLY_BUCKET_CHANGES,
     _WHY_THESE_OPTIONS,
 )
 def nodes_never_keep_siblings_again(patches: Patches) -> None:
@@ -96,7 +96,7 @@ def nodes_never_keep_siblings_again(patches: Patches) -> None:
 @mutant(
     "A hint is delivered with an outdated setting of `conflicts`.",
     (Check.LOST_WRITE,),
-    NO_OTHER_FAULTS,
+    ONLY_BUCKET_CHANGES,
     "a bucket must change while a hint waits",
     "the replica must get later values and the bucket must change while a hint waits; a scenario covers it",
 )

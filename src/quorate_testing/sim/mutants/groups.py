@@ -33,7 +33,7 @@ _transaction_options: Final = partial(
     SimOptions, workload="transactions", seconds=1, clients=6, features=(APPENDS, CONTENTION)
 )
 ONE_GROUP: Final = _transaction_options(nodes=3, faults=())
-STALE_COPIES: Final = _transaction_options(seconds=3, nodes=3, clients=12, faults=(FAILOVER,))
+WITH_STALE_COPIES: Final = _transaction_options(seconds=3, nodes=3, clients=12, faults=(FAILOVER,))
 WITH_BLACKOUTS: Final = _transaction_options(nodes=3, durability="os", faults=(BLACKOUT,))
 PIPELINED: Final = replace(ONE_GROUP, features=(PIPELINES, CONTENTION))
 WITH_BACKUPS: Final = replace(ONE_GROUP, seconds=0.5, features=(APPENDS, CONTENTION, BACKUP))
@@ -308,7 +308,7 @@ def a_sequence_passes_a_declined_command(patches: Patches) -> None:
 @mutant(
     "A commit in one round does not check the keys that it has only read.",
     DETECTING_CHECKS,
-    STALE_COPIES,
+    WITH_STALE_COPIES,
     WHY_THESE_OPTIONS,
 )
 def one_round_commits_ignore_their_reads(patches: Patches) -> None:

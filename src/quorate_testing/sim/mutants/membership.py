@@ -24,7 +24,7 @@ from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 
-NO_OTHER_FAULTS: Final = SimOptions(seconds=20, faults=(MEMBERSHIP,))
+ONLY_MEMBERSHIP_CHANGES: Final = SimOptions(seconds=20, faults=(MEMBERSHIP,))
 MANY_FAULTS: Final = SimOptions(
     seconds=20, faults=(MEMBERSHIP, "kill", "power", "wipe", "partition", "isolate", "pause", "restart", "slow disk")
 )
@@ -38,7 +38,7 @@ _WHY_THESE_OPTIONS: Final = "members must change, which few seeds do by default"
 @mutant(
     "Reads move to new members before these are filled.",
     (Check.HANDOVER, Check.STALE_READ, Check.LOST_WRITE),
-    NO_OTHER_FAULTS,
+    ONLY_MEMBERSHIP_CHANGES,
     _WHY_THESE_OPTIONS,
 )
 def stages_do_not_wait_for_newcomers(patches: Patches) -> None:
@@ -64,7 +64,7 @@ def stages_do_not_wait_for_confirmations(patches: Patches) -> None:
 @mutant(
     "A new member serves reads before it is filled.",
     (Check.HANDOVER, Check.STALE_READ, Check.LOST_WRITE),
-    NO_OTHER_FAULTS,
+    ONLY_MEMBERSHIP_CHANGES,
     _WHY_THESE_OPTIONS,
 )
 def newcomers_serve_before_they_are_filled(patches: Patches) -> None:
@@ -140,7 +140,7 @@ def a_ring_is_gone_by_before_it_is_durable(patches: Patches) -> None:
 @mutant(
     "A member deletes its records too early when it stops being a replica.",
     ("stray", Check.WRITE_QUORUM, Check.LOST_WRITE, Check.STALE_READ, Check.TOMBSTONES),
-    NO_OTHER_FAULTS,
+    ONLY_MEMBERSHIP_CHANGES,
     _WHY_THESE_OPTIONS,
 )
 def what_goes_is_dropped_as_soon_as_it_is_not_read(patches: Patches) -> None:
@@ -175,7 +175,7 @@ def the_source_deletes_without_handing_over(patches: Patches) -> None:
 @mutant(
     "A member that is no longer a replica keeps its records forever.",
     (Check.CONVERGENCE,),
-    NO_OTHER_FAULTS,
+    ONLY_MEMBERSHIP_CHANGES,
     _WHY_THESE_OPTIONS,
 )
 def what_is_kept_no_more_stays(patches: Patches) -> None:

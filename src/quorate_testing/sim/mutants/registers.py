@@ -21,7 +21,7 @@ from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 
 register_options: Final = partial(SimOptions, nodes=3, clients=1, keys=1, cold_keys=2, register_clients=6)
-NO_OTHER_FAULTS: Final = register_options(seconds=2, faults=())
+WITHOUT_FAULTS: Final = register_options(seconds=2, faults=())
 WITH_FAILOVERS: Final = register_options(seconds=6, faults=(FAILOVER,))
 WITH_WIPED_DISKS: Final = register_options(seconds=8, faults=(FAILOVER, "wipe"))
 WHY_THESE_OPTIONS: Final = "by default, no client uses a `conflicts=none` bucket"
@@ -39,7 +39,7 @@ def one_replica_answers_a_read(patches: Patches) -> None:
 @mutant(
     "A get returns what a majority stores, although a tail has a later record.",
     DETECTING_CHECKS,
-    NO_OTHER_FAULTS,
+    WITHOUT_FAULTS,
     WHY_THESE_OPTIONS,
 )
 def a_get_ignores_the_tails(patches: Patches) -> None:
@@ -75,7 +75,7 @@ def one_replica_judges_a_condition(patches: Patches) -> None:
     genuine = patches.replace(executor.Executor, "_hold", hold)
 
 
-@mutant("All records of one term have the same ballot.", DETECTING_CHECKS, NO_OTHER_FAULTS, WHY_THESE_OPTIONS)
+@mutant("All records of one term have the same ballot.", DETECTING_CHECKS, WITHOUT_FAULTS, WHY_THESE_OPTIONS)
 def writes_of_a_round_share_a_ballot(patches: Patches) -> None:
     def encode(self: Any, node: Any, ballot: Ballot) -> bool:
         return bool(genuine(self, node, ballot_for_entry(ballot, 1)))

@@ -28,7 +28,7 @@ other load.
 _WHY_UNDETECTED: Final = (
     "a member would have to restart within the milliseconds of a decision; a model in tests/property covers it"
 )
-_FOUND_BY_MODEL: Final = (
+_WHY_ONLY_A_MODEL_FINDS_IT: Final = (
     "two proposals must overlap, which takes hundreds of seeds; a model in tests/property tries every order"
 )
 _WHY_THESE_OPTIONS: Final = "two proposals must run at the same time, and one must be interrupted"
@@ -54,13 +54,19 @@ def a_voter_forgets_at_a_restart(patches: Patches) -> None:
     ("ring", "plan"),
     RIVAL_PROPOSERS,
     _WHY_THESE_OPTIONS,
-    _FOUND_BY_MODEL,
+    _WHY_ONLY_A_MODEL_FINDS_IT,
 )
 def a_proposer_ignores_earlier_votes(patches: Patches) -> None:
     patches.replace(proposer, "chosen", lambda promises, own: own)
 
 
-@mutant("A member does not store its votes.", ("ring", "plan"), RIVAL_PROPOSERS, _WHY_THESE_OPTIONS, _FOUND_BY_MODEL)
+@mutant(
+    "A member does not store its votes.",
+    ("ring", "plan"),
+    RIVAL_PROPOSERS,
+    _WHY_THESE_OPTIONS,
+    _WHY_ONLY_A_MODEL_FINDS_IT,
+)
 def a_voter_does_not_note_its_vote(patches: Patches) -> None:
     def on_accept(self: Any, sender: int, message: Any) -> Any:
         reply = genuine(self, sender, message)

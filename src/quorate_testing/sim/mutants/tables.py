@@ -12,13 +12,11 @@ from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 
-NO_OTHER_FAULTS: Final = SimOptions(workload="tables", seconds=4, nodes=3, regions=1, faults=())
+WITHOUT_FAULTS: Final = SimOptions(workload="tables", seconds=4, nodes=3, regions=1, faults=())
 WHY_THESE_OPTIONS: Final = "only this workload has tables, indexes and feeds"
 
 
-@mutant(
-    "A transaction on a table commits its items one after the other.", ("bank",), NO_OTHER_FAULTS, WHY_THESE_OPTIONS
-)
+@mutant("A transaction on a table commits its items one after the other.", ("bank",), WITHOUT_FAULTS, WHY_THESE_OPTIONS)
 def the_items_of_a_transaction_commit_apart(patches: Patches) -> None:
     async def write_all(session: Any, catalog: Any, all_writes: Any, guard: Any = None) -> Any:
         results = await genuine(session, catalog, all_writes[:1], guard)
@@ -32,7 +30,7 @@ def the_items_of_a_transaction_commit_apart(patches: Patches) -> None:
 @mutant(
     "An update leaves no completion record, so its retry at another node counts again.",
     ("once",),
-    NO_OTHER_FAULTS,
+    WITHOUT_FAULTS,
     WHY_THESE_OPTIONS,
 )
 def updates_leave_no_receipts(patches: Patches) -> None:
@@ -42,7 +40,7 @@ def updates_leave_no_receipts(patches: Patches) -> None:
 @mutant(
     "A key whose indexed field changes loses its old entry, and gets no new one.",
     ("index",),
-    NO_OTHER_FAULTS,
+    WITHOUT_FAULTS,
     WHY_THESE_OPTIONS,
 )
 def a_changed_key_leaves_its_index(patches: Patches) -> None:
@@ -56,7 +54,7 @@ def a_changed_key_leaves_its_index(patches: Patches) -> None:
 @mutant(
     "A transaction appends only its first record to each shard of the stream.",
     ("stream",),
-    NO_OTHER_FAULTS,
+    WITHOUT_FAULTS,
     WHY_THESE_OPTIONS,
 )
 def a_transaction_has_one_stream_record(patches: Patches) -> None:
@@ -69,7 +67,7 @@ def a_transaction_has_one_stream_record(patches: Patches) -> None:
 @mutant(
     "A feed lists a key when it is first written, and not when it changes.",
     ("feed",),
-    NO_OTHER_FAULTS,
+    WITHOUT_FAULTS,
     WHY_THESE_OPTIONS,
 )
 def a_feed_lists_each_key_once(patches: Patches) -> None:

@@ -29,12 +29,12 @@ _transaction_options: Final = partial(
     SimOptions, workload="transactions", nodes=5, clients=8, features=(APPENDS, CONTENTION)
 )
 """Creates options with five nodes. These form several replica groups, so most transactions use intents."""
-NO_OTHER_FAULTS: Final = _transaction_options(seconds=0.5, faults=())
+WITHOUT_FAULTS: Final = _transaction_options(seconds=0.5, faults=())
 TRANSFERS: Final = _transaction_options(seconds=0.7, faults=(), features=(BANK, CONTENTION))
 """Options for bank transfers under contention, without faults."""
 WITH_KILLS: Final = _transaction_options(seconds=2, faults=("kill",))
 WITH_PAUSES: Final = _transaction_options(seconds=10, nodes=7, faults=("pause",), features=(BANK,))
-STALLED: Final = replace(TRANSFERS, seconds=4, faults=("one way",))
+WITH_STALLED_COORDINATORS: Final = replace(TRANSFERS, seconds=4, faults=("one way",))
 """Options in which coordinators get no answers, so their intents stay while other transactions use the keys."""
 WITH_BACKUPS: Final = _transaction_options(
     seconds=0.8, nodes=7, clients=4, faults=(), features=(BANK, CONTENTION, BACKUP)
@@ -49,7 +49,7 @@ DETECTING_CHECKS: Final = ("serial", "bank", "atomic")
 @mutant(
     "A key that a transaction only reads or watches gets no intent.",
     DETECTING_CHECKS,
-    NO_OTHER_FAULTS,
+    WITHOUT_FAULTS,
     WHY_THESE_OPTIONS,
 )
 def keys_that_were_only_read_get_no_intent(patches: Patches) -> None:
@@ -62,7 +62,7 @@ def keys_that_were_only_read_get_no_intent(patches: Patches) -> None:
 @mutant(
     "An intent is stored although its key has changed since it was read.",
     DETECTING_CHECKS,
-    NO_OTHER_FAULTS,
+    WITHOUT_FAULTS,
     WHY_THESE_OPTIONS,
 )
 def an_intent_ignores_the_version(patches: Patches) -> None:
@@ -72,7 +72,7 @@ def an_intent_ignores_the_version(patches: Patches) -> None:
     genuine = patches.replace(intents, "_prepare", prepare)
 
 
-@mutant("An intent replaces that of another transaction.", DETECTING_CHECKS, NO_OTHER_FAULTS, WHY_THESE_OPTIONS)
+@mutant("An intent replaces that of another transaction.", DETECTING_CHECKS, WITHOUT_FAULTS, WHY_THESE_OPTIONS)
 def an_intent_replaces_another(patches: Patches) -> None:
     def prepare(value: RegisterValue, request: PutRequest, step: Any) -> Any:
         if value.pending is not None:
@@ -82,7 +82,7 @@ def an_intent_replaces_another(patches: Patches) -> None:
     genuine = patches.replace(intents, "_prepare", prepare)
 
 
-@mutant("A transaction commits although its primary has changed.", DETECTING_CHECKS, NO_OTHER_FAULTS, WHY_THESE_OPTIONS)
+@mutant("A transaction commits although its primary has changed.", DETECTING_CHECKS, WITHOUT_FAULTS, WHY_THESE_OPTIONS)
 def the_commit_ignores_the_version(patches: Patches) -> None:
     def commit(value: RegisterValue, request: PutRequest, step: Any) -> Any:
         return genuine(value, replace(request, context=None, condition=ALWAYS), step)
@@ -105,7 +105,10 @@ def an_abort_does_not_write_the_primary(patches: Patches) -> None:
 
 
 @mutant(
-    "A read returns the value under an intent without asking the primary.", DETECTING_CHECKS, STALLED, WHY_THESE_OPTIONS
+    "A read returns the value under an intent without asking the primary.",
+    DETECTING_CHECKS,
+    WITH_STALLED_COORDINATORS,
+    WHY_THESE_OPTIONS,
 )
 def reads_ignore_intents(patches: Patches) -> None:
     patches.replace(intents, "_get_under", lambda intent, value, request: value.apply(request))
@@ -114,7 +117,7 @@ def reads_ignore_intents(patches: Patches) -> None:
 @mutant(
     "A write of one key goes ahead under an intent.",
     DETECTING_CHECKS,
-    replace(STALLED, clients=12, features=NO_OTHER_FAULTS.features),
+    replace(WITH_STALLED_COORDINATORS, clients=12, features=WITHOUT_FAULTS.features),
     WHY_THESE_OPTIONS,
 )
 def writes_ignore_intents(patches: Patches) -> None:
@@ -142,7 +145,7 @@ def reads_of_several_keys_are_not_validated(patches: Patches) -> None:
 @mutant(
     "A commit removes the marks of earlier transactions, whose intents may remain.",
     DETECTING_CHECKS,
-    replace(STALLED, faults=("pause",)),
+    replace(WITH_STALLED_COORDINATORS, faults=("pause",)),
     WHY_THESE_OPTIONS,
 )
 def a_commit_replaces_earlier_marks(patches: Patches) -> None:

@@ -16,7 +16,7 @@ from quorate_testing.sim.base.history import covers
 from quorate_testing.sim.machine.disk import Disk
 from quorate_testing.sim.observers.observer import hinted_clock, known_clock, readable_hint
 
-CLOCKS_REMEMBERED_MAX = 20_000
+CLOCK_CACHE_ENTRIES_MAX = 20_000
 
 SyncedValues = dict[bytes, bytes | None]
 """For each key with unsynced writes, its value if those writes were lost."""
@@ -206,7 +206,7 @@ class Copies:
             return {}
         clock = self._clock_cache.get((stored_key, stored))
         if clock is None:
-            if len(self._clock_cache) >= CLOCKS_REMEMBERED_MAX:
+            if len(self._clock_cache) >= CLOCK_CACHE_ENTRIES_MAX:
                 self._clock_cache.clear()
             clock = self._clock_cache[stored_key, stored] = known_clock(stored_key, stored)
         return clock

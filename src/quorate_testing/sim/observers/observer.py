@@ -129,7 +129,7 @@ class Observer:
         for actor, counter in dots:
             acked[actor] = max(acked.get(actor, 0), counter)
 
-    def acknowledged_clock(self, key: bytes, clock: VersionVector) -> None:
+    def record_acknowledged_clock(self, key: bytes, clock: VersionVector) -> None:
         """Record an acknowledged write to a counter or collection. No fault may now destroy anything that `clock`
         covers.
         """

@@ -19,7 +19,7 @@ from quorate.dynamo.versions.dotted_version_vectors import winner
 from quorate.dynamo.versions.record import TOMBSTONE, Dot, Record, Sibling, VersionVector
 from quorate.dynamo.versions.version_vectors import descends, join
 from quorate.values.versions.algebra import live_siblings
-from quorate.values.versions.attempts import name_of_operation
+from quorate.values.versions.attempts import hash_of_operation
 from quorate.values.versions.losers import is_loser, without_losers
 from quorate_testing.sim.base.buckets import BUCKET_REGISTERS
 from quorate_testing.sim.base.check_names import Check
@@ -37,7 +37,7 @@ def dead_since_ms(sibling: Sibling) -> int:
 
 def _operation_ids(sibling: Sibling) -> tuple[int, int]:
     """Return the operation ids that another write may list in order to replace this sibling."""
-    return sibling.operation, name_of_operation(sibling.operation) if sibling.operation else 0
+    return sibling.operation, hash_of_operation(sibling.operation) if sibling.operation else 0
 
 
 def _siblings_as_read(record: Record) -> list[Sibling]:

@@ -101,7 +101,7 @@ class ElementClient:
         self._client_index = place
         self._workload = workload
         self._history = history
-        self._counter_totals = dict.fromkeys(COUNTERS, 0)
+        self._increment_counts = dict.fromkeys(COUNTERS, 0)
         self._assignment_count = 0
         self._write_in_flight: ElementWriteEntry | None = None
 
@@ -121,8 +121,8 @@ class ElementClient:
             return
         if key in COLLECTIONS:
             change = self._draw_change(COLLECTIONS[key])
-        elif self._counter_totals[key] < INCREMENTS_MAX:
-            self._counter_totals[key] += 1
+        elif self._increment_counts[key] < INCREMENTS_MAX:
+            self._increment_counts[key] += 1
             change = Change(ADD, COUNTERS[key], 1_000**self._client_index)
         else:
             self.schedule_request()
@@ -176,7 +176,7 @@ class ElementClient:
             own.acknowledged, own.ended_us, own.region = True, now_us, region
             seen = state_of_write(own.change, result)
             self._history.reads.append(ElementReadEntry(own.storage_key, invoked_us, now_us, *seen, own, region))
-            workload.cluster.observer.acknowledged_clock(own.storage_key, result.context.clock)
+            workload.cluster.observer.record_acknowledged_clock(own.storage_key, result.context.clock)
         elif result is None or (isinstance(result, Failure) and result.kind == "unknown"):
             workload.count("cells maybe changed")
         else:

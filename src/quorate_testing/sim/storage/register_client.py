@@ -197,7 +197,7 @@ class RegisterClient:
         now_us = workload.now_us
         if isinstance(result, GetResult):
             workload.count("register read")
-            value = self._previous_value(result)
+            value = self._remember_found_value(result)
             history[self._operation_index] = replace(operation, value=value, completed_us=now_us, outcome=OK)
         elif isinstance(request, GetRequest):
             workload.count("register not read")
@@ -206,7 +206,7 @@ class RegisterClient:
             history[self._operation_index] = self._with_result(operation, result, now_us)
             if not result.done:
                 assert result.before is not None and isinstance(request, PutRequest), "a refusal tells what there was"
-                value = self._previous_value(result.before)
+                value = self._remember_found_value(result.before)
                 history.append(replace(history[self._operation_index], kind=READ, value=value, outcome=OK))
                 if _condition_holds(request.condition, operation.expected, value):
                     history.append(_as_failed_condition(history[self._operation_index]))
@@ -233,7 +233,7 @@ class RegisterClient:
             self._latest_seen[self._key] = (result.context, value)
         return replace(operation, kind=CAS, value=value, expected=expected, completed_us=now_us, outcome=OK)
 
-    def _previous_value(self, result: GetResult) -> Value:
+    def _remember_found_value(self, result: GetResult) -> Value:
         """Return the value that a read or a refused write found, and remember it with its context."""
         value = value_of(result)
         self._latest_seen[self._key] = (result.context, value)

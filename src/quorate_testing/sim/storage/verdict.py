@@ -51,7 +51,7 @@ class RunChecker:
         self._changes = changes
         self._observer = observer
         self._choices = choices
-        self._membership_changes = changing
+        self._membership_may_change = changing
         self.violations: list[Violation] = []
         self.counts: dict[str, int] = {}
         """Number of cases that each check inspected."""
@@ -185,7 +185,7 @@ class RunChecker:
     def _check_history(self, writes: dict[bytes, list[WriteEntry]], finals: dict[bytes, Record]) -> None:
         history, observer, tombstones = self._workload.history, self._observer, self._cluster.tombstones
         n, r = self._cluster.defaults.n, self._cluster.defaults.r
-        quorum_min = r if self._membership_changes else 1
+        quorum_min = r if self._membership_may_change else 1
         for part in history.by_region():
             self._check_quorum_guarantees(part, finals, quorum_min)
         self.violations += checkers.check_replies(history, writes, observer)
@@ -203,7 +203,7 @@ class RunChecker:
         n, w = self._cluster.defaults.n, self._cluster.defaults.w
         self.violations += checkers.check_quorum_reads(history, observer, n, tombstones, quorum_min)
         self.violations += check_changing_buckets(history, observer, tombstones)
-        if not self._membership_changes:
+        if not self._membership_may_change:
             self.violations += check_not_found(history, observer.acked_dots, n, w, tombstones.excuses)
         lasting, writes = self._choices.last_write_wins, checkers.group_writes_by_key(history.writes)
         overtaken, asked = check_write_order(

@@ -21,7 +21,7 @@ DELAYS_MS: Final = (2.0, 10.0, 50.0, 500.0)
 """Possible mean times from the arrival of a transaction to the blackout."""
 SPREADS_MS: Final = (0.0, 0.0, 5.0)
 """Possible maximum spreads between the moments at which the machines lose power."""
-LOSSES: Final = ("all", "all", "some", "none")
+UNSYNCED_LOSS_CHOICES: Final = ("all", "all", "some", "none")
 """Each disk chooses from these how many of its unsynced writes it loses."""
 POLL_INTERVAL_MS: Final = 0.2
 POLLS_MAX: Final = 100
@@ -89,7 +89,10 @@ class Blackouts:
             spread_ms, losses = 0.0, {number: "none" if number in marked else "all" for number in present}
         else:
             victims = rng.sample(present, rng.choice((len(present), len(present) // 2 + 1)))
-            spread_ms, losses = rng.choice(SPREADS_MS), {number: rng.choice(LOSSES) for number in victims}
+            spread_ms, losses = (
+                rng.choice(SPREADS_MS),
+                {number: rng.choice(UNSYNCED_LOSS_CHOICES) for number in victims},
+            )
         self._fault_context.trace_action(fault, BLACKOUT, f"of {sorted(losses)}")
         absent = rng.choice(sorted(losses)) if rng.chance(0.3) else 0
         for number, loss in losses.items():

@@ -20,7 +20,7 @@ BURST_INTERVALS_MS: Final = (150.0, 600.0, 1_500.0)
 CONTENTION_THINK_TIME_MS: Final = 30.0
 CLIENT_TIMEOUT_MS: Final = 2_000
 """After this long, a client continues on another connection, but still records the late reply."""
-OVERDUE_MAX: Final = 4
+UNANSWERED_PER_CLIENT_MAX: Final = 4
 """No new turn begins while this many requests per client are unanswered."""
 
 
@@ -96,7 +96,7 @@ class Bursts(ABC):
         if not self._issuing:
             return
         number = self.any_node(rng)
-        if self._resting or not number or self.turns_in_flight >= OVERDUE_MAX * len(self._clients):
+        if self._resting or not number or self.turns_in_flight >= UNANSWERED_PER_CLIENT_MAX * len(self._clients):
             self._cluster.loop.after_ms(self._burst_ms, lambda: self._schedule_turn(rng))
             return
 

@@ -30,7 +30,7 @@ class JobQueueScenario:
     def __init__(self, table: Table, bucket: str = BUCKETS[1]) -> None:
         self._table = table
         self._jobs: dict[str, Job] = {}
-        self._incomplete: list[str] = []
+        self._taken_without_data: list[str] = []
         """The jobs that a worker took before their data was stored."""
         self.keys = self._todo_key, self._taken_key, self._data_key = [
             f"{bucket}:{name}" for name in ("todo", "taken", "data")
@@ -58,7 +58,7 @@ class JobQueueScenario:
             yield from self._table.command("BLMOVE", self._todo_key, self._taken_key, "LEFT", "RIGHT", timeout_s)
         ).value
         if name is not None and (yield from self._table.command("HEXISTS", self._data_key, name)).value == 0:
-            self._incomplete += [name] if self._table.keeps_order else []
+            self._taken_without_data += [name] if self._table.keeps_order else []
 
     def audit(self, table: Table) -> Dialogue[bool]:
         lists = [("LRANGE", key, "0", "-1") for key in (self._todo_key, self._taken_key)]
@@ -76,6 +76,6 @@ class JobQueueScenario:
                 continue
             if job.pushed == OK and not copies[name]:
                 table.report_violation(CHECK_NAME, f"{name} is lost")
-            if name in self._incomplete and (job.stored == OK or name in with_data):
+            if name in self._taken_without_data and (job.stored == OK or name in with_data):
                 table.report_violation(CHECK_NAME, f"a worker took {name} before its data was there")
         return True

@@ -13,10 +13,10 @@ from quorate.base.limits import MEMBERS_MAX
 from quorate.dynamo.gossip.gossip import (
     DIGEST_ENTRY,
     GENERATION_MAX,
+    MESSAGE_STATES_BYTES_MAX,
     SEQUENCE_MAX,
     STATE_BYTES_MAX,
     STATE_GROUPS,
-    STATES_BYTES_MAX,
     Gossip,
     GossipDigest,
     GossipResult,
@@ -149,7 +149,7 @@ def test_gossip_states_too_large_for_one_message_arrive_page_by_page() -> None:
         cluster.converse(2, 1, GossipSyn(INITIAL_RING_RANK, empty.table.sums))
         assert conversations < 10
     assert conversations > 3
-    assert cluster.largest_bytes < STATES_BYTES_MAX + 4 * size
+    assert cluster.largest_bytes < MESSAGE_STATES_BYTES_MAX + 4 * size
 
 
 def test_each_gossip_page_begins_where_the_previous_one_ended() -> None:
@@ -360,7 +360,7 @@ def test_a_node_of_an_older_release_relays_gossip_fields_that_it_does_not_know()
         GossipSyn(INITIAL_RING_RANK, bytes(8 * STATE_GROUPS + 8)),
         GossipDigest(INITIAL_RING_RANK, 1, bytes(DIGEST_ENTRY.size - 1)),
         GossipDigest(INITIAL_RING_RANK, 1, bytes(DIGEST_ENTRY.size * (MEMBERS_MAX + 1))),
-        GossipStates(INITIAL_RING_RANK, [bytes(STATES_BYTES_MAX // 2)] * 3, []),
+        GossipStates(INITIAL_RING_RANK, [bytes(MESSAGE_STATES_BYTES_MAX // 2)] * 3, []),
         GossipStates(INITIAL_RING_RANK, [b""] * (MEMBERS_MAX + 1), []),
         GossipStates(INITIAL_RING_RANK, [], [1] * (MEMBERS_MAX + 1)),
     ],

@@ -14,7 +14,7 @@ from quorate.metadata.contents import (
     is_known_fork_of,
 )
 from quorate.metadata.paxos.protocol import RingValue
-from quorate.node.admin.forks import lost_settings
+from quorate.node.admin.forks import settings_only_in_fork
 from tests.unit.small_cluster import SmallCluster, founding
 
 
@@ -30,7 +30,7 @@ def test_settings_from_the_losing_ring_of_a_fork_are_applied_again(caplog: pytes
     other = make_bucket_table(
         (b"a", {"ttl": "5", "strict": "true"}), (b"c", {"n": "2"}), (DEFAULTS, {"durability": "fsync"})
     )
-    assert lost_settings(present, other) == {
+    assert settings_only_in_fork(present, other) == {
         DEFAULTS: {"durability": "fsync"},
         b"a": {"strict": "true"},
         b"c": {"n": "2"},
@@ -41,7 +41,7 @@ def test_settings_from_the_losing_ring_of_a_fork_are_applied_again(caplog: pytes
 def test_a_ring_fork_keeps_one_of_two_conflicting_settings_and_logs_both(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    assert lost_settings(make_bucket_table((b"a", {"ttl": "5"})), make_bucket_table((b"a", {"ttl": "9"}))) == {}
+    assert settings_only_in_fork(make_bucket_table((b"a", {"ttl": "5"})), make_bucket_table((b"a", {"ttl": "9"}))) == {}
     assert "keeping ttl=5 of bucket 'a'; the conflicting ring had ttl=9" in caplog.text
 
 

@@ -42,7 +42,7 @@ def is_conditional(call: Call) -> bool:
     if "Quorate-Context" in options:
         _refuse_condition("send either Quorate-Context or an If-… condition, not both")
     # A node that is not serving yet cannot check the bucket's properties. Its write fails as "unavailable" instead.
-    if not call.has_conditions and call.store.serves:
+    if not call.supports_conditions and call.store.serves:
         _refuse_condition(needs_consensus_message(call.path["bucket"]))
     if all(name in options for name in ("If-Match", "If-None-Match", "Quorate-Operation")):
         _refuse_condition("with Quorate-Operation, send either If-Match or If-None-Match, not both")

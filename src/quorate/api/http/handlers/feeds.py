@@ -26,7 +26,7 @@ from quorate.values.versions.context_tokens import encode_context
 EVENT_STREAM: Final = "text/event-stream"
 CLOSING_CHECK_MS: Final = 1_000
 """How often an idle stream checks whether its client has left or the node is stopping."""
-FAILING_MS_MAX: Final = 30_000
+FAILING_POLLS_MS_MAX: Final = 30_000
 """A stream ends if its polls have failed for this long. The client may then reach a healthier node."""
 
 CURSOR_PARAMETER = p.cursor_parameter(
@@ -121,7 +121,7 @@ async def _stream_events(call: Call, page: feeds.ChangesPage) -> web.StreamRespo
                     await _write_in_pieces(call, response, _encode_events(new, page))
                 await _wait_for_changes(call, page)
                 call.recheck_rights()
-                polled = await _poll_next_page(call, page.cursor, polled_ms + FAILING_MS_MAX)
+                polled = await _poll_next_page(call, page.cursor, polled_ms + FAILING_POLLS_MS_MAX)
                 page = polled or feeds.ChangesPage([], page.cursor, False)
                 polled_ms = clock.monotonic_ms() if polled else polled_ms
         except Problem as problem:

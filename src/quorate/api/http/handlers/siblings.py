@@ -52,7 +52,7 @@ async def respond_to_get(call: Call, result: GetResult) -> web.StreamResponse:
             detail = "the key was deleted, or its value has expired"
         raise Problem("not-found", detail, {"Quorate-Context": token}, context=token)
     multipart = len(siblings) > 1 and _prefers_multipart(call.request.headers.get("Accept", ""))
-    tag = token if call.has_conditions and len(siblings) == 1 else _entity_tag(result.context, siblings, multipart)
+    tag = token if call.supports_conditions and len(siblings) == 1 else _entity_tag(result.context, siblings, multipart)
     headers = CIMultiDict(VALUE_SECURITY_HEADERS)
     headers["Quorate-Context"] = token
     headers["ETag"] = f'"{tag}"'

@@ -83,6 +83,6 @@ async def _write_and_respond(call: Call, request: PutRequest, conditional: bool)
             pass
     token = encode_context(result.context)
     headers = {"Quorate-Context": token}
-    if call.has_conditions and not (request.delete or typed):
+    if call.supports_conditions and not (request.delete or typed):
         headers["ETag"] = f'"{token}"'
     return web.Response(status=204, headers=headers)

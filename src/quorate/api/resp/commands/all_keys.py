@@ -18,7 +18,7 @@ from xxhash import xxh3_64_intdigest
 from quorate.api.arguments import parse_integer
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, handler_of, without_keys
-from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
+from quorate.api.resp.command import READ, USUAL_ARGUMENTS_MAX, WRITE, Command
 from quorate.api.resp.options import SCAN_OPTIONS, parse_options
 from quorate.api.resp.scan_cursors import CURSOR_MAX
 from quorate.base import steps
@@ -112,7 +112,7 @@ async def flush(call: Call, arguments: list[bytes]) -> bytes:
 
 
 COMMANDS = [
-    without_keys("scan", scan, 2, ANY_NUMBER, "List one page of keys", READ, "generic"),
+    without_keys("scan", scan, 2, USUAL_ARGUMENTS_MAX, "List one page of keys", READ, "generic"),
     without_keys("keys", keys, 2, 2, "All keys that match a pattern", READ, "generic"),
     without_keys("dbsize", dbsize, 1, 1, "Count the keys", READ, "server"),
     without_keys("randomkey", randomkey, 1, 1, "Any key", READ, "generic"),

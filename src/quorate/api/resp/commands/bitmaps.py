@@ -10,7 +10,7 @@ from typing import Final, Literal
 from quorate.api.arguments import parse_integer
 from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call, on_key, on_keys
-from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
+from quorate.api.resp.command import READ, USUAL_ARGUMENTS_MAX, WRITE
 from quorate.api.resp.options import parse_int64
 from quorate.base.errors import CallerError
 from quorate.data import slices
@@ -123,11 +123,18 @@ async def bitfield(call: Call, arguments: list[bytes]) -> bytes:
 COMMANDS = [
     on_key("getbit", getbit, 3, 3, "One bit of a value", READ, _GROUP),
     on_key("setbit", setbit, 4, 4, "Set or clear one bit of a value", WRITE, _GROUP),
-    on_key("bitcount", bitcount, 2, ANY_NUMBER, "How many bits are set", READ, _GROUP),
-    on_key("bitpos", bitpos, 3, ANY_NUMBER, "The first bit that is set, or clear", READ, _GROUP),
+    on_key("bitcount", bitcount, 2, USUAL_ARGUMENTS_MAX, "How many bits are set", READ, _GROUP),
+    on_key("bitpos", bitpos, 3, USUAL_ARGUMENTS_MAX, "The first bit that is set, or clear", READ, _GROUP),
     on_keys(
-        "bitop", bitop, 4, ANY_NUMBER, "Combine values bit by bit, and store the result", WRITE, _GROUP, (2, -1, 1)
+        "bitop",
+        bitop,
+        4,
+        USUAL_ARGUMENTS_MAX,
+        "Combine values bit by bit, and store the result",
+        WRITE,
+        _GROUP,
+        (2, -1, 1),
     ),
-    on_key("bitfield", bitfield, 2, ANY_NUMBER, "Read and change integers in a value", WRITE, _GROUP),
-    on_key("bitfield_ro", bitfield, 2, ANY_NUMBER, "Read integers in a value", READ, _GROUP),
+    on_key("bitfield", bitfield, 2, USUAL_ARGUMENTS_MAX, "Read and change integers in a value", WRITE, _GROUP),
+    on_key("bitfield_ro", bitfield, 2, USUAL_ARGUMENTS_MAX, "Read integers in a value", READ, _GROUP),
 ]

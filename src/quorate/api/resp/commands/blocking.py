@@ -12,7 +12,7 @@ from typing import Final
 from quorate.api.resp import replies
 from quorate.api.resp.blocked import Request, blocking_command, make_pop_request
 from quorate.api.resp.call import Call, on_keys
-from quorate.api.resp.command import ANY_NUMBER, WRITE, Command
+from quorate.api.resp.command import USUAL_ARGUMENTS_MAX, WRITE, Command
 from quorate.api.resp.commands.sorted_sets import pairs_reply
 from quorate.api.resp.options import INTEGER_MAX
 from quorate.api.resp.pops import run_take
@@ -85,7 +85,9 @@ def _single_pop_command(name: str, kind: bytes, last: bool, which: str) -> Comma
         )
 
     summary = f"Take the {which}, and wait for one if there is none"
-    return blocking_command(name, parse, (3, ANY_NUMBER), summary, WRITE, "list" if kind == LIST else "sorted-set")
+    return blocking_command(
+        name, parse, (3, USUAL_ARGUMENTS_MAX), summary, WRITE, "list" if kind == LIST else "sorted-set"
+    )
 
 
 def _parse_multi_pop(call: Call, arguments: list[bytes], kind: bytes) -> Request:
@@ -107,7 +109,7 @@ def _multi_pop_command(name: str, kind: bytes, summary: str, group: str) -> Comm
     def parse(call: Call, arguments: list[bytes]) -> Request:
         return _parse_multi_pop(call, arguments[2:], kind)._replace(timeout_ms=_parse_timeout_ms(arguments[1]))
 
-    return blocking_command(name, parse, (5, ANY_NUMBER), summary, WRITE, group, (3, 3, 1), 2)
+    return blocking_command(name, parse, (5, USUAL_ARGUMENTS_MAX), summary, WRITE, group, (3, 3, 1), 2)
 
 
 async def lmpop(call: Call, arguments: list[bytes]) -> bytes:
@@ -133,7 +135,17 @@ COMMANDS = [
     _single_pop_command("brpop", LIST, True, "last element of a list"),
     _single_pop_command("bzpopmin", SORTED_SET, False, "member with the lowest score"),
     _single_pop_command("bzpopmax", SORTED_SET, True, "member with the highest score"),
-    on_keys("lmpop", lmpop, 4, ANY_NUMBER, "Take elements of the first list that has any", WRITE, "list", (2, 2, 1), 1),
+    on_keys(
+        "lmpop",
+        lmpop,
+        4,
+        USUAL_ARGUMENTS_MAX,
+        "Take elements of the first list that has any",
+        WRITE,
+        "list",
+        (2, 2, 1),
+        1,
+    ),
     _multi_pop_command("blmpop", LIST, "LMPOP, and wait for an element if there is none", "list"),
     _multi_pop_command("bzmpop", SORTED_SET, "ZMPOP, and wait for a member if there is none", "sorted-set"),
     blocking_command(

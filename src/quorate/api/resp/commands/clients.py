@@ -15,7 +15,7 @@ from typing import Final, cast
 
 from quorate.api.arguments import parse_integer
 from quorate.api.resp import first_release, replies
-from quorate.api.resp.command import ANY_NUMBER, CONNECTION, Command
+from quorate.api.resp.command import CONNECTION, USUAL_ARGUMENTS_MAX, Command
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.listener import RespListener
 from quorate.api.resp.options import INTEGER_MAX, parse_int64, split_clauses
@@ -324,5 +324,5 @@ def _tracking_info(tracker: Tracker | None) -> dict[str, object]:
 
 
 COMMANDS = [
-    Command("client", client, 2, ANY_NUMBER, "Manage client connections", CONNECTION, group="connection"),
+    Command("client", client, 2, USUAL_ARGUMENTS_MAX, "Manage client connections", CONNECTION, group="connection"),
 ]

@@ -11,7 +11,7 @@ from typing import Any
 
 from quorate.api.logins import FAILURES_WITHOUT_DELAY, Login, Outcome
 from quorate.api.resp import first_release, replies
-from quorate.api.resp.command import ANY_NUMBER, CONNECTION, Command
+from quorate.api.resp.command import CONNECTION, USUAL_ARGUMENTS_MAX, Command
 from quorate.api.resp.commands.clients import validate_client_name
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import parse_database_number
@@ -180,9 +180,9 @@ def refuse_http_request(connection: RespConnection, arguments: list[bytes]) -> N
 
 
 BEFORE_AUTHENTICATION: list[Command] = [
-    Command("hello", hello, 1, ANY_NUMBER, "Choose the protocol version", CONNECTION, group="connection"),
+    Command("hello", hello, 1, USUAL_ARGUMENTS_MAX, "Choose the protocol version", CONNECTION, group="connection"),
     Command("auth", auth, 2, 3, "Authenticate with a password", CONNECTION, group="connection"),
-    Command("quit", quit_, 1, ANY_NUMBER, "Close the connection", CONNECTION, group="connection"),
+    Command("quit", quit_, 1, USUAL_ARGUMENTS_MAX, "Close the connection", CONNECTION, group="connection"),
     Command("reset", reset, 1, 1, "Reset the connection's state", CONNECTION, group="connection"),
 ]
 ALWAYS_ALLOWED = {
@@ -192,7 +192,7 @@ ALWAYS_ALLOWED = {
 _SELECT = Command("select", select, 2, 2, "Choose a database", CONNECTION, group="connection")
 _ALLOWED_AFTER_BAD_SELECT: dict[bytes, Command] = {b"SELECT": _SELECT, **ALWAYS_ALLOWED}
 HTTP_TRAP_COMMANDS: dict[bytes, Command] = {
-    name: Command("http", refuse_http_request, 1, ANY_NUMBER, "Refuse an HTTP request on this port")
+    name: Command("http", refuse_http_request, 1, USUAL_ARGUMENTS_MAX, "Refuse an HTTP request on this port")
     for name in (b"POST", b"HOST:")
 }
 COMMANDS = [

@@ -12,7 +12,7 @@ from typing import Any, Final
 from quorate.api.arguments import Convert, integer_option, parse_integer
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, DataCommand, on_key
-from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
+from quorate.api.resp.command import READ, USUAL_ARGUMENTS_MAX, WRITE
 from quorate.api.resp.options import INTEGER_MAX, flag, parse_options
 from quorate.base.errors import CallerError
 from quorate.data.ttls import BUCKET, NEVER, TTL_MS_MAX, expiry_after, ttl_until
@@ -134,5 +134,5 @@ COMMANDS = [
         _GROUP,
     ),
     on_key("persist", persist, 2, 2, "Remove a key's TTL", WRITE, _GROUP),
-    on_key("getex", getex, 2, ANY_NUMBER, "Get a value, and change its TTL", WRITE, "string"),
+    on_key("getex", getex, 2, USUAL_ARGUMENTS_MAX, "Get a value, and change its TTL", WRITE, "string"),
 ]

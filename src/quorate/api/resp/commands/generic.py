@@ -7,7 +7,7 @@ from typing import Final
 from quorate.api.arguments import Convert, content_type, integer_option, parse_integer
 from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call, on_key, on_keys, with_optional_target
-from quorate.api.resp.command import ANY_NUMBER, READ, VERY_MANY, WRITE
+from quorate.api.resp.command import BULK_ARGUMENTS_MAX, READ, USUAL_ARGUMENTS_MAX, WRITE
 from quorate.api.resp.options import INTEGER_MAX, flag, parse_database_number, parse_int64, parse_options, sort_clauses
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import split_name
@@ -129,24 +129,24 @@ async def object_(call: Call, arguments: list[bytes]) -> bytes:
 
 
 _SORT: Final = with_optional_target("sort", sort, 2, "Sort a list, set or sorted set", _GROUP, _target_of_sort)
-_SORT_RO: Final = on_key("sort_ro", sort, 2, ANY_NUMBER, "SORT without STORE", READ, _GROUP)
+_SORT_RO: Final = on_key("sort_ro", sort, 2, USUAL_ARGUMENTS_MAX, "SORT without STORE", READ, _GROUP)
 for _command in (_SORT, _SORT_RO):
     _command.lists, _command.on_one_key = True, False  # SORT's patterns may read any key.
-_COPY: Final = on_keys("copy", copy, 3, ANY_NUMBER, "Copy a value to another key", WRITE, _GROUP, (1, 2, 1))
+_COPY: Final = on_keys("copy", copy, 3, USUAL_ARGUMENTS_MAX, "Copy a value to another key", WRITE, _GROUP, (1, 2, 1))
 _COPY.target_database = _database_of_copy
 
 COMMANDS = [
-    on_keys("exists", exists, 2, VERY_MANY, "How many of these keys exist", READ, _GROUP),
-    on_keys("touch", exists, 2, VERY_MANY, "How many of these keys exist", READ, _GROUP),
+    on_keys("exists", exists, 2, BULK_ARGUMENTS_MAX, "How many of these keys exist", READ, _GROUP),
+    on_keys("touch", exists, 2, BULK_ARGUMENTS_MAX, "How many of these keys exist", READ, _GROUP),
     on_key("type", type_, 2, 2, "The type of a value", READ, _GROUP),
-    on_keys("del", del_, 2, VERY_MANY, "Delete keys", WRITE, _GROUP),
-    on_keys("unlink", del_, 2, VERY_MANY, "Delete keys", WRITE, _GROUP),
+    on_keys("del", del_, 2, BULK_ARGUMENTS_MAX, "Delete keys", WRITE, _GROUP),
+    on_keys("unlink", del_, 2, BULK_ARGUMENTS_MAX, "Delete keys", WRITE, _GROUP),
     _COPY,
     _SORT,
     _SORT_RO,
     on_key("dump", dump, 2, 2, "A key's value in the form that RESTORE takes", READ, _GROUP),
-    on_key("restore", restore, 4, ANY_NUMBER, "Create a key from the result of DUMP", WRITE, _GROUP),
-    on_keys("object", object_, 2, ANY_NUMBER, "The encoding or idle time of a key", READ, _GROUP, (2, 2, 1)),
+    on_key("restore", restore, 4, USUAL_ARGUMENTS_MAX, "Create a key from the result of DUMP", WRITE, _GROUP),
+    on_keys("object", object_, 2, USUAL_ARGUMENTS_MAX, "The encoding or idle time of a key", READ, _GROUP, (2, 2, 1)),
     on_keys("rename", rename, 3, 3, "Give a value another key", WRITE, _GROUP, (1, 2, 1)),
     on_keys("renamenx", renamenx, 3, 3, "Give a value another key if that does not exist", WRITE, _GROUP, (1, 2, 1)),
 ]

@@ -8,7 +8,7 @@ from typing import Final
 from quorate.api.arguments import parse_integer
 from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call, on_key, on_keys, with_optional_target
-from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
+from quorate.api.resp.command import READ, USUAL_ARGUMENTS_MAX, WRITE, Command
 from quorate.api.resp.commands.sorted_sets import parse_score, zadd
 from quorate.api.resp.options import INTEGER_MAX, split_clauses
 from quorate.base.errors import CallerError
@@ -167,17 +167,26 @@ def _georadius_command(name: str, center: bytes, may_store: bool) -> Command:
 
     summary = "Members within a radius"
     if not may_store:
-        return on_key(name, run, start, ANY_NUMBER, summary, READ, _GROUP)
+        return on_key(name, run, start, USUAL_ARGUMENTS_MAX, summary, READ, _GROUP)
     return with_optional_target(name, run, start, summary, _GROUP, lambda arguments: parse(arguments)[1])
 
 
 COMMANDS = [
-    on_key("geoadd", geoadd, 5, ANY_NUMBER, "Add members with their positions", WRITE, _GROUP),
-    on_key("geopos", geopos, 2, ANY_NUMBER, "The positions of members", READ, _GROUP),
-    on_key("geohash", geohash, 2, ANY_NUMBER, "The geohashes of members", READ, _GROUP),
-    on_key("geodist", geodist, 4, ANY_NUMBER, "The distance between two members", READ, _GROUP),
-    on_key("geosearch", geosearch, 7, ANY_NUMBER, "Members within a circle or box", READ, _GROUP),
-    on_keys("geosearchstore", geosearchstore, 8, ANY_NUMBER, "Store the result of GEOSEARCH", WRITE, _GROUP, (1, 2, 1)),
+    on_key("geoadd", geoadd, 5, USUAL_ARGUMENTS_MAX, "Add members with their positions", WRITE, _GROUP),
+    on_key("geopos", geopos, 2, USUAL_ARGUMENTS_MAX, "The positions of members", READ, _GROUP),
+    on_key("geohash", geohash, 2, USUAL_ARGUMENTS_MAX, "The geohashes of members", READ, _GROUP),
+    on_key("geodist", geodist, 4, USUAL_ARGUMENTS_MAX, "The distance between two members", READ, _GROUP),
+    on_key("geosearch", geosearch, 7, USUAL_ARGUMENTS_MAX, "Members within a circle or box", READ, _GROUP),
+    on_keys(
+        "geosearchstore",
+        geosearchstore,
+        8,
+        USUAL_ARGUMENTS_MAX,
+        "Store the result of GEOSEARCH",
+        WRITE,
+        _GROUP,
+        (1, 2, 1),
+    ),
     _georadius_command("georadius", b"FROMLONLAT", may_store=True),
     _georadius_command("georadius_ro", b"FROMLONLAT", may_store=False),
     _georadius_command("georadiusbymember", b"FROMMEMBER", may_store=True),

@@ -10,7 +10,7 @@ from typing import Any, Final
 from quorate.api.arguments import Convert, integer_option, parse_integer
 from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call, DataCommand, handler_of, on_key
-from quorate.api.resp.command import ANY_NUMBER, READ, VERY_MANY, WRITE
+from quorate.api.resp.command import BULK_ARGUMENTS_MAX, READ, USUAL_ARGUMENTS_MAX, WRITE
 from quorate.api.resp.commands import plain
 from quorate.api.resp.commands.collections import (
     contains_command,
@@ -29,7 +29,7 @@ from quorate.values.elements.elements import HASH
 from quorate.values.expiry.fields import EXPIRY_MS_MAX
 
 _GROUP: Final = "hash"
-_ABSENT, _FOR_EVER, _NOT_MET, _DONE, _DELETED = -2, -1, 0, 1, 2
+_ABSENT, _NO_TTL, _NOT_MET, _DONE, _DELETED = -2, -1, 0, 1, 2
 """The per-field reply codes of HEXPIRE, HTTL and related commands."""
 _NEGATIVE_TTL_MESSAGE: Final = "invalid expire time, must be >= 0"
 _EXPIRY_OPTIONS: Final = {
@@ -165,7 +165,7 @@ async def hpersist(call: Call, arguments: list[bytes]) -> bytes:
             if name in fields and fields[name].expiry_ms:
                 yield _set_field_unless_expired(fields, name, fields[name].value, NEVER, now_ms)
             else:
-                yield _FOR_EVER if name in fields else _ABSENT
+                yield _NO_TTL if name in fields else _ABSENT
 
     results = await hashes.edit(call, call.key(arguments[1]), names, editor)
     return await long_replies.array(call, results, replies.integer)
@@ -179,7 +179,7 @@ def _field_ttl_command(unit: bytes) -> DataCommand:
 
         def reply(name: bytes) -> bytes:
             if name not in fields or not fields[name].expiry_ms:
-                return replies.integer(_FOR_EVER if name in fields else _ABSENT)
+                return replies.integer(_NO_TTL if name in fields else _ABSENT)
             return replies.integer(max(0, ceil((fields[name].expiry_ms - since_ms) / UNIT_MS_BY_OPTION[unit])))
 
         return await long_replies.array(call, names, reply)
@@ -234,33 +234,47 @@ _hrandfield: Final = random_member_command(HASH, b"WITHVALUES", replies.optional
 _hscan: Final = scan_command(HASH, replies.optional)
 
 COMMANDS = [
-    on_key("hset", hset, 4, VERY_MANY, "Set fields of a hash", WRITE, _GROUP).handled_by(
+    on_key("hset", hset, 4, BULK_ARGUMENTS_MAX, "Set fields of a hash", WRITE, _GROUP).handled_by(
         plain.fast_hset_handler(handler_of(hset))
     ),
-    on_key("hmset", hmset, 4, VERY_MANY, "Set fields of a hash", WRITE, _GROUP),
+    on_key("hmset", hmset, 4, BULK_ARGUMENTS_MAX, "Set fields of a hash", WRITE, _GROUP),
     on_key("hsetnx", hsetnx, 4, 4, "Set a field of a hash if it does not exist", WRITE, _GROUP),
     on_key("hget", hget, 3, 3, "The value of a field", READ, _GROUP),
-    on_key("hmget", hmget, 3, ANY_NUMBER, "The values of several fields", READ, _GROUP),
+    on_key("hmget", hmget, 3, USUAL_ARGUMENTS_MAX, "The values of several fields", READ, _GROUP),
     on_key("hgetall", hgetall, 2, 2, "All fields of a hash, with their values", READ, _GROUP),
     on_key("hkeys", hkeys, 2, 2, "All fields of a hash", READ, _GROUP),
     on_key("hvals", hvals, 2, 2, "All values of a hash", READ, _GROUP),
     on_key("hlen", count_command(HASH), 2, 2, "How many fields a hash has", READ, _GROUP),
     on_key("hexists", contains_command(HASH), 3, 3, "Whether a hash has a field", READ, _GROUP),
     on_key("hstrlen", hstrlen, 3, 3, "The size of a field's value in bytes", READ, _GROUP),
-    on_key("hdel", remove_command(HASH), 3, VERY_MANY, "Remove fields of a hash", WRITE, _GROUP),
+    on_key("hdel", remove_command(HASH), 3, BULK_ARGUMENTS_MAX, "Remove fields of a hash", WRITE, _GROUP),
     on_key("hincrby", hincrby, 4, 4, "Add to the number in a field", WRITE, _GROUP),
     on_key("hincrbyfloat", _hincrbyfloat, 4, 4, "Add a fraction to the number in a field", WRITE, _GROUP),
-    on_key("hrandfield", _hrandfield, 2, ANY_NUMBER, "Random fields of a hash", READ, _GROUP),
-    on_key("hscan", _hscan, 3, ANY_NUMBER, "A page of a hash's fields, with their values", READ, _GROUP),
-    on_key("hexpire", _make_hexpire_command(b"EX"), 6, ANY_NUMBER, "Set the TTL of fields in seconds", WRITE, _GROUP),
+    on_key("hrandfield", _hrandfield, 2, USUAL_ARGUMENTS_MAX, "Random fields of a hash", READ, _GROUP),
+    on_key("hscan", _hscan, 3, USUAL_ARGUMENTS_MAX, "A page of a hash's fields, with their values", READ, _GROUP),
     on_key(
-        "hpexpire", _make_hexpire_command(b"PX"), 6, ANY_NUMBER, "Set the TTL of fields in milliseconds", WRITE, _GROUP
+        "hexpire",
+        _make_hexpire_command(b"EX"),
+        6,
+        USUAL_ARGUMENTS_MAX,
+        "Set the TTL of fields in seconds",
+        WRITE,
+        _GROUP,
+    ),
+    on_key(
+        "hpexpire",
+        _make_hexpire_command(b"PX"),
+        6,
+        USUAL_ARGUMENTS_MAX,
+        "Set the TTL of fields in milliseconds",
+        WRITE,
+        _GROUP,
     ),
     on_key(
         "hexpireat",
         _make_hexpire_command(b"EXAT"),
         6,
-        ANY_NUMBER,
+        USUAL_ARGUMENTS_MAX,
         "Set the expiry of fields in Unix seconds",
         WRITE,
         _GROUP,
@@ -269,19 +283,35 @@ COMMANDS = [
         "hpexpireat",
         _make_hexpire_command(b"PXAT"),
         6,
-        ANY_NUMBER,
+        USUAL_ARGUMENTS_MAX,
         "Set the expiry of fields in Unix ms",
         WRITE,
         _GROUP,
     ),
-    on_key("hpersist", hpersist, 5, ANY_NUMBER, "Remove the TTL of fields", WRITE, _GROUP),
-    on_key("httl", _field_ttl_command(b"EX"), 5, ANY_NUMBER, "Seconds until fields expire", READ, _GROUP),
-    on_key("hpttl", _field_ttl_command(b"PX"), 5, ANY_NUMBER, "Milliseconds until fields expire", READ, _GROUP),
+    on_key("hpersist", hpersist, 5, USUAL_ARGUMENTS_MAX, "Remove the TTL of fields", WRITE, _GROUP),
+    on_key("httl", _field_ttl_command(b"EX"), 5, USUAL_ARGUMENTS_MAX, "Seconds until fields expire", READ, _GROUP),
     on_key(
-        "hexpiretime", _field_ttl_command(b"EXAT"), 5, ANY_NUMBER, "Unix seconds at which fields expire", READ, _GROUP
+        "hpttl", _field_ttl_command(b"PX"), 5, USUAL_ARGUMENTS_MAX, "Milliseconds until fields expire", READ, _GROUP
     ),
-    on_key("hpexpiretime", _field_ttl_command(b"PXAT"), 5, ANY_NUMBER, "Unix ms at which fields expire", READ, _GROUP),
-    on_key("hgetex", hgetex, 5, ANY_NUMBER, "Get fields, and change their TTL", WRITE, _GROUP),
-    on_key("hsetex", hsetex, 6, ANY_NUMBER, "Set fields with a TTL", WRITE, _GROUP),
-    on_key("hgetdel", hgetdel, 5, ANY_NUMBER, "Get fields, and remove them", WRITE, _GROUP),
+    on_key(
+        "hexpiretime",
+        _field_ttl_command(b"EXAT"),
+        5,
+        USUAL_ARGUMENTS_MAX,
+        "Unix seconds at which fields expire",
+        READ,
+        _GROUP,
+    ),
+    on_key(
+        "hpexpiretime",
+        _field_ttl_command(b"PXAT"),
+        5,
+        USUAL_ARGUMENTS_MAX,
+        "Unix ms at which fields expire",
+        READ,
+        _GROUP,
+    ),
+    on_key("hgetex", hgetex, 5, USUAL_ARGUMENTS_MAX, "Get fields, and change their TTL", WRITE, _GROUP),
+    on_key("hsetex", hsetex, 6, USUAL_ARGUMENTS_MAX, "Set fields with a TTL", WRITE, _GROUP),
+    on_key("hgetdel", hgetdel, 5, USUAL_ARGUMENTS_MAX, "Get fields, and remove them", WRITE, _GROUP),
 ]

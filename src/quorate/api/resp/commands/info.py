@@ -14,7 +14,7 @@ from quorate import __version__
 from quorate._platform import memory_bytes, peak_memory_bytes, resident_bytes
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, without_keys
-from quorate.api.resp.command import ANY_NUMBER
+from quorate.api.resp.command import USUAL_ARGUMENTS_MAX
 from quorate.api.resp.commands.connection import REDIS_VERSION
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.listener import RespListener
@@ -198,4 +198,6 @@ def _format_section(title: str, fields: Fields) -> str:
     return f"# {title}\r\n" + "".join(f"{name}:{value}\r\n" for name, value in fields.items())
 
 
-COMMANDS = [without_keys("info", info, 1, ANY_NUMBER, "Information about this server", ("loading", "stale"), "server")]
+COMMANDS = [
+    without_keys("info", info, 1, USUAL_ARGUMENTS_MAX, "Information about this server", ("loading", "stale"), "server")
+]

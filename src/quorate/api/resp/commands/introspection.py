@@ -9,7 +9,7 @@ from typing import Any, Final
 from quorate.api.arguments import parse_integer
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, on_keys
-from quorate.api.resp.command import ADMIN, ANY_NUMBER, CONNECTION, READ, Command
+from quorate.api.resp.command import ADMIN, CONNECTION, READ, USUAL_ARGUMENTS_MAX, Command
 from quorate.api.resp.commands.connection import REDIS_VERSION
 from quorate.api.resp.commands.info import reset_counts
 from quorate.api.resp.commands.refused import REASONS_BY_COMMAND
@@ -287,8 +287,10 @@ def kv_top(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 COMMANDS = [
-    Command("command", command, 1, ANY_NUMBER, "List the supported commands", CONNECTION, group="server"),
-    Command("config", config, 2, ANY_NUMBER, "Get or set configuration parameters", CONNECTION, group="server"),
+    Command("command", command, 1, USUAL_ARGUMENTS_MAX, "List the supported commands", CONNECTION, group="server"),
+    Command(
+        "config", config, 2, USUAL_ARGUMENTS_MAX, "Get or set configuration parameters", CONNECTION, group="server"
+    ),
     Command("role", role, 1, 1, "The node's role, which is always master", CONNECTION, group="server"),
     Command("lastsave", lastsave, 1, 1, "When the data was last stored, which is now", CONNECTION, group="server"),
     Command("wait", wait, 3, 3, "Count the replicas that have your writes", ("noscript",), group="server"),

@@ -8,7 +8,7 @@ from typing import Final
 from quorate.api.arguments import MUST_BE_POSITIVE, Convert, integer_option, parse_integer
 from quorate.api.resp import long_replies, pops, replies
 from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
-from quorate.api.resp.command import ANY_NUMBER, READ, VERY_MANY, WRITE
+from quorate.api.resp.command import BULK_ARGUMENTS_MAX, READ, USUAL_ARGUMENTS_MAX, WRITE
 from quorate.api.resp.options import INTEGER_MAX, parse_options
 from quorate.base.errors import CallerError
 from quorate.data.types import lists, queues
@@ -122,17 +122,49 @@ async def lmove(call: Call, arguments: list[bytes]) -> bytes:
         raise CallerError("syntax error; expected LEFT or RIGHT for the source, and for the destination")
     source, target = call.key(arguments[1]), call.key(arguments[2])
     from_left, to_left = ends[0] == b"LEFT", ends[1] == b"LEFT"
-    if not pops.will_undo(call, [source, target]):
+    if not pops.may_be_undone(call, [source, target]):
         return replies.optional(await lists.move(call, source, target, from_left, to_left), call.resp3)
     moved = await pops.run_take(call, queues.PopRequest([source], LIST, not from_left, 1, target, not to_left))
     return replies.optional(moved.value if isinstance(moved, queues.Moved) else None, call.resp3)
 
 
 COMMANDS = [
-    on_key("lpush", _make_push_command(True, False), 3, VERY_MANY, "Add elements in front of a list", WRITE, _GROUP),
-    on_key("rpush", _make_push_command(False, False), 3, VERY_MANY, "Add elements to the end of a list", WRITE, _GROUP),
-    on_key("lpushx", _make_push_command(True, True), 3, ANY_NUMBER, "LPUSH, only if the list exists", WRITE, _GROUP),
-    on_key("rpushx", _make_push_command(False, True), 3, ANY_NUMBER, "RPUSH, only if the list exists", WRITE, _GROUP),
+    on_key(
+        "lpush",
+        _make_push_command(True, False),
+        3,
+        BULK_ARGUMENTS_MAX,
+        "Add elements in front of a list",
+        WRITE,
+        _GROUP,
+    ),
+    on_key(
+        "rpush",
+        _make_push_command(False, False),
+        3,
+        BULK_ARGUMENTS_MAX,
+        "Add elements to the end of a list",
+        WRITE,
+        _GROUP,
+    ),
+    on_key(
+        "lpushx",
+        _make_push_command(True, True),
+        3,
+        USUAL_ARGUMENTS_MAX,
+        "LPUSH, only if the list exists",
+        WRITE,
+        _GROUP,
+    ),
+    on_key(
+        "rpushx",
+        _make_push_command(False, True),
+        3,
+        USUAL_ARGUMENTS_MAX,
+        "RPUSH, only if the list exists",
+        WRITE,
+        _GROUP,
+    ),
     on_key("lpop", partial(pop, left=True), 2, 3, "Remove and return the first elements of a list", WRITE, _GROUP),
     on_key("rpop", partial(pop, left=False), 2, 3, "Remove and return the last elements of a list", WRITE, _GROUP),
     on_key("lset", lset, 4, 4, "Replace an element of a list", WRITE, _GROUP),
@@ -142,7 +174,7 @@ COMMANDS = [
     on_key("llen", llen, 2, 2, "How many elements a list has", READ, _GROUP),
     on_key("lindex", lindex, 3, 3, "An element of a list", READ, _GROUP),
     on_key("lrange", lrange, 4, 4, "A part of a list", READ, _GROUP),
-    on_key("lpos", lpos, 3, ANY_NUMBER, "Find the position of an element in a list", READ, _GROUP),
+    on_key("lpos", lpos, 3, USUAL_ARGUMENTS_MAX, "Find the position of an element in a list", READ, _GROUP),
     on_keys("lmove", lmove, 5, 5, "Move an element from one list to another", WRITE, _GROUP, (1, 2, 1)),
     on_keys("rpoplpush", lmove, 3, 3, "Move the last element to the front of another list", WRITE, _GROUP, (1, 2, 1)),
 ]

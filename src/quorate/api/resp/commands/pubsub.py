@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, without_keys
-from quorate.api.resp.command import ANY_NUMBER, NOT_IN_TRANSACTIONS, Command
+from quorate.api.resp.command import NOT_IN_TRANSACTIONS, USUAL_ARGUMENTS_MAX, Command
 from quorate.api.resp.commands.connection import ALWAYS_ALLOWED, HTTP_TRAP_COMMANDS
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.listener import RespListener
@@ -148,22 +148,37 @@ def _validate_pattern(pattern: bytes) -> bytes:
 _pubsub_command: Final = partial(Command, group=_GROUP)
 _SUBSCRIPTION_COMMANDS: Final = [
     _pubsub_command(
-        "subscribe", partial(_subscribe, CHANNEL), 2, ANY_NUMBER, "Subscribe to channels", _SUBSCRIBE_FLAGS
+        "subscribe", partial(_subscribe, CHANNEL), 2, USUAL_ARGUMENTS_MAX, "Subscribe to channels", _SUBSCRIBE_FLAGS
     ),
     _pubsub_command(
-        "psubscribe", partial(_subscribe, PATTERN), 2, ANY_NUMBER, "Subscribe to patterns", _SUBSCRIBE_FLAGS
+        "psubscribe", partial(_subscribe, PATTERN), 2, USUAL_ARGUMENTS_MAX, "Subscribe to patterns", _SUBSCRIBE_FLAGS
     ),
     _pubsub_command(
-        "ssubscribe", partial(_subscribe, SHARDED), 2, ANY_NUMBER, "Subscribe to sharded channels", _SUBSCRIBE_FLAGS
+        "ssubscribe",
+        partial(_subscribe, SHARDED),
+        2,
+        USUAL_ARGUMENTS_MAX,
+        "Subscribe to sharded channels",
+        _SUBSCRIBE_FLAGS,
     ),
     _pubsub_command(
-        "unsubscribe", partial(_unsubscribe, CHANNEL), 1, ANY_NUMBER, "End subscriptions", _SUBSCRIBE_FLAGS
+        "unsubscribe", partial(_unsubscribe, CHANNEL), 1, USUAL_ARGUMENTS_MAX, "End subscriptions", _SUBSCRIBE_FLAGS
     ),
     _pubsub_command(
-        "punsubscribe", partial(_unsubscribe, PATTERN), 1, ANY_NUMBER, "Unsubscribe from patterns", _SUBSCRIBE_FLAGS
+        "punsubscribe",
+        partial(_unsubscribe, PATTERN),
+        1,
+        USUAL_ARGUMENTS_MAX,
+        "Unsubscribe from patterns",
+        _SUBSCRIBE_FLAGS,
     ),
     _pubsub_command(
-        "sunsubscribe", partial(_unsubscribe, SHARDED), 1, ANY_NUMBER, "End sharded subscriptions", _SUBSCRIBE_FLAGS
+        "sunsubscribe",
+        partial(_unsubscribe, SHARDED),
+        1,
+        USUAL_ARGUMENTS_MAX,
+        "End sharded subscriptions",
+        _SUBSCRIBE_FLAGS,
     ),
 ]
 _SUBSCRIBED_ERROR_TEXT: Final = (
@@ -182,5 +197,5 @@ COMMANDS = [
         "publish", partial(_publish, False), 3, 3, "Send a message to the subscribers of a channel", _PUBLISH_FLAGS
     ),
     _pubsub_command("spublish", partial(_publish, True), 3, 3, "Publish to a sharded channel", _PUBLISH_FLAGS),
-    without_keys("pubsub", _pubsub, 2, ANY_NUMBER, "List channels and count subscribers", (), _GROUP),
+    without_keys("pubsub", _pubsub, 2, USUAL_ARGUMENTS_MAX, "List channels and count subscribers", (), _GROUP),
 ]

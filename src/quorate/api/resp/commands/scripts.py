@@ -14,7 +14,7 @@ import msgspec
 from quorate.api.arguments import NOT_AN_INTEGER
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, handler_of, on_keys
-from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
+from quorate.api.resp.command import READ, USUAL_ARGUMENTS_MAX, WRITE, Command
 from quorate.api.resp.commands.script_calls import ScriptCalls
 from quorate.api.resp.leader import programs
 from quorate.api.resp.leader.programs import Declined
@@ -74,7 +74,7 @@ def _eval_command(name: str, summary: str, read_only: bool) -> Command:
         )
 
     flags = (*(READ if read_only else WRITE), "noscript")
-    return on_keys(name, run, 3, ANY_NUMBER, summary, flags, _GROUP, (3, 3, 1), count_at=2)
+    return on_keys(name, run, 3, USUAL_ARGUMENTS_MAX, summary, flags, _GROUP, (3, 3, 1), count_at=2)
 
 
 async def _run_script_at_leader(
@@ -283,7 +283,7 @@ COMMANDS = [
         "script",
         handler_of(_run_script_subcommand),
         2,
-        ANY_NUMBER,
+        USUAL_ARGUMENTS_MAX,
         "Load, flush or kill Lua scripts",
         ("noscript",),
         group=_GROUP,

@@ -6,7 +6,7 @@ from typing import Final
 
 from quorate.api.resp import long_replies, pops, replies
 from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
-from quorate.api.resp.command import ANY_NUMBER, READ, VERY_MANY, WRITE
+from quorate.api.resp.command import BULK_ARGUMENTS_MAX, READ, USUAL_ARGUMENTS_MAX, WRITE
 from quorate.api.resp.commands.collections import (
     contains_command,
     count_command,
@@ -68,12 +68,12 @@ def _store_command(operator: Operator) -> DataCommand:
     return run
 
 
-_ANY_COUNT: Final = ANY_NUMBER
+_ANY_COUNT: Final = USUAL_ARGUMENTS_MAX
 _sintercard: Final = intercard_command(SET)
 
 COMMANDS = [
-    on_key("sadd", sadd, 3, VERY_MANY, "Add members to a set", WRITE, _GROUP),
-    on_key("srem", remove_command(SET), 3, VERY_MANY, "Remove members of a set", WRITE, _GROUP),
+    on_key("sadd", sadd, 3, BULK_ARGUMENTS_MAX, "Add members to a set", WRITE, _GROUP),
+    on_key("srem", remove_command(SET), 3, BULK_ARGUMENTS_MAX, "Remove members of a set", WRITE, _GROUP),
     on_key("smembers", smembers, 2, 2, "All members of a set", READ, _GROUP),
     on_key("scard", count_command(SET), 2, 2, "How many members a set has", READ, _GROUP),
     on_key("sismember", contains_command(SET), 3, 3, "Whether a set has a member", READ, _GROUP),

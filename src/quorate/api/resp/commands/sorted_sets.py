@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from quorate.api.arguments import MUST_BE_POSITIVE, Convert, integer_option, parse_integer
 from quorate.api.resp import long_replies, pops, replies
 from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
-from quorate.api.resp.command import ANY_NUMBER, READ, VERY_MANY, WRITE, Command
+from quorate.api.resp.command import BULK_ARGUMENTS_MAX, READ, USUAL_ARGUMENTS_MAX, WRITE, Command
 from quorate.api.resp.commands.collections import (
     count_command,
     intercard_command,
@@ -240,7 +240,7 @@ def _range_command(name: str, summary: str, known: Names, implied: Names = ()) -
         found = await sorted_sets.read_range(call, call.key(arguments[1]), chosen)
         return await _members_reply(call, found, with_scores)
 
-    return on_key(name, run, 4, ANY_NUMBER, summary, READ, _GROUP)
+    return on_key(name, run, 4, USUAL_ARGUMENTS_MAX, summary, READ, _GROUP)
 
 
 def _make_count_command(*implied: bytes) -> DataCommand:
@@ -308,7 +308,7 @@ def _combine_command(name: str, operator: Operator, summary: str) -> Command:
         entries = await slices.sort_in_steps(call, await sorted_sets.combine_sorted_sets(call, how))
         return await _members_reply(call, entries, with_scores)
 
-    return on_keys(name, run, 3, ANY_NUMBER, summary, READ, _GROUP, (2, 2, 1), count_at=1)
+    return on_keys(name, run, 3, USUAL_ARGUMENTS_MAX, summary, READ, _GROUP, (2, 2, 1), count_at=1)
 
 
 def _store_command(name: str, operator: Operator, summary: str) -> Command:
@@ -316,19 +316,19 @@ def _store_command(name: str, operator: Operator, summary: str) -> Command:
         how, _ = _parse_combination(call, arguments, operator, stores=True)
         return replies.integer(await sorted_sets.store_combined(call, call.key(arguments[1]), how))
 
-    return on_keys(name, run, 4, ANY_NUMBER, summary, WRITE, _GROUP, (1, 3, 2), count_at=2)
+    return on_keys(name, run, 4, USUAL_ARGUMENTS_MAX, summary, WRITE, _GROUP, (1, 3, 2), count_at=2)
 
 
-_ANY_COUNT: Final = ANY_NUMBER
+_ANY_COUNT: Final = USUAL_ARGUMENTS_MAX
 _zrandmember: Final = random_member_command(SORTED_SET, b"WITHSCORES", replies.double)
 _zscan: Final = scan_command(SORTED_SET, replies.double)
 _zintercard: Final = intercard_command(sorted_sets.COMBINABLE_KINDS)
 
 
 COMMANDS = [
-    on_key("zadd", zadd, 4, VERY_MANY, "Give members of a sorted set a score", WRITE, _GROUP),
+    on_key("zadd", zadd, 4, BULK_ARGUMENTS_MAX, "Give members of a sorted set a score", WRITE, _GROUP),
     on_key("zincrby", zincrby, 4, 4, "Add to a member's score", WRITE, _GROUP),
-    on_key("zrem", remove_command(SORTED_SET), 3, VERY_MANY, "Remove members of a sorted set", WRITE, _GROUP),
+    on_key("zrem", remove_command(SORTED_SET), 3, BULK_ARGUMENTS_MAX, "Remove members of a sorted set", WRITE, _GROUP),
     on_key("zscore", zscore, 3, 3, "The score of a member", READ, _GROUP),
     on_key("zmscore", zmscore, 3, _ANY_COUNT, "The scores of several members", READ, _GROUP),
     on_key("zcard", count_command(SORTED_SET), 2, 2, "How many members a sorted set has", READ, _GROUP),
@@ -358,7 +358,7 @@ COMMANDS = [
     on_key(
         "zlexcount", _make_count_command(_BY_NAME), 4, 4, "How many members have a name in this range", READ, _GROUP
     ),
-    on_keys("zrangestore", zrangestore, 5, ANY_NUMBER, "Store a range of members", WRITE, _GROUP, (1, 2, 1)),
+    on_keys("zrangestore", zrangestore, 5, USUAL_ARGUMENTS_MAX, "Store a range of members", WRITE, _GROUP, (1, 2, 1)),
     on_key("zremrangebyrank", _make_remove_range_command(), 4, 4, "Remove members in a range of ranks", WRITE, _GROUP),
     on_key(
         "zremrangebyscore",

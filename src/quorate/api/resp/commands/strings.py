@@ -10,7 +10,7 @@ from xxhash import xxh3_64_hexdigest
 from quorate.api.arguments import Convert, parse_integer
 from quorate.api.resp import long_replies, pops, replies
 from quorate.api.resp.call import Call, handler_of, on_key, on_keys
-from quorate.api.resp.command import ANY_NUMBER, READ, VERY_MANY, WRITE, Command
+from quorate.api.resp.command import BULK_ARGUMENTS_MAX, READ, USUAL_ARGUMENTS_MAX, WRITE, Command
 from quorate.api.resp.commands import plain
 from quorate.api.resp.commands.expiry import expiry_of, invalid_ttl_message, ttl_of, ttl_options
 from quorate.api.resp.options import INTEGER_MAX, flag, parse_finite_float, parse_int64, parse_options, split_clauses
@@ -114,7 +114,7 @@ async def getset(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def getdel(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.optional(await pops.take_value(call, call.key(arguments[1])), call.resp3)
+    return replies.optional(await pops.run_getdel(call, call.key(arguments[1])), call.resp3)
 
 
 async def delex(call: Call, arguments: list[bytes]) -> bytes:
@@ -185,19 +185,23 @@ def _increment_command(name: str, sign: int, arguments: int, summary: str) -> Co
 
 COMMANDS = [
     on_key("get", get, 2, 2, "The value of a key", READ, _GROUP).handled_by(plain.get),
-    on_keys("mget", mget, 2, VERY_MANY, "The values of several keys", READ, _GROUP),
+    on_keys("mget", mget, 2, BULK_ARGUMENTS_MAX, "The values of several keys", READ, _GROUP),
     on_key("strlen", strlen, 2, 2, "The size of a value in bytes", READ, _GROUP),
     on_key("getrange", getrange, 4, 4, "A part of a value", READ, _GROUP),
     on_key("substr", getrange, 4, 4, "A part of a value", READ, _GROUP),
-    on_keys("lcs", lcs, 3, ANY_NUMBER, "The longest common subsequence of two values", READ, _GROUP, (1, 2, 1)),
+    on_keys(
+        "lcs", lcs, 3, USUAL_ARGUMENTS_MAX, "The longest common subsequence of two values", READ, _GROUP, (1, 2, 1)
+    ),
     on_key("digest", digest, 2, 2, "The hash of a value", READ, _GROUP),
-    on_key("set", set_, 3, ANY_NUMBER, "Set a key", WRITE, _GROUP).handled_by(plain.fast_set_handler(handler_of(set_))),
+    on_key("set", set_, 3, USUAL_ARGUMENTS_MAX, "Set a key", WRITE, _GROUP).handled_by(
+        plain.fast_set_handler(handler_of(set_))
+    ),
     on_key("setnx", setnx, 3, 3, "Set a key if it does not exist", WRITE, _GROUP),
     on_key("getset", getset, 3, 3, "Set a key and return its old value", WRITE, _GROUP),
     on_key("setex", setex, 4, 4, "Set a key with a TTL in seconds", WRITE, _GROUP),
     on_key("psetex", setex, 4, 4, "Set a key with a TTL in milliseconds", WRITE, _GROUP),
-    on_keys("mset", mset, 3, ANY_NUMBER, "Set several keys, each separately", WRITE, _GROUP, (1, -1, 2)),
-    on_keys("msetnx", msetnx, 3, ANY_NUMBER, "Set keys if none of them exists", WRITE, _GROUP, (1, -1, 2)),
+    on_keys("mset", mset, 3, USUAL_ARGUMENTS_MAX, "Set several keys, each separately", WRITE, _GROUP, (1, -1, 2)),
+    on_keys("msetnx", msetnx, 3, USUAL_ARGUMENTS_MAX, "Set keys if none of them exists", WRITE, _GROUP, (1, -1, 2)),
     on_key("delex", delex, 2, 4, "Delete a key if it has the given value", WRITE, _GROUP),
     on_key("getdel", getdel, 2, 2, "Delete a key and return its value", WRITE, _GROUP),
     on_key("append", append, 3, 3, "Append to a value", WRITE, _GROUP),

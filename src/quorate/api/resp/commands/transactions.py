@@ -16,7 +16,7 @@ from typing import Final
 from quorate.api.resp import replies
 from quorate.api.resp.batches import run_batch
 from quorate.api.resp.call import Call, handler_of
-from quorate.api.resp.command import ANY_NUMBER, CONNECTION, NOT_IN_TRANSACTIONS, Command, Handler
+from quorate.api.resp.command import CONNECTION, NOT_IN_TRANSACTIONS, USUAL_ARGUMENTS_MAX, Command, Handler
 from quorate.api.resp.commands.connection import ALWAYS_ALLOWED, HTTP_TRAP_COMMANDS
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.pipeline import Transaction
@@ -88,7 +88,7 @@ def _refusing_handler(text: str) -> Handler:
     return handler
 
 
-_MULTI: Final = Command("multi", _multi, 1, ANY_NUMBER, "Begin a batch of commands", CONNECTION, group=_GROUP)
+_MULTI: Final = Command("multi", _multi, 1, USUAL_ARGUMENTS_MAX, "Begin a batch of commands", CONNECTION, group=_GROUP)
 _EXEC: Final = Command("exec", _send_prepared_reply, 1, 1, "Execute the batch", CONNECTION, group=_GROUP)
 _DISCARD: Final = Command(
     "discard", _refusing_handler("DISCARD without MULTI"), 1, 1, "Drop the batch", CONNECTION, group=_GROUP
@@ -97,7 +97,7 @@ _WATCH: Final = Command(
     "watch",
     handler_of(_watch),
     2,
-    ANY_NUMBER,
+    USUAL_ARGUMENTS_MAX,
     "Abort the next EXEC if these keys change",
     (*CONNECTION, "readonly", NOT_IN_TRANSACTIONS),
     1,

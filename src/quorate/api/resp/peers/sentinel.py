@@ -26,7 +26,7 @@ from quorate.net.address import split_address
 
 PROBE_QUESTION: Final = [b"SENTINEL"]
 _PROBE_INTERVAL_MS: Final = 200
-_CUT_OFF_TICKS: Final = 10
+_DISCONNECT_AFTER_TICKS: Final = 10
 """After this many probe intervals without a ready node, this node disconnects its clients so that they try another."""
 
 
@@ -86,7 +86,7 @@ class Sentinel:
             self._probe_member(number)
         self._choose_master()
         self._down_ticks = self._down_ticks + 1 if self.is_down else 0
-        if self._down_ticks == _CUT_OFF_TICKS and self.master is not None:
+        if self._down_ticks == _DISCONNECT_AFTER_TICKS and self.master is not None:
             self._disconnect_clients()  # Many clients ask for the master only when they reconnect.
         return _PROBE_INTERVAL_MS
 

@@ -9,13 +9,13 @@ local find, match, gmatch, gsub = string.find, string.match, string.gmatch, stri
 local sub, byte, char, concat, remove = string.sub, string.byte, string.char, table.concat, table.remove
 local floor, min, max, modf, setmetatable = math.floor, math.min, math.max, math.modf, setmetatable
 
--- The most work that one call of C may need.
+-- Limits on the work of one call to Lua's C functions.
 local STEPS_MAX, MATCHED_BYTES_MAX, COMPARED_BYTES_MAX = 5e5, 4e6, 5e8
 local REPLACED_BYTES_MAX, PATTERN_BYTES_MAX = 1048576, 1000
 local LONG = 4096  -- A call with more bytes or steps than this checks the time first.
 local CAPTURES_MAX = 32
 
--- True if C is sure to match quickly. A search costs up to the size of the text times that of the pattern. Each
+-- True if the C matcher is always fast. A search costs up to the size of the text times that of the pattern. Each
 -- quantifier multiplies that by the size of the text again, except one at the very end, which never backtracks.
 local function is_quick(text, pattern)
   if #text + #pattern > LONG then check_time() end

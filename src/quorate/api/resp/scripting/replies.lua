@@ -6,7 +6,7 @@ local type, next, rawget, tonumber, huge = type, next, rawget, tonumber, math.hu
 local DEPTH_MAX = 100
 local INFINITE = { inf = huge, ["-inf"] = -huge }
 
--- The value of the reply that begins at `at`, and where the next one begins.
+-- Returns the Lua value of the reply that begins at `at`, and the position of the next reply.
 local function value_at(body, at)
   local kind, stop = sub(body, at, at), find(body, "\r\n", at, true)
   local line = sub(body, at + 1, stop - 1)
@@ -55,7 +55,7 @@ local function field(content, name, kind)
   return type(value) == kind and value
 end
 
--- The reply that a table such as {ok = "OK"} stands for, unless it is a collection.
+-- Encodes a table that stands for a single value, such as {ok = "OK"}. Returns nil for a collection.
 local function single(value, resp3)
   if field(value, "err", "string") then return line("-", value.err) end
   if field(value, "ok", "string") then return line("+", value.ok) end

@@ -1,6 +1,6 @@
 -- Sets up a Lua state for scripts: the functions that they may call, as in Redis, and their limits.
 --
--- Scripts see no function that reaches the machine, and no object of Python's. Only strings, numbers and booleans pass
+-- Scripts cannot access the operating system or any Python object. Only strings, numbers and booleans pass
 -- between Lua and Python.
 
 local from_python, files, TOO_LONG, STEP_SECONDS, HELD_KIB_MAX, COMMANDS_MAX, SENT_BYTES_MAX,
@@ -18,10 +18,10 @@ local COMPILED_BYTES_BETWEEN = 4096
 local FEW_ARGUMENTS = 100
 
 -- Lua creates this message outside of any protected call, where a failed allocation would end the process. A string
--- that exists already needs none.
+-- that already exists needs no allocation, so this global keeps the message alive.
 KEPT_MESSAGE = "error in error handling"
 
--- These three take and return nothing, so Python allocates nothing in Lua for them.
+-- These three functions have no arguments or results, so Python allocates nothing in Lua for them.
 local limit_memory, make_room, sent_too_much = from_python.limit_memory, from_python.make_room, from_python.sent_too_much
 local memory_scale = from_python.memory_scale
 
@@ -41,7 +41,7 @@ local function computing(name)
   end
 end
 
--- Wraps one that takes a table or returns a string. Python then allocates in Lua, which must not fail.
+-- Wraps a Python function that takes a table or returns a string. Python then allocates in Lua, which must not fail.
 local function allocating(name)
   local called = from_python[name]
   return function(...)
@@ -58,7 +58,7 @@ local call_store, sha1, conversion = allocating("call"), allocating("sha1"), all
 local call_directly = from_python.call
 
 -- The time limit. `clock` is the wall clock, which is cheap to read, but only shows when the time may be over. Python
--- then measures this thread.
+-- then checks this thread's CPU time.
 
 local ask_at, instructions_left, between = 0, 0, INSTRUCTIONS_BETWEEN
 
@@ -86,7 +86,7 @@ local function look()
   end
 end
 
--- Calls a method of `codecs.Conversion`. Python returns an error message, or a table: the number of results, and these.
+-- Calls a method of `codecs.Conversion`. Python returns an error message, or the table {count, results...}.
 local function convert(...)
   local found = conversion(...)
   if found == TOO_LONG then stop() end
@@ -94,7 +94,7 @@ local function convert(...)
   return unpack(found, 2, found[1] + 1)
 end
 
--- The libraries keep the functions of `string` and `table` that they find, so `bounds` and `patterns` come last.
+-- Load `patterns` and `bounds` last, so that the other libraries keep the original `string` and `table` functions.
 local replies, set_random_state, struct = files.replies(), files.random(), files.struct(convert)
 local cjson, cmsgpack, reset_cjson = files.codecs(convert)
 files.patterns(check_time)
@@ -104,7 +104,7 @@ files.bounds(check_time)
 
 local resp3 = false  -- The running script has called setresp(3).
 local commands_left, bytes_left = 0, 0  -- Counted here, because Python copies each argument, even a repeated one.
-local registered  -- While a library's own code runs: its functions so far, by name and in order.
+local registered  -- While a library loads: the functions that it has registered, by name and in order.
 
 local function reply_to(arguments, count)
   if count > FEW_ARGUMENTS then return call_store(resp3, arguments) end
@@ -182,7 +182,7 @@ redis.register_function = function(name, callback)
   registered[named.function_name] = named.callback
 end
 
--- Operations on 32 bits, as the library bit has them.
+-- The `bit` library: operations on 32 bits.
 
 local function bits_of(value, name, place)
   local number = tonumber(value)
@@ -242,7 +242,7 @@ local globals = setmetatable({
   pcall = function(...) return with_text_errors(pcall(...)) end,
   rawequal = rawequal, rawget = rawget, select = select, tonumber = tonumber, tostring = tostring, type = type,
   unpack = _G.unpack, getmetatable = getmetatable, setmetatable = setmetatable,
-  xpcall = function(action, handler)  -- The hook is off in a handler of Lua's own xpcall, so that could run for ever.
+  xpcall = function(action, handler)  -- Lua's own xpcall runs its handler without the hook that limits time.
     local results = { pcall(action) }
     if results[1] then return unpack(results, 1, maxn(results)) end
     return false, handler(results[2])
@@ -259,7 +259,7 @@ local environment = { __index = globals, __newindex = refuse, __metatable = fals
 
 -- The entry points for Python.
 
--- No hook runs in the compiler, so it gets the text in pieces, with a look at the clock before each.
+-- No hook runs in the compiler, so pass it the text in pieces, and check the time before each piece.
 local function compile(body)
   local at = 1
   local script, problem = load(function()
@@ -314,7 +314,7 @@ end
 -- Returns true and the reply, or false, the error and its line.
 local function outcome(done, result)
   if done then return true, concat(result), 0 end
-  if type(result) == "table" then  -- Not `tostring`: the script may have defined what that does.
+  if type(result) == "table" then  -- Avoid `tostring`, which could run the script's own metamethod.
     result = rawget(result, "err")
     return false, type(result) == "string" and result or "ERR unknown error", failed_line
   end
@@ -335,7 +335,7 @@ local function for_python(...)
   return ...
 end
 
--- If `action` fails instead, Python gets only a string, for which it allocates nothing in Lua.
+-- Runs `action` under the memory limit. An error leaves the limit on, but gives Python only a string, which is safe.
 local function entry(action)
   return function(...)
     limit_memory()

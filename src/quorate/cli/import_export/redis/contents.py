@@ -71,25 +71,25 @@ def read_keys(shard: Shard, keys: list[bytes]) -> Iterator[KeyContent]:
 
 def read_copies(server: Server, kinds: dict[bytes, Any], field_ttls: bool, keys: list[bytes]) -> Iterator[KeyContent]:
     """Read the copies of `keys` from Quorate. It trusts the types in `kinds`, to save a quorum read per key."""
-    replies = server.pipeline_commands(command for key in keys for command in _copy_read_commands(kinds[key], key))
+    replies = server.pipeline_commands(command for key in keys for command in _commands_to_read_copy(kinds[key], key))
     for key in keys:
         kind, reply = kinds[key], next(replies)
         if kind in _COLLECTION_KINDS:
-            commands = _rebuild_key(server, key, (kind, reply, next(replies)), _plan_of_copy(kind), field_ttls)
+            commands = _rebuild_key(server, key, (kind, reply, next(replies)), _read_plan_for_copy(kind), field_ttls)
             yield KeyContent(key, kind, _expiry_ms(reply, 0), commands)
         else:
             expires_ms = reply[1][-1][3] if isinstance(reply, list) and reply[1] else 0
             yield KeyContent(key, kind, expires_ms, _rebuild_siblings(server, key, reply))
 
 
-def _plan_of_copy(kind: Any) -> ReadPlan:
+def _read_plan_for_copy(kind: Any) -> ReadPlan:
     """Plan how to read a key from Quorate. The key's size is not needed, because nodes limit their reply sizes."""
     return ReadPlan(PageSizer(first_page_size(kind)))
 
 
-def _copy_read_commands(kind: Any, key: bytes) -> list[Command]:
+def _commands_to_read_copy(kind: Any, key: bytes) -> list[Command]:
     if kind in _COLLECTION_KINDS:
-        return [(b"PEXPIRETIME", key), _first_page_command(kind, key, _plan_of_copy(kind))]
+        return [(b"PEXPIRETIME", key), _first_page_command(kind, key, _read_plan_for_copy(kind))]
     return [(b"KV.GET", key)]
 
 

@@ -99,7 +99,7 @@ class Copier:
     def _read_from_redis(self, keys: list[bytes]) -> Iterator[KeyContent]:
         for content in contents.read_keys(self.shard, keys):
             yield (
-                content._replace(commands=iter(_refuse_name, None))
+                content._replace(commands=iter(_refuse_key_of_another_database, None))
                 if self._names_another_database(content.key)
                 else content
             )
@@ -149,7 +149,7 @@ class Copier:
         return results
 
 
-def _refuse_name() -> Command:
+def _refuse_key_of_another_database() -> Command:
     """Refuse a key whose name begins with the prefix that Quorate uses for another Redis database."""
     raise KeyRefused("in Quorate, this name refers to a key in another database. Rename the key in Redis")
 

@@ -35,10 +35,10 @@ PAGE_BYTES_MIN = 32 * KIB
 HEARTBEAT_WAIT_S_MIN = 15.0
 """The shortest wait for a heartbeat from a replica's primary. By default, Redis sends one every 10 seconds."""
 Address = tuple[str, int]
-_HASHES_WITH_TTLS = ("subexpiry", "keys_with_volatile_items")
+_FIELD_TTL_INFO_NAMES = ("subexpiry", "keys_with_volatile_items")
 """The INFO fields in which Redis and Valkey count the hashes whose fields expire."""
-_MAY_NEED_TLS = "If this port needs TLS, use rediss://"
-_MAY_NEED_CERTIFICATE = "If Redis asks for a client certificate, give one with --redis-certificate and --redis-key"
+_TLS_ADVICE = "If this port needs TLS, use rediss://"
+_CERTIFICATE_ADVICE = "If Redis asks for a client certificate, give one with --redis-certificate and --redis-key"
 
 
 class Shard(NamedTuple):
@@ -132,13 +132,13 @@ class Source:
         # Include empty databases, because an earlier run may have copied keys that Redis has deleted since.
         for database in range(DATABASES) if self.database is None else wanted:
             counts = dict(pair.split("=", 1) for pair in info.get(f"db{database}", "keys=0").split(","))
-            expiring_fields = any(counts.get(name, "0") != "0" for name in _HASHES_WITH_TTLS)
+            expiring_fields = any(counts.get(name, "0") != "0" for name in _FIELD_TTL_INFO_NAMES)
             server = self._make_server(address, database, self.run_ids[-1])
             self.shards.append(Shard(address, database, server, health, int(counts["keys"]), recent, expiring_fields))
 
     def _make_server(self, address: Address, database: int, run_id: str = "") -> Server:
         greeting = [*self._login_commands, (b"SELECT", b"%d" % database)] if database else self._login_commands
-        advice = _MAY_NEED_CERTIFICATE if self._tls_context else _MAY_NEED_TLS
+        advice = _CERTIFICATE_ADVICE if self._tls_context else _TLS_ADVICE
         return Server(_label_of(address), partial(self._connect, address), greeting, run_id, advice)
 
     def _connect(self, address: Address) -> socket.socket:

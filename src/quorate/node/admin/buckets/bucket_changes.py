@@ -71,7 +71,7 @@ RESURVEY_DELAY_MS: Final = 20.0
 SURVEY_INTERVAL_MS: Final = 200.0
 """The same pause if the ring did not change."""
 SURVEY_TIMEOUT_MS: Final = 1_000
-CHANGES_SHOWN_MAX: Final = 64
+CHANGING_BUCKETS_SHOWN_MAX: Final = 64
 """The most buckets that `changing_buckets` describes."""
 
 
@@ -343,7 +343,7 @@ def changing_buckets(metadata: ClusterMetadata) -> list[dict[str, Any]]:
         for name, quorum in quorums.items()
         if name == converted or (quorum.former is not None and (name == DEFAULTS or quorum != followed))
     ]
-    return found[:CHANGES_SHOWN_MAX]
+    return found[:CHANGING_BUCKETS_SHOWN_MAX]
 
 
 def _describe_quorum(quorum: Quorum, other: Quorum, regions: Sequence[str]) -> dict[str, Any]:

@@ -45,7 +45,7 @@ WRITES_AT_RISK_TEXT: Final = (
     "them, or repeat the command with --force if they are stopped"
 )
 ASK_TIMEOUT_MS: Final = 1_500
-ADOPTED_WITHIN_MS: Final = 3_000
+RING_SPREAD_WAIT_MS: Final = 3_000
 """How long to wait for the reachable members to use the new ring."""
 
 Change = Callable[[ClusterMetadata, int], BucketEpochs]
@@ -205,7 +205,7 @@ class BucketEpochChanges(Component):
             await self._node.pause_leaders(reached)
         if failure := await self._decisions.decided(following):
             return failure
-        ends_ms = self._ports.clock.monotonic_ms() + ADOPTED_WITHIN_MS
+        ends_ms = self._ports.clock.monotonic_ms() + RING_SPREAD_WAIT_MS
         if behind := await members_behind(self._node, reached, decided.changed, ends_ms, ASK_TIMEOUT_MS):
             return self._peers.failure("unknown", "the change is decided, but not in effect everywhere yet", behind)
         if away and not all(one.serialised for one in replaced_kinds()):

@@ -30,11 +30,11 @@ from msgspec.structs import replace
 
 from quorate.base.errors import PeerError
 from quorate.base.ranges import Count, Number
-from quorate.dynamo.versions.actor import EPOCH_GIVEN_MAX, EPOCH_MASK
+from quorate.dynamo.versions.actor import EPOCH_ADOPTED_MAX, EPOCH_MASK
 
 INCARNATIONS_MAX: Final = 32
 """The number of its own incarnations that a store remembers."""
-INCARNATIONS_MET_MAX: Final = 8
+PEER_INCARNATIONS_MAX: Final = 8
 """How many incarnations of each peer a store remembers. The latest alone is not enough: if the peer was restored, the
 evidence is an earlier incarnation that the peer has forgotten."""
 CONTACTS_MAX: Final = 64
@@ -77,7 +77,7 @@ class Greeting(msgspec.Struct, array_like=True, frozen=True, gc=False):
     age_ms: DurationMs
     """How long the sender has been running without a stall or a jump of its clock."""
     contacts: Annotated[dict[Number, Contact], msgspec.Meta(max_length=CONTACTS_MAX)]
-    met: Annotated[list[Epoch], msgspec.Meta(max_length=INCARNATIONS_MET_MAX)] = []
+    met: Annotated[list[Epoch], msgspec.Meta(max_length=PEER_INCARNATIONS_MAX)] = []
     """The most recent incarnations of the receiver that the sender has been connected to, ascending."""
     lasted_ms: Count = 0
     """The total time for which the sender was connected to the last incarnation in `met`."""
@@ -132,11 +132,11 @@ def decode_greeting(encoded: bytes) -> Greeting:
         greeting = _decode(encoded)
     except (ValueError, RecursionError) as error:
         raise PeerError(f"a peer sent an invalid greeting: {error}") from error
-    if max(greeting.met, default=0) <= EPOCH_GIVEN_MAX:
+    if max(greeting.met, default=0) <= EPOCH_ADOPTED_MAX:
         return greeting
     # Drop incarnation numbers that are impossibly high. Do not reject the greeting: the sender may have received them
     # from a faulty node.
-    return replace(greeting, met=[incarnation for incarnation in greeting.met if incarnation <= EPOCH_GIVEN_MAX])
+    return replace(greeting, met=[incarnation for incarnation in greeting.met if incarnation <= EPOCH_ADOPTED_MAX])
 
 
 def check_greeting(own: OwnHistory, peer: int, incarnation: int, greeting: Greeting, sent: int) -> Verdict:

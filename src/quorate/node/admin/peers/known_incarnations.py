@@ -11,7 +11,7 @@ have ruled out a restore, a store is restricted. It:
   reused the ids, one of those members would have met it. Until then, each key that it writes gets a new actor.
 - votes once a majority, including itself, has known of no later incarnation for `VOTE_DELAY_MS`. Members that were not
   connected when its disk was last written may be outdated too. If the majority depends on them, it waits
-  `CHECKS_IF_OUTDATED` times as long, unless all voters agree.
+  `VOTE_DELAYS_IF_OUTDATED` times as long, unless all voters agree.
 
 If a peer does know a later incarnation, the store was restored. It then uses new actor ids, treats its votes as lost,
 and copies its data from the other replicas before it answers reads.
@@ -41,7 +41,7 @@ from quorate.node.admin.peers.incarnations import (
     COEXISTENCE_MS,
     CONTACTS_MAX,
     INCARNATIONS_MAX,
-    INCARNATIONS_MET_MAX,
+    PEER_INCARNATIONS_MAX,
     Contact,
     Greeting,
     OwnHistory,
@@ -74,7 +74,7 @@ assert CHECK_INTERVAL_MS + GAP_MAX_MS + PEER_SILENCE_TIMEOUT_MS < COEXISTENCE_MS
 VOTE_DELAY_MS: Final = 5_000.0
 """How long a possibly restored store waits before it votes. If it is a copy of a running store, the peers refuse it
 within this time."""
-CHECKS_IF_OUTDATED: Final = 3
+VOTE_DELAYS_IF_OUTDATED: Final = 3
 """How many times `VOTE_DELAY_MS` a store waits if the members that found no restore may themselves be outdated."""
 
 
@@ -139,8 +139,8 @@ class Incarnations(Component):
     def __init__(self, node: NodeContext, on_failure: Callable[[StorageError], None]) -> None:
         super().__init__(node)
         self._on_failure = on_failure
-        self._began_ms = self._watching_ms = node.ports.clock.monotonic_ms()
-        """`_began_ms` is when the current incarnation began. `_watching_ms` is when this process started or last
+        self._began_ms = self._unstalled_since_ms = node.ports.clock.monotonic_ms()
+        """`_began_ms` is when the current incarnation began. `_unstalled_since_ms` is when this process started or last
         stalled."""
         self._clocks_at_last_check = (self._began_ms, node.ports.clock.wall_ms())
         """The monotonic clock and the wall clock at the last check."""
@@ -189,7 +189,7 @@ class Incarnations(Component):
         known = self._peer_histories.get(member)
         told = {number: contacts[number] for number in latest[:CONTACTS_MAX]}
         now_ms = self._ports.clock.monotonic_ms()
-        greeting = Greeting(int(now_ms - self._watching_ms), told, disk=self._disk_id)
+        greeting = Greeting(int(now_ms - self._unstalled_since_ms), told, disk=self._disk_id)
         if known is not None:
             greeting = replace(greeting, met=known.incarnations, lasted_ms=known.lasted_until(now_ms))
         return encode_greeting(greeting)
@@ -204,7 +204,7 @@ class Incarnations(Component):
             raise PeerError(f"member {member} reports the invalid store incarnation {incarnation}")
         self._check_clocks()
         others = any(known.connected for number, known in self._peer_histories.items() if number != member)
-        watching_ms = int(self._ports.clock.monotonic_ms() - self._watching_ms)
+        watching_ms = int(self._ports.clock.monotonic_ms() - self._unstalled_since_ms)
         own = OwnHistory(
             self._ports.number,
             self._incarnations,
@@ -263,7 +263,7 @@ class Incarnations(Component):
                 self.on_restarted()
             before = [] if known is None else [former for former in known.incarnations if former != incarnation]
             known = self._peer_histories[member] = _PeerHistory(
-                [*before, incarnation][-INCARNATIONS_MET_MAX:], disk=disk
+                [*before, incarnation][-PEER_INCARNATIONS_MAX:], disk=disk
             )
             self._save_incarnations()
         if known.met_ms == NEVER_MS:
@@ -287,7 +287,7 @@ class Incarnations(Component):
         are_current = len(attesting) == len(others) or witnesses >= majority(voters)
         enough = are_current or (1 + len(attesting) >= majority(voters) and self._view.level >= LEVEL_0_12)
         self._attested_checks = self._attested_checks + 1 if enough else 0
-        if self._attested_checks > (1 if are_current else CHECKS_IF_OUTDATED):
+        if self._attested_checks > (1 if are_current else VOTE_DELAYS_IF_OUTDATED):
             self._rings.trust()
             return None
         return VOTE_DELAY_MS
@@ -318,7 +318,7 @@ class Incarnations(Component):
             self._peers.names([member])[0],
         )
         self._forget_connect_times()
-        self._began_ms = self._watching_ms
+        self._began_ms = self._unstalled_since_ms
         self._incarnations = sorted({*self._incarnations, *met, self._distrust_store(met)})[-INCARNATIONS_MAX:]
         self._save_incarnations()
 
@@ -373,7 +373,7 @@ class Incarnations(Component):
             self._forget_connect_times()
 
     def _forget_connect_times(self) -> None:
-        self._watching_ms = self._ports.clock.monotonic_ms()
+        self._unstalled_since_ms = self._ports.clock.monotonic_ms()
         for member, known in self._peer_histories.items():
             known.frames, known.met_ms = self._count_frames_from(member, known), NEVER_MS
             if known.connected:

@@ -64,7 +64,7 @@ DELAY_PER_VOTER_RANK_MS: Final = 2_000.0
 PROGRESS_TIMEOUT_MS: Final = 1_000
 LEAVER_WAIT_MS: Final = 60_000.0
 """How long the last stage waits for an unreachable member that the plan removes."""
-NEWCOMER_WAIT_MS: Final = 10_000.0
+JOINING_NODE_WAIT_MS: Final = 10_000.0
 """A joining node that has not connected after this long is reported as missing."""
 CONNECT_TIMEOUT_MS: Final = 60_000.0
 """A plan is aborted if a joining node has not connected after this long."""
@@ -136,7 +136,7 @@ class PlanDriver(Component):
 
     def obstacles(self) -> list[str]:
         """Return advice for the operator about the unreachable members that block the current plan."""
-        newcomers_are_late = self._plan_age_ms() >= NEWCOMER_WAIT_MS
+        newcomers_are_late = self._plan_age_ms() >= JOINING_NODE_WAIT_MS
         return advice_on_blockers(self._node, self._unreachable_leavers(), newcomers_are_late)
 
     def _plan_age_ms(self) -> float:
@@ -241,7 +241,7 @@ class PlanDriver(Component):
         blocked = self.obstacles() if self._peers.unusable() else []
         if blocked != self._blocking_reasons:
             self._blocking_reasons, self._blocked_since_ms = blocked, now_ms
-        elif now_ms - self._blocked_since_ms >= NEWCOMER_WAIT_MS:
+        elif now_ms - self._blocked_since_ms >= JOINING_NODE_WAIT_MS:
             self._blocked_since_ms = math.inf
             for obstacle in blocked:
                 log.warning("plan %s waits. %s", self._plan_id, obstacle)

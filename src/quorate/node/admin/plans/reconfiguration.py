@@ -226,14 +226,14 @@ class Reconfiguration(Component):
 
     def _make_plan(self, ring: StagedRing, change: MembershipChange, used: Sequence[Quorum]) -> Plan:
         if change.kind == "join":
-            return plan_join(ring, self._newcomers_of(change, ring.last_number), used)
+            return plan_join(ring, self._joining_members_of(change, ring.last_number), used)
         if change.kind == "rename":
             return plan_rename(ring, change.region or "", change.by, used)
         numbers = self._resolve_members(change)
         if change.kind == "leave":
             return plan_leave(ring, numbers, used, change.stopped)
         if change.kind == "replace":
-            return plan_replace(ring, numbers, self._newcomers_of(change, ring.last_number), used, change.stopped)
+            return plan_replace(ring, numbers, self._joining_members_of(change, ring.last_number), used, change.stopped)
         if change.kind == "relocate":
             return plan_relocate(ring, numbers, change.host, change.zone, used)
         return plan_weight(ring, numbers, change.weight, used)
@@ -257,7 +257,7 @@ class Reconfiguration(Component):
             f" {', '.join(self._peers.names(down))} will not come back, {way_out}"
         ]
 
-    def _newcomers_of(self, change: MembershipChange, last_number: int) -> list[Member]:
+    def _joining_members_of(self, change: MembershipChange, last_number: int) -> list[Member]:
         """Return the waiting nodes that `change` adds, as members numbered from `last_number` + 1."""
         if change.kind == "join" and change.region is not None:
             candidates = self._candidates.in_region(change.region)

@@ -67,9 +67,9 @@ class Inspection(Component):
         lacking: Callable[[], str],
     ) -> None:
         super().__init__(node)
-        self._anti_entropy = anti_entropy
-        self._sweep = sweep
-        self._page_transfer = transfer
+        self._anti_entropy_report = anti_entropy
+        self._sweep_report = sweep
+        self._plan_bootstrap_report = transfer
         self._out_of_touch_advice = out_of_touch
         self._not_ready_reason = lacking
         self.last_backup_s = 0
@@ -118,9 +118,9 @@ class Inspection(Component):
             "store_damage": self._storage.records.damage.notice,
             "partial_transactions": self._storage.emptied.notice,
             **({"emptied_by_ring_version": emptied} if (emptied := self._storage.emptied.version) else {}),
-            "anti_entropy": self._anti_entropy(),
-            "sweep": self._sweep(),
-            "transfer": self._page_transfer(),
+            "anti_entropy": self._anti_entropy_report(),
+            "sweep": self._sweep_report(),
+            "transfer": self._plan_bootstrap_report(),
             "change_in_progress": self._view.ring.transition is not None,
             "data_bytes": self._ports.engine.data_bytes(),
             "requests_in_flight_max": self._load.concurrency.limit,

@@ -28,7 +28,7 @@ from quorate.values.key_summary import KeySummary, summary_of
 from quorate.values.plain.results import got
 
 CHUNK_PAUSE_MS: Final = 5
-SEARCH_VALID_MS: Final = 60_000
+SEARCH_PAUSE_MIN_MS: Final = 60_000
 """The shortest pause between two searches of the disk."""
 SEARCH_PAUSE_FACTOR: Final = 20
 """The pause between two searches is at least this many times as long as the last search took."""
@@ -130,7 +130,7 @@ class LargeKeys(Component):
         begun_ms = self._ports.clock.monotonic_ms()
         await self._search_partitions()
         now_ms = self._ports.clock.monotonic_ms()
-        self._search_due_ms = now_ms + max(SEARCH_VALID_MS, SEARCH_PAUSE_FACTOR * (now_ms - begun_ms))
+        self._search_due_ms = now_ms + max(SEARCH_PAUSE_MIN_MS, SEARCH_PAUSE_FACTOR * (now_ms - begun_ms))
 
     async def _search_partitions(self) -> None:
         """Search the partitions of which this node is the first reachable replica. A disk error ends the search;

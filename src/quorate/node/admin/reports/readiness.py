@@ -79,7 +79,7 @@ class Readiness(Component):
         if self._awaited_members and waited_ms < self._wait_ms():
             awaited = self._format_member_names(self._awaited_members)
             return f"this node has just connected, and is waiting briefly for {awaited}, which may have writes for it"
-        missed = self._missed_writes_reason() if self._may_become_unready() else ""
+        missed = self._missed_writes_reason() if self._others_can_take_over() else ""
         if not missed and self._awaits_votes(waited_ms):
             return "this node may have lost `conflicts=none` writes, and is waiting for the other replicas"
         self._was_ready = self._was_ready or not missed
@@ -135,7 +135,7 @@ class Readiness(Component):
                 cut_off = True
         return cut_off
 
-    def _may_become_unready(self) -> bool:
+    def _others_can_take_over(self) -> bool:
         """True if enough other nodes can take over this node's clients: at least half are connected and, according to
         gossip, lack no writes."""
         whole = 0

@@ -44,7 +44,7 @@ from quorate.values.versions.losers import without_losers
 
 ExpiryReply = Callable[[ExpiryResult | Failure], None]
 
-NO_TIME_TO_RETRY: Final = "the ring changed while the TTL was being changed, and no time was left to retry"
+NO_TIME_TO_RETRY_TEXT: Final = "the ring changed while the TTL was being changed, and no time was left to retry"
 
 
 class ExpiryOperation:
@@ -82,7 +82,7 @@ class ExpiryOperation:
             if result is not None:
                 return result
             if self._left_ms() <= 1:
-                return node.load.count_failed_put(Failure("unavailable", NO_TIME_TO_RETRY))
+                return node.load.count_failed_put(Failure("unavailable", NO_TIME_TO_RETRY_TEXT))
 
     def _route_again(self) -> Wait[ExpiryResult | Failure]:
         """Hand the request back to the router, because the request's bucket was deleted or has changed to

@@ -34,7 +34,7 @@ from quorate.node.available.leases.quorum_lease import (
     QuorumLease,
     are_majorities,
     first_region_replicas,
-    no_majority_to_take,
+    no_majority_failure,
 )
 from quorate.node.common.parts.key_queues import WaitingRequest
 from quorate.node.common.parts.messages import FarWrite
@@ -78,7 +78,7 @@ class FirstRegionSession:
 
     def use_for_writes(self, have_prepares: bool) -> None:
         """Run this node's writes of the key under this session's lease. Set `have_prepares` for pops and GETDELs. Their
-        outcome is unknown if the lease is lost (`node.available.leases.origin_nodes`).
+        outcome is unknown if the lease is lost (`node.available.leases.pending_takes`).
         """
         self.lease.is_in_doubt = have_prepares
         self._first_region.sessions[self._key] = self
@@ -194,7 +194,7 @@ class FirstRegionSession:
         side = (placement.first_sides or (placement.read_replicas,))[0]
         region = self._node.view.region_of.get(side[0])
         where = "" if region is None else f" in {format_region(region)}"
-        return no_majority_to_take(self._node, side, where, is_reset)
+        return no_majority_failure(self._node, side, where, is_reset)
 
     def _placement(self) -> Placement:
         return self._node.view.placement_of(self._key)

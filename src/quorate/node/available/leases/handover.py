@@ -1,7 +1,7 @@
 """The coordinator's steps around a write that *takes* data: removes it, and returns it to a client.
 
 Before the write, it sends the data in a *prepare* to the client's node, the *origin node*
-(`node.available.leases.origin_nodes`). Afterwards, if an earlier take's outcome is unknown, it lists the data in a
+(`node.available.leases.pending_takes`). Afterwards, if an earlier take's outcome is unknown, it lists the data in a
 *completion record* (`values.crdt.takes`).
 """
 
@@ -149,7 +149,7 @@ class Prepares:
 
     def __init__(self, leases: Leases, key: bytes) -> None:
         self._node = leases.node
-        self._origin_nodes = leases.origin_nodes
+        self._pending_takes = leases.pending_takes
         self._key = key
         self._sent_by_origin: dict[OriginNode, _PlannedTake] = {}
         self._accepted_by_origin: dict[OriginNode, _PlannedTake] = {}
@@ -168,7 +168,9 @@ class Prepares:
                 continue
             self._sent_by_origin[origin_node] = taking
             is_here = origin_node.member == self._node.ports.number
-            if is_here and self._origin_nodes.accept(origin_node, PreparedTake(*taking, self._granting_replica_sets())):
+            if is_here and self._pending_takes.accept(
+                origin_node, PreparedTake(*taking, self._granting_replica_sets())
+            ):
                 self._accepted_by_origin[origin_node] = taking
             else:
                 self._due_prepares[origin_node] = one, taking

@@ -15,7 +15,7 @@ from typing import Final
 
 from quorate.base.failure import Failure
 from quorate.dynamo.ring.view import Placement
-from quorate.node.available.leases.quorum_lease import no_majority_to_take
+from quorate.node.available.leases.quorum_lease import no_majority_failure
 from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.key_queues import WaitingRequest
 from quorate.values.elements.changes import CLEAR, EXCHANGE, IF_UNCHANGED, LOCK_SOURCE, PATCH, Change
@@ -43,7 +43,7 @@ def takes_without_majority(node: NodeContext, key: bytes, requests: list[Waiting
     refused = [one for one in requests if _needs_majority(one.request)]
     if not refused:
         return None
-    failure = no_majority_to_take(node, node.view.placement_of(key).read_replicas)
+    failure = no_majority_failure(node, node.view.placement_of(key).read_replicas)
     return refused, node.load.count_failed_put(failure)
 
 

@@ -40,10 +40,10 @@ from quorate.dynamo.versions.record import EMPTY_CONTEXT
 from quorate.net.messages import ABSENT_DIGEST, NO_PREVIOUS
 from quorate.net.waits import run
 from quorate.node.available.leases.first_region import FirstRegion, FirstRegionSession
-from quorate.node.available.leases.quorum_lease import QuorumLease, no_majority_to_take
+from quorate.node.available.leases.quorum_lease import QuorumLease, no_majority_failure
 from quorate.node.common.context import NodeContext
-from quorate.replica.lease_table import FIRST_REGION_ROUND_TRIPS, LOCK_LAPSED, MOVE
-from quorate.values.collections.puts import as_reset_tree, trees_of
+from quorate.replica.lease_table import FIRST_REGION_ROUND_TRIPS, LOCK_EXPIRED_ERROR, MOVE
+from quorate.values.collections.puts import trees_of, trees_to_keep_as_resets
 from quorate.values.collections.reset_trees import require_room_for_trees, trees_in
 from quorate.values.crdt.sums import require_room_for_resets
 from quorate.values.elements.changes import (
@@ -76,7 +76,7 @@ ASK_AGAIN_MS: Final = 5
 _LOCK_BUSY_FAILURE: Final = Failure(
     "overloaded", "another client is moving this key, or too many moves are in progress; try again", [], 10
 )
-_LOCK_EXPIRED: Final = Failure("caller", LOCK_LAPSED)
+_LOCK_EXPIRED_FAILURE: Final = Failure("caller", LOCK_EXPIRED_ERROR)
 _MUST_WAIT_RESULT: Final = PutResult(EMPTY_CONTEXT, 0, (None,), done=False)
 _YES_RESULT: Final = PutResult(EMPTY_CONTEXT, 0, (1,))
 """The reply that grants a lock, or confirms that a released lock was held throughout."""
@@ -156,7 +156,7 @@ class _MoveLock:
         await lease.wait_acquire(left_ms())
         if lease.is_held or lease.refusal is not None or not self.is_source:
             return lease.refusal
-        return no_majority_to_take(node, node.view.placement_of(self._key).read_replicas)
+        return no_majority_failure(node, node.view.placement_of(self._key).read_replicas)
 
     async def end(self, timeout_ms: int) -> bool:
         """End the leases after the move. Returns True if they were held throughout."""
@@ -262,7 +262,7 @@ class MoveLocks:
                 reply(_NO_RESULT)
             return True
         if request.lock_token and (lock is None or lock.token != request.lock_token):
-            reply(_LOCK_EXPIRED)
+            reply(_LOCK_EXPIRED_FAILURE)
             return True
         if lock is not None and not is_held and _conflicts_with_lock(request, lock):
             if self._node.ports.clock.monotonic_ms() < lock.since_ms + lock.holds_ms:
@@ -349,7 +349,7 @@ class MoveLocks:
             record, marker, _ = storage.records.previous(key)
             if record is not None and is_paged(record):
                 actor = storage.new_versions.actor_of(record, marker)[0]
-                as_resets = as_reset_tree(record, [], actor)
+                as_resets = trees_to_keep_as_resets(record, [], actor)
                 held = len(trees_in(record.elements))
                 require_room_for_trees(held, held + len(as_resets))
                 for top in [top for top in trees_of(record) if top not in as_resets]:

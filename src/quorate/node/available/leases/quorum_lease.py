@@ -71,7 +71,7 @@ ReplicaSets = Sequence[tuple[int, ...]]
 """Replica sets that must each contribute a majority. A moving partition has two: its old and its new replicas."""
 
 
-def no_majority_to_take(
+def no_majority_failure(
     node: NodeContext, replicas: tuple[int, ...], where: str = "", is_reset: bool = False
 ) -> Failure:
     """The error for a take, or a counter's GETSET (`is_reset`), that cannot reach a majority of `replicas`."""
@@ -217,7 +217,7 @@ class QuorumLease:
         self._done: Callable[[], None] | None = None
         """Called once the lease has been acquired or ended. None if no caller is waiting."""
         self._is_ending = False
-        self._is_invalid = False
+        self._must_reacquire = False
         self._requires_lease = False
         """True once a request for the lease has timed out in a bucket with w>1. The write then keeps asking for the
         lease until its deadline, and also asks replicas that are suspected to be down.
@@ -279,7 +279,7 @@ class QuorumLease:
         way_ms = max(peers.patience_ms(others), min([peers.detector.latency_ms(one) for one in others], default=0.0))
         round_trips = FIRST_REGION_ROUND_TRIPS if self._mode == TAKE else LEASE_ROUND_TRIPS
         self._hold_ms = min(self._hold_ms_min + int(round_trips * way_ms), HOLD_MAX_MS)
-        self._ring_version, self._asked_ms, self._is_invalid = node.view.version, now_ms, False
+        self._ring_version, self._asked_ms, self._must_reacquire = node.view.version, now_ms, False
         self._contact_changed_ms = peers.contact_changed_ms
         self._request_time = node.storage.new_versions.time_after(self._must_exceed_time)
         self._write_time_max = min(self._request_time + (self._hold_ms << LOGICAL_BITS), TIME_MAX)
@@ -431,7 +431,7 @@ class QuorumLease:
         if not self.is_held:
             return False
         is_old = self._age_ms() > self._hold_ms - HOLD_MS / 2
-        return is_old or self._is_invalid or self._ring_version != self._node.view.version
+        return is_old or self._must_reacquire or self._ring_version != self._node.view.version
 
     def overlaps_current_ring(self) -> bool:
         """True if this lease still excludes others after a ring change: every majority of the current replicas includes
@@ -441,7 +441,7 @@ class QuorumLease:
 
     def invalidate(self) -> None:
         """Require the lease to be acquired again before the next write."""
-        self._is_invalid = True
+        self._must_reacquire = True
 
     def conditional_write_time(self) -> int:
         """The HLC time for a conditional write (`values.plain.conditional_writes`), or 0 if the lease must be requested
@@ -455,7 +455,7 @@ class QuorumLease:
     def allows(self, time: int, is_conditional: bool = False) -> bool:
         """True if the lease covers a write with this HLC time. If not, the lease must be acquired again."""
         if self.is_held and time > (self._request_time if is_conditional else self._write_time_max):
-            self._must_exceed_time, self._is_invalid = time, True
+            self._must_exceed_time, self._must_reacquire = time, True
             return False
         return True
 

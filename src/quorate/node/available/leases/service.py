@@ -20,5 +20,5 @@ class Leases:
         self.completions = Completions(node)
         self.first_region = FirstRegion(self.grantor, self.completions)
         self.locks = MoveLocks(self.first_region)
-        self.origin_nodes = PendingTakes(node, self.completions)
+        self.pending_takes = PendingTakes(node, self.completions)
         self.requeuer = Requeuer(node)

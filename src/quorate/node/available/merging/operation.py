@@ -52,7 +52,7 @@ from quorate.node.available.leases.quorum_lease import (
     LEASE_LOST_FAILURE,
     QuorumLease,
     are_majorities,
-    no_majority_to_take,
+    no_majority_failure,
 )
 from quorate.node.available.merging.open_puts import read_after_open_puts
 from quorate.node.available.merging.pending_write import MISSED_WRITES_TEXT, PendingWrite
@@ -77,8 +77,10 @@ from quorate.values.plain.results import written_context
 
 _INTERNAL_ERROR_TEXT: Final = "internal error during the write; see the node's log for details"
 _CANNOT_STORE_TEXT: Final = "this node cannot store the other replicas' version of the key"
-_NOT_REPLICATED: Final = "too few replicas stored this key's earlier writes in time, and nothing was written; try again"
-_RING_CHANGED: Final = "the ring changed while the key was being read, and no time was left to retry"
+_NOT_REPLICATED_TEXT: Final = (
+    "too few replicas stored this key's earlier writes in time, and nothing was written; try again"
+)
+_RING_CHANGED_TEXT: Final = "the ring changed while the key was being read, and no time was left to retry"
 _NOT_COMPARED_TEXT: Final = (
     "the write is stored, but could not be compared with the other replicas' versions; read the key"
 )
@@ -266,7 +268,7 @@ class ElementOperation(PendingWrite):
         node, self._refused_resets = self._node, None
         if self._lacks_majority:
             self._refuse_requests(
-                (resets, node.load.count_failed_put(no_majority_to_take(node, placement.read_replicas, is_reset=True)))
+                (resets, node.load.count_failed_put(no_majority_failure(node, placement.read_replicas, is_reset=True)))
             )
             return
         self._drop_requests(resets)
@@ -347,8 +349,8 @@ class ElementOperation(PendingWrite):
         """
         if not self._is_current:
             operation.uncertain_copies = int(self._node.bootstrap.may_lack_writes(self._key))
-        elif self._first_event is not None and not self._peer_records and self._is_plain_add_or_assign():
-            self._first_event.has_read, operation.is_raced = True, self._is_raced
+        elif self._uncorrected_write is not None and not self._peer_records and self._is_plain_add_or_assign():
+            self._uncorrected_write.has_read, operation.is_raced = True, self._is_raced
         else:
             return
         operation.report_missed_writes(self._on_conflicts)
@@ -365,9 +367,9 @@ class ElementOperation(PendingWrite):
         """Return the members of this region that may have coordinated a put that this write has missed. `held` is a
         replica's record.
         """
-        if self._first_event is None or not held.siblings or not self._is_plain_add_or_assign():
+        if self._uncorrected_write is None or not held.siblings or not self._is_plain_add_or_assign():
             return []
-        return [one for one in put_writers(held, self._first_event.sent.clock) if self._node.view.is_near(one)]
+        return [one for one in put_writers(held, self._uncorrected_write.sent.clock) if self._node.view.is_near(one)]
 
     def _write_quorum(self) -> int:
         w = 0
@@ -379,7 +381,7 @@ class ElementOperation(PendingWrite):
         is_before_prepares = self._handover is not None and self._handover.prepares.are_due
         if not isinstance(result, PutResult):
             self._fail_requests(
-                Failure("unavailable", _NOT_REPLICATED, result.missing) if is_before_prepares else result
+                Failure("unavailable", _NOT_REPLICATED_TEXT, result.missing) if is_before_prepares else result
             )
         elif is_before_prepares:
             self._send_prepares()
@@ -425,7 +427,7 @@ class ElementOperation(PendingWrite):
         elif is_same_ring:
             self._check_read_quorums(get)
         elif self._left_ms() <= 1:
-            self._fail_requests(Failure("unavailable", _RING_CHANGED))
+            self._fail_requests(Failure("unavailable", _RING_CHANGED_TEXT))
         if self._requests and is_same_ring:
             try:
                 self._merge_read_records([get.merged] if get.merged else list(get.tally.bodies.values()), get)

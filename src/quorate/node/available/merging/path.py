@@ -43,7 +43,7 @@ class MergingPath(Path):
             if not request.timeout_ms:
                 put.timeout_ms += first_region_extra_ms(self.node, request, put.placement)
             if takes_data(request.changes):
-                request, reply = self.leases.origin_nodes.open(request, reply, put.timeout_ms)
+                request, reply = self.leases.pending_takes.open(request, reply, put.timeout_ms)
             put.request, put.reply = request, self.leases.locks.following_up(request, put.timeout_ms, reply)
         return True
 
@@ -71,7 +71,7 @@ class MergingPath(Path):
         request, others = request_of(put), put.placement.other_read_replicas
         replicas = list(others) if needs_one_coordinator(request) else self.peers.in_order(others)
         targets = reachable_replicas(self.peers, replicas, put.bucket.strict or request.strict)
-        forward = ForwardOperation(self.parts, put, targets, _TakeRepeatPolicy(put, request, self.leases))
+        forward = ForwardOperation(self.parts, put, targets, _MergingRepeatPolicy(put, request, self.leases))
         if put.placement.first_sides:
             forward.patience_ms += first_region_extra_ms(self.node, request, put.placement)
         return forward
@@ -103,7 +103,7 @@ class MergingPath(Path):
             done(key)
 
 
-class _TakeRepeatPolicy(RepeatById):
+class _MergingRepeatPolicy(RepeatById):
     """The forwarding policy of the merging path. For a pop or GETDEL, it gives up on a coordinator that has stopped
     responding, because this node can learn the outcome from the replicas (`in_doubt`)."""
 
@@ -112,7 +112,7 @@ class _TakeRepeatPolicy(RepeatById):
         self._leases: Final = leases
 
     def abandon(self, target: int, request: Any) -> bool:
-        if not self._leases.origin_nodes.can_resolve(request):
+        if not self._leases.pending_takes.can_resolve(request):
             return False
         # Suspect the coordinator, so that the requests that resolve the outcome go to another replica.
         node, why = self._leases.node, "it has stopped responding during a pop or GETDEL"

@@ -69,7 +69,7 @@ class PendingWrite:
         self._ends_ms = requests[0].ends_ms
         for one in requests:
             self._ends_ms = max(self._ends_ms, one.ends_ms)
-        self._first_event: UncorrectedWrite | None = None
+        self._uncorrected_write: UncorrectedWrite | None = None
         """The write as it was first sent, kept in case replicas report writes that it has missed. None if it cannot be
         corrected afterwards.
         """
@@ -135,7 +135,7 @@ class PendingWrite:
         has_increments = self._lease is not None and shows_increments(write.event)
         replies = apply_requests(write, self._changes)
         any_refused = self._set_outcomes(replies)
-        if self._is_too_late(write.event.time):
+        if self._is_outside_lease(write.event.time):
             return None, marker
         if has_increments:
             placement = self._node.view.placement_of(self._key)
@@ -148,7 +148,7 @@ class PendingWrite:
             return None, marker
         record = self._with_stored_pages(whole.result())
         if completes and not any_refused:
-            self._first_event = UncorrectedWrite(write, found[0] or Record({}, []), record, replies)
+            self._uncorrected_write = UncorrectedWrite(write, found[0] or Record({}, []), record, replies)
         return record, marker
 
     def _removals_without_target(self) -> list[WaitingRequest]:
@@ -208,7 +208,7 @@ class PendingWrite:
         """Correct the write for the earlier writes that it has missed. Returns the new record (None if the replies are
         unknown) and its marker.
         """
-        first = self._first_event
+        first = self._uncorrected_write
         if first is None:
             return None, 0
         view = self._node.view
@@ -308,7 +308,7 @@ class PendingWrite:
             else 0
         )
 
-    def _is_too_late(self, time: int) -> bool:
+    def _is_outside_lease(self, time: int) -> bool:
         """True if the lease does not allow a write with this HLC time. Call `_set_outcomes` first."""
         if self._lease is None:
             return False

@@ -104,8 +104,8 @@ class PagedPuts:
             members += puts.load_elements_for_totals(pages, record, kept, context)
 
         def made_by(actor: int) -> tuple[PreparedPut, Elements]:
-            reset_tops = puts.as_reset_tree(record, kept, actor)
-            sums = puts.removed_sums(pages, record, replaced, actor, reset_tops)
+            reset_tops = puts.trees_to_keep_as_resets(record, kept, actor)
+            sums = puts.removed_shards(pages, record, replaced, actor, reset_tops)
             observed = puts.load_members_with_resets(
                 pages, record, kept, sums, () if context is None else context.marks
             )

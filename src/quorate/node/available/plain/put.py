@@ -161,7 +161,7 @@ class ExtendedPut(PutOperation):
             self.waits = self._is_paused = True
             self.node.ports.scheduler.call_later(CATCH_UP_PAUSE_MS, self._send_again)
         else:
-            self._answer(self.result if is_done else self._unknown(), self.tally.awaited)
+            self._answer(self.result if is_done else self._unknown_outcome_failure(), self.tally.awaited)
 
     def _may_repeat(self) -> bool:
         """True if the put may be written again (a *second round*), to replace versions that it has missed."""
@@ -189,7 +189,7 @@ class ExtendedPut(PutOperation):
         certain = self.tally.acknowledged - self.uncertain_copies
         return not self.placement.sides and certain > len(self.placement.write_replicas) - self.tally.needed
 
-    def _unknown(self) -> Failure:
+    def _unknown_outcome_failure(self) -> Failure:
         """Return the failure for a put that is stored, but may have missed older values or other regions."""
         text = "the write is stored, but unreachable nodes may hold an older value that it has not replaced"
         if self._regions_awaited or self._regions_missed:

@@ -103,7 +103,7 @@ class LiveBuckets(Component):
             self._delay_until_reopened(request, reply, remaining_ms)
             return None
         if not table.is_retired(request.bucket):
-            return self.with_own_context(request), reply
+            return self.without_outdated_context(request), reply
         may_be_done = request.delivery is not None and request.delivery.attempt > 0
         is_table = request.bucket.startswith(BUCKET_PREFIX)
         stays = may_be_done or (is_table and (remaining_ms > 0 or request.delivery is not None))
@@ -113,7 +113,7 @@ class LiveBuckets(Component):
         live = replace(request, bucket=table.live(request.bucket))
         if not is_table:
             reply = partial(self._on_put_result, request, live.bucket, reply, remaining_ms, True)
-        return self.with_own_context(live), reply
+        return self.without_outdated_context(live), reply
 
     def _delay_until_reopened(self, request: PutRequest, reply: Reply, remaining_ms: int) -> None:
         """Delay a write to a closed bucket until the next ring arrives, for at most `CLOSED_BUCKET_WAIT_MS`. Forwarded
@@ -179,7 +179,7 @@ class LiveBuckets(Component):
         else:
             reply(result)
 
-    def with_own_context(self, request: PutRequest) -> PutRequest:
+    def without_outdated_context(self, request: PutRequest) -> PutRequest:
         """If the put's context was read before the bucket was deleted or replaced, swap it for one that matches no
         version. The old vector clock says nothing about the bucket's new contents."""
         seen = request.context

@@ -43,7 +43,7 @@ from quorate.values.pages.selections import LongSelection
 
 log: Final = logging.getLogger(__name__)
 
-_PAGES_REMOVED: Final = Failure(
+_PAGES_MISSING_FAILURE: Final = Failure(
     "unavailable", "no replica sent the missing part of the collection, which may have changed in the meantime"
 )
 _MISSES_BEFORE_PREFETCH: Final = 3
@@ -297,14 +297,14 @@ class PageTransfer(Component):
                     pages.fetched_bytes += len(encoded)
                     self._page_store.remember(page, encoded, rows)
             except msgspec.DecodeError:
-                return _PAGES_REMOVED
+                return _PAGES_MISSING_FAILURE
             wanted[:PAGES_ASKED_MAX] = [page for page in batch if page not in found]
         if all(page in pages.fetched for page in ids):
             return None
         return (
             Failure("caller", READ_TOO_LARGE_ERROR)
             if pages.fetched_bytes > 2 * COLLECTION_READ_BYTES_MAX
-            else _PAGES_REMOVED
+            else _PAGES_MISSING_FAILURE
         )
 
 

@@ -52,7 +52,7 @@ def decode_other_puts(node: NodeContext, live_buckets: LiveBuckets, commit: PutR
         if not are_well_formed(put.changes):
             raise CallerError("a commit contains invalid changes")
         key = storage_key(node.place(view.bucket(put.bucket), put.bucket, put.key)[0], put.bucket, put.key)
-        found[key] = live_buckets.with_own_context(put) if view.has_bucket_epochs else put
+        found[key] = live_buckets.without_outdated_context(put) if view.has_bucket_epochs else put
     return found
 
 

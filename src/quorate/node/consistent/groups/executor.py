@@ -231,7 +231,7 @@ class Executor:
             keys, refusal = keys[:1], NEEDS_INTENTS
         if step.log_position and (leader.records or step.log_position != log_position_hash(leader.tail)):
             keys, refusal = keys[:1], NOT_RUN
-        if self._may_await_disk and self._awaits_disk(job, keys):
+        if self._may_await_disk and self._pause_for_disk(job, keys):
             return False
         found = {key: latest_record(self._registers, leader.tail, leader, key) for key in keys}
         if unloaded := [key for key, held in found.items() if self._must_load(leader, key, held)]:
@@ -293,7 +293,7 @@ class Executor:
         else:
             batch.run(step.puts)
         self._add_program_time(clock.monotonic_ms() - began_ms)
-        if keys.cold and self._awaits_disk(job, keys.cold):
+        if keys.cold and self._pause_for_disk(job, keys.cold):
             return False
         if (keys.unloaded or (batch or keys).is_held) and job.requests[0].waits < _WAITS_MAX:
             return self._wait_for_keys(job, keys.unloaded)
@@ -377,7 +377,7 @@ class Executor:
 
     # --- records ---
 
-    def _awaits_disk(self, job: Job, keys: list[bytes]) -> bool:
+    def _pause_for_disk(self, job: Job, keys: list[bytes]) -> bool:
         """Pause the job if any of `keys` must be read from disk. The job's own key was loaded on arrival."""
         keys = [key for key in keys if key not in job.warmed]
         if not self._cold_reads.uncached_rows_for(keys, True):

@@ -73,10 +73,12 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _RETRY_RESULT: Final = CommitResult(False)
 _RETRY_MS: Final = 50
 _ABORT_RETRY_MS: Final = 500
-_NAMES_PER_MS_MIN: Final = 25
+_KEYS_RECORDED_PER_MS_MIN: Final = 25
 _ATTEMPTS_PER_PUT: Final = 1 << 10
 """`inquiry` adds this to a put's attempt number, so that its request outranks every resend of that put."""
-_TOO_MANY_NAMES: Final = f"the names of a transaction's keys have at most {limits.COMMIT_NAMES_BYTES_MAX} bytes"
+_KEY_NAMES_TOO_LONG_ERROR: Final = (
+    f"the names of a transaction's keys have at most {limits.COMMIT_NAMES_BYTES_MAX} bytes"
+)
 
 
 class Committer:
@@ -87,7 +89,7 @@ class Committer:
     ) -> None:
         self._node = node
         self._groups = groups
-        self._deliveries = deliveries
+        self._forwarded_writes = deliveries
         self._backup_pause = backup_pause
         self._read_speculatively = partial(read_speculatively, node, groups)
         self._one_round = OneRoundCommits(node, groups, self.label, self.inquiry)
@@ -108,7 +110,7 @@ class Committer:
     ) -> None:
         node = self._node
         if sum(await convert_in_slices(node, request.writes, _name_sizes)) > limits.COMMIT_NAMES_BYTES_MAX:
-            reply(Failure("caller", _TOO_MANY_NAMES))
+            reply(Failure("caller", _KEY_NAMES_TOO_LONG_ERROR))
             return
         if node.view.has_bucket_epochs:
             request = await self._in_live_epochs(request)
@@ -210,7 +212,7 @@ class Committer:
         # refused.
         if request.bucket == bucket_name(request.bucket):  # Otherwise it already names its epoch.
             request = replace(request, bucket=self._in_live_epoch(_key_name_of(request))[0])
-        request, close = self._deliveries.open(request, lambda result: None, born, version)
+        request, close = self._forwarded_writes.open(request, lambda result: None, born, version)
         return request, lambda: close(None)
 
     def inquiry(self, labelled: PutRequest) -> PutRequest:
@@ -369,7 +371,7 @@ class _CommitAttempt:
         put = replace(self._primary, step=step)
         if len(self.written) > limits.ISOLATED_KEYS_MAX:  # The commit record takes a while to encode and to store.
             usual_ms = long_write_ms(self._node.ports.options.request_timeout_ms, len(put.changes))
-            put = replace(put, timeout_ms=usual_ms + len(self.written) // _NAMES_PER_MS_MIN)
+            put = replace(put, timeout_ms=usual_ms + len(self.written) // _KEYS_RECORDED_PER_MS_MIN)
         answer: StepResult = await send(self._node, put)
         if isinstance(answer, PutResult):
             return CommitResult(True, self._outcomes) if answer.done else _refusal_result([self._primary])

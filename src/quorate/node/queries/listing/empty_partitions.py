@@ -25,7 +25,7 @@ from quorate.node.common.context import NodeContext
 from quorate.node.queries.listing.messages import RootsAsk, RootsReply
 from quorate.node.queries.listing.scanner import Scanner
 
-REMEMBERED_BYTES_MAX: Final = 2 * MIB
+CACHED_ROOTS_BYTES_MAX: Final = 2 * MIB
 """The memory limit for the Merkle roots of partitions that listings have found empty."""
 
 
@@ -85,7 +85,7 @@ class EmptyPartitions(Component):
         listing = version, request.bucket, request.prefix, request.start, request.stop, request.among, request.deleted
         when_empty = self._roots_when_empty.pop(listing, None) or [bytearray(len(one)) for one in roots]
         self._roots_when_empty[listing] = when_empty
-        while len(self._roots_when_empty) * len(roots) * self._roots_struct.size > REMEMBERED_BYTES_MAX:
+        while len(self._roots_when_empty) * len(roots) * self._roots_struct.size > CACHED_ROOTS_BYTES_MAX:
             del self._roots_when_empty[next(iter(self._roots_when_empty))]
         return RootSurvey(roots, when_empty)
 

@@ -79,7 +79,7 @@ class DroppedBuckets(Component):
     async def _run_due_pass(self) -> None:
         view, now_ms = self._view, self._ports.clock.monotonic_ms()
         if view.has_registers and view.drained_version < self._finished_version:
-            await self._ask_members()
+            await self._update_drained_version()
         state = (view.bucket_epochs.changed, view.drained_version)
         if state == self._last_pass_versions and now_ms < self._due_ms:
             return
@@ -88,7 +88,7 @@ class DroppedBuckets(Component):
             self._due_ms = self._ports.clock.monotonic_ms() + interval_ms
             self._last_pass_versions, self._finished_version = state, state[0]
 
-    async def _ask_members(self) -> None:
+    async def _update_drained_version(self) -> None:
         """Ask all members how far they have finished the transactions in deleted buckets, and advance
         `drained_version`."""
         members = self._view.other_numbers

@@ -42,7 +42,7 @@ log = logging.getLogger(__name__)
 
 CHECK_INTERVAL_MS: Final = 100
 ASK_TIMEOUT_MS: Final = 1_000
-BUCKETS_REMEMBERED_MAX: Final = 4_096
+LATE_SPANS_CACHED_MAX: Final = 4_096
 """The most buckets for which a pass caches the period of late writes."""
 
 
@@ -164,7 +164,7 @@ class _RescuePass(Component):
             if spans and (age_ms := await self._age_of_change(name)) is not None:
                 clock = self._ports.clock
                 spans = [span for span in spans if not span.is_before(age_ms, clock.monotonic_ms(), clock.wall_ms())]
-            if len(self._late_span_cache) >= BUCKETS_REMEMBERED_MAX:
+            if len(self._late_span_cache) >= LATE_SPANS_CACHED_MAX:
                 self._late_span_cache.clear()
             self._late_span_cache[stored] = join_spans(spans) if spans else None
         return self._late_span_cache[stored]

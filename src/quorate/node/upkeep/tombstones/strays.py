@@ -38,7 +38,7 @@ from quorate.values.registers.registers import decode_register
 
 log = logging.getLogger(__name__)
 
-CLEAR_INTERVAL_MS = 2_000.0
+HANDOVER_INTERVAL_MS = 2_000.0
 """The time between two attempts to hand over the records that this node no longer replicates."""
 
 
@@ -62,7 +62,7 @@ class Strays(Component):
         self._stray_task = node.ports.tasks.add(
             "stray-handover",
             self._remove_strays,
-            CLEAR_INTERVAL_MS,
+            HANDOVER_INTERVAL_MS,
             lambda: f"partitions left: {self._stray_partition_count:,}",
         )
 
@@ -135,7 +135,7 @@ class Strays(Component):
         # Pause in proportion to the records read. Otherwise, if a replica keeps refusing them, rereading large
         # partitions would use a whole core.
         rest_ms = 1000 * read / SWEEP_RECORDS_PER_S if read and self.stray_partitions() else 0
-        return max(CLEAR_INTERVAL_MS, min(rest_ms, SWEEP_INTERVAL_MIN_MS))
+        return max(HANDOVER_INTERVAL_MS, min(rest_ms, SWEEP_INTERVAL_MIN_MS))
 
     async def _confirmed_trees(self, partitions: list[int], version: int) -> dict[int, list[TreeId]]:
         """Return, by partition, this node's Merkle trees of strays whose root matches that of every current replica."""

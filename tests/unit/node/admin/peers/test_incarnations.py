@@ -6,12 +6,12 @@ import msgspec
 import pytest
 
 from quorate.base.errors import PeerError
-from quorate.dynamo.versions.actor import EPOCH_GIVEN_MAX
+from quorate.dynamo.versions.actor import EPOCH_ADOPTED_MAX
 from quorate.node.admin.peers.incarnations import (
     AGE_SLACK_MS,
     COEXISTENCE_MS,
     CONTACTS_MAX,
-    INCARNATIONS_MET_MAX,
+    PEER_INCARNATIONS_MAX,
     Contact,
     Greeting,
     OwnHistory,
@@ -137,11 +137,11 @@ def test_a_known_peer_is_not_mistaken_for_a_cloned_cluster() -> None:
 
 def test_the_size_of_a_peer_greeting_is_bounded() -> None:
     contacts = {2**16 - 1 - number: Contact(2**48 - 1, 2**40, 2**47, 2**47) for number in range(CONTACTS_MAX)}
-    greeting = Greeting(2**47, contacts, [EPOCH_GIVEN_MAX] * INCARNATIONS_MET_MAX)
+    greeting = Greeting(2**47, contacts, [EPOCH_ADOPTED_MAX] * PEER_INCARNATIONS_MAX)
     encoded = encode_greeting(greeting)
     assert len(encoded) < 3_500, "it fits in a frame of the handshake"
     assert decode_greeting(encoded) == greeting
-    assert decode_greeting(encode_greeting(Greeting(0, {}, [7, EPOCH_GIVEN_MAX + 1]))).met == [7]
+    assert decode_greeting(encode_greeting(Greeting(0, {}, [7, EPOCH_ADOPTED_MAX + 1]))).met == [7]
     assert decode_greeting(b"") == Greeting(0, {}), "a peer of an earlier release says nothing"
 
 
@@ -151,7 +151,7 @@ def test_the_size_of_a_peer_greeting_is_bounded() -> None:
         Greeting(-1, {}),
         Greeting(0, {1: Contact(1, 0, 2**60)}),
         Greeting(0, {number: Contact(1) for number in range(CONTACTS_MAX + 1)}),
-        Greeting(0, {}, [1] * (INCARNATIONS_MET_MAX + 1)),
+        Greeting(0, {}, [1] * (PEER_INCARNATIONS_MAX + 1)),
     ],
 )
 def test_a_greeting_with_values_out_of_range_is_refused(greeting: Greeting) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from quorate.api.resp import replies
-from quorate.api.resp.command import ANY_NUMBER, CONNECTION, Command
+from quorate.api.resp.command import CONNECTION, USUAL_ARGUMENTS_MAX, Command
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.peers.topology import View, node_id
 from quorate.base.errors import CallerError
@@ -104,4 +104,6 @@ _SUBCOMMANDS: dict[bytes, SubcommandHandler] = {
     b"MYID": lambda connection, view: connection.server.topology.own_id(),
 }
 
-COMMANDS = [Command("cluster", cluster, 2, ANY_NUMBER, "The ring as a Redis Cluster", CONNECTION, group="cluster")]
+COMMANDS = [
+    Command("cluster", cluster, 2, USUAL_ARGUMENTS_MAX, "The ring as a Redis Cluster", CONNECTION, group="cluster")
+]

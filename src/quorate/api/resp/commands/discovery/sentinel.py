@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, handler_of
-from quorate.api.resp.command import ANY_NUMBER, CONNECTION, Command
+from quorate.api.resp.command import CONNECTION, USUAL_ARGUMENTS_MAX, Command
 from quorate.api.resp.listener import RespListener
 from quorate.api.resp.peers.topology import node_id
 from quorate.base import steps
@@ -83,6 +83,12 @@ def _describe_master(server: RespListener) -> dict[str, str]:
 
 COMMANDS = [
     Command(
-        "sentinel", handler_of(_run_sentinel_command), 2, ANY_NUMBER, "Find a ready node", CONNECTION, group="cluster"
+        "sentinel",
+        handler_of(_run_sentinel_command),
+        2,
+        USUAL_ARGUMENTS_MAX,
+        "Find a ready node",
+        CONNECTION,
+        group="cluster",
     )
 ]

@@ -37,7 +37,7 @@ from quorate.interface.merged_backups import Source
 from quorate.interface.store import Admin
 
 PATH_BYTES_MAX: Final = 4_096
-BACKUP_ID_BYTES_MAX: Final = 16
+BACKUP_ID_BYTES: Final = 16
 WRITE_HOLD_MAX_MS: Final = 60_000
 
 
@@ -126,7 +126,7 @@ def _parse_folder_path(folder: bytes) -> str:
 def _parse_backup_id(name: bytes) -> str:
     """Check that a backup id is alphanumeric and has the right length. The code that writes the backup's files checks
     its exact format."""
-    if len(name) != BACKUP_ID_BYTES_MAX or not name.isalnum():
+    if len(name) != BACKUP_ID_BYTES or not name.isalnum():
         raise CallerError("invalid backup id. An id is the backup's start time, such as 20261223T161500Z")
     return name.decode()
 

@@ -24,7 +24,7 @@ from msgspec.structs import replace
 from quorate.api.arguments import Convert, content_type, hash_operation_id, integer_option
 from quorate.api.resp import first_release, replies
 from quorate.api.resp.call import announce_put, session_for
-from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, direct_command
+from quorate.api.resp.command import READ, USUAL_ARGUMENTS_MAX, WRITE, direct_command
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import NO_LIMIT, flag, parse_options, parse_time_limit
 from quorate.api.resp.pipeline import PendingReply
@@ -323,17 +323,17 @@ _PUT_OPTIONS: Final[dict[bytes, Convert]] = {
 }
 
 COMMANDS = [
-    direct_command("kv.get", kv_get, 2, ANY_NUMBER, "All siblings of a key and their context", READ, "kv"),
+    direct_command("kv.get", kv_get, 2, USUAL_ARGUMENTS_MAX, "All siblings of a key and their context", READ, "kv"),
     direct_command(
         "kv.put",
         kv_put,
         3,
-        ANY_NUMBER,
+        USUAL_ARGUMENTS_MAX,
         "Replace the key's value, or the versions in a context",
         WRITE,
         "kv",
     ),
     direct_command(
-        "kv.del", kv_del, 2, ANY_NUMBER, "Delete the key's value, or the versions in a context", WRITE, "kv"
+        "kv.del", kv_del, 2, USUAL_ARGUMENTS_MAX, "Delete the key's value, or the versions in a context", WRITE, "kv"
     ),
 ]

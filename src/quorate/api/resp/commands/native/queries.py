@@ -23,7 +23,7 @@ from typing import Any, Final
 from quorate.api.arguments import Convert, integer_option, parse_cursor, parse_prefix
 from quorate.api.resp import replies
 from quorate.api.resp.call import session_for
-from quorate.api.resp.command import ADMIN, ANY_NUMBER, READ, Command
+from quorate.api.resp.command import ADMIN, READ, USUAL_ARGUMENTS_MAX, Command
 from quorate.api.resp.commands.native.kv import encode_get_reply
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import NO_LIMIT, flag, parse_options, parse_time_limit
@@ -203,12 +203,24 @@ def kv_changes(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 COMMANDS = [
-    Command("kv.keys", kv_keys, 2, ANY_NUMBER, "A page of a bucket's keys", READ, group="kv"),
+    Command("kv.keys", kv_keys, 2, USUAL_ARGUMENTS_MAX, "A page of a bucket's keys", READ, group="kv"),
     Command(
-        "kv.range", kv_range, 2, ANY_NUMBER, "A page of the keys that share a tag, in order", READ, 1, 1, 1, "kv", True
+        "kv.range",
+        kv_range,
+        2,
+        USUAL_ARGUMENTS_MAX,
+        "A page of the keys that share a tag, in order",
+        READ,
+        1,
+        1,
+        1,
+        "kv",
+        True,
     ),
     Command("kv.index", kv_index, 3, 6, "Create, drop or list the indexes of a bucket", ADMIN, group="kv"),
-    Command("kv.query", kv_query, 3, ANY_NUMBER, "A page of the keys that an index finds", READ, group="kv"),
+    Command("kv.query", kv_query, 3, USUAL_ARGUMENTS_MAX, "A page of the keys that an index finds", READ, group="kv"),
     Command("kv.feed", kv_feed, 3, 3, "Turn a bucket's change feed on or off", ADMIN, group="kv"),
-    Command("kv.changes", kv_changes, 2, ANY_NUMBER, "The keys that have changed since a cursor", READ, group="kv"),
+    Command(
+        "kv.changes", kv_changes, 2, USUAL_ARGUMENTS_MAX, "The keys that have changed since a cursor", READ, group="kv"
+    ),
 ]

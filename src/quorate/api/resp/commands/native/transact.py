@@ -14,7 +14,7 @@ from typing import Final
 from quorate.api.arguments import content_type, parse_integer
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, handler_of
-from quorate.api.resp.command import ANY_NUMBER, NOT_IN_TRANSACTIONS, WRITE, Command
+from quorate.api.resp.command import NOT_IN_TRANSACTIONS, USUAL_ARGUMENTS_MAX, WRITE, Command
 from quorate.api.resp.commands.native.kv import encode_get_reply
 from quorate.api.resp.options import transact_clauses
 from quorate.base.databases import PREFIXES
@@ -49,5 +49,13 @@ async def _kv_transact(call: Call, arguments: list[bytes]) -> bytes:
 
 _SUMMARY: Final = "Write several keys atomically if others have not changed"
 COMMANDS = [
-    Command("kv.transact", handler_of(_kv_transact), 3, ANY_NUMBER, _SUMMARY, (*WRITE, NOT_IN_TRANSACTIONS), group="kv")
+    Command(
+        "kv.transact",
+        handler_of(_kv_transact),
+        3,
+        USUAL_ARGUMENTS_MAX,
+        _SUMMARY,
+        (*WRITE, NOT_IN_TRANSACTIONS),
+        group="kv",
+    )
 ]

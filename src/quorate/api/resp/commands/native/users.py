@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from quorate.api.resp import replies
-from quorate.api.resp.command import ADMIN, ANY_NUMBER, CONNECTION, Command
+from quorate.api.resp.command import ADMIN, CONNECTION, USUAL_ARGUMENTS_MAX, Command
 from quorate.api.resp.connection import RespConnection
 from quorate.base.errors import CallerError
 from quorate.metadata.access_keys import access_key
@@ -81,5 +81,7 @@ def acl(connection: RespConnection, arguments: list[bytes]) -> None:
 COMMANDS = [
     Command("kv.users", kv_users, 1, 1, "List users and their rights", ADMIN, group="kv"),
     Command("kv.user", kv_user, 3, 5, "Add, change or delete a user", ADMIN, group="kv"),
-    Command("acl", acl, 2, ANY_NUMBER, "The name of the user of this connection", CONNECTION, group="connection"),
+    Command(
+        "acl", acl, 2, USUAL_ARGUMENTS_MAX, "The name of the user of this connection", CONNECTION, group="connection"
+    ),
 ]

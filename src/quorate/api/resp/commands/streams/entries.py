@@ -6,7 +6,7 @@ from functools import partial
 
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, on_key
-from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
+from quorate.api.resp.command import READ, USUAL_ARGUMENTS_MAX, WRITE
 from quorate.api.resp.commands.streams.syntax import (
     GROUP,
     SYNTAX_ERROR,
@@ -142,11 +142,19 @@ async def xsetid(call: Call, arguments: list[bytes]) -> bytes:
 
 
 COMMANDS = [
-    on_key("xadd", xadd, 5, ANY_NUMBER, "Append an entry to a stream", WRITE, GROUP),
-    on_key("xtrim", xtrim, 4, ANY_NUMBER, "Remove the oldest entries of a stream", WRITE, GROUP),
-    on_key("xdel", xdel, 3, ANY_NUMBER, "Remove entries of a stream", WRITE, GROUP),
+    on_key("xadd", xadd, 5, USUAL_ARGUMENTS_MAX, "Append an entry to a stream", WRITE, GROUP),
+    on_key("xtrim", xtrim, 4, USUAL_ARGUMENTS_MAX, "Remove the oldest entries of a stream", WRITE, GROUP),
+    on_key("xdel", xdel, 3, USUAL_ARGUMENTS_MAX, "Remove entries of a stream", WRITE, GROUP),
     on_key("xlen", xlen, 2, 2, "How many entries a stream has", READ, GROUP),
-    on_key("xrange", xrange, 4, ANY_NUMBER, "The entries between two ids", READ, GROUP),
-    on_key("xrevrange", partial(xrange, reverse=True), 4, ANY_NUMBER, "XRANGE, with the last entry first", READ, GROUP),
-    on_key("xsetid", xsetid, 3, ANY_NUMBER, "Set the last id of a stream", WRITE, GROUP),
+    on_key("xrange", xrange, 4, USUAL_ARGUMENTS_MAX, "The entries between two ids", READ, GROUP),
+    on_key(
+        "xrevrange",
+        partial(xrange, reverse=True),
+        4,
+        USUAL_ARGUMENTS_MAX,
+        "XRANGE, with the last entry first",
+        READ,
+        GROUP,
+    ),
+    on_key("xsetid", xsetid, 3, USUAL_ARGUMENTS_MAX, "Set the last id of a stream", WRITE, GROUP),
 ]

@@ -6,7 +6,7 @@ from typing import Final
 
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, on_key, on_keys
-from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
+from quorate.api.resp.command import READ, USUAL_ARGUMENTS_MAX, WRITE
 from quorate.api.resp.commands.streams import syntax
 from quorate.api.resp.commands.streams.syntax import (
     GROUP,
@@ -24,8 +24,8 @@ from quorate.data.types.streams.groups import ClaimOptions
 from quorate.data.types.streams.stored import UNKNOWN, VISITS_PER_STEP, Entry, Group, Stream, each, id_text, parse_id
 
 _XGROUP_ARGUMENT_COUNTS: Final = {
-    b"CREATE": (5, ANY_NUMBER),
-    b"SETID": (5, ANY_NUMBER),
+    b"CREATE": (5, USUAL_ARGUMENTS_MAX),
+    b"SETID": (5, USUAL_ARGUMENTS_MAX),
     b"DESTROY": (4, 4),
     b"CREATECONSUMER": (5, 5),
     b"DELCONSUMER": (5, 5),
@@ -200,9 +200,11 @@ def _claim_reply(entries: list[Entry], how: ClaimOptions, resp3: bool) -> Divide
 
 
 COMMANDS = [
-    on_keys("xgroup", xgroup, 2, ANY_NUMBER, "Manage the consumer groups of a stream", WRITE, GROUP, (2, 2, 1)),
-    on_key("xack", xack, 4, ANY_NUMBER, "Acknowledge pending entries", WRITE, GROUP),
-    on_key("xpending", xpending, 3, ANY_NUMBER, "The pending entries of a group", READ, GROUP),
-    on_key("xclaim", xclaim, 6, ANY_NUMBER, "Give pending entries to another consumer", WRITE, GROUP),
-    on_key("xautoclaim", xautoclaim, 6, ANY_NUMBER, "XCLAIM, for the next idle entries", WRITE, GROUP),
+    on_keys(
+        "xgroup", xgroup, 2, USUAL_ARGUMENTS_MAX, "Manage the consumer groups of a stream", WRITE, GROUP, (2, 2, 1)
+    ),
+    on_key("xack", xack, 4, USUAL_ARGUMENTS_MAX, "Acknowledge pending entries", WRITE, GROUP),
+    on_key("xpending", xpending, 3, USUAL_ARGUMENTS_MAX, "The pending entries of a group", READ, GROUP),
+    on_key("xclaim", xclaim, 6, USUAL_ARGUMENTS_MAX, "Give pending entries to another consumer", WRITE, GROUP),
+    on_key("xautoclaim", xautoclaim, 6, USUAL_ARGUMENTS_MAX, "XCLAIM, for the next idle entries", WRITE, GROUP),
 ]

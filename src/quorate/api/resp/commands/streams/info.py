@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, on_keys
-from quorate.api.resp.command import ANY_NUMBER, READ
+from quorate.api.resp.command import READ, USUAL_ARGUMENTS_MAX
 from quorate.api.resp.commands.streams import syntax
 from quorate.api.resp.options import INTEGER_MAX, parse_int64
 from quorate.base.errors import CallerError
@@ -16,7 +16,12 @@ from quorate.data.types.streams import access
 from quorate.data.types.streams.groups import GroupProgress, idle_ms
 from quorate.data.types.streams.stored import UNKNOWN, VISITS_PER_STEP, Consumer, Entry, Group, Stream, each, id_text
 
-_XINFO_ARGUMENT_COUNTS: Final = {b"STREAM": (3, ANY_NUMBER), b"GROUPS": (3, 3), b"CONSUMERS": (4, 4), b"HELP": (2, 2)}
+_XINFO_ARGUMENT_COUNTS: Final = {
+    b"STREAM": (3, USUAL_ARGUMENTS_MAX),
+    b"GROUPS": (3, 3),
+    b"CONSUMERS": (4, 4),
+    b"HELP": (2, 2),
+}
 _HELP: Final = [b"XINFO STREAM key [FULL [COUNT n]]", b"XINFO GROUPS key", b"XINFO CONSUMERS key group"]
 _FULL_COUNT_DEFAULT: Final = 10
 
@@ -142,4 +147,6 @@ def _describe_group_fully(stream: Stream, name: bytes, group: Group, count: int)
     }
 
 
-COMMANDS = [on_keys("xinfo", xinfo, 2, ANY_NUMBER, "Describe a stream or its groups", READ, syntax.GROUP, (2, 2, 1))]
+COMMANDS = [
+    on_keys("xinfo", xinfo, 2, USUAL_ARGUMENTS_MAX, "Describe a stream or its groups", READ, syntax.GROUP, (2, 2, 1))
+]

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from quorate.api.resp import replies
 from quorate.api.resp.blocked import Request, Taken, blocking_command, yield_between_keys
 from quorate.api.resp.call import Call
-from quorate.api.resp.command import ANY_NUMBER, WRITE, Command
+from quorate.api.resp.command import USUAL_ARGUMENTS_MAX, WRITE, Command
 from quorate.api.resp.commands.streams.syntax import (
     GROUP,
     SYNTAX_ERROR,
@@ -30,11 +30,11 @@ from quorate.values.elements.elements import STREAM
 
 _OPTION_ARGUMENT_COUNTS: Final = {b"COUNT": 1, b"BLOCK": 1, b"GROUP": 2, b"NOACK": 0}
 """How many arguments follow each option."""
-_ONLY_IN_GROUPS: Final = "The {} option is only supported by XREADGROUP. You called XREAD instead."
-_NEW_WITHOUT_GROUP: Final = (
+_XREADGROUP_ONLY_MESSAGE: Final = "The {} option is only supported by XREADGROUP. You called XREAD instead."
+_NEW_ID_IN_XREAD_MESSAGE: Final = (
     "The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option."
 )
-_LAST_IN_GROUP: Final = (
+_LAST_ID_IN_XREADGROUP_MESSAGE: Final = (
     "The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by "
     "specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set."
 )
@@ -91,10 +91,10 @@ def _parse_xread(call: Call, arguments: list[bytes]) -> Request:
     given = _split_read_arguments(arguments)
     for name in (b"GROUP", b"NOACK"):
         if name in given.options:
-            raise CallerError(_ONLY_IN_GROUPS.format(name.decode()))
+            raise CallerError(_XREADGROUP_ONLY_MESSAGE.format(name.decode()))
     count, timeout_ms = given.limit, given.timeout_ms
     if b">" in given.ids:
-        raise CallerError(_NEW_WITHOUT_GROUP)
+        raise CallerError(_NEW_ID_IN_XREAD_MESSAGE)
     keys = [call.key(name) for name in given.names]
     after: list[Id | None] = [None if text in (b"$", b"+") else parse_id(text) for text in given.ids]
     require_streams(call.database.store, keys)
@@ -131,7 +131,7 @@ class _GroupRead:
         if b"GROUP" not in given.options:
             raise CallerError("Missing GROUP option for XREADGROUP")
         if b"$" in given.ids:
-            raise CallerError(_LAST_IN_GROUP)
+            raise CallerError(_LAST_ID_IN_XREADGROUP_MESSAGE)
         self.group, self._consumer = given.options[b"GROUP"]
         self._entries_max = given.limit
         self._has_noack = b"NOACK" in given.options
@@ -180,7 +180,7 @@ def _stream_read_command(
 ) -> Command:
     first = arguments_min - 2  # The position of the first key if there are no options.
     command = blocking_command(
-        name, parse, (arguments_min, ANY_NUMBER), summary, (*flags, "movablekeys"), GROUP, (first, first, 1)
+        name, parse, (arguments_min, USUAL_ARGUMENTS_MAX), summary, (*flags, "movablekeys"), GROUP, (first, first, 1)
     )
     command.find_keys = _find_stream_keys
     return command
