@@ -46,7 +46,8 @@ def main() -> None:
     worst_s, median_s = max(outages_s), statistics.median(outages_s)
     met = "ok  " if worst_s <= OUTAGE_MAX_S else "MISS"
     say(
-        f"{met} {len(outages_s)} outages: median {median_s:.2f} s, worst {worst_s:.2f} s (required: ≤ {OUTAGE_MAX_S:g} s)"
+        f"{met} {len(outages_s)} outages: median {median_s:.2f} s, worst {worst_s:.2f} s (required: ≤ {OUTAGE_MAX_S:g} "
+        "s)"
     )
 
 

@@ -26,6 +26,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -212,14 +213,9 @@ def run_command(cluster: ChangingCluster, through: str, command: str, *arguments
 
 
 def run_together(cluster: ChangingCluster, *commands: tuple[str, str, str]) -> None:
-    threads = [
-        threading.Thread(target=run_command, args=(cluster, through, command, name))
-        for command, name, through in commands
-    ]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
+    with ThreadPoolExecutor(len(commands)) as pool:
+        for run in [pool.submit(run_command, cluster, through, command, name) for command, name, through in commands]:
+            run.result()
 
 
 def move_and_wait(cluster: ChangingCluster, name: str, number: int) -> None:

@@ -158,7 +158,7 @@ class Session:
             if failure.kind == "unknown":
                 self.database.store.notifications.doubt()
         if self.has_written and self.workspace is None:
-            message = f"{self.progress or 'a part of the command is done'}: {failure.message}"
+            message = f"{self.progress or 'part of the command was applied'}: {failure.message}"
             return replace(failure, kind="unknown", message=message)
         return failure
 

@@ -81,17 +81,17 @@ class CurrentRing(LocalRing):
         founding: RingValue,
         newborn: bool,
         new_cluster: bool,
-        meets_others: Callable[[], bool],
+        has_peers: Callable[[], bool],
         on_failure: Callable[[StorageError], None],
     ) -> None:
         """Load the stored ring and Paxos votes. Raises `StorageError` or `StartupError`.
 
         `founding` is the ring from the cluster file; a newer one in the store takes precedence. `newborn` means that
         this member's identity was just created, so it cannot have voted. `new_cluster` means that no member has served
-        yet, so an empty store has lost nothing. `meets_others()` returns whether any other member is connected.
+        yet, so an empty store has lost nothing. `has_peers()` returns whether any other member is connected.
         """
         self._ports = ports
-        self._has_peers = meets_others
+        self._has_peers = has_peers
         self._on_failure = on_failure
         self.on_adopted: Callable[[], None] = lambda: None
         """Called after the node has switched to a newer ring."""

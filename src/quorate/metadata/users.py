@@ -222,14 +222,14 @@ class Account:
         """Return the bucket names and prefixes that this user may write (if `to_write`) or read."""
         return [WILDCARD.encode()] if self.everything else self._write_patterns if to_write else self._read_patterns
 
-    def _check_and_cache(self, bucket: bytes, judged: dict[bytes, bool], patterns: list[bytes]) -> bool:
+    def _check_and_cache(self, bucket: bytes, cache: dict[bytes, bool], patterns: list[bytes]) -> bool:
         may = self.everything or any(covers(pattern, bucket) for pattern in patterns)
-        if len(judged) >= RIGHTS_CACHE_BUCKETS_MAX:
-            judged.clear()
+        if len(cache) >= RIGHTS_CACHE_BUCKETS_MAX:
+            cache.clear()
         # Cache only valid bucket names. Callers look up a key's unchecked `bucket:` prefix here, and a key with an
         # invalid one belongs to the default bucket, whose rights may differ.
         if is_bucket_name(bucket):
-            judged[bucket] = may
+            cache[bucket] = may
         return may
 
 

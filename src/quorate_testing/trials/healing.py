@@ -59,7 +59,7 @@ async def repair(node: RealNode, password: str) -> int:
         found = await _repair_pass(node, password)
         if found["damaged"]:
             raise TrialError(
-                f"the repair of {node.name} found {found['damaged']} damaged records, but none was damaged"
+                f"the repair of {node.name} found {found['damaged']} damaged records, although the trial damages none"
             )
         moved += int(found["received"]) + int(found["sent"])
         if found["complete"]:

@@ -110,7 +110,7 @@ _ASSET_ANSWERS = (
 _REDIRECT_ANSWERS = (Answer(308, "To the page.", media=("text/plain",), headers=("Location",)),)
 
 
-def _route_using_store(
+def _data_route(
     group: str,
     method: str,
     path: str,
@@ -131,14 +131,14 @@ def _route_using_store(
     )
 
 
-_values_route, _buckets_route = partial(_route_using_store, "values"), partial(_route_using_store, "buckets")
+_values_route, _buckets_route = partial(_data_route, "values"), partial(_data_route, "buckets")
 
 
 def _json_get_route(
     path: str, name: str, summary: str, handler: Handler, need: Need, document: object, *parameters: p.Parameter
 ) -> Route:
     """A GET route that returns a JSON document."""
-    return _route_using_store(
+    return _data_route(
         "cluster", "GET", path, name, summary, handler, need, (Answer(200, summary, document),), *parameters
     )
 
@@ -154,7 +154,7 @@ def _action_route(
     """A route for an operator's action, which is first planned and then committed with the plan's id."""
     answers = (Answer(200, "The plan: nothing has been done yet.", plan), Answer(202, "Started.", result), _REFUSED)
     body = Body("The change. Add the plan's id as `commit` to start it.", request)
-    return _route_using_store(
+    return _data_route(
         "operators", "POST", f"/v1/cluster/{kind}", kind, summary, handler, Need.ACTION, answers, body=body
     )
 

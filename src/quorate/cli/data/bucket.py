@@ -46,7 +46,7 @@ class _BucketGroup(click.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name in ("create", "add", "new"):
             ctx.fail(
-                "Buckets are created automatically: write to it with `quorate put BUCKET KEY VALUE`. To choose its "
+                "A bucket is created automatically: write to it with `quorate put BUCKET KEY VALUE`. To choose its "
                 "properties first, use `quorate bucket set BUCKET NAME=VALUE`."
             )
         return super().get_command(ctx, cmd_name)

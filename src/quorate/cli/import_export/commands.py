@@ -133,7 +133,9 @@ def import_command(bucket: str, file: Path | ObjectStore | None, as_json: bool, 
         from quorate.cli.import_export.redis.migration import import_redis  # noqa: PLC0415 - it loads ssl
 
         return import_redis(bucket, tls, settings, as_json)
-    if file is None or any(tls):
+    if any(tls):
+        raise click.UsageError("the options for Redis's TLS apply only to an import from a Redis URL. Remove them")
+    if file is None:
         raise click.UsageError("give BUCKET and FILE, or a URL such as redis://127.0.0.1:6379")
     name = bucket_bytes(bucket)
     if isinstance(file, ObjectStore):

@@ -166,7 +166,7 @@ def _value_to_line(value: Value) -> _ExportLine:
 
 def _line_to_value(line: _ExportLine) -> Value:
     if line.content_type is None:
-        raise CallerError("no content_type")
+        raise CallerError("the line has no field 'content_type'")
     data = line.value_base64
     if data is None:
         data = bytes(line.value)

@@ -206,12 +206,12 @@ class PartialTransactionChecks:
         targets = [self._target or one for one in self._transactional_buckets]
         if targets and not holds_writes:
             raise _half_applied_error(
-                targets, "Keys that clients write keep their values", "leave out --no-hold-writes"
+                targets,
+                "Keys that clients write during the restore would keep those values",
+                "leave out --no-hold-writes",
             )
         if used := [one for one in targets if not is_empty(one)]:
-            raise _half_applied_error(
-                used, "The keys that are there keep their values", "use --replace instead of --merge"
-            )
+            raise _half_applied_error(used, "Existing keys would keep their values", "use --replace instead of --merge")
 
 
 def mark_as_transactional(body: bytes) -> bytes:

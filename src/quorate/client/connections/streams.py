@@ -349,7 +349,7 @@ class Connection:
         try:
             future: asyncio.Future[Reply] = self._loop.create_future()
             if self.blocked:  # The connection has closed or filled up since it was chosen.
-                future.set_result(AttemptFailure(FailureKind.NOT_SENT, "the connection was closed"))
+                future.set_result(AttemptFailure(FailureKind.NOT_SENT, "the connection is closed or full"))
                 return future
             self.pending.append((future, now, now + attempt_ms))
             self.node.in_flight += 1

@@ -49,9 +49,11 @@ REPLY_BYTES_MAX: Final = KIB
 _COMPLETION_BYTES: Final = 44
 """The size of a completion record without its reply."""
 _OUTCOME_FORGOTTEN: Final = Failure(
-    "unknown", "an earlier attempt may have been done, and the item has changed too often since to tell; read the item"
+    "unknown", "an earlier attempt may have been done, but too many later writes hide its outcome; read the item"
 )
-_REPLY_LOST: Final = Failure("unknown", "an earlier attempt was done, but its reply was too large to keep")
+_REPLY_LOST: Final = Failure(
+    "unknown", "an earlier attempt was applied, but its reply was too large to store; read the item"
+)
 
 Reply = dict[str, Any]
 

@@ -42,7 +42,7 @@ covers the pages that writers filled during the previous search."""
 _OUTCOME_UNKNOWN: Final = Failure(
     "unknown",
     "an earlier attempt may be missing from the table's new stream, because a node that runs an older release wrote "
-    "to it; read the item",
+    "to the table; read the item",
 )
 
 

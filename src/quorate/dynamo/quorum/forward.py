@@ -247,7 +247,7 @@ class ForwardOperation:
     def _reply_or_unknown(self, result: Any) -> None:
         """Reply with `result`, but report a failure as "unknown": an earlier attempt may have succeeded."""
         if isinstance(result, Failure) and result.kind != "unknown":
-            text = f"the first attempt may have been done, and a later one failed: {result.message}"
+            text = f"the first attempt may have taken effect, and a later one failed: {result.message}"
             result = Failure("unknown", text, result.missing)
         self.reply(result)
 

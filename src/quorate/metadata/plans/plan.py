@@ -325,7 +325,7 @@ def _check_enough_members(
         return
     numbers = {member.number: True for member in members}
     if any(number > ring.last_number for number in numbers):
-        raise CallerError(f"{short}. Add one first, or choose another new node")
+        raise CallerError(f"{short}. Add a node or host first, or choose another new node")
     leavers = [one.number for one in ring.members if one.number not in numbers]
     if not leavers:
         raise CallerError(f"{short}. Choose another host")

@@ -81,11 +81,11 @@ def find_risks(metadata: ClusterMetadata, placements: JointPlacements) -> list[R
                 # Skip a region that does not store these buckets: its clients use another region's replicas.
                 if region_of[found.of(0, scheme).read_replicas[0]] == region
             )
-        crowd, region = crowds[scheme]
+        replicas_on_one_host, region = crowds[scheme]
         now = quorum.before if placements.reads_before else quorum.after
-        if crowd >= now.w:
+        if replicas_on_one_host >= now.w:
             hosts = len({member.host for member in regions[region]})
-            risk = _describe_risk(name, now, quorum.former is not None, crowd, hosts, copies)
+            risk = _describe_risk(name, now, quorum.former is not None, replicas_on_one_host, hosts, copies)
             if len(regions) > 1 and risk.remedy == ADD_HOST_REMEDY:
                 remedy = (
                     ADD_HOST_REMEDY.replace("--join", f"--region {quote_shell_word(region)} --join")
@@ -106,8 +106,10 @@ def _most_replicas_on_one_host(placements: JointPlacements, scheme: Scheme, host
     return max(max(Counter(host_of[number] for number in replicas).values()) for replicas in placed)
 
 
-def _describe_risk(name: bytes, quorum: Quorum, changes: bool, crowd: int, hosts: int, copies: int) -> Risk:
-    """Describe the risk to a bucket that has `crowd` replicas of some partition on one host.
+def _describe_risk(
+    name: bytes, quorum: Quorum, changes: bool, replicas_on_one_host: int, hosts: int, copies: int
+) -> Risk:
+    """Describe the risk to a bucket that has `replicas_on_one_host` replicas of some partition on one host.
 
     `changes` is true while its quorum is being changed. `copies` is the default n for a cluster of this size.
     """
@@ -123,7 +125,7 @@ def _describe_risk(name: bytes, quorum: Quorum, changes: bool, crowd: int, hosts
     if w == 1:
         text = "with w=1, an acknowledged write is briefly on only one host"
         return Risk(bucket, text, f"Run `quorate bucket set {which} w={majority(n)}`.")
-    return Risk(bucket, f"{crowd} of {n} copies share a host, and w={w}", ADD_HOST_REMEDY)
+    return Risk(bucket, f"{replicas_on_one_host} of {n} copies share a host, and w={w}", ADD_HOST_REMEDY)
 
 
 def balance_warnings(partitions: int, members: int) -> list[str]:

@@ -45,18 +45,18 @@ def count_hosts(members: Sequence[Member]) -> int:
     return max(len(by_host(found, lambda one: (one.name, one.host))) for found in members_by_region(members).values())
 
 
-def plan_with_bucket_table(present: ClusterMetadata, wished: MemberPlanner) -> tuple[Plan, BucketTable]:
-    """Build a plan by calling `wished`. Return the plan, and the bucket properties that apply after it. Raises
+def plan_with_bucket_table(present: ClusterMetadata, make_plan: MemberPlanner) -> tuple[Plan, BucketTable]:
+    """Build a plan by calling `make_plan`. Return the plan, and the bucket properties that apply after it. Raises
     `CallerError`.
 
     If the plan adds enough hosts to raise the default n, it is built again with the higher n.
     """
-    plan, table = wished(quorums(present)), present.buckets
+    plan, table = make_plan(quorums(present)), present.buckets
     copies = copies_for(count_hosts(plan.after.members))
     if copies <= table.copies:
         return plan, table
     table = replace(table, copies=copies)
-    return wished(quorums(replace(present, buckets=table, former=present.buckets))), table
+    return make_plan(quorums(replace(present, buckets=table, former=present.buckets))), table
 
 
 def with_changes(present: ClusterMetadata, bucket: bytes, changes: Mapping[str, str]) -> BucketTable:

@@ -95,7 +95,12 @@ class RingForks(Component):
                 return False
             if isinstance(reply, Failure):
                 words = " ".join(f"{name}={text}" for name, text in changes.items())
-                log.error("%s of bucket '%s' is lost: %s", words, bucket.decode(errors="replace"), reply.message)
+                log.error(
+                    "merging two rings could not keep %s of bucket '%s'; set it again: %s",
+                    words,
+                    bucket.decode(errors="replace"),
+                    reply.message,
+                )
         if not await self._keep_bucket_epochs(theirs):
             return False
         lost_users = [name for name, user in theirs.users.items() if view.metadata.users.get(name) != user]
@@ -146,6 +151,6 @@ def settings_only_in_fork(present: BucketTable, other: BucketTable) -> dict[byte
             if ours[name] is None:
                 lost.setdefault(bucket, {})[name] = str(value).lower()
             else:
-                said = f"{name}={ours[name]} of bucket '{bucket.decode(errors='replace')}'"
-                log.warning("keeping %s; the conflicting ring had %s=%s", said, name, value)
+                setting_text = f"{name}={ours[name]} of bucket '{bucket.decode(errors='replace')}'"
+                log.warning("keeping %s; the conflicting ring had %s=%s", setting_text, name, value)
     return lost

@@ -56,7 +56,7 @@ class LevelChanges(Component):
         level = min(FEATURE_LEVEL_MAX, *filter(None, supported.values()))
         if level <= view.metadata.level:
             older = ", ".join(name for name, found in supported.items() if found == level)
-            return Failure("caller", f"upgrade {older} first: the version there supports only feature level {level}")
+            return Failure("caller", f"upgrade {older} first: its version supports only feature level {level}")
 
         def raised(present: ClusterMetadata) -> ClusterMetadata:
             if present.ring.transition is not None or present.ring.members != asked:

@@ -37,11 +37,11 @@ ASK_TIMEOUT_MS: Final = 500.0
 class SecretRotation(Component):
     """Carries out an operator's commands to replace the cluster's secrets."""
 
-    def __init__(self, node: NodeContext, decisions: RingDecisions, has_guests: Callable[[], bool]) -> None:
-        """`has_guests()` returns whether a removed node may still have data to hand over."""
+    def __init__(self, node: NodeContext, decisions: RingDecisions, has_former_members: Callable[[], bool]) -> None:
+        """`has_former_members()` returns whether a removed node may still have data to hand over."""
         super().__init__(node)
         self._decisions = decisions
-        self._has_former_members = has_guests
+        self._has_former_members = has_former_members
 
     def run_step(self, step: RotationStep, reply: Reply) -> None:
         """Carry out one step of a rotation, and reply with the rotation's status."""

@@ -32,7 +32,7 @@ def load_stamps(engine: Engine, commits: CommitQueue) -> CollectionStamps:
     for key, document in engine.scan(Space.META, PREFIX, PREFIX + b"\xff\xff\xff"):
         raw = strip_checksum(document)
         if raw is None:
-            log.error("the tombstone collection stamps under %r are damaged, and are treated as empty", key)
+            log.error("ignoring the damaged note %r of when tombstones were last removed", key)
         else:
             stored[int.from_bytes(key[len(PREFIX) :], "big")] = msgspec.msgpack.decode(raw, type=Stamps)
     return CollectionStamps(stored, save)

@@ -46,7 +46,7 @@ def watch_stop(
         if not read:
             loop.remove_reader(sys.stdin.fileno())
             if not stopping.is_set():
-                stop("the end of the process that started this node")
+                stop("the parent process has exited")
             return
         rest.extend(read)
         *lines, last = rest.split(b"\n")

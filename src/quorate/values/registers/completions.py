@@ -41,7 +41,7 @@ _NO_INCARNATION: Final = -1
 records."""
 _TOO_LARGE_MARKER: Final = b"\xc0"
 """Stored in place of a reply that is too large. It still shows that the write was applied."""
-_SUPERSEDED: Final = Failure("unknown", "the node that forwarded this write has repeated it, or has given it up")
+_SUPERSEDED: Final = Failure("unknown", "the node that forwarded this write has retried or abandoned it")
 _REPLY_LOST: Final = Failure("unknown", "the write was done, but its reply was lost and was too large to store")
 
 

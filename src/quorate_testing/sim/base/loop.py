@@ -42,7 +42,7 @@ class VirtualLoop:
 
     def at(self, time_us: int, callback: Callback, process: Process | None = None) -> Timer:
         """Run `callback` at `time_us`, which must not be in the past. It never runs if `process` dies first."""
-        assert time_us >= self.now_us, "the past is over"
+        assert time_us >= self.now_us, "a callback cannot be scheduled in the past"
         timer = Timer(process, callback)
         self._timers_scheduled += 1  # Inlines `_push_timer`, because every event passes through here.
         heappush(self._heap, (time_us, self._timers_scheduled, timer))

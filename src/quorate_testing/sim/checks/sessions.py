@@ -394,7 +394,7 @@ class _CausalityGuarantees:
                 if wrong and source not in blamed:
                     blamed.append(source)
                     self._report_violation(write, answer, text)
-        assert blamed, "what the joined past covers, the context of some event covers"
+        assert blamed, "no write's context explains the violation"
 
     def _missed_dots(self, key: bytes, clock: VersionVector, past: VersionVector, where: str) -> list[Dot]:
         """Return the dots of `past` that `clock` should cover and does not.

@@ -257,7 +257,7 @@ class Cluster:
         repair.
         """
         machine = self.machines[number]
-        assert not machine.up, "one process a machine"
+        assert not machine.up, "the machine already runs a process"
         if machine.disk.is_failing:
             return
         machine.incarnations += 1

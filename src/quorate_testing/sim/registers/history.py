@@ -118,7 +118,7 @@ def constraining_operations(operations: Sequence[Operation]) -> list[Operation]:
             raise ValueError(f"None cannot be written, because it is the initial value: {operation.text()}")
         if operation.outcome == UNKNOWN and not operation.swapped:
             raise ValueError(
-                f"an operation has a completion time but is marked unknown: {operation.text()}; mark it as ok"
+                f"a compare-and-set is known to have failed, but is marked unknown: {operation.text()}; mark it as ok"
             )
         if operation.outcome != FAILED and not (operation.kind == READ and operation.outcome == UNKNOWN):
             kept.append(operation)

@@ -85,7 +85,7 @@ class OperatorLog:
         `by` names the requester in messages. Returns the request's number, for `record_reply`.
         """
         assert value is not None and value != self._initial_values.get(register), "a value that nobody asked for before"
-        assert len(self.orders) < REQUESTS_MAX, "a run has so many orders at most"
+        assert len(self.orders) < REQUESTS_MAX, "too many operator requests in one run"
         self.orders.append(Order(register, value, now_us, moves=moves, by=by))
         return len(self.orders) - 1
 
@@ -124,7 +124,7 @@ class OperatorLog:
         self._record_observation(register, Operation(READ, value, since_us, now_us, name=by))
 
     def _record_observation(self, register: str, operation: Operation) -> None:
-        assert len(self.observations) < REQUESTS_MAX, "a run has so many sights at most"
+        assert len(self.observations) < REQUESTS_MAX, "too many observations in one run"
         self.observations.append((register, operation))
 
     def operations(self, register: str, quiet_us: int) -> list[Operation]:

@@ -54,7 +54,7 @@ def replay_command(seed: int, options: SimOptions) -> str:
         words.append(f"--skip {format_fault_ranges(options.skipped)}")
     assert {*_SCALAR_OPTIONS, "small_pages", "slow_reads", "features", "faults", "skipped"} == set(
         msgspec.structs.asdict(options)
-    ), "an option that it does not tell"
+    ), "the replay command omits an option"
     return " ".join(words)
 
 

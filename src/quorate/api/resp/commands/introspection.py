@@ -128,7 +128,7 @@ def config(connection: RespConnection, arguments: list[bytes]) -> None:
         return
     if action != b"GET" or not 3 <= len(arguments) <= 2 + _PATTERNS_MAX:
         raise CallerError(
-            f"CONFIG takes GET pattern, SET name value, or RESETSTAT, and at most {_PATTERNS_MAX} patterns"
+            f"use CONFIG GET with at most {_PATTERNS_MAX} patterns, CONFIG SET name value, or CONFIG RESETSTAT"
         )
     known = {
         **{name.encode(): value.encode() for name, value in server.settings().items()},

@@ -121,8 +121,8 @@ class BucketChanges(Component):
     async def _set_properties(self, bucket: bytes, changes: Mapping[str, str]) -> Admin | Failure:
         if not self._view.serves:
             return Failure("unavailable", self._rings.why_not_serving)
-        way_ms = self._peers.patience_ms(self._view.other_numbers)
-        ends_ms = self._ports.clock.monotonic_ms() + PLAN_WAIT_MS + PLAN_ROUND_TRIPS * way_ms
+        round_trip_ms = self._peers.patience_ms(self._view.other_numbers)
+        ends_ms = self._ports.clock.monotonic_ms() + PLAN_WAIT_MS + PLAN_ROUND_TRIPS * round_trip_ms
         if "conflicts" in changes:
             ends_ms += CONVERSION_WAIT_MS
         if bucket != DEFAULTS:
@@ -261,9 +261,9 @@ class BucketChanges(Component):
         if not self._is_conversion(bucket, changes) or not self._blocking_members(bucket, found):
             return None
         # Refuse even if the bucket looks empty: the absent member may hold a w=1 write or an undecided Paxos proposal.
-        names, way_out = self._peers.names(found.absent), removal_command(self._view, found.absent)
+        names, remedy_command = self._peers.names(found.absent), removal_command(self._view, found.absent)
         text = f"nothing was changed. Changing conflicts needs every member, and {', '.join(names)} did not answer"
-        return Failure("unavailable", f"{text}. Start it, or if it is lost for good, run {way_out}", names)
+        return Failure("unavailable", f"{text}. Start it, or if it is lost for good, run {remedy_command}", names)
 
     def document(self, bucket: bytes) -> dict[str, Any]:
         """The reply that shows a bucket's properties, and those that a running plan will give it."""

@@ -88,7 +88,7 @@ class BucketEpochChanges(Component):
             needs_all = not all(one.serialised and not one.converting for one in kinds)
             away = await self._unreachable_members()
             if away and (needs_all or could_acknowledge(away, _write_quorums(self._view, kinds))):
-                return self._peers.failure("unavailable", "nothing was deleted: too many members are away", away)
+                return self._peers.failure("unavailable", "nothing was deleted: too many members are unreachable", away)
             if holds.holds_any([*buckets, *names_matching(buckets, holds.until_ms)]):
                 return Failure("unavailable", "a backup is being restored")
             result = await self._decide_change(buckets, flushed, spared=spared)

@@ -204,11 +204,11 @@ class Incarnations(Component):
             raise PeerError(f"member {member} reports the invalid store incarnation {incarnation}")
         self._check_clocks()
         others = any(known.connected for number, known in self._peer_histories.items() if number != member)
-        watching_ms = int(self._ports.clock.monotonic_ms() - self._unstalled_since_ms)
+        unstalled_ms = int(self._ports.clock.monotonic_ms() - self._unstalled_since_ms)
         own = OwnHistory(
             self._ports.number,
             self._incarnations,
-            watching_ms,
+            unstalled_ms,
             self._build_contacts(),
             others,
             self._stored_at_start.age_ms,

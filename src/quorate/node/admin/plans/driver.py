@@ -149,12 +149,12 @@ class PlanDriver(Component):
 
     def waiting(self) -> StageBlocker | None:
         """Return what the next stage of the current plan is waiting for, as far as this node knows, or None."""
-        barred = (
+        veto = (
             StageBlocker("remedy", self._vetoing_members, len(self._vetoing_members), 0)
             if self._vetoing_members
             else None
         )
-        return self._next_stage_blocker({}) or barred
+        return self._next_stage_blocker({}) or veto
 
     def _on_progress_ask(self, member: int, message: StandingAsk, age_ms: float) -> None:
         standing = self._own_progress(message.id)
@@ -189,9 +189,11 @@ class PlanDriver(Component):
         joint, quorums = self._view.joint, self._view.quorums
         waiting = may_advance(joint, confirmed, bootstrapped, quorums, down)
         if waiting is None and self._view.converting is not None and joint.transition is not None:
-            walking = tuple(number for number in self._view.names if bootstrapped.get(number) != joint.transition.began)
-            if walking:
-                return StageBlocker("bootstrap", walking, len(walking), self._view.ring.partitions)
+            converting = tuple(
+                number for number in self._view.names if bootstrapped.get(number) != joint.transition.began
+            )
+            if converting:
+                return StageBlocker("bootstrap", converting, len(converting), self._view.ring.partitions)
         if waiting is None and joint.transition is not None and joint.transition.stage == Stage.READ_OLD:
             return unreachable_readers(joint, down, quorums)
         if not joint.reads_before and (groups := self.undrained()):
@@ -262,9 +264,9 @@ class PlanDriver(Component):
         """Ask each member for its progress, instead of relying on gossip. Propose the next stage if all are ready."""
         found = await answers(self._peers, self._view.other_numbers, StandingAsk, PROGRESS_TIMEOUT_MS)
         transition = self._view.ring.transition
-        barring = [number for number, answer in found.items() if answer.bootstrapped == VETO]
-        barring += [self._ports.number] * self._emptied_note.blocks_ring_change()
-        self._vetoing_members = tuple(sorted(set(barring) - set(self._view.ring.stopped)))
+        vetoing = [number for number, answer in found.items() if answer.bootstrapped == VETO]
+        vetoing += [self._ports.number] * self._emptied_note.blocks_ring_change()
+        self._vetoing_members = tuple(sorted(set(vetoing) - set(self._view.ring.stopped)))
         if transition is None or self._vetoing_members or self._next_stage_blocker(found) is not None:
             return
         plan, stage = transition.plan, transition.stage

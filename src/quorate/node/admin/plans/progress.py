@@ -70,21 +70,21 @@ class ProgressReports:
         }
         reports = await status_reports(self._peers, view.other_numbers, self._ports.options.request_timeout_ms // 2)
         reports[self._ports.number] = {"transfer": self._plan_bootstrap.report()}
-        needy = self._new_replicas()
+        new_replicas = self._new_replicas()
         rows = [
-            self._transfer_row(member, reports.get(member.number), member.number in needy)
+            self._transfer_row(member, reports.get(member.number), member.number in new_replicas)
             for member in view.ring.members
         ]
         return Admin({**document, "members": rows})
 
-    def _transfer_row(self, member: Member, report: dict[str, Any] | None, newcomer: bool) -> dict[str, Any]:
+    def _transfer_row(self, member: Member, report: dict[str, Any] | None, is_new_replica: bool) -> dict[str, Any]:
         transition = self._view.ring.transition
         facts = self._gossip.facts_of(member.number)
         own: dict[str, Any] = (report or {}).get("transfer") or {}
         waits = [{**row, "partitions": format_ranges(row["partitions"])} for row in own.get("waits_for", [])]
         if report is None and transition is not None:
             waits = [{"partitions": "", "members": [member.name], "reason": "it does not answer"}]
-        needs = bool(own.get("partitions")) or newcomer
+        needs = bool(own.get("partitions")) or is_new_replica
         began = transition.began if transition is not None else 0
         return {
             "name": member.name,

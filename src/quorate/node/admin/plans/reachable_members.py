@@ -33,9 +33,9 @@ async def find_reachable(node: NodeContext, members: list[int]) -> tuple[ProbeRe
         node.peers, others, question, SURVEY_TIMEOUT_MS, partial(probe_members, node.peers)
     )
     present: ProbeResults = {}
-    for listener, reply in replies.items():
+    for prober, reply in replies.items():
         for member in reply.answering:
-            present.setdefault(member, []).append(listener)
+            present.setdefault(member, []).append(prober)
     return present, len(replies)
 
 

@@ -178,8 +178,8 @@ class Reconfiguration(Component):
         """Raise `CallerError`, with `advice`, if some node can reach any of the members `numbers`."""
         present, _ = await find_reachable(self._node, numbers)
         if present:
-            listeners = sorted({listener for heard in present.values() for listener in heard})
-            running, by = self._peers.names(list(present)), ", ".join(self._peers.names(listeners))
+            probers = sorted({listener for heard in present.values() for listener in heard})
+            running, by = self._peers.names(list(present)), ", ".join(self._peers.names(probers))
             text = f"{', '.join(running)} {'is' if len(running) == 1 else 'are'} running and answered {by} just now"
             raise CallerError(f"{text}. {advice}. To continue anyway, add --even-if-running")
 
@@ -286,8 +286,8 @@ class Reconfiguration(Component):
         view = self._view
         after = {member.number: member for member in plan.after.members}
         before = {member.number: member for member in view.ring.members}
-        everybody = {**before, **after}
-        names = {number: member.name for number, member in everybody.items()}
+        all_members = {**before, **after}
+        names = {number: member.name for number, member in all_members.items()}
         copies = sum(plan.copied.values())
         defaults = view.bucket(DEFAULTS)
         # Like `copies`, `stored` counts a partition once for each replica placement that any bucket uses.
@@ -315,7 +315,7 @@ class Reconfiguration(Component):
             "members": [
                 {
                     "name": names[share.number],
-                    "weight": everybody[share.number].weight,
+                    "weight": all_members[share.number].weight,
                     "owns_before": share.owned_before,
                     "owns_after": share.owned_after,
                     "copies_before": sum(count for count, _ in share.copies.values()),

@@ -210,10 +210,10 @@ class Inspection(Component):
             return []  # Give no warnings: a node that is not serving may have an outdated ring.
         if self._risks_ring_version != view.version:
             self._risks_ring_version, self._risks = view.version, find_risks(view.metadata, view.joint)
-        hollow = [member["name"] for member in members if member["report"].get("partitions_being_filled")]
-        if not hollow:
+        bootstrapping = [member["name"] for member in members if member["report"].get("partitions_being_filled")]
+        if not bootstrapping:
             return self._risks
-        text = f"the replicas on {', '.join(hollow)} are still being filled"
+        text = f"the replicas on {', '.join(bootstrapping)} are still being filled"
         remedy = "Wait until they are filled; `quorate status` shows the progress."
         return [*self._risks, Risk(None, text, remedy)]
 

@@ -76,11 +76,11 @@ class FirstRegionSession:
         self.is_in_doubt = False
         """True if a pop or GETDEL in this session may have removed data that its client has not received."""
 
-    def use_for_writes(self, have_prepares: bool) -> None:
-        """Run this node's writes of the key under this session's lease. Set `have_prepares` for pops and GETDELs. Their
+    def use_for_writes(self, are_pops: bool) -> None:
+        """Run this node's writes of the key under this session's lease. Set `are_pops` for pops and GETDELs. Their
         outcome is unknown if the lease is lost (`node.available.leases.pending_takes`).
         """
-        self.lease.is_in_doubt = have_prepares
+        self.lease.is_in_doubt = are_pops
         self._first_region.sessions[self._key] = self
 
     async def begin(self, timeout_ms: int) -> Failure | None:

@@ -115,10 +115,10 @@ class Handover:
                 one.outcome = LEASE_LOST_FAILURE
 
     def _record_takes(self, requests: Sequence[WaitingRequest]) -> None:
-        takings, self._take_tracker = self._take_tracker, None
+        tracker, self._take_tracker = self._take_tracker, None
         for one in requests:
-            if takings is not None and type(one.outcome) is tuple:
-                self._takes_by_request[one], is_vague = takings.next(one.request.changes, one.outcome)
+            if tracker is not None and type(one.outcome) is tuple:
+                self._takes_by_request[one], is_vague = tracker.next(one.request.changes, one.outcome)
                 self._vague_requests += [one] * is_vague
 
     def _completion_record(self, one: WaitingRequest) -> CompletionRecord | None:
@@ -163,17 +163,17 @@ class Prepares:
             origin_node = one.request.origin_node
             if origin_node is None or not _removes_data(one):
                 continue
-            taking = (one.outcome, takes[one])
-            if self._accepted_by_origin.get(origin_node) == taking:
+            planned_take = (one.outcome, takes[one])
+            if self._accepted_by_origin.get(origin_node) == planned_take:
                 continue
-            self._sent_by_origin[origin_node] = taking
+            self._sent_by_origin[origin_node] = planned_take
             is_here = origin_node.member == self._node.ports.number
             if is_here and self._pending_takes.accept(
-                origin_node, PreparedTake(*taking, self._granting_replica_sets())
+                origin_node, PreparedTake(*planned_take, self._granting_replica_sets())
             ):
-                self._accepted_by_origin[origin_node] = taking
+                self._accepted_by_origin[origin_node] = planned_take
             else:
-                self._due_prepares[origin_node] = one, taking
+                self._due_prepares[origin_node] = one, planned_take
         return not self._due_prepares
 
     @property
@@ -192,7 +192,9 @@ class Prepares:
         request is not among the finished requests `done`, or ended with another outcome.
         """
         outcomes = {one.request.origin_node: one.outcome for one in done}
-        return any(outcomes.get(origin_node) != taking[0] for origin_node, taking in self._sent_by_origin.items())
+        return any(
+            outcomes.get(origin_node) != planned_take[0] for origin_node, planned_take in self._sent_by_origin.items()
+        )
 
     def send(self, timeout_ms: int, done: Callable[[Refusal | None], None]) -> None:
         """Send the prepares that have not been accepted yet. `done` receives the requests that must fail, with their

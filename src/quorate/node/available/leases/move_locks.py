@@ -100,8 +100,8 @@ def needs_one_coordinator(request: PutRequest) -> bool:
     if not changes:
         return False
     is_pop = changes[0].action == REMOVE and changes[0].value == b""
-    is_guard = changes[0].action == REMOVE and changes[0].conditions == IF_ABSENT
-    return is_pop or is_guard or request.lock_token != 0 or keeps_expiry(changes) or is_lock_request(request)
+    is_absence_check = changes[0].action == REMOVE and changes[0].conditions == IF_ABSENT
+    return is_pop or is_absence_check or request.lock_token != 0 or keeps_expiry(changes) or is_lock_request(request)
 
 
 def first_region_extra_ms(node: NodeContext, request: PutRequest, placement: Placement) -> int:
@@ -300,7 +300,7 @@ class MoveLocks:
             return
         self._drop_lock(key)  # Replace the lock of an earlier attempt.
         lock = self._locks[key] = _MoveLock(self._first_region, key, change, now_ms)
-        behind = PutRequest(request.bucket, request.key, changes=(change,))
+        queued_request = PutRequest(request.bucket, request.key, changes=(change,))
 
         def left_ms() -> int:
             return max(1, int(now_ms + timeout_ms - node.ports.clock.monotonic_ms()))
@@ -314,7 +314,7 @@ class MoveLocks:
             elif result := self._grant_reply(key, lock):
                 reply(result)
             else:
-                node.queues.do(key, behind, w, left_ms(), reply)
+                node.queues.do(key, queued_request, w, left_ms(), reply)
 
         if not node.view.bucket_of(key).serialised:
             lock.holds_ms += first_region_extra_ms(node, request, node.view.placement_of(key))

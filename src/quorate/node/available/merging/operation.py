@@ -140,10 +140,10 @@ class ElementOperation(PendingWrite):
         has_read = self._is_current or self._read_failure is not None
         is_first = placement.read_replicas[0] == node.ports.number
         self._usual_coordinator = 0 if is_first else element_coordinator(node, placement)
-        # `completes` is true if a second round can correct the write in case it has missed earlier writes. That matters
-        # even after a read, since the read may have failed.
-        completes = can_skip_read(self._changes, is_first or has_read)
-        if not has_read and (not completes or node.bootstrap.may_lack_writes(key)):
+        # `is_correctable` is true if a second round can correct the write in case it has missed earlier writes. That
+        # matters even after a read, since the read may have failed.
+        is_correctable = can_skip_read(self._changes, is_first or has_read)
+        if not has_read and (not is_correctable or node.bootstrap.may_lack_writes(key)):
             self._read(bucket, placement)
             return False
         rules = rules_of(node, bucket, placement)
@@ -159,7 +159,7 @@ class ElementOperation(PendingWrite):
             record, marker = (
                 self._run_second_round(found, rules)
                 if self._peer_records
-                else self._apply_requests(found, rules, completes)
+                else self._apply_requests(found, rules, is_correctable)
             )
         except Overloaded as error:
             self._fail_requests(Failure("overloaded", str(error), [], error.retry_after_ms))

@@ -112,11 +112,13 @@ class PendingWrite:
                 record = resolve_last_write_wins(record, True)
         return record, marker, digest
 
-    def _apply_requests(self, found: PreviousRecord, rules: WriteRules, completes: bool) -> tuple[Record | None, int]:
+    def _apply_requests(
+        self, found: PreviousRecord, rules: WriteRules, is_correctable: bool
+    ) -> tuple[Record | None, int]:
         """Apply the requests to `found`. Returns the new record and its marker. Raises `Overloaded`.
 
         The record is None if nothing has changed, or if a step of `node.available.merging.operation`, such as a read,
-        must come first. `completes` is True if a second round can correct the write.
+        must come first. `is_correctable` is True if a second round can correct the write.
         """
         if self._handover is not None:
             self._handover.reset()
@@ -147,7 +149,7 @@ class PendingWrite:
         if self._handover is not None and not self._handover.allows(self._requests):
             return None, marker
         record = self._with_stored_pages(whole.result())
-        if completes and not any_refused:
+        if is_correctable and not any_refused:
             self._uncorrected_write = UncorrectedWrite(write, found[0] or Record({}, []), record, replies)
         return record, marker
 

@@ -81,5 +81,5 @@ class Introductions(Component):
 
     def _notify_state(self, member: int, state: StoreState) -> None:
         self._peers.clocks.on_time(member, state.wall_ms)
-        for judge in self.on_state:
-            judge(member, state)
+        for callback in self.on_state:
+            callback(member, state)

@@ -88,7 +88,9 @@ class Clocks:
         host_of = {member.number: member.host if has_hosts else member.name for member in members}
         own_ms = clock.wall_ms() - clock.monotonic_ms()
         offsets_ms = {
-            host_of[peer]: own_ms - epoch_ms for peer, epoch_ms in self._clock_offsets_ms.items() if peer in host_of
+            host_of[peer]: own_ms - peer_offset_ms
+            for peer, peer_offset_ms in self._clock_offsets_ms.items()
+            if peer in host_of
         }
         offsets_ms.pop(host_of.get(self._ports.number, ""), None)
         return list(offsets_ms.values()), len(set(host_of.values()))

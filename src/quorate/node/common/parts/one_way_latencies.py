@@ -64,7 +64,7 @@ def make_sampler(counts: Sequence[int], shift_ms: float = 0.0) -> LatencySampler
     """Build a sampling function (`LatencySampler`) from a non-empty histogram. Samples are uniform within each bucket,
     shifted by `shift_ms`, and never negative."""
     filled = [index for index, count in enumerate(counts) if count]
-    assert filled, "nothing can be drawn from nothing"
+    assert filled, "the histogram must not be empty"
     ends = list(accumulate(counts[index] for index in filled))
     total = ends[-1]
     slopes = [(BUCKET_LOWER_BOUNDS_MS[index + 1] - BUCKET_LOWER_BOUNDS_MS[index]) / counts[index] for index in filled]

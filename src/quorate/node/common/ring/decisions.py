@@ -215,9 +215,9 @@ class RingDecisions(Component):
         request.attempts += 1
         self._attempt_number += 1
         attempt = self._attempt_number
-        way_ms = self._peers.patience_ms(self._view.other_numbers)
+        round_trip_ms = self._peers.patience_ms(self._view.other_numbers)
         self._ports.scheduler.call_later(
-            ATTEMPT_TIMEOUT_MS + ATTEMPT_ROUND_TRIPS * way_ms, lambda: self._on_timeout(attempt)
+            ATTEMPT_TIMEOUT_MS + ATTEMPT_ROUND_TRIPS * round_trip_ms, lambda: self._on_timeout(attempt)
         )
         return attempt
 
@@ -354,9 +354,9 @@ class RingDecisions(Component):
         """Return an error with advice for a change that is blocked because the `abstaining` voters lost their Paxos
         state."""
         away = [number for number in self._ring_chain.ring.voters if number in self._peers.disconnected]
-        forgetful = self._peers.names(list(abstaining))
-        stores = "its store was" if len(forgetful) == 1 else "their stores were"
-        text = f"{', '.join(forgetful)} cannot vote: {stores} lost, or restored from an earlier copy"
+        abstaining_names = self._peers.names(list(abstaining))
+        stores = "its store was" if len(abstaining_names) == 1 else "their stores were"
+        text = f"{', '.join(abstaining_names)} cannot vote: {stores} lost, or restored from an earlier copy"
         if away:
             names = ", ".join(self._peers.names(away))
             lost = " ".join(f"--lost {quote_shell_word(name)}" for name in self._peers.names(away))
@@ -365,7 +365,7 @@ class RingDecisions(Component):
                 f"force {lost}`. After a mere reboot, retry in half a minute instead"
             )
         else:
-            one = forgetful[-1]
+            one = abstaining_names[-1]
             text += (
                 f". Stop {one}, run `quorate force --lost {quote_shell_word(one)}`, and start {one} again, which hands "
                 "over its data and exits. Then add a new node"

@@ -80,7 +80,7 @@ def result_without_running(
 ) -> Result | Blocked | None:
     """Return the result of a commit or program that has already run, or cannot run now. None if it must run."""
     if delivery is None:
-        return Failure("caller", "a commit has no number")
+        return Failure("caller", "a commit has no sequence number, so a retry of it could not be recognised")
     if may_have_dropped_completion(node.view, ring_version, delivery):
         return Failure("unknown", OUTCOME_FORGOTTEN_ERROR)
     earlier = primary.earlier(delivery)

@@ -77,7 +77,7 @@ _KEYS_RECORDED_PER_MS_MIN: Final = 25
 _ATTEMPTS_PER_PUT: Final = 1 << 10
 """`inquiry` adds this to a put's attempt number, so that its request outranks every resend of that put."""
 _KEY_NAMES_TOO_LONG_ERROR: Final = (
-    f"the names of a transaction's keys have at most {limits.COMMIT_NAMES_BYTES_MAX} bytes"
+    f"the names of a transaction's keys may have at most {limits.COMMIT_NAMES_BYTES_MAX} bytes in total; use fewer keys"
 )
 
 
@@ -333,8 +333,8 @@ class _CommitAttempt:
         while chunk := list(islice(left, self.chunk_keys)):
             if self._elapsed_ms() > self._limit_ms:
                 return _RETRY_RESULT
-            insists = bool(self.prepared) or (request.ticket > 0 and len(puts) > len(chunk))
-            answers = await send_some(node, chunk, insists)
+            retries = bool(self.prepared) or (request.ticket > 0 and len(puts) > len(chunk))
+            answers = await send_some(node, chunk, retries)
             if (result := self._note_answers(chunk, answers)) is not None:
                 return result
         return None

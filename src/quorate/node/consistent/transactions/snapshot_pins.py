@@ -74,7 +74,7 @@ class SnapshotPins:
     def admits(self, stored: bytes) -> bool:
         """True if this member has room for another snapshot of the bucket `stored`, and does not owe too much rest."""
         self._update_rest()
-        alike = sum([share.bucket == stored for share in self._states_by_snapshot.values()])
+        alike = sum([state.bucket == stored for state in self._states_by_snapshot.values()])
         has_room = len(self._states_by_snapshot) < SNAPSHOTS_MAX and alike < SNAPSHOTS_PER_BUCKET_MAX
         return has_room and self._rest_owed_ms <= _REST_OWED_MS_MAX
 
@@ -95,15 +95,15 @@ class SnapshotPins:
         return theirs | mine
 
     async def _answer_request(self, message: SnapshotRequest) -> PeerMessage:
-        share = self._states_by_snapshot.get(message.snapshot)
-        if share is not None:
-            share.last_used_ms = self._ports.clock.monotonic_ms()
+        state = self._states_by_snapshot.get(message.snapshot)
+        if state is not None:
+            state.last_used_ms = self._ports.clock.monotonic_ms()
         if isinstance(message, SnapshotRead):
-            return _read_pinned_rows(None if share is None else share.pin, message, ScanSlice(self._ports.engine))
-        if share is not None:
-            if message.stage == PIN and not await self._node.storage.tails.applied(share.bucket):
+            return _read_pinned_rows(None if state is None else state.pin, message, ScanSlice(self._ports.engine))
+        if state is not None:
+            if message.stage == PIN and not await self._node.storage.tails.applied(state.bucket):
                 return SnapshotReply(message.id, Status.NOT_READY)
-            return self._run_stage(share, message)
+            return self._run_stage(state, message)
         if message.stage != DRAIN:
             return SnapshotReply(message.id, Status.ABSENT)
         if not self.admits(message.bucket):
@@ -114,51 +114,51 @@ class SnapshotPins:
     def _update_rest(self) -> None:
         """Update the rest that this member owes for its pauses. Call this before a pause begins or ends."""
         now_ms = self._ports.clock.monotonic_ms()
-        rate = SNAPSHOT_REST_FACTOR if any(share.paused for share in self._states_by_snapshot.values()) else -1
+        rate = SNAPSHOT_REST_FACTOR if any(state.paused for state in self._states_by_snapshot.values()) else -1
         self._rest_owed_ms = max(0.0, self._rest_owed_ms + rate * (now_ms - self._rest_updated_ms))
         self._rest_updated_ms = now_ms
 
     def _begin_snapshot(self, number: int, stored: bytes) -> None:
         ports = self._ports
-        share = self._states_by_snapshot[number] = _SnapshotState(
+        state = self._states_by_snapshot[number] = _SnapshotState(
             number, stored, self._frames_received(), ports.clock.monotonic_ms()
         )
-        share.had_room = not self._node.read_only_mode.lacks_space
+        state.had_room = not self._node.read_only_mode.lacks_space
 
         def look() -> None:
-            self._resume_transactions(share)
+            self._resume_transactions(state)
             is_full = self._node.read_only_mode.lacks_space
-            share.had_room |= not is_full
-            is_used = share.pin is not None and ports.clock.monotonic_ms() - share.last_used_ms < SNAPSHOT_LEASE_MS
+            state.had_room |= not is_full
+            is_used = state.pin is not None and ports.clock.monotonic_ms() - state.last_used_ms < SNAPSHOT_LEASE_MS
             # Keep the pin while it is in use, unless the disk has filled up: a pin keeps old files from being deleted.
-            if is_used and not (is_full and share.had_room):
+            if is_used and not (is_full and state.had_room):
                 ports.scheduler.call_later(SNAPSHOT_PAUSE_MS_MAX, look)
-            elif self._states_by_snapshot.get(number) is share:
+            elif self._states_by_snapshot.get(number) is state:
                 self._close_snapshot(number)
 
         ports.scheduler.call_later(SNAPSHOT_PAUSE_MS_MAX, look)
 
-    def _run_stage(self, share: _SnapshotState, message: SnapshotStep) -> SnapshotReply:
+    def _run_stage(self, state: _SnapshotState, message: SnapshotStep) -> SnapshotReply:
         if message.stage == CLOSE:
             self._close_snapshot(message.snapshot)
         elif message.stage == RESUME:
-            has_held = self._was_pause_unbroken(share, message.members)
-            self._resume_transactions(share)
+            has_held = self._was_pause_unbroken(state, message.members)
+            self._resume_transactions(state)
             return SnapshotReply(message.id, Status.OK, has_held)
-        elif message.stage == FREEZE and share.paused:
-            self._backup_pause.freeze_for(share.number)
-        elif message.stage == PIN and share.paused and share.pin is None:
-            return self._pin_store(share, message)
+        elif message.stage == FREEZE and state.paused:
+            self._backup_pause.freeze_for(state.number)
+        elif message.stage == PIN and state.paused and state.pin is None:
+            return self._pin_store(state, message)
         return SnapshotReply(message.id, Status.OK)
 
-    def _pin_store(self, share: _SnapshotState, message: SnapshotStep) -> SnapshotReply:
+    def _pin_store(self, state: _SnapshotState, message: SnapshotStep) -> SnapshotReply:
         node = self._node
         view, storage = node.view, node.storage
         storage.commits.flush()
         if not view.serves or node.read_only_mode.broken or storage.records.damage.lost_ranges:
             return SnapshotReply(message.id, Status.NOT_READY)
         try:
-            share.pin = LoggedPin(self._ports.engine.pin(), storage.pages.logs, storage.pages.cached)
+            state.pin = LoggedPin(self._ports.engine.pin(), storage.pages.logs, storage.pages.cached)
         except Overloaded:
             return SnapshotReply(message.id, Status.OVERLOADED)
         except StorageError:
@@ -173,31 +173,31 @@ class SnapshotPins:
     def _frames_received(self) -> dict[int, int]:
         return {member: self._ports.transport.exchanged(member)[1] for member in self._node.view.other_numbers}
 
-    def _was_pause_unbroken(self, share: _SnapshotState, paused: list[int]) -> bool:
+    def _was_pause_unbroken(self, state: _SnapshotState, paused: list[int]) -> bool:
         """True if no transaction can have run during the pause.
 
         That requires that the pause is still in force, and that no member outside `paused` has sent anything since the
         pause began.
         """
-        if not share.paused:
+        if not state.paused:
             return False
         return all(
-            member in paused or frames == share.frames_at_pause.get(member)
+            member in paused or frames == state.frames_at_pause.get(member)
             for member, frames in self._frames_received().items()
         )
 
-    def _resume_transactions(self, share: _SnapshotState) -> None:
-        if share.paused:
+    def _resume_transactions(self, state: _SnapshotState) -> None:
+        if state.paused:
             self._update_rest()
-            share.paused = False
-            self._backup_pause.end_for(share.number)
+            state.paused = False
+            self._backup_pause.end_for(state.number)
 
     def _close_snapshot(self, number: int) -> None:
         self._resume_transactions(self._states_by_snapshot[number])
-        share = self._states_by_snapshot.pop(number)
-        if share.pin is not None:
-            share.pin.close()
-            share.pin = None
+        state = self._states_by_snapshot.pop(number)
+        if state.pin is not None:
+            state.pin.close()
+            state.pin = None
 
 
 def _read_pinned_rows(pin: Pin | None, message: SnapshotRead, time: ScanSlice) -> SnapshotRows:

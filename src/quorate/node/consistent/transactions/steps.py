@@ -49,13 +49,13 @@ def keys_per_chunk(writes: Sequence[PutRequest]) -> int:
     return max(1, min(FAN_OUT_REQUESTS_MAX, _CHUNK_BYTES * len(writes) // max(1, size_bytes)))
 
 
-async def send_some(node: NodeContext, requests: Sequence[PutRequest], insists: bool) -> list[StepResult]:
-    """Send the requests concurrently. With `insists`, retry through an overload or a change of leader."""
+async def send_some(node: NodeContext, requests: Sequence[PutRequest], retries: bool) -> list[StepResult]:
+    """Send the requests concurrently. With `retries`, retry through an overload or a change of leader."""
     if len(requests) == 1:
         answers = [await send(node, requests[0])]
     else:
         answers = await together([send(node, request) for request in requests])
-    for repeat in range(1, _REPEATS_MAX + 1 if insists else 0):
+    for repeat in range(1, _REPEATS_MAX + 1 if retries else 0):
         failed = [at for at, one in enumerate(answers) if isinstance(one, Failure) and _may_repeat(requests[at], one)]
         if not failed:
             break

@@ -136,11 +136,11 @@ class Scanner:
         mixed = bucket == ALL_BUCKETS and view.has_bucket_epochs
         engine = self._node.ports.engine
         scan = partial(live_records, engine, view.bucket_epochs) if mixed else partial(self._scan_rows, message.limit)
-        crossing = SkippingScan(self._dead_runs, begin, end, message.reverse, message.horizon_ms)
+        skipping_scan = SkippingScan(self._dead_runs, begin, end, message.reverse, message.horizon_ms)
         time = ScanSlice(engine)
-        for stored_key, stored in crossing.records(scan):
+        for stored_key, stored in skipping_scan.records(scan):
             if budget.is_spent() or (time.ends_before_row() and (keys or dead is not None)):
-                return ScannedPartition(partition, keys if dead is None else [*keys, dead], False, crossing.digest)
+                return ScannedPartition(partition, keys if dead is None else [*keys, dead], False, skipping_scan.digest)
             budget.records -= 1
             budget.size_bytes -= len(stored)
             if not is_storage_key(stored_key, self._partitions):
@@ -156,14 +156,14 @@ class Scanner:
             elif dead_ms and not (is_register and view.bucket_of(stored_key).placements[partition].sides):
                 # Skip the dead record, except a `conflicts=none` key in a moving partition. Such a key needs a get,
                 # which asks a majority of both the old and the new replicas.
-                last = crossing.leave_out(stored_key, found.digest if is_register else 0, dead_ms)
+                last = skipping_scan.leave_out(stored_key, found.digest if is_register else 0, dead_ms)
                 dead = found if last == stored_key else ScannedKey(_listed_name(bucket, last), UNKNOWN_DIGEST, False)
                 continue
             dead = None if found.live or is_register else found
             if dead is None:
                 keys.append(found)
                 budget.keys -= found.live
-        return ScannedPartition(partition, keys, True, crossing.digest)
+        return ScannedPartition(partition, keys, True, skipping_scan.digest)
 
     def _scan_rows(self, limit: int, begin: bytes, end: bytes, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
         """Scan a range of stored records. A long forward scan reads ahead. Otherwise its time would run out after a few

@@ -56,11 +56,11 @@ class VacantBuckets(Component):
     """Removes the entries of vacant buckets if this node is the reachable member with the lowest number. On every node,
     it answers `VacantAsk`."""
 
-    def __init__(self, node: NodeContext, decisions: RingDecisions, has_guests: Callable[[], bool]) -> None:
-        """`has_guests()` returns True while a node that has left the cluster may still hand over records."""
+    def __init__(self, node: NodeContext, decisions: RingDecisions, has_former_members: Callable[[], bool]) -> None:
+        """`has_former_members()` returns True while a node that has left the cluster may still hand over records."""
         super().__init__(node)
         self._decisions = decisions
-        self._has_former_members = has_guests
+        self._has_former_members = has_former_members
         self._task = node.ports.tasks.add("vacant-buckets", self._free_if_due, CHECK_INTERVAL_MS)
         self._is_answering = False
         self._due_ms = 0.0
@@ -236,7 +236,7 @@ def _with_buckets_freed(present: ClusterMetadata, closed_at: int, vacant: list[b
     """
     table = present.bucket_epochs
     if not table.closed:
-        raise CallerError("the buckets are open already")
+        raise CallerError("the buckets have already been reopened for writes")
     names = [name for name in vacant if table.closed_at == closed_at and name in table.closed]
     names = [name for name in names if _may_be_freed(present, name)]
     settings = {

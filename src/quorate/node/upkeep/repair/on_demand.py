@@ -94,7 +94,7 @@ class OnDemandRepair(Component):
                     await self._compare_with_member(member)
                 self._state = "done"
         except Exception:
-            self._state, self._failure_reason = "failed", "it failed with an error; see the node's log"
+            self._state, self._failure_reason = "failed", "internal error; see the node's log"
             raise
         finally:
             self._ended_ms = self._ports.clock.monotonic_ms()

@@ -91,10 +91,11 @@ class TombstoneCollector(Component):
     """Leads the garbage collection of the batches that this node proposes, and answers `CollectAsk` and `Collect` from
     other members."""
 
-    def __init__(self, node: NodeContext, guests: Callable[[], bool]) -> None:
-        """`guests()` returns True while a node that has left the cluster may still hand over old records."""
+    def __init__(self, node: NodeContext, has_former_members: Callable[[], bool]) -> None:
+        """`has_former_members()` returns True while a node that has left the cluster may still hand over old
+        records."""
         super().__init__(node)
-        self._has_former_members = guests
+        self._has_former_members = has_former_members
         self.waiting = WaitingProofs()
         self._first_rounds = _ConcurrencyLimiter(node.ports)
         self._second_rounds = _ConcurrencyLimiter(node.ports)

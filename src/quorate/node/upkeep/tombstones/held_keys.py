@@ -24,12 +24,12 @@ from quorate.replica.tombstones.stamps import NO_STAMPS, Stamps
 class HeldKeys(Component):
     """Answers `HoldsAsk` and `HoldsTreesAsk`."""
 
-    def __init__(self, node: NodeContext, meet: Callable[[Mapping[int, Stamps]], None]) -> None:
-        """`meet` is `MissedCollections.merge_stamps`. If the peer reports that it has missed a purge of tombstones,
-        `meet` checks whether this node has missed it too.
+    def __init__(self, node: NodeContext, merge_stamps: Callable[[Mapping[int, Stamps]], None]) -> None:
+        """`merge_stamps` is `MissedCollections.merge_stamps`. If the peer reports that it has missed a purge of
+        tombstones, `merge_stamps` checks whether this node has missed it too.
         """
         super().__init__(node)
-        self._merge_stamps = meet
+        self._merge_stamps = merge_stamps
         self._streamer = RangeStreamer(node.parts)
         node.peers.dispatch.register(
             {HoldsAsk: self.on_holds_ask, HoldsTreesAsk: self.on_holds_ask, HoldsReply: node.peers.dispatch.on_reply}

@@ -66,7 +66,7 @@ def kv_force(connection: RespConnection, arguments: list[bytes]) -> None:
     elif options in ([], [b"RUNNING"]):
         connection.store.force(lost, connection.pending_reply().tell, bool(options), remedy)
     else:
-        raise CallerError("after the lost members KV.FORCE takes RUNNING, PREVIEW or nothing, and then REMEDY json")
+        raise CallerError("expected KV.FORCE lost-members [RUNNING or PREVIEW] [REMEDY json]")
 
 
 def kv_transfers(connection: RespConnection, arguments: list[bytes]) -> None:
