@@ -207,7 +207,7 @@ def test_info_config_and_time_return_valid_replies() -> None:
     assert session.call("CONFIG", "GET", "save") == [b"save", b""]
     session.call("HELLO", 3)
     assert session.call("CONFIG", "GET", "append*", "nosuch") == {b"appendonly": b"no"}
-    assert "CONFIG takes GET pattern, SET name value" in session.error("CONFIG", "SET", "save")
+    assert "CONFIG SET name value" in session.error("CONFIG", "SET", "save")
     assert session.call("TIME") == [b"1700000000", b"0"]
 
 
