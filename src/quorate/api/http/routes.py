@@ -97,7 +97,7 @@ _ELEMENT_PATH = f"{_KEY_PATH}/cells/{{cell}}"
 _INDEX_PATH = "/v1/buckets/{bucket}/indexes/{index}"
 _FEED_PATH = "/v1/buckets/{bucket}/changes"
 _QUORUM_OPTIONS = (p.W, p.TIMEOUT_MS, p.STRICT)
-_WRITE_HEADERS = (p.CONTEXT, p.OPERATION, p.RETRY_AGE, p.IF_MATCH, p.IF_ABSENT_ONLY, p.IF_UNMODIFIED_SINCE)
+_WRITE_HEADERS = (p.CONTEXT, p.OPERATION, p.RETRY_AGE, p.IF_MATCH, p.IF_NONE_MATCH, p.IF_UNMODIFIED_SINCE)
 _PAGE_OPTIONS = (p.LIMIT, p.CURSOR, p.TIMEOUT_MS)
 _CHANGE_ANSWERS = (Answer(204, "Done."), _WRONG_TYPE)
 _SUM_ANSWERS = (Answer(200, "The sum.", media=("text/plain",)), _WRONG_TYPE)
