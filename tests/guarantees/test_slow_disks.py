@@ -121,7 +121,8 @@ def count_cold_reads(cluster):
 
 
 def run_family(cluster, family, read_ms, blocked, nodes=(1, 2, 3, 4)):
-    """Run each command through each node. Half of the nodes use keys that share their replicas."""
+    """Run each command through each node. Odd-numbered nodes use keys with a common hash tag, so those keys have the
+    same replicas."""
     fill, commands = (COMMANDS_BY_FAMILY | WITH_CONSENSUS)[family]
     replies = []
     for node in nodes:

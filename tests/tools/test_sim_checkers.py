@@ -246,7 +246,7 @@ class TestFailedNeverAppears:
         for entry in (write(b"one", unknown=True), write(b"one", acked={A: 1}), write(b"one", attempts_open=1)):
             assert check_failed_never_appears(History([entry]), observer_of(FIRST_RECORD), {KEY: FIRST_RECORD}) == []
 
-    def test_a_returned_value_that_failed_or_was_never_written_to_the_key_is_reported(self) -> None:
+    def test_the_checker_reports_a_read_of_a_failed_write_or_another_keys_value(self) -> None:
         answer = ReadEntry(KEY, 2, 0, 1, {A: 1}, [sibling(A, 1, b"one")])
         assert failed_checks(check_failed_never_appears(History([write(b"one")], [answer]), Observer(), {})) == [
             Check.FAILED_WRITE

@@ -448,9 +448,9 @@ class Node:
         self.lacking = self.readiness.lacking
         self.status = self.inspection.status
         self.report = self.inspection.report
-        self._make_page_components()
+        self._make_collection_page_components()
 
-    def _make_page_components(self) -> None:
+    def _make_collection_page_components(self) -> None:
         self.page_transfer = PageTransfer(self.coordinator)
         self.page_collector = PageCollector(self.coordinator, self.page_transfer)
         self.fetch_pages = self.page_transfer.read

@@ -91,7 +91,7 @@ class Router(NodeContext):
             if traffic.countdown <= 0:
                 traffic.sample(request.bucket, request.key, False)
         if self.view.has_bucket_epochs:
-            request = self.live_buckets.of_get(request)
+            request = self.live_buckets.direct_get_to_live_epoch(request)
         bucket = self.view.bucket(request.bucket)
         if bucket.serialised:
             self.group_path.get(Get(bucket, request, reply, remaining_ms))

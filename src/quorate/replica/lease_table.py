@@ -91,7 +91,7 @@ class LeaseTable:
         """All requests, grouped by key and mode."""
         self._last_refused: dict[tuple[bytes, int, int], Grant] = {}
         """The last refused request for each key, mode and member."""
-        self.expired_until = 0
+        self.latest_expired_grant_end = 0
         """The latest `Grant.until` of all expired grants that were revoked. New holders must write after this time."""
         self._in_doubt_until_ms: dict[bytes, float] = {}
         """Maps each key with a pop or GETDEL of unknown outcome to the time until which lease holders must write
@@ -178,7 +178,7 @@ class LeaseTable:
         if grant.is_granted and grant.mode in (WRITE, TAKE):
             self._note_in_doubt(grant, now_ms)
         if grant.is_granted:
-            self.expired_until = max(self.expired_until, grant.until)
+            self.latest_expired_grant_end = max(self.latest_expired_grant_end, grant.until)
         self._remove_grant(grant)
 
     def _remove_grant(self, grant: Grant) -> None:

@@ -318,7 +318,7 @@ def test_getex_sets_no_ttl_if_its_key_changes_type_meanwhile(members: int) -> No
 
 
 @pytest.mark.sources
-def test_persist_removes_the_bucket_ttl_from_a_new_value() -> None:
+def test_persist_removes_the_bucket_ttl_from_a_key_recreated_while_it_runs() -> None:
     cluster = tagged_cluster("ttl=600")
     cluster.call(cluster.first, on_numbered_key(0, "INCR @; PERSIST @"))
     assert reply_when_interrupted(cluster, "PERSIST @", "DEL @; INCR @") == (1, -1)

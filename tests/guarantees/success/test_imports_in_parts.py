@@ -161,7 +161,9 @@ def test_kv_putpart_in_multi_replies_unchecked_for_a_large_part(conflicts: str, 
 
 @each_bucket_kind
 @pytest.mark.parametrize(("then", "rejected"), [("PING", 0), ("DEL c:k; SADD c:k new", 2)])
-def test_an_import_reports_a_key_that_a_client_has_recreated(tmp_path, monkeypatch, conflicts, then, rejected) -> None:
+def test_an_import_rejects_the_remaining_parts_of_a_key_recreated_meanwhile(
+    tmp_path, monkeypatch, conflicts, then, rejected
+) -> None:
     cluster = import_cluster(monkeypatch, conflicts)
 
     class Interfering(Calls):

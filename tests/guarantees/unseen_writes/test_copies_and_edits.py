@@ -266,7 +266,7 @@ def test_a_console_save_is_ordered_before_a_racing_write_or_is_refused(
     assert found == {(True, saved), (False, refused)}
 
 
-def test_one_of_two_concurrent_console_saves_is_written_with_its_type_and_ttl() -> None:
+def test_one_of_two_concurrent_dashboard_saves_wins_and_the_key_keeps_its_ttl() -> None:
     cluster, found = tagged_cluster("conflicts=lww"), set()
     for number in range(10):
         cluster.call(cluster.first, on_numbered_key(number, "SET @ old EX 500"))

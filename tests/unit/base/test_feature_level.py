@@ -88,7 +88,7 @@ def test_new_and_detached_clusters_have_the_highest_feature_level(tmp_path: Path
     )
 
 
-def test_a_ring_of_a_newer_version_is_refused():
+def test_a_ring_with_an_unsupported_feature_level_is_refused():
     newer = decode_ring_value(cluster_of(3).founding()).at_level(FEATURE_LEVEL_MAX + 1)
     with pytest.raises(PeerError, match="newer version"):
         decode_ring_value(encode_metadata(newer, 0))

@@ -32,7 +32,7 @@ def test_a_missing_external_program_fails_a_test_only_in_ci(program: str, monkey
     assert outcome_of_need(program) == "Skipped"
 
 
-def test_tests_that_need_a_program_that_ci_does_not_install_are_skipped_in_ci() -> None:
+def test_ci_skips_a_test_whose_program_it_does_not_install() -> None:
     assert outcome_of_need("etcd") == "Skipped"
 
 

@@ -48,7 +48,7 @@ _ARGUMENT_OVERHEAD_BYTES: Final = 48
 _TLS_HANDSHAKE: Final = 0x16
 _HTTP_REQUEST_LINE: Final = re.compile(rb"(?:GET|HEAD|POST|PUT|PATCH|DELETE|OPTIONS) /\S* HTTP/1\.[01]\r?")
 _CONTROL_CHARACTERS: Final = re.compile(rb"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")
-_RECORD_COMMAND: Final = b"KV.RESTORE"
+_RESTORE_COMMAND: Final = b"KV.RESTORE"
 """This command's arguments are whole records, which may exceed the limit for values."""
 _TYPED_VALUE_COMMANDS: Final = (b"KV.PUT", b"KV.PUTPART")
 """These commands may carry a collection as JSON, whose size can be checked only once the content type has arrived."""
@@ -308,7 +308,7 @@ class RequestParser:
             )
         arguments = self._arguments
         # Always allow an argument as large as a context, because the limit for values may be lower than that.
-        if size <= CONTEXT_TOKEN_BYTES_MAX or (arguments and arguments[0].upper() == _RECORD_COMMAND):
+        if size <= CONTEXT_TOKEN_BYTES_MAX or (arguments and arguments[0].upper() == _RESTORE_COMMAND):
             return -1
         self._refusal = ValueTooLarge(describe_large_value(self.value_bytes_max, size))
         if arguments and arguments[0].upper() in _TYPED_VALUE_COMMANDS:

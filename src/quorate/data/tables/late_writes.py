@@ -41,8 +41,8 @@ _SEARCHES_MAX: Final = 4
 covers the pages that writers filled during the previous search."""
 _OUTCOME_UNKNOWN: Final = Failure(
     "unknown",
-    "an earlier attempt may be missing from the table's new stream, because a node that runs an older release wrote "
-    "to the table; read the item",
+    "this write may have been applied without a record in the table's new stream, because a node that runs an "
+    "older release wrote to the table; read the item",
 )
 
 

@@ -55,7 +55,7 @@ NEAR_ROUND_TRIP_MS: Final = 5.0
 """A peer with a shorter round trip than this is near. Reads still prefer the nearest, but timeouts are not extended."""
 FARTHER_PEER_FACTOR: Final = 2.0
 """A peer counts as farther than another if even its fastest answer takes this many times the other's usual latency."""
-FARTHER_MIN_MS: Final = 2.0
+FARTHER_PEER_GAP_MIN_MS: Final = 2.0
 """In addition to the ratio `FARTHER_PEER_FACTOR`, the two peers' round trips must differ by at least this much."""
 ROUND_TRIP_JITTER_FACTOR: Final = 1.25
 """Answers from a distant peer usually take up to this multiple of its shortest round trip."""
@@ -253,7 +253,7 @@ class FailureDetector:
         farther: dict[int, int] = {}
         group, usual_ms = 0, inf
         for peer in sorted(least_ms, key=least_ms.__getitem__):
-            is_farther = least_ms[peer] > max(FARTHER_PEER_FACTOR * usual_ms, usual_ms + FARTHER_MIN_MS)
+            is_farther = least_ms[peer] > max(FARTHER_PEER_FACTOR * usual_ms, usual_ms + FARTHER_PEER_GAP_MIN_MS)
             group += is_farther
             if is_farther or usual_ms == inf:
                 usual_ms = max(least_ms[peer], known[peer].latency_ms)

@@ -54,7 +54,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_versions: Final = msgspec.msgpack.Decoder(list[tuple[Actor, Counter, int, UnpagedValue]]).decode
 
 Named = dict[bytes, Elements]
-"""Elements grouped by name."""
+"""Maps each name in a collection, such as a field, to the elements that have it."""
 
 
 def can_be_paged(name: bytes) -> bool:

@@ -38,10 +38,10 @@ WHY_UNDETECTED: Final = "a request must reach a node just before that learns of 
     WHY_UNDETECTED,
 )
 def reads_stay_in_a_retired_bucket_generation(patches: Patches) -> None:
-    def of_get(self: Any, request: GetRequest) -> Any:
+    def direct_get_to_live_epoch(self: Any, request: GetRequest) -> Any:
         return genuine(self, request) if request.bucket == bucket_name(request.bucket) else request
 
-    genuine = patches.replace(LiveBuckets, "of_get", of_get)
+    genuine = patches.replace(LiveBuckets, "direct_get_to_live_epoch", direct_get_to_live_epoch)
 
 
 @mutant(

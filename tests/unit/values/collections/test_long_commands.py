@@ -57,7 +57,7 @@ def test_no_single_loop_turn_processes_most_of_a_large_collection(
 
 @pytest.mark.slow
 @both_bucket_kinds
-def test_long_writes_give_the_same_replies_with_and_without_pages(conflicts: Conflicts):
+def test_writes_of_many_members_give_the_same_replies_with_and_without_paging(conflicts: Conflicts):
     many = [f"m{number * 37 % 400}" for number in range(500)]
     commands = [
         ["SADD", "b:s", *many],

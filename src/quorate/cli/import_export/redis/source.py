@@ -30,7 +30,7 @@ from quorate.cli.import_export.redis.servers import PAGE_BYTES, Command, Info, K
 
 PORT_DEFAULT = 6379
 CONNECT_TIMEOUT_S = 5.0
-FREE_BYTES_MIN = 512 * KIB
+SOURCE_FREE_MEMORY_BYTES_MIN = 512 * KIB
 PAGE_BYTES_MIN = 32 * KIB
 HEARTBEAT_WAIT_S_MIN = 15.0
 """The shortest wait for a heartbeat from a replica's primary. By default, Redis sends one every 10 seconds."""
@@ -211,7 +211,7 @@ class HealthWatcher:
         # By default, a replica leaves evictions to its primary.
         if info.get("maxmemory_policy") == "noeviction" or _is_replica(info):
             return ReplyLimits(page_bytes)
-        if free < FREE_BYTES_MIN:
+        if free < SOURCE_FREE_MEMORY_BYTES_MIN:
             raise CallerError(f"{server.name} is full, so reading it would make it evict keys. {advice}")
         return ReplyLimits(page_bytes, free // 2)
 

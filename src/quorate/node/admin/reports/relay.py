@@ -32,7 +32,12 @@ class CommandRelay(Component):
         elif number == self._ports.number:
             self._execute(command, reply)
         elif self._view.level < LEVEL_0_12:
-            reply(Failure("caller", f"relaying needs feature level {LEVEL_0_12}. Run `quorate level raise`"))
+            reply(
+                Failure(
+                    "caller",
+                    f"relaying a command to another member needs feature level {LEVEL_0_12}. Run `quorate level raise`",
+                )
+            )
         else:
             run(self._run_on_member(number, name, command), reply)
 

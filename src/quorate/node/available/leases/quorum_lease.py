@@ -139,7 +139,7 @@ class Grantor:
         round_trip_ms = node.peers.patience_ms((member,))
         if may_have_granted or not self._lease_table.grants(asked, message.remaining_ms, now_ms, round_trip_ms):
             return LeaseReply(number, _OUTBID)
-        time = node.storage.new_versions.time_after(self._lease_table.expired_until)
+        time = node.storage.new_versions.time_after(self._lease_table.latest_expired_grant_end)
         digest = self.digest_of(key)
         if digest == NO_PREVIOUS:
             return LeaseReply(number, _NOT_READY, time, 0, True)

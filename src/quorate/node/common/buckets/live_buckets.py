@@ -86,7 +86,7 @@ def _begins_a_write(put: PutRequest) -> bool:
 class LiveBuckets(Component):
     """Adds the live epoch to a request's bucket name, and retries the request if the bucket is deleted or replaced."""
 
-    def of_get(self, request: GetRequest) -> GetRequest:
+    def direct_get_to_live_epoch(self, request: GetRequest) -> GetRequest:
         """Return the get, directed to the epoch of its bucket that reads now use."""
         stored = self._view.bucket_epochs.read_as(request.bucket)
         return request if stored is request.bucket else replace(request, bucket=stored)

@@ -311,5 +311,5 @@ def test_a_replica_grants_competing_leases_one_at_a_time_and_the_oldest_first() 
     assert [grants(1, 1, WRITE, 0, 0), grants(2, 2, WRITE, 1, 1), grants(3, 3, EXPIRE, 2, 2)] == [True, False, True]
     assert table.end(1, 1) and not grants(1, 4, WRITE, 3, 3) and grants(2, 5, WRITE, 1, 4)
     assert not grants(3, 6, MOVE, 5, 5) and grants(3, 7, MOVE, 5, 5 + HOLD_MS + QUEUE_PLACE_KEPT_MS)
-    assert (table.end(2, 5), table.end(3, 3), table.expired_until) == (False, False, 5)
+    assert (table.end(2, 5), table.end(3, 3), table.latest_expired_grant_end) == (False, False, 5)
     assert table.grants(Grant(1, 8, b"other", WRITE, 0, 0), HOLD_MS, 2 * EXPIRED_GRANT_KEPT_MS) and not table.end(3, 7)

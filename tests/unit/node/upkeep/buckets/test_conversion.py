@@ -460,7 +460,7 @@ def test_a_conversion_to_conflicts_none_keeps_the_writes_of_every_region(before:
 
 
 @pytest.mark.parametrize("conflicts", ["lww", "none"])
-def test_the_first_attempt_of_a_deleted_write_does_not_return_after_a_conversion(conflicts: str) -> None:
+def test_a_conversion_does_not_revive_a_value_that_was_retried_and_then_deleted(conflicts: str) -> None:
     cluster = converted_cluster()
     cluster.put(1, b"other", b"v")
     cluster.isolate(3)

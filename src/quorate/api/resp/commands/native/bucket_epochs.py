@@ -71,9 +71,7 @@ def kv_swap(connection: RespConnection, arguments: list[bytes]) -> None:
     arguments, force = _split_force_option(arguments, 3)
     step = _SWAP_STEPS.get((arguments[1].upper(), len(arguments)))
     if step is None:
-        raise CallerError(
-            "KV.SWAP takes STAGE, ROLLBACK or PRUNE and a bucket, or COMMIT or CANCEL, a bucket and an id"
-        )
+        raise CallerError("expected KV.SWAP STAGE|ROLLBACK|PRUNE <bucket>, or KV.SWAP COMMIT|CANCEL <bucket> <id>")
     staged = parse_integer(arguments[3], "the id", 1, COUNT_MAX) if len(arguments) == 4 else 0
     connection.store.change_bucket_epoch(arguments[2], step, staged, connection.pending_reply().tell, force)
 
