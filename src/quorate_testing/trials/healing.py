@@ -1,7 +1,7 @@
-"""Heals a cluster after the faults: starts all nodes, and waits for hints and for convergence.
+"""Heals a cluster after the faults: starts all nodes, and waits for hints, readiness and convergence.
 
-It uses only what an operator could: the nodes' status and `KV.REPAIR`, which `quorate repair` runs. Every wait has a
-timeout, whose error says what is still missing.
+It uses only what an operator could: the nodes' status, `/readyz`, and `KV.REPAIR`, which `quorate repair` runs. Every
+wait has a timeout, whose error says what is still missing.
 """
 
 from __future__ import annotations
@@ -12,10 +12,12 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from quorate.base.errors import QuorateError
+from quorate.cli.connections.missing_node import why_not_ready
 from quorate_testing.trials.admin_client import ask
 from quorate_testing.trials.cluster import RealCluster, RealNode, TrialError
 
 HINTS_LIMIT_S: Final = 120.0
+READY_LIMIT_S: Final = 60.0
 REPAIR_LIMIT_S: Final = 180.0
 REPAIR_ROUNDS_MAX: Final = 5
 STATUS_INTERVAL_S: Final = 0.2
@@ -29,6 +31,8 @@ async def heal(cluster: RealCluster, say: Callable[[str], None]) -> None:
     await cluster.start_all()
     say("waiting for hints to be delivered")
     await _poll_until(lambda: _undelivered_hints(cluster), HINTS_LIMIT_S, "hints are left")
+    # A node that has rebooted does not vote for some seconds, during which `conflicts=none` keys may be unreadable.
+    await _poll_until(lambda: _unready_nodes(cluster), READY_LIMIT_S, "nodes are not ready")
     say("comparing all replicas")
     for _ in range(REPAIR_ROUNDS_MAX):
         moved = [await repair(node, cluster.password) for node in cluster.nodes.values()]
@@ -100,6 +104,16 @@ async def _undelivered_hints(cluster: RealCluster) -> str:
         by_replica = (await report(cluster, node))["hints"]["homes"]
         kept += [f"{node.name} keeps {count['hints']} hints for {home}" for home, count in by_replica.items()]
     return ", ".join(kept)
+
+
+async def _unready_nodes(cluster: RealCluster) -> str:
+    """Describe the nodes whose `/readyz` fails. Empty if all are ready."""
+    reasons = []
+    for node in cluster.nodes.values():
+        reason = await asyncio.to_thread(why_not_ready, node.member.http_address)
+        if reason != "":
+            reasons.append(f"{node.name}: {reason or 'no answer'}")
+    return ", ".join(reasons)
 
 
 async def _count_unfilled_partitions(cluster: RealCluster, node: RealNode) -> int:

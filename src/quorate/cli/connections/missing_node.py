@@ -24,7 +24,7 @@ def explain_missing_node(address: str) -> str:
     host = parse_address(address)[0]
     port = parse_address(http_default(address))[1]
     health_address = join_address(LOOPBACK if is_this_machine(host) else host, port)
-    state = _why_not_ready(health_address)
+    state = why_not_ready(health_address)
     if state is None:
         return (
             "Start the node, or name the client address of a running one with --node. If this one is running, its log "
@@ -35,7 +35,7 @@ def explain_missing_node(address: str) -> str:
     return f"The node at {health_address} is running, so its client port has another address. Name that with --node"
 
 
-def _why_not_ready(address: str) -> str | None:
+def why_not_ready(address: str) -> str | None:
     """Return why the node with the HTTP port `address` is not ready: empty if it is ready, None if no node answers."""
     try:
         document = json.loads(http_get(address, "/readyz", _PROBE_TIMEOUT_S, _RESPONSE_BYTES_MAX))
