@@ -277,14 +277,11 @@ class NodeProcess:
         transport.set_members(node.ring().members, node.ring().departed)
         await transport.start()
         await wait_for_peers(node, self._stopping)
-        connect, waiting = (
-            cast(Callable[[], asyncio.Protocol], resp.connect),
-            min(LISTEN_BACKLOG, self._open_files_max // 4),
-        )
+        connect = cast(Callable[[], asyncio.Protocol], resp.connect)
+        waiting = min(LISTEN_BACKLOG, self._open_files_max // 4)
         client_server = await open_port("redis", clients, connect, waiting, self._tls, node.count)
-        web_server = await open_port(
-            "http", web, http, min(LISTEN_BACKLOG, self._open_files_max // 32), self._tls, node.count
-        )
+        waiting = min(LISTEN_BACKLOG, self._open_files_max // 32)
+        web_server = await open_port("http", web, http, waiting, self._tls, node.count)
         node.ports.tasks.add("readiness", node.readiness.check_until_ready, 0)
         node.ports.tasks.add("huge-pages", _move_to_huge_pages, _HUGE_PAGES_AFTER_MS)
         self._report_ready()
