@@ -22,6 +22,7 @@ from typing import Any, Literal
 import msgspec
 
 from quorate.base.errors import StorageError
+from quorate.base.jobs import Jobs
 from quorate.base.limits import TASK_ERROR_CHARACTERS_MAX, TASK_RETRY_MAX_MS, TASK_RETRY_MIN_MS
 from quorate.base.ports import Cancellable, Clock, Scheduler
 from quorate.base.steps import Wait, run
@@ -187,6 +188,7 @@ class Tasks:
         self._clock, self._scheduler = clock, scheduler
         self._tasks_by_name: dict[str, Task] = {}
         self._started = self.stopped = False
+        self.jobs = Jobs(clock)
 
     def __getitem__(self, name: str) -> Task:
         return self._tasks_by_name[name]

@@ -134,6 +134,7 @@ class Inspection(Component):
             "open_intents": sum(one.intent is not None for one in self._storage.registers.open.values()),
             "groups": self.groups(),
             "tasks": msgspec.to_builtins(self._ports.tasks.report()),
+            "jobs": msgspec.to_builtins(self._ports.tasks.jobs.report()),
             "counters": _with_earlier_names(self._ports.counters),
             **({"regions": regions} if regions else {}),
             **({"last_backup_s": self.last_backup_s} if self.last_backup_s else {}),
