@@ -26,6 +26,8 @@ FOLLOW_UP_DELAY_MS: Final = 100.0
 """The wait before the next exchange while there is more to compare or repair."""
 MANY_RECORDS_MOVED: Final = 32
 """If an exchange moves this many records, the next follows immediately. Fewer may just be writes still in flight."""
+_LIVE_COUNTERS: Final = ("records_received_in_repair", "records_sent_in_repair", "exchange_bytes")
+"""An exchange raises these while it runs, which can take hours. Reports list them even if nothing has moved."""
 
 
 class AntiEntropy:
@@ -100,9 +102,8 @@ class AntiEntropy:
         self._ports.count("exchanges")
         self._ports.count("partitions_compared", figures.compared)
         self._ports.count("partitions_differing", figures.differed)
-        self._ports.count("records_received_in_repair", figures.received)
-        self._ports.count("records_sent_in_repair", figures.sent)
-        self._ports.count("exchange_bytes", figures.payload_bytes)
+        for counter in _LIVE_COUNTERS:
+            self._ports.count(counter, 0)
         if figures.ended_because or figures.failed:
             self._ports.count("exchanges_given_up")
         if figures.received or figures.sent:

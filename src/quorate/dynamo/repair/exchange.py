@@ -270,7 +270,7 @@ class Exchange:
             return []
         roots = _pack_sums([trees.root(partition, n) for partition in ready])
         reply = await self._ask_peer(TreeRootsReply, TreeRoots, n, ready, roots)
-        self.figures.payload_bytes += len(roots) + 3 * (len(ready) + len(reply.differing) + len(reply.unhashed))
+        self._count_bytes(len(roots) + 3 * (len(ready) + len(reply.differing) + len(reply.unhashed)))
         differing = set(reply.differing)
         unhashed = set(reply.unhashed)
         self.figures.unhashed += len(unhashed)
@@ -290,6 +290,10 @@ class Exchange:
     def _mark_equal(self, found: list[PartitionProgress]) -> None:
         self.figures.compared += len(found)
         self._on_compared(self.peer, found)
+
+    def _count_bytes(self, size_bytes: int) -> None:
+        self.figures.payload_bytes += size_bytes
+        self._ports.count("exchange_bytes", size_bytes)
 
     # --- one partition ---
 
@@ -335,7 +339,7 @@ class Exchange:
             asked = child_indexes(nodes, above, width)
             sums = _pack_sums(self._snapshot_tree(found).sums(width, asked))
             reply = await self._ask_peer(TreeSumsReply, TreeSums, found.n, found.partition, width, asked, sums)
-            self.figures.payload_bytes += len(sums) + 3 * (len(asked) + len(reply.differing))
+            self._count_bytes(len(sums) + 3 * (len(asked) + len(reply.differing)))
             differing = set(reply.differing)
             above = width
             nodes = [number for number in asked if number in differing]
@@ -365,9 +369,7 @@ class Exchange:
         latest = await changes.latest_keys(depth)
         reply = await self._ask_peer(RecentKeysReply, RecentKeys, found.n, found.partition, leaves, depth, latest)
         theirs = dict(reply.entries)
-        self.figures.payload_bytes += sum(map(len, [*latest, *theirs])) + _ENCODED_DIGEST_BYTES * (
-            len(theirs) + len(leaves)
-        )
+        self._count_bytes(sum(map(len, [*latest, *theirs])) + _ENCODED_DIGEST_BYTES * (len(theirs) + len(leaves)))
         mine, remainders = await changes.split_leaves(list(theirs)) or ({}, [])
         self._check_still_valid()
         explained = {
@@ -408,9 +410,9 @@ class Exchange:
         inside = reply.covered.startswith(found.partition.to_bytes(2, "big"))
         if reply.covered and (not inside or reply.covered <= after or (upto and reply.covered > upto)):
             raise _ExchangeGivenUp("the peer's reply covers keys outside the requested range")
-        self.figures.payload_bytes += sum(len(key) + _ENCODED_DIGEST_BYTES for key, _ in entries) + 2 * len(leaves)
+        self._count_bytes(sum(len(key) + _ENCODED_DIGEST_BYTES for key, _ in entries) + 2 * len(leaves))
         size_bytes = sum(map(len, chain.from_iterable(reply.records)))
-        self.figures.payload_bytes += size_bytes + sum(map(len, reply.wanted))
+        self._count_bytes(size_bytes + sum(map(len, reply.wanted)))
         if found.is_transfer:
             self._load.transfers.count_bytes(size_bytes)
         await self._merge_peer_records(found, reply.records, version)
@@ -453,6 +455,7 @@ class Exchange:
         found.left_out += len(records) - merge.stored
         found.immovable += merge.unreadable
         self.figures.received += merge.stored
+        self._ports.count("records_received_in_repair", merge.stored)
 
     async def _send_wanted_records(
         self, found: PartitionProgress, wanted: list[bytes], listed: dict[bytes, int], received: dict[bytes, bytes]
@@ -480,7 +483,8 @@ class Exchange:
             found.left_out += overtaken
             found.sent += accepted
             self.figures.sent += accepted
-            self.figures.payload_bytes += size_bytes
+            self._ports.count("records_sent_in_repair", accepted)
+            self._count_bytes(size_bytes)
             if accepted + overtaken < len(batch):
                 raise _PartitionGivenUp("the peer did not accept the records that it had requested")
 
