@@ -28,7 +28,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from benchmarks.large_data.large_cluster import BUCKET, large_cluster
+from benchmarks.large_data.large_cluster import large_cluster
+from benchmarks.large_data.large_tables import BUCKET
 from benchmarks.shared.installed_cluster import InstalledCluster, installed_cluster
 from benchmarks.shared.local_nodes import cpu_s, say, say_table
 from quorate.base.errors import QuorateError

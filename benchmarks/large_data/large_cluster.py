@@ -1,14 +1,10 @@
-"""Three nodes with a large store on a slow disk, for `large_store.py` and `restore_repair_join.py`.
-
-The records are written once, directly as table files. All nodes and runs share those files through hard links.
-"""
+"""Three nodes with a large store (`large_tables.py`), on a disk whose reads can be delayed."""
 
 from __future__ import annotations
 
 import ctypes
 import mmap
 import os
-import shutil
 import socket
 import subprocess
 import tempfile
@@ -16,24 +12,14 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from random import Random
 from typing import Any
 
-from rocksdict import IngestExternalFileOptions, Rdict, SstFileWriter
-
+from benchmarks.large_data.large_tables import copy_directory, ingest_tables, write_tables
 from benchmarks.shared.local_nodes import FIRST_PORT, cpu_s, say
-from quorate.adapters.storage.rocksdb_options import FAMILY_NAMES, STRICT_RECOVERY, TABLE_FILE_BYTES, options_for
 from quorate.base.errors import QuorateError
-from quorate.base.keyspace import canonical_name, prefix_end, slot_of_name, storage_key
-from quorate.base.limits import MIB, SLOTS
-from quorate.base.ports import Space
+from quorate.base.limits import MIB
 from quorate.cli.connections.link import Link
-from quorate.dynamo.versions.actor import make_actor
-from quorate.dynamo.versions.record import Record, Sibling, encode_record
-from quorate.replica.saved_trees import PREFIX
-from quorate.storage.envelope import digest_of, pack
 
-BUCKET = b"large"
 FOUNDERS = (1, 2, 3)
 CACHE_BYTES = 24 * MIB
 
@@ -158,13 +144,6 @@ def node_address(number: int, offset: int = 0) -> str:
     return f"127.0.0.1:{FIRST_PORT + offset + number}"
 
 
-def copy_directory(source: Path, target: Path) -> None:
-    def copy(old: str, new: str) -> None:
-        (os.link if old.endswith(".sst") else shutil.copy2)(old, new)
-
-    shutil.copytree(source, target, copy_function=copy, dirs_exist_ok=True)
-
-
 @contextmanager
 def large_cluster(python: str, folder: Path, keys: int, value_bytes: int) -> Iterator[LargeCluster]:
     """Run a copy of the cluster that is kept in `folder`. The first run builds it."""
@@ -188,38 +167,10 @@ def _build_kept_cluster(python: str, kept: Path, keys: int, value_bytes: int) ->
         partitions = cluster.member_reports()[0]["trees"]["partitions"]
         cluster.stop(*FOUNDERS)
         if not tables.exists():
-            _write_tables(Path(path, "tables"), keys, value_bytes, partitions)
+            write_tables(Path(path, "tables"), keys, value_bytes, partitions)
             Path(path, "tables").rename(tables)
         for number in FOUNDERS:
-            copy_directory(tables, Path(path, "tables"))
-            _ingest_tables(cluster.directories[number], Path(path, "tables"))
+            ingest_tables(cluster.directories[number], tables, partitions)
         cluster.start(*FOUNDERS)
         cluster.stop(*FOUNDERS)
         Path(path).rename(kept)
-
-
-def _write_tables(folder: Path, keys: int, value_bytes: int, partitions: int) -> None:
-    folder.mkdir()
-    names = (b"%d" % number for number in range(keys))
-    ordered = sorted(
-        storage_key(slot_of_name(canonical_name(BUCKET, one)) * partitions // SLOTS, BUCKET, one) for one in names
-    )
-    actor, random, per_file = make_actor(1, 1), Random(1), TABLE_FILE_BYTES // (value_bytes + 50)
-    for first in range(0, keys, per_file):
-        writer = SstFileWriter(options_for(MIB, MIB, STRICT_RECOVERY)[0])
-        writer.open(str(folder / f"{first}.sst"))
-        for key in ordered[first : first + per_file]:
-            sibling = Sibling(actor, 1, 1_700_000_000_000 << 16, random.randbytes(value_bytes))
-            body = encode_record(Record({actor: 1}, [sibling]))
-            writer[key] = pack(digest_of(key, body), 0, body)
-        writer.finish()
-
-
-def _ingest_tables(directory: Path, tables: Path) -> None:
-    """Move `tables` into a stopped node's store, and remove its hash trees, so that it rebuilds them."""
-    moving = IngestExternalFileOptions()
-    moving.set_move_files(True)
-    with closing(Rdict(str(directory / "store" / "rocksdb"), *options_for(MIB, MIB, STRICT_RECOVERY))) as database:
-        database.ingest_external_file([str(file) for file in tables.iterdir()], moving)
-        with closing(database.get_column_family(FAMILY_NAMES[Space.META])) as meta:
-            meta.delete_range(PREFIX, prefix_end(PREFIX))

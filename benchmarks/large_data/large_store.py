@@ -31,14 +31,8 @@ import hiredis
 import uvloop
 
 import quorate
-from benchmarks.large_data.large_cluster import (
-    BUCKET,
-    FOUNDERS,
-    LargeCluster,
-    copy_directory,
-    large_cluster,
-    node_address,
-)
+from benchmarks.large_data.large_cluster import FOUNDERS, LargeCluster, large_cluster, node_address
+from benchmarks.large_data.large_tables import BUCKET, copy_directory
 from benchmarks.shared.local_nodes import say
 from quorate.base.limits import MIB
 from quorate.node.queries.listing.listing import encode_cursor
