@@ -57,7 +57,7 @@ from quorate.values.elements.elements import HASH
 from quorate.values.requests import PutRequest
 
 T = TypeVar("T")
-R = TypeVar("R", PutRequest, ExpiryRequest, KeysRequest, EntriesRequest, FeedRequest)
+R = TypeVar("R", GetRequest, PutRequest, ExpiryRequest, KeysRequest, EntriesRequest, FeedRequest)
 Operation = Coroutine[Any, Any, T]
 """A coroutine of the data layer. It may raise `Failed` or `CallerError`."""
 
@@ -131,7 +131,7 @@ _NO_MOVE: Final = Move()
 
 
 class Session:
-    """The context of one command. A front end overrides `hold`, `reserve`, `renew_rights` and `connected`.
+    """The context of one command. A front end overrides `hold`, `reserve`, `back_off`, `renew_rights` and `connected`.
 
     If you add an attribute, copy it in `fork` or `twin`. A compiled object has no `__dict__` that they could copy as a
     whole.
@@ -216,6 +216,11 @@ class Session:
     def reserve(self, size: int) -> None:
         """Charge memory like `hold`, but before it is allocated. Raises `Failed` if there is no room."""
 
+    def back_off(self, failure: Failure, began_ms: float, retried_ms: float | None) -> Operation[bool]:
+        """If the client should wait instead of getting `failure`, pause until the next attempt, and return True. The
+        wait began at `began_ms`, and the last retry, if any, at `retried_ms`."""
+        return _give_up()
+
     def renew_rights(self) -> None:
         """Reload the user's rights into `account`. Long operations call this between their steps."""
 
@@ -286,6 +291,8 @@ class Session:
             if type(answer) is GetResult and answer.collection is not None and answer.collection.fields_expired_ms:
                 await self._drop_expired_fields(key, by_name)
                 answer = await steps.Wait(partial(self.store.get, request))
+            if type(answer) is Failure:
+                answer = await self.retry(self.store.get, request, answer)
         return raise_if_failure(answer)
 
     async def _drop_expired_fields(self, key: Key, only_some: bool) -> None:
@@ -326,7 +333,7 @@ class Session:
         else:
             answer = await steps.Wait(partial(self._choose_put_method(request), request))
         if type(answer) is Failure:
-            answer = await self._retry_until_ready(self._choose_put_method(request), request, answer)
+            answer = await self.retry(self._choose_put_method(request), request, answer)
             if type(answer) is Failure and answer.code is Code.NO_OBSERVED_RESETS:
                 # The bucket became `conflicts=none` after the command had chosen this kind of write. Report that,
                 # instead of blaming the client's input.
@@ -417,26 +424,32 @@ class Session:
         """Send `request` through the store's method `ask`, with this command's time limit, and return the result."""
         request = replace(request, timeout_ms=self.left_ms())
         answer: T | Failure = await steps.Wait(partial(ask, request))
-        return raise_if_failure(
-            await self._retry_until_ready(ask, request, answer) if type(answer) is Failure else answer
-        )
+        return raise_if_failure(await self.retry(ask, request, answer) if type(answer) is Failure else answer)
 
-    async def _retry_until_ready(
+    async def retry(
         self, ask: Callable[[R, Callable[[T | Failure], None]], None], request: R, answer: T | Failure
     ) -> T | Failure:
-        """Retry a request while replicas are catching up, its collection is being prepared, or a script holds its
-        key."""
+        """Send a request again for as long as its `answer` is a temporary failure, and return the last answer."""
         clock = self.database.clock
         began_ms = clock.monotonic_ms()
+        retried_ms: float | None = None
         while isinstance(answer, Failure) and self.connected:
-            is_preparing = answer.code in (Code.PREPARING, Code.KEY_HELD)
-            limit_ms = REQUEST_TIMEOUT_MAX_MS if is_preparing else REQUEST_TIMEOUT_DEFAULT_MS
-            left_ms = (self._deadline_ms or began_ms + (0 if request.timeout_ms else limit_ms)) - clock.monotonic_ms()
-            if not (answer.retry_after_ms < left_ms if is_preparing else answer.is_worth_retrying_within(left_ms)):
-                break
-            await self.pause(answer.retry_after_ms)
+            may_back_off = self.workspace is None and _may_resend(request, answer)
+            if not (may_back_off and await self.back_off(answer, began_ms, retried_ms)):
+                if type(request) is GetRequest or not self._is_ready_soon(answer, began_ms, request.timeout_ms):
+                    break
+                await self.pause(answer.retry_after_ms)
+            retried_ms = clock.monotonic_ms()
             answer = await steps.Wait(partial(ask, replace(request, timeout_ms=self.left_ms())))
         return answer
+
+    def _is_ready_soon(self, failure: Failure, began_ms: float, timeout_ms: int) -> bool:
+        """True if time is left to wait for replicas that are catching up, a collection that is being prepared, or a
+        script that holds the key."""
+        is_preparing = failure.code in (Code.PREPARING, Code.KEY_HELD)
+        limit_ms = REQUEST_TIMEOUT_MAX_MS if is_preparing else REQUEST_TIMEOUT_DEFAULT_MS
+        left_ms = (self._deadline_ms or began_ms + (0 if timeout_ms else limit_ms)) - self.database.clock.monotonic_ms()
+        return failure.retry_after_ms < left_ms if is_preparing else failure.is_worth_retrying_within(left_ms)
 
     async def keys(self, request: KeysRequest) -> KeysPage:
         """List a page of keys. For `ALL_BUCKETS`, the caller must drop those that the user may not read."""
@@ -466,6 +479,18 @@ class Session:
     def left_ms(self) -> int:
         """Return the milliseconds left of the client's time limit, or 0 if it has set none."""
         return max(1, ceil(self._deadline_ms - self.database.clock.monotonic_ms() - 1e-6)) if self._deadline_ms else 0
+
+
+async def _give_up() -> bool:
+    return False
+
+
+def _may_resend(request: Any, failure: Failure) -> bool:
+    """False if the request has a deadline, or if only its whole command can be retried: after a lost race it must read
+    the key again, and the id of a pop or commit is good for one attempt."""
+    if request.timeout_ms or failure.code in (Code.KEEPS_CHANGING, Code.TAKEN_BY_ANOTHER):
+        return False
+    return type(request) is not PutRequest or (request.origin_node is None and request.delivery is None)
 
 
 def size_of(found: GetResult) -> int:

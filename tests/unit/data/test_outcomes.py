@@ -65,10 +65,8 @@ def test_a_failed_command_reports_not_done_only_if_it_has_changed_nothing(
         store.get, store.put, store.keys = failing(node.get), failing(node.put), failing(node.keys)
         with monkeypatch.context() as patch:
             patch.setattr(client.connection, "store", store)
-            if at_leader:
-                # The leader gets its programs through this store.
-                patch.setattr(client.connection.server.database, "store", store)
-            else:
+            patch.setattr(client.connection.server.database, "store", store)
+            if not at_leader:
                 patch.setattr(node.transactions().batches, "group_for", lambda keys: ())
             reply = str(client.call(*commands[-1]))
         if not reply.startswith(("UNAVAILABLE", "UNKNOWN")):

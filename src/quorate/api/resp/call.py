@@ -14,13 +14,12 @@ from quorate.api.resp import replies
 from quorate.api.resp.client_state import ClientState
 from quorate.api.resp.command import USUAL_ARGUMENTS_MAX, WRITE, Command
 from quorate.api.resp.connection import RespConnection
-from quorate.api.resp.overload_retries import retry_delay_ms
+from quorate.api.resp.overload_retries import back_off
 from quorate.api.resp.traffic.pipeline import PendingReply
 from quorate.api.resp.traits import Handler, Traits
 from quorate.base.errors import CallerError
-from quorate.base.failure import Code, Failure
+from quorate.base.failure import Failure
 from quorate.base.keyspace import split_name
-from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.data import events, slices
 from quorate.data.failures import Failed
 from quorate.data.keys import Key
@@ -100,7 +99,6 @@ class ClientCall(Call):
 
     def __init__(self, connection: RespConnection, pending: PendingReply | None = None) -> None:
         super().__init__(connection.state)
-        self.store = connection.store
         self.client = connection.number
         self._connection = connection
         self._pending = connection.pending_reply() if pending is None else pending
@@ -123,6 +121,9 @@ class ClientCall(Call):
     def hold(self, size: int) -> None:
         """Charge `size` more bytes to the connection until the command has replied."""
         self._pending.hold(size)
+
+    def back_off(self, failure: Failure, began_ms: float, retried_ms: float | None) -> Operation[bool]:
+        return back_off(self, self._pending, failure, began_ms, retried_ms)
 
     def renew_rights(self) -> None:
         self.account = self.server.logins.rights_of(self._login)
@@ -152,15 +153,13 @@ async def until_served(call: Call, run: Callable[[Call, A], Operation[T]], argum
             return await run(call, arguments)
         except Failed as error:
             failure = error.failure
-        if call.has_written or call.left_ms() or connection.pipeline.unordered:
-            raise Failed(failure)
-        delay_ms = retry_delay_ms(call.server, failure, began_ms, attempt_began_ms)
-        if not delay_ms or call.patience.has_left():
+        if call.has_written or call.left_ms() or call.patience.has_left():
             raise Failed(failure)
         call.hold(held_bytes - call.pending.held_bytes)
-        await call.pause(delay_ms)
+        if not await call.back_off(failure, began_ms, attempt_began_ms):
+            raise Failed(failure)
         attempt_began_ms = call.server.clock.monotonic_ms()
-        if not connection.open or connection.flow.has_timed_out(attempt_began_ms - began_ms, False):
+        if connection.flow.has_timed_out(attempt_began_ms - began_ms, False):
             raise Failed(failure)
         call.progress = ""
         call.renew_rights()
@@ -177,11 +176,6 @@ def handler_of(run: DataCommand, retries: bool = False) -> Handler:
     return handler
 
 
-def session_for(pending: PendingReply) -> Session:
-    """Return a session with all rights, for a command whose rights have been checked already."""
-    return Session(cast(RespConnection, pending.connection).server.database)
-
-
 def announce_put(pending: PendingReply, request: PutRequest, result: PutResult | Failure) -> None:
     """Publish the keyspace events of a fast-path write, which has no session to do so."""
     connection = cast(RespConnection, pending.connection)
@@ -191,21 +185,6 @@ def announce_put(pending: PendingReply, request: PutRequest, result: PutResult |
             events.announce(notifications, [((request.bucket, request.key), effects, ())], connection.number)
     elif result.kind == "unknown":
         notifications.doubt()
-
-
-def retry_after_temporary_failure(
-    pending: PendingReply, request: PutRequest, failure: Failure, reply: Callable[[PutResult | Failure], None]
-) -> None:
-    """Retry a fast-path write after a temporary failure, and pass any other failure to `reply`. A failure is temporary
-    if a collection needs preparing first, a script holds the key, or replicas are catching up."""
-    if failure.code not in (Code.PREPARING, Code.KEY_HELD) and not failure.is_worth_retrying_within(
-        REQUEST_TIMEOUT_DEFAULT_MS
-    ):
-        reply(failure)
-        return
-    session = session_for(pending)
-    session.store = cast(RespConnection, pending.connection).store
-    session.run(session.put(request), reply)
 
 
 def on_keys(

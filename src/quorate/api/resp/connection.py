@@ -23,7 +23,6 @@ from quorate.api.resp import replies
 from quorate.api.resp.client_state import ClientState
 from quorate.api.resp.command import Command
 from quorate.api.resp.listener import RespListener
-from quorate.api.resp.overload_retries import RetryingStore
 from quorate.api.resp.parser import CommandDropped, DroppedForMemory, ProtocolError, RequestParser
 from quorate.api.resp.subscriptions import Subscriber
 from quorate.api.resp.tracking import Tracker
@@ -63,7 +62,7 @@ class RespConnection(Client):
         self.server = server
         self.state = ClientState(server)
         self.writer = ReplyWriter(pipeline, flow)
-        self.store: Store = cast(Store, RetryingStore(self, server))
+        self.store: Store = server.store
         self.commands = commands
         """The commands that the client may run in its current state, such as before AUTH or after SUBSCRIBE."""
         self.restriction_reason = ""  # The reason why the client is restricted to `commands` (see `hold`), or empty.
@@ -104,7 +103,6 @@ class RespConnection(Client):
         self.pipeline.key_order.drop()
         self.pipeline.sequence.set_paused(False)
         self.server.memory.hold(self, 0)
-        self.store = self.server.store
         self.end_subscriptions()
         self.end_tracking()
         for pop in list(self.pipeline.blocked.values()):
@@ -271,13 +269,11 @@ class RespConnection(Client):
     def set_unordered(self, unordered: bool) -> None:
         """Turn the ordering of commands on the same key off or on. While ordering is off, the connection does not retry
         commands that an overloaded node has refused."""
-        store = self.server.store
         self.pipeline.unordered = unordered
         self.pipeline.is_ordered = self.pipeline.is_ordered and not unordered
         # Clients of the first release never send UNORDERED.
         self.state.has_former_names = self.server.first_release_names and not unordered
         self.pipeline.in_flight_max = limits.PIPELINE_COMMANDS_MAX if unordered else limits.PIPELINE_REQUESTS_MAX
-        self.store = store if unordered else cast(Store, RetryingStore(self, self.server))
 
     def hold(self, why: str, commands: dict[bytes, Command]) -> None:
         """Refuse all commands except `commands`, with the reason `why`, until `release` is called."""

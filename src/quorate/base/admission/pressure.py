@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Protocol
+from typing import Final, Protocol
 
 from quorate.base.failure import Failure
+from quorate.base.limits import COMMAND_WAIT_MS_MAX
+
+_RETRY_DELAY_DEFAULT_MS: Final = 50
 
 
 class Pressure(Protocol):
@@ -19,3 +22,11 @@ class Pressure(Protocol):
 
     def is_transient(self, failure: Failure, duration_ms: float) -> bool:
         """True if an attempt that took `duration_ms` has done nothing, and failed only because of load or a stall."""
+
+
+def retry_delay_ms(pressure: Pressure, failure: Failure, waited_ms: float, attempt_ms: float) -> int:
+    """Return the delay before a request, command or batch without a deadline is sent again, or 0 if it must fail.
+    All its attempts have taken `waited_ms`, and the last one `attempt_ms`."""
+    if waited_ms >= COMMAND_WAIT_MS_MAX or not pressure.is_transient(failure, attempt_ms):
+        return 0
+    return failure.retry_after_ms or _RETRY_DELAY_DEFAULT_MS

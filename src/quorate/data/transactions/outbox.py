@@ -16,7 +16,7 @@ from heapq import heappop, heappush
 from typing import Any, Final
 
 from quorate.base import limits, steps
-from quorate.base.admission.pressure import Pressure
+from quorate.base.admission.pressure import Pressure, retry_delay_ms
 from quorate.base.failure import Failure
 from quorate.base.ports import Clock
 from quorate.data.database import Database
@@ -36,7 +36,6 @@ batched separately, because replies to writes must be stored, and only commits s
 LEFT: Final = Failure("unavailable", "not done: the client has closed its side of the connection")
 """The failure of a command whose client has left."""
 _TOO_LATE: Final = Failure("overloaded", "the command reached its leader too late; try again")
-_RESEND_MS: Final = 50
 
 Result = bytes | Failure | None
 """A program's result, or None if no leader has run it or ever will. The caller must then run it on this node."""
@@ -54,7 +53,8 @@ class Submission:
         self.session = session
         self.keys = keys
         self.program = program
-        """While this is empty, the submission only keeps its place (`Sequence.complete`)."""
+        self.is_complete = True
+        """False while the program is being prepared (`Sequence.complete`). Later commands wait behind it."""
         self.kind = kind
         self.resume: ResultCallback | None = resume
         """The callback that receives the result. None once it has been called."""
@@ -114,8 +114,9 @@ class Sequence:
         self._enqueue_if_ready()
 
     def complete(self, submission: Submission, program: bytes) -> None:
-        """Supply the program of a command that was submitted without one."""
+        """Supply the program of a command that was submitted incomplete."""
         submission.program = program
+        submission.is_complete = True
         self._enqueue_if_ready()
 
     def on_answered(self) -> None:
@@ -139,7 +140,7 @@ class Sequence:
     def _enqueue_if_ready(self) -> None:
         if self._is_busy or self._is_paused or not self.waiting:
             return
-        if self.unanswered <= len(self.waiting) and self.waiting[0].program:
+        if self.unanswered <= len(self.waiting) and self.waiting[0].is_complete:
             self._is_busy = True
             self.outbox.add(self)
 
@@ -212,7 +213,7 @@ class Outbox:
         part = _Batch()
         refusal = sequence.refusal
         taken: list[Submission] = []
-        while waiting and waiting[0].program and len(taken) < limits.BATCH_PROGRAMS_MAX and refusal is None:
+        while waiting and waiting[0].is_complete and len(taken) < limits.BATCH_PROGRAMS_MAX and refusal is None:
             one = waiting[0]
             if one.session is not None and one.session.patience.has_left():
                 refusal = LEFT
@@ -250,21 +251,20 @@ class Outbox:
         self, batch: _Batch, labelled: tuple[PutRequest, Callable[[], None]]
     ) -> PutResult | Failure:
         request, close = labelled
-        sent_ms = self.clock.monotonic_ms()
-        batch.sent_ms = sent_ms
+        batch.sent_ms = self.clock.monotonic_ms()
         result: PutResult | Failure = await steps.Wait(partial(self._database.store.put, request))
         if isinstance(result, Failure) and result.kind == "unknown" and batch.kind != PROGRAM_READS:
-            is_wanted = partial(self._is_wanted, batch, sent_ms, result)
-            resolved = await InDoubtCommit(self._database, request, sent_ms, close, result).resolve(is_wanted)
+            is_wanted = partial(self._is_wanted, batch, result)
+            resolved = await InDoubtCommit(self._database, request, batch.sent_ms, close, result).resolve(is_wanted)
             if isinstance(resolved, PutResult) and (resolved.done or is_wanted()):
-                is_recent = self.clock.monotonic_ms() - sent_ms < limits.ISOLATED_MS_MAX
+                is_recent = self.clock.monotonic_ms() - batch.sent_ms < limits.ISOLATED_MS_MAX
                 result = _TOO_LATE if is_recent and not resolved.done else resolved
         close()
         return result
 
-    def _is_wanted(self, batch: _Batch, sent_ms: float, unknown: Failure) -> bool:
+    def _is_wanted(self, batch: _Batch, unknown: Failure) -> bool:
         """True if any command still waits for the outcome of `batch`. Sequences that have given up get `unknown`."""
-        age_ms = self.clock.monotonic_ms() - sent_ms
+        age_ms = self.clock.monotonic_ms() - batch.sent_ms
         is_wanted = False
         is_only_slow = self._pressure.may_keep_waiting(age_ms)
         for part in list(batch.parts):
@@ -296,9 +296,8 @@ class Outbox:
                     results += [None] if outcomes[end] == DECLINED else []
                     end += 1
                 sequence.advanced_ms = now_ms
-            elif taken[0].is_patient() and self._is_worth_resending(outcomes, batch, sequence, now_ms):
-                resend = partial(_resend, sequence, taken)
-                self._database.scheduler.call_later(outcomes.retry_after_ms or _RESEND_MS, resend)
+            elif taken[0].is_patient() and (delay_ms := self._resend_delay_ms(outcomes, batch, sequence, now_ms)):
+                self._database.scheduler.call_later(delay_ms, partial(_resend, sequence, taken))
                 continue
             else:
                 results = _results_after_failure(outcomes, batch.kind, len(taken), now_ms - sequence.advanced_ms)
@@ -307,11 +306,13 @@ class Outbox:
                     self._database.store.count("transactions_declined")
                 sequence.resume(taken, results)
 
-    def _is_worth_resending(self, failure: Failure, batch: _Batch, sequence: Sequence, now_ms: float) -> bool:
-        """True if only load has kept a batch from running. On this node, its commands would add far more load: they
-        would lock each key, so that the leader would decline other programs too."""
-        wait_ms = limits.COMMAND_WAIT_MS_MAX if failure.kind == "overloaded" else limits.ISOLATED_MS_MAX
-        return now_ms - sequence.advanced_ms < wait_ms and self._pressure.is_transient(failure, now_ms - batch.sent_ms)
+    def _resend_delay_ms(self, failure: Failure, batch: _Batch, sequence: Sequence, now_ms: float) -> int:
+        """Return 0 unless only load has kept a batch from running. On this node, its commands would add far more load:
+        they would lock each key, so that the leader would decline other programs too."""
+        waited_ms = now_ms - sequence.advanced_ms
+        if failure.kind != "overloaded" and waited_ms >= limits.ISOLATED_MS_MAX:
+            return 0
+        return retry_delay_ms(self._pressure, failure, waited_ms, now_ms - batch.sent_ms)
 
 
 def _resend(sequence: Sequence, taken: list[Submission]) -> None:

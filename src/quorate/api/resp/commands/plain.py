@@ -12,17 +12,17 @@ from __future__ import annotations
 from typing import Final, cast
 
 from quorate.api.resp import replies
-from quorate.api.resp.call import announce_put, retry_after_temporary_failure
+from quorate.api.resp.call import announce_put
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.leader.single_requests import get_in_sequence, put_in_sequence
-from quorate.api.resp.traffic.pipeline import PendingReply
+from quorate.api.resp.overload_retries import PendingRead, PendingWrite
 from quorate.api.resp.traits import Handler
 from quorate.base.failure import Failure
 from quorate.data.ttls import BUCKET
 from quorate.data.types.counters import addition
 from quorate.data.types.elements import WRONG_TYPE
 from quorate.data.types.hashes import make_assign_request
-from quorate.dynamo.requests import GetRequest, GetResult, PutReply, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.values.elements.changes import ADDED
 from quorate.values.requests import PutRequest
 
@@ -31,7 +31,7 @@ _DIGITS_MAX: Final = 9
 """A number with at most this many digits is always a valid increment, and a valid TTL in seconds or milliseconds."""
 
 
-class PendingGet(PendingReply):
+class PendingGet(PendingRead):
     """The pending reply of a GET."""
 
     def on_result(self, result: GetResult | Failure) -> None:
@@ -51,24 +51,16 @@ class PendingGet(PendingReply):
             self.fill(replies.bulk(siblings[-1].value))
 
 
-class PendingSet(PendingReply):
+class PendingSet(PendingWrite):
     """The pending reply of a SET."""
-
-    request: PutRequest
 
     def on_result(self, result: PutResult | Failure) -> None:
         if self.connection.announces:
             announce_put(self, self.request, result)
-        if isinstance(result, PutResult):
-            self.fill(replies.OK)
-        else:
-            retry_after_temporary_failure(self, self.request, result, self.on_last_result)
-
-    def on_last_result(self, result: PutResult | Failure) -> None:
         self.fill(replies.OK if isinstance(result, PutResult) else replies.failure(result))
 
 
-class PendingChange(PendingReply):
+class PendingChange(PendingWrite):
     """The pending reply of an increment or an HSET."""
 
     def __init__(self, connection: RespConnection, request: PutRequest, is_increment: bool, held_bytes: int) -> None:
@@ -79,12 +71,6 @@ class PendingChange(PendingReply):
     def on_result(self, result: PutResult | Failure) -> None:
         if self.connection.announces:
             announce_put(self, self.request, result)
-        if isinstance(result, PutResult):
-            self.on_last_result(result)
-        else:
-            retry_after_temporary_failure(self, self.request, result, self.on_last_result)
-
-    def on_last_result(self, result: PutResult | Failure) -> None:
         if not isinstance(result, PutResult):
             self.fill(replies.failure(result))
         elif self.is_increment:
@@ -97,14 +83,15 @@ def get(connection: RespConnection, arguments: list[bytes]) -> None:
     bucket, key = connection.state.key(arguments[1])
     pending = PendingGet(connection, connection.state.resp3)
     connection.pipeline.pending.append(pending)
-    connection.store.get(GetRequest(bucket, key), pending.on_result)
+    pending.request = GetRequest(bucket, key)
+    connection.store.get(pending.request, pending.on_first_attempt)
 
 
 def _get_in_sequence(connection: RespConnection, arguments: list[bytes]) -> None:
     key = connection.state.key(arguments[1])
     pending = PendingGet(connection, connection.state.resp3)
     connection.pipeline.pending.append(pending)
-    get_in_sequence(connection, key, pending.on_result)
+    get_in_sequence(connection, key, pending)
 
 
 def fast_get_handler(general: Handler, is_in_sequence: bool) -> Handler:
@@ -112,11 +99,11 @@ def fast_get_handler(general: Handler, is_in_sequence: bool) -> Handler:
     return _get_in_sequence if is_in_sequence else get
 
 
-def _start_put(connection: RespConnection, request: PutRequest, reply: PutReply, is_in_sequence: bool) -> None:
+def _start_put(connection: RespConnection, pending: PendingWrite, is_in_sequence: bool) -> None:
     if is_in_sequence:
-        put_in_sequence(connection, request, reply)
+        put_in_sequence(connection, pending)
     else:
-        connection.store.put(request, reply)
+        connection.store.put(pending.request, pending.on_first_attempt)
 
 
 def fast_set_handler(general: Handler, is_in_sequence: bool) -> Handler:
@@ -133,8 +120,8 @@ def fast_set_handler(general: Handler, is_in_sequence: bool) -> Handler:
         connection.pipeline.held_bytes += size
         pending = PendingSet(connection, connection.state.resp3, size)
         connection.pipeline.pending.append(pending)
-        pending.request = request = PutRequest(bucket, key, value, "", None, 0, ttl_ms)
-        _start_put(connection, request, pending.on_result, is_in_sequence)
+        pending.request = PutRequest(bucket, key, value, "", None, 0, ttl_ms)
+        _start_put(connection, pending, is_in_sequence)
 
     return handler
 
@@ -150,7 +137,7 @@ def fast_increment_handler(sign: int, general: Handler, is_in_sequence: bool) ->
         request = addition(connection.state.key(arguments[1]), sign * amount)
         pending = PendingChange(connection, request, True, 0)
         connection.pipeline.pending.append(pending)
-        _start_put(connection, request, pending.on_result, is_in_sequence)
+        _start_put(connection, pending, is_in_sequence)
 
     return handler
 
@@ -169,7 +156,7 @@ def fast_hset_handler(general: Handler, is_in_sequence: bool) -> Handler:
         connection.pipeline.held_bytes += size
         pending = PendingChange(connection, request, False, size)
         connection.pipeline.pending.append(pending)
-        _start_put(connection, request, pending.on_result, is_in_sequence)
+        _start_put(connection, pending, is_in_sequence)
 
     return handler
 

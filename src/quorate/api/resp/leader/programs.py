@@ -188,6 +188,7 @@ async def _send_program(
 
     def submit(resume: outbox.ResultCallback) -> None:
         submission = Submission(call, list(keys), b"" if functions else _encode(program), kind, resume)
+        submission.is_complete = not functions
         submission.group = group
         submission.may_wait = may_wait
         sequence.submit(submission)

@@ -6,17 +6,16 @@ client's node then runs it normally to get the error.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from typing import Final
 
 import msgspec
 
 from quorate.api.resp.connection import RespConnection
-from quorate.base.failure import Failure
+from quorate.api.resp.overload_retries import PendingRead, PendingWrite
 from quorate.data.keys import Key
 from quorate.data.transactions.outbox import PROGRAM_READS, PROGRAM_WRITES, Result, Submission
-from quorate.dynamo.requests import GetRequest, GetResult, Outcomes, PutReply, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, Outcomes, PutResult
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT, Sibling
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import LeaderKeys
@@ -35,32 +34,35 @@ _decode_outcomes: Final = msgspec.msgpack.Decoder(Outcomes).decode
 # The client's node.
 
 
-def get_in_sequence(connection: RespConnection, key: Key, reply: Callable[[GetResult | Failure], None]) -> None:
+def get_in_sequence(connection: RespConnection, key: Key, pending: PendingRead) -> None:
     submission = Submission(
-        None, [key], GET_MARKER + _encode(key), PROGRAM_READS, partial(_on_get_result, connection, key, reply)
+        None, [key], GET_MARKER + _encode(key), PROGRAM_READS, partial(_on_get_result, connection, key, pending)
     )
     connection.pipeline.sequence.submit(submission)
 
 
-def put_in_sequence(connection: RespConnection, request: PutRequest, reply: PutReply) -> None:
-    keys, resume = [(request.bucket, request.key)], partial(_on_put_result, connection, request, reply)
+def put_in_sequence(connection: RespConnection, pending: PendingWrite) -> None:
+    request = pending.request
+    keys = [(request.bucket, request.key)]
+    resume = partial(_on_put_result, connection, pending)
     connection.pipeline.sequence.submit(Submission(None, keys, PUT_MARKER + _encode(request), PROGRAM_WRITES, resume))
 
 
-def _on_get_result(
-    connection: RespConnection, key: Key, reply: Callable[[GetResult | Failure], None], result: Result
-) -> None:
+def _on_get_result(connection: RespConnection, key: Key, pending: PendingRead, result: Result) -> None:
     if result is None:
-        connection.store.get(GetRequest(*key), reply)
+        pending.request = GetRequest(*key)
+        connection.store.get(pending.request, pending.on_first_attempt)
     else:
-        reply(GetResult(EMPTY_CONTEXT, _decode_siblings(result)) if isinstance(result, bytes) else result)
+        pending.on_result(GetResult(EMPTY_CONTEXT, _decode_siblings(result)) if isinstance(result, bytes) else result)
 
 
-def _on_put_result(connection: RespConnection, request: PutRequest, reply: PutReply, result: Result) -> None:
+def _on_put_result(connection: RespConnection, pending: PendingWrite, result: Result) -> None:
     if result is None:
-        connection.store.put(request, reply)
+        connection.store.put(pending.request, pending.on_first_attempt)
     else:
-        reply(PutResult(EMPTY_CONTEXT, 0, _decode_outcomes(result)) if isinstance(result, bytes) else result)
+        pending.on_result(
+            PutResult(EMPTY_CONTEXT, 0, _decode_outcomes(result)) if isinstance(result, bytes) else result
+        )
 
 
 # The leader.

@@ -24,12 +24,12 @@ from msgspec.structs import replace
 from quorate.api.arguments import Convert, content_type, hash_operation_id, integer_option
 from quorate.api.resp import replies
 from quorate.api.resp.bucket_refusals import ERROR_PREFIXES_BY_MEDIA_TYPE
-from quorate.api.resp.call import announce_put, session_for
+from quorate.api.resp.call import announce_put
 from quorate.api.resp.command import READ, USUAL_ARGUMENTS_MAX, WRITE, direct_command
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import NO_LIMIT, NOT_GIVEN, flag, parse_options, parse_time_limit
+from quorate.api.resp.overload_retries import FastPathSession, PendingRead, PendingWrite
 from quorate.api.resp.replies import bulk_header
-from quorate.api.resp.traffic.pipeline import PendingReply
 from quorate.api.resp.traits import CONDITIONS_NEED, has_option, only_if
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
@@ -51,14 +51,12 @@ from quorate.values.requests import AGE_MAX_MS, AGE_UNKNOWN, PutRequest
 from quorate.values.versions.context_tokens import context_token, decode_context
 
 
-class PendingKvGet(PendingReply):
+class PendingKvGet(PendingRead):
     """The pending reply of a KV.GET."""
-
-    request: GetRequest
 
     def on_result(self, result: GetResult | Failure) -> None:
         if isinstance(result, GetResult) and result.collection is not None and result.collection.is_paged:
-            session = session_for(self)
+            session = FastPathSession(self)
             session.run(
                 typed_reads.as_typed_value(session, (self.request.bucket, self.request.key), result), self.on_whole
             )
@@ -94,10 +92,8 @@ class PendingFirstReleaseGet(PendingKvGet):
         self.fill(replies.encode([context_token(result.context), rows], False))
 
 
-class PendingKvPut(PendingReply):
+class PendingKvPut(PendingWrite):
     """The pending reply of a KV.PUT or KV.DEL."""
-
-    request: PutRequest
 
     def on_result(self, result: PutResult | Failure) -> None:
         # A put of a collection runs in a session, which publishes the keyspace events itself.
@@ -108,7 +104,7 @@ class PendingKvPut(PendingReply):
         elif result.done or result.before is None:
             self.fill(replies.bulk(context_token(result.context)))
         elif paged_reads.size_in_pages(result.before):
-            session = session_for(self)
+            session = FastPathSession(self)
             key = (self.request.bucket, self.request.key)
             session.run(typed_reads.with_whole_before(session, key, result), self.on_result)
         else:
@@ -167,7 +163,7 @@ def kv_get(connection: RespConnection, arguments: list[bytes]) -> None:
 def _start_get(connection: RespConnection, request: GetRequest, pending: PendingKvGet) -> None:
     pending.request = request
     connection.pipeline.pending.append(pending)
-    connection.store.get(request, pending.on_result)
+    connection.store.get(request, pending.on_first_attempt)
 
 
 def kv_put(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -211,8 +207,7 @@ def _put_typed(connection: RespConnection, request: PutRequest) -> None:
     pending.request = request
     connection.pipeline.pending.append(pending)
     pending.hold(len(request.value))
-    session = session_for(pending)
-    session.store = connection.store
+    session = FastPathSession(pending)
     session.run(typed_puts.put(session, request), pending.on_result)
 
 
@@ -279,7 +274,7 @@ def start_put(connection: RespConnection, request: PutRequest) -> None:
     pending = PendingKvPut(connection, connection.state.resp3, size)
     pending.request = request
     connection.pipeline.pending.append(pending)
-    connection.store.put(request, pending.on_result)
+    connection.store.put(request, pending.on_first_attempt)
 
 
 def _parse_condition(

@@ -22,11 +22,11 @@ from typing import Any, Final
 
 from quorate.api.arguments import Convert, integer_option, parse_cursor, parse_prefix
 from quorate.api.resp import replies
-from quorate.api.resp.call import session_for
 from quorate.api.resp.command import ADMIN, READ, USUAL_ARGUMENTS_MAX, Command
 from quorate.api.resp.commands.native.kv import encode_get_reply
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import NO_LIMIT, flag, parse_options, parse_time_limit
+from quorate.api.resp.overload_retries import FastPathSession
 from quorate.api.resp.traits import reads_named_bucket
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
@@ -102,7 +102,7 @@ def kv_range(connection: RespConnection, arguments: list[bytes]) -> None:
 
     def on_keys(page: KeysPage) -> None:
         if any(map(paged_reads.size_in_pages, page.results)):
-            session = session_for(pending)
+            session = FastPathSession(pending)
             session.run(typed_reads.with_whole_values(session, bucket, page), pending.unless_failed(on_page))
         else:
             on_page(page)
