@@ -4,11 +4,11 @@
     python -m benchmarks.large_data.soak --cache siblings|lww|none [--value-bytes N]
 
 Both start real nodes with `--as-redis` and default settings. The last node is killed after a twentieth of the run, and
-stays down for a twelfth: five minutes of an hour. Errors are counted, and the run goes on.
+stays down for a twelfth: five minutes of an hour. Errors are printed with each sample, and the run goes on.
 
 The first runs a cache, a rate limiter, sessions, a Celery queue, and tests that flush a database and create tables.
 Each average may be at most 10% higher in the last quarter than in the third. Tombstones accumulate for the first 20
-minutes, so much shorter runs fail.
+minutes, so much shorter runs fail. Leave the machine idle: on busy cores, the same work takes more processor time.
 
 The second writes 2 MB a second to a bucket of the given kind. Each node must stay below 1 GB.
 
@@ -20,6 +20,7 @@ from __future__ import annotations
 import argparse
 import json
 import math
+import os
 import subprocess
 import sys
 import tempfile
@@ -160,6 +161,8 @@ class Sampler:
             "at_s": round(at_s),
             "nodes": nodes,
             "cpu_s": round(sum(self._growth(name, node["cpu_s"] if node else 0) for name, node in nodes.items()), 2),
+            "client_cpu_s": round(self._growth("clients", time.process_time()), 3),
+            "load": round(os.getloadavg()[0], 1),
             "offered": {one.name: one.rate_per_s * self._window_s for one in self._workloads},
             "done": {one.name: self._growth(one.name, one.done) for one in self._workloads},
             "errors": {text: new for text, count in errors.items() if (new := self._growth(text, count))},
@@ -168,12 +171,14 @@ class Sampler:
 
 
 def describe(sample: Sample) -> str:
-    figures = {name: sample[name] for name in ("at_s", "cpu_s")}
+    figures = {name: sample[name] for name in ("at_s", "cpu_s", "client_cpu_s", "load")}
     for name in NODE_CURVES:
         figures[name] = "/".join(f"{node[name]:.1f}" if node else "down" for node in sample["nodes"].values())
     for name in ("done", "errors"):
         figures[name] = sum(sample[name].values())
-    return "  ".join(f"{name} {value}" for name, value in figures.items())
+    down = ", ".join(name for name, node in sample["nodes"].items() if not node) or "no node"
+    errors = [f"error by {sample['at_s']} s, {down} down, {count}x {text}" for text, count in sample["errors"].items()]
+    return "\n".join(["  ".join(f"{name} {value}" for name, value in figures.items()), *errors])
 
 
 if __name__ == "__main__":

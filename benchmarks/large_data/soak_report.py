@@ -7,7 +7,7 @@ from pathlib import Path
 from statistics import fmean
 from typing import Any
 
-from benchmarks.shared.local_nodes import check_target
+from benchmarks.shared.local_nodes import check_target, say
 
 GROWTH_MAX = 1.1
 CACHE_DISK_MB_MAX = 1_000
@@ -15,6 +15,8 @@ DONE_SHARE_MIN = 0.9
 """A run proves nothing if much of its work was refused or skipped."""
 NODE_CURVES = {"disk_mb": "disk, MB", "memory_mb": "memory, MB", "metadata_kb": "metadata, kB"}
 COST_TITLE = "processor ms per operation"
+CONTROLS = {"client_cpu_s": "the clients' processor s per sample", "load": "the machine's load average"}
+"""The clients' work is constant. So if these change, the machine has, and the nodes' processor time changes with it."""
 
 Sample = dict[str, Any]
 Verdict = tuple[str, str, str, bool]
@@ -33,6 +35,10 @@ def judge(samples: list[Sample]) -> bool:
         verdicts += [_judge_peak(samples)] if is_cache else _judge_growth(third, last)
     for verdict in verdicts:
         check_target(*verdict)
+    if is_measured and "load" in last[0]:
+        for name, title in CONTROLS.items():
+            before, after = (fmean(one[name] for one in part) for part in (third, last))
+            say(f"     {title}, third and last quarter: {before:.3f} and {after:.3f}")
     return all(is_met for *_, is_met in verdicts)
 
 

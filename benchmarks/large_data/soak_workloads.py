@@ -55,7 +55,7 @@ class Workload(threading.Thread):
                 self.done += self._operations
                 self.latencies_s.append(time.monotonic() - due_s)
             except Exception as error:
-                self.errors[f"{type(error).__name__}: {str(error)[-160:]}"] += 1
+                self.errors[f"{type(error).__name__}: {str(error)[:400]}"] += 1
             due_s = max(due_s + 1 / self._steps_per_s, time.monotonic() - LATENESS_MAX_S)
 
 
