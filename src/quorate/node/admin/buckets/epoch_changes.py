@@ -17,7 +17,8 @@ from quorate.base.databases import FUNCTIONS_BUCKET
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS, check_bucket_name
-from quorate.dynamo.gossip.answers import answers
+from quorate.base.limits import COMMAND_WAIT_MS_MAX
+from quorate.dynamo.gossip.answers import Answers, answers
 from quorate.dynamo.ring.buckets import DEFAULTS, majority, read_only_message
 from quorate.dynamo.ring.view import BucketView
 from quorate.interface.partial_transactions import LostDisks
@@ -31,6 +32,7 @@ from quorate.net.waits import pause
 from quorate.node.admin.reports.inspection import status_reports
 from quorate.node.common.component import Component, Reply, run_command
 from quorate.node.common.context import NodeContext
+from quorate.node.common.parts.pressure import RECHECK_MS
 from quorate.node.common.parts.write_holds import WriteHolds
 from quorate.node.common.ring.confirmation import members_behind
 from quorate.node.common.ring.decisions import RingDecisions
@@ -85,7 +87,7 @@ class BucketEpochChanges(Component):
         async def everywhere() -> Admin | Failure:
             kinds = _replication_kinds(self._view, buckets, spared)
             needs_all = not all(one.serialised and not one.converting for one in kinds)
-            away = await self._unreachable_members()
+            away = await self._unreachable_members(kinds)
             if away and (needs_all or could_acknowledge(away, _write_quorums(self._view, kinds))):
                 return self._peers.failure("unavailable", "nothing was deleted: too many members are unreachable", away)
             if holds.holds_any([*buckets, *names_matching(buckets, holds.until_ms)]):
@@ -97,11 +99,35 @@ class BucketEpochChanges(Component):
 
         run_command(everywhere(), reply)
 
-    async def _unreachable_members(self) -> list[int]:
-        """Send each other member a question, and return those that are down or do not answer."""
-        usable = list(filter(self._peers.usable, self._view.other_numbers))
-        found = await answers(self._peers, usable, StandingAsk, ASK_TIMEOUT_MS)
-        return [member for member in self._view.other_numbers if member not in found]
+    async def _unreachable_members(self, kinds: Sequence[BucketView]) -> list[int]:
+        """Send each other member a question, and return those that are down or do not answer.
+
+        If they would prevent a change of the buckets `kinds`, wait for those that are only busy.
+        """
+
+        def prevent_change(members: list[int]) -> bool:
+            return bool(members) and could_acknowledge(members, _write_quorums(self._view, kinds))
+
+        ends_ms = self._ports.clock.monotonic_ms() + COMMAND_WAIT_MS_MAX
+        found: Answers = {}
+        while True:
+            usable = list(filter(self._peers.usable, self._view.other_numbers))
+            found |= await answers(self._peers, usable, StandingAsk, ASK_TIMEOUT_MS)
+            away = [member for member in self._view.other_numbers if member not in found]
+            quiet = list(filter(self._node.pressure.is_quiet, away))
+            if not prevent_change(away) or prevent_change(quiet) or self._ports.clock.monotonic_ms() >= ends_ms:
+                return away
+            await pause(self._ports, RECHECK_MS)
+
+    async def _members_behind(self, members: list[int], version: int) -> list[int]:
+        """Wait until `members` use ring `version`, and return those that do not. Busy members get more time."""
+        clock = self._ports.clock
+        ends_ms = clock.monotonic_ms() + COMMAND_WAIT_MS_MAX
+        while True:
+            round_ends_ms = min(ends_ms, clock.monotonic_ms() + RING_SPREAD_WAIT_MS)
+            members = await members_behind(self._node, members, version, round_ends_ms, ASK_TIMEOUT_MS)
+            if not members or any(map(self._node.pressure.is_quiet, members)) or clock.monotonic_ms() >= ends_ms:
+                return members
 
     def take(self, bucket: bytes, step: BucketEpochStep, staged: int, reply: Reply, force: bool = False) -> None:
         """Take one step of a load or rollback, as described for `interface.store.ClusterAdmin.change_bucket_epoch`."""
@@ -192,7 +218,7 @@ class BucketEpochChanges(Component):
             return Failure("unavailable", self._rings.why_not_serving)
         if failure := self._decisions.refusal(following) or await wait_for_majority(self._node):
             return failure
-        away = await self._unreachable_members()
+        away = await self._unreachable_members([] if force else _replication_kinds(view, buckets, spared))
         if (
             away
             and not force
@@ -204,8 +230,7 @@ class BucketEpochChanges(Component):
             await self._node.pause_leaders(reached)
         if failure := await self._decisions.decided(following):
             return failure
-        ends_ms = self._ports.clock.monotonic_ms() + RING_SPREAD_WAIT_MS
-        if behind := await members_behind(self._node, reached, decided.changed, ends_ms, ASK_TIMEOUT_MS):
+        if behind := await self._members_behind(reached, decided.changed):
             return self._peers.failure("unknown", "the change is decided, but not in effect everywhere yet", behind)
         if away and not all(one.serialised for one in replaced_kinds()):
             await pause(self._ports, REPLY_DELAY_MS)

@@ -47,7 +47,7 @@ class NodePressure:
             return True
         # Two hosts may be the majority of a key's replicas.
         peers = self._parts.peers
-        quiet = [member for member in self._parts.view.other_numbers if self._is_quiet(member)]
+        quiet = [member for member in self._parts.view.other_numbers if self.is_quiet(member)]
         return 2 * len(quiet) <= peers.count and len({peers.hosts.get(member) for member in quiet}) <= 1
 
     def is_transient(self, failure: Failure, duration_ms: float) -> bool:
@@ -61,9 +61,9 @@ class NodePressure:
         return self._parts.load.ms_since_long_stall() < _RECONNECTING_MS
 
     def _suspects_live_peer(self) -> bool:
-        return not all(map(self._is_quiet, self._parts.peers.detector.suspects))
+        return not all(map(self.is_quiet, self._parts.peers.detector.suspects))
 
-    def _is_quiet(self, member: int) -> bool:
+    def is_quiet(self, member: int) -> bool:
         """True if `member` is disconnected, or has not even sent pings while this node was running."""
         ports = self._parts.ports
         peers = self._parts.peers

@@ -20,11 +20,13 @@ from quorate.interface.membership import Join
 from quorate.interface.reports.bucket_sizes import CountRequest, SizesRequest
 from quorate.interface.store import Admin, KeysRequest
 from quorate.metadata.bucket_epochs import NO_BUCKET_EPOCHS, wildcard_name
+from quorate.metadata.messages import StandingAsk
 from quorate.node.admin.reports import bucket_census
 from quorate.values.elements.changes import IF_UNCHANGED
 from quorate.values.requests import PutRequest
 from quorate.values.step_types import Apply, Commit
 from tests.support.clusters.membership_cluster import MembershipCluster
+from tests.support.clusters.redis_cluster import hold_back
 from tests.support.clusters.transaction_cluster import TransactionCluster
 from tests.support.scenarios.bucket_commands import (
     admin_document,
@@ -436,3 +438,17 @@ def test_a_bucket_swap_waits_until_every_region_has_the_loaded_data() -> None:
     cluster.heal()
     cluster.run_until(lambda: isinstance(run_load_step(cluster, "swap", staged), Admin), "the swap is decided")
     assert read_all_values(cluster, node=2) == [b"new"] * len(KEYS)
+
+
+@pytest.mark.parametrize(("sends_pings", "busy_from_ms"), [(True, 0), (True, 2), (False, 0)])
+def test_a_delete_waits_for_busy_members_but_not_for_silent_ones(sends_pings, busy_from_ms):
+    cluster = MembershipCluster()
+    cluster.talking = {2, 3} if sends_pings else set()
+    replies = []
+    cluster.nodes[1].admin.delete_buckets([b"b"], replies.append)
+    cluster.world.run(busy_from_ms)
+    for member in (2, 3):
+        let_go = hold_back(cluster, member, StandingAsk.replies if sends_pings else object)
+        cluster.world.at(8_000 - member, let_go)
+    cluster.run_until(lambda: replies)
+    assert isinstance(replies[0], Admin if sends_pings else Failure)
