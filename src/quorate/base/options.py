@@ -32,7 +32,7 @@ class NodeOptions(msgspec.Struct, frozen=True):
     hint_home_awaited_ms: int = limits.HINT_REDIRECT_MS
     """How long a replica may be unreachable before the hints kept for it go to the key's other replicas instead."""
     bucket_entries_kept: int = 1_000
-    """The minimum number of recently deleted buckets that the ring remembers, so that `restore --merge` skips them."""
+    """How many of the latest deleted buckets the ring remembers for `grace`, so that `restore --merge` skips them."""
     grace_ms: int = limits.GRACE_DEFAULT_MS
     """The minimum time for which tombstones are kept."""
     anti_entropy_interval_ms: int = limits.ANTI_ENTROPY_INTERVAL_MS

@@ -28,6 +28,7 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
 from quorate.base.failure import Code, CodedError
+from quorate.base.feature_level import LEVEL_0_13
 from quorate.base.keyspace import ALL_BUCKETS, bucket_epoch_of, bucket_name, stored_bucket
 from quorate.base.limits import BUCKET_NAME_BYTES_MAX
 from quorate.base.ranges import Bucket, Count
@@ -116,6 +117,13 @@ class BucketEpochs(msgspec.Struct, frozen=True):
     prefix_lengths: Annotated[list[Count], Meta(max_length=BUCKET_NAME_BYTES_MAX)] | UnsetType = UNSET
     """The lengths of the wildcards' prefixes, longest first, so that a request need not search `buckets` for wildcards.
     Unset if there are no wildcards."""
+    forgotten: Count | UnsetType = UNSET
+    """The latest `EpochEntry.changed` among the removed entries. Unset below feature level 12."""
+
+    @property
+    def complete_after(self) -> int:
+        """A ring version. Every bucket that was deleted or replaced after it still has its entry."""
+        return (self.freed or 0) if self.forgotten is UNSET else self.forgotten
 
     def entry(self, name: bytes) -> EpochEntry:
         if self.prefix_lengths is UNSET or name in self.buckets:
@@ -231,14 +239,16 @@ class BucketEpochs(msgspec.Struct, frozen=True):
         """Close the empty buckets `names` to writes, so that their entries can be removed."""
         return replace(self, closed=names, closed_at=version)
 
-    def without(self, names: Collection[bytes]) -> BucketEpochs:
+    def without(self, names: Collection[bytes], level: int) -> BucketEpochs:
         """Remove the entries of `names`, which must be in `closed`. Also clear `closed`, so that writes resume."""
+        forgotten = max([self.complete_after, *(self.entry(name).changed for name in names)])
         return replace(
             self,
             buckets={name: entry for name, entry in self.buckets.items() if name not in names},
             closed=UNSET,
             closed_at=UNSET,
             freed=self.closed_at if names else self.freed,
+            forgotten=forgotten if level >= LEVEL_0_13 else UNSET,
         )
 
     def _with_entries_changed(

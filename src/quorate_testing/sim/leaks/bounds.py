@@ -23,6 +23,7 @@ from quorate.node.consistent.groups.loads import LOADED_KEYS_MAX
 from quorate.node.consistent.transactions.batch_keys import _CACHED_KEYS_MAX
 from quorate.node.queries.indexes import entries
 from quorate.node.queries.indexes.feed_list import RESUMABLE_RUNS_MAX
+from quorate.node.upkeep.buckets.vacant_buckets import SEEN_RINGS_MAX
 from quorate.replica import decoded_records
 from quorate.replica.lease_table import GRANTS_MAX
 from quorate.replica.registers.register_store import _DECODED_CACHE_BYTES_MAX
@@ -73,6 +74,7 @@ CACHES: Final = {
     "TrafficSampler._use_by_key": traffic.KEYS_MAX,
     "TrafficSampler.grown": 2 * traffic.GROWN_KEYS_MAX,
     "UserCounts._buckets": SAMPLED_BUCKETS_MAX,
+    "VacantBuckets._seen_rings": SEEN_RINGS_MAX,
 }
 """Caches and histories, whose old entries stay until new ones replace them."""
 

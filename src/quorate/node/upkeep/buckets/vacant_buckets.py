@@ -14,13 +14,17 @@ If the member fails after step 2, the member that takes over reopens all names. 
 backup taken before step 2, it removes the old records that the other replicas lack
 (`node.upkeep.tombstones.missed_collections`).
 
-The same steps remove the properties of a deleted DynamoDB table's bucket, within seconds (`deleted_tables`). Its entry
-stays as long as any other, because `restore --merge` refuses backups from before the last removal of an entry.
+An entry is the tombstone of a whole bucket: `restore --merge` needs it to skip the bucket, and refuses a backup from
+before a deletion whose entry is gone. So an entry stays for the longest `grace`, after which that backup is refused
+anyway, or until there are `bucket_entries_kept` newer ones.
+
+The same steps remove the properties of a deleted DynamoDB table's bucket, within seconds (`deleted_tables`).
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
@@ -28,6 +32,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError, StorageError
+from quorate.base.feature_level import LEVEL_0_13
 from quorate.base.keyspace import (
     ALL_BUCKETS,
     bucket_name,
@@ -58,6 +63,8 @@ ASK_TIMEOUT_MS: Final = 20_000
 SEEKS_PER_STEP: Final = 16
 TABLES_INTERVAL_MS: Final = 5_000
 """The pause between two rounds for deleted tables, so that many tables share the two ring changes of a round."""
+ROUNDS_PER_GRACE: Final = 8
+SEEN_RINGS_MAX: Final = 2 * ROUNDS_PER_GRACE
 
 
 class VacantBuckets(Component):
@@ -77,23 +84,45 @@ class VacantBuckets(Component):
         self._idle_since_version = 0
         """`BucketEpochs.changed` as of the last round that removed no entry. A different value starts the next round
         early."""
+        self._seen_rings: deque[tuple[float, int]] = deque(maxlen=SEEN_RINGS_MAX)
+        """Samples of (monotonic time, ring version), oldest first. They date the entries, since a ring has no time."""
+        self._expired_below = 0
+        """Entries from before this ring version have outlived `grace`. It is 0 unless a round for them is due."""
         serve_questions(self._peers, VacantAsk, self._answer_unless_busy)
 
     def on_ring(self) -> None:
         self._deleted_tables.on_ring()
-        if self._has_work():
-            self._task.wake(CHECK_INTERVAL_MS)
+        if self._has_work() or self._view.bucket_epochs.buckets:
+            self._task.hurry(CHECK_INTERVAL_MS)
 
     def _has_work(self) -> bool:
         table, kept = self._view.bucket_epochs, self._ports.options.bucket_entries_kept
-        return bool(table.closed or self._deleted_tables.due_ms) or len(table.buckets) > kept
+        return bool(table.closed or self._deleted_tables.due_ms or self._expired_below) or len(table.buckets) > kept
 
     async def _free_if_due(self) -> float | None:
+        next_sample_ms = self._sample_ring_version()
         if not self._has_work():
-            return None
+            return next_sample_ms
         if self._view.serves and self._peers.first_usable(tuple(sorted(self._view.names))) == self._ports.number:
             await self._run_round_if_due()
+        else:
+            self._expired_below = 0
         return CHECK_INTERVAL_MS
+
+    def _sample_ring_version(self) -> float | None:
+        """Find out which entries have outlived `grace`. Returns the delay until the next sample, if one is needed."""
+        if not self._view.bucket_epochs.buckets or self._view.metadata.level < LEVEL_0_13:
+            return None
+        seen = self._seen_rings
+        now_ms = self._ports.clock.monotonic_ms()
+        grace_ms = max(*self._node.grace.in_use_ms(), self._ports.options.collect_quiet_ms)
+        interval_ms = grace_ms / ROUNDS_PER_GRACE
+        if not seen or now_ms >= seen[-1][0] + interval_ms:
+            seen.append((now_ms, self._view.version))
+            while seen[0][0] <= now_ms - grace_ms:
+                self._expired_below = seen.popleft()[1] + 1
+                self._due_ms = now_ms
+        return max(CHECK_INTERVAL_MS, seen[-1][0] + interval_ms - now_ms)
 
     async def _run_round_if_due(self) -> None:
         view, clock = self._view, self._ports.clock
@@ -108,6 +137,7 @@ class VacantBuckets(Component):
             else:
                 self._due_ms = clock.monotonic_ms() + IDLE_INTERVAL_MS
                 self._idle_since_version = table.changed
+                self._expired_below = 0
         if clock.monotonic_ms() >= self._tables_due_ms:
             await self._free_deleted_tables()
 
@@ -144,7 +174,8 @@ class VacantBuckets(Component):
         table = metadata.bucket_epochs
         oldest = sorted(table.buckets, key=lambda name: table.buckets[name].changed)
         surplus = max(0, len(oldest) - self._ports.options.bucket_entries_kept)
-        names = [name for name in oldest[:surplus] if _may_be_freed(metadata, name)]
+        expired = bisect_left(oldest, self._expired_below, key=lambda name: table.buckets[name].changed)
+        names = [name for name in oldest[: max(surplus, expired)] if _may_be_freed(metadata, name)]
         first = int(self._ports.rng.random() * len(names))
         return (names[first:] + names[:first])[:FREED_TOGETHER_MAX]
 
@@ -272,4 +303,5 @@ def _with_buckets_freed(
     names = [name for name in vacant if table.closed_at == closed_at and name in table.closed]
     names = [name for name in names if _may_be_freed(present, name)]
     after = without_settings(present, {name for name in names if has_table_settings(present, name)})
-    return replace(after.next_version(), used_bucket_epochs=table.without(names if frees_entries else ()))
+    table = table.without(names if frees_entries else (), present.level)
+    return replace(after.next_version(), used_bucket_epochs=table)

@@ -125,7 +125,7 @@ class RestoreService(Component):
             "compares": True,
             "grace_ms": max(grace_ms, self._ports.options.collect_quiet_ms),
             "collected_ms": max([time_of(collected) for _, collected in stamps.values()], default=0),
-            "freed": table.freed or 0,
+            "freed": table.complete_after,
             "live": {"": table.shared.live, **{name.hex(): entry.live for name, entry in table.buckets.items()}},
             "read_only": [name.hex() for name, settings in metadata.buckets.buckets.items() if settings.read_only],
         }

@@ -57,6 +57,23 @@ def test_only_old_metadata_entries_of_empty_buckets_are_freed() -> None:
     assert read_values(cluster, b"a") == [b"again"]
 
 
+@pytest.mark.extended
+def test_an_entry_goes_after_the_longest_grace_and_later_backups_can_still_be_merged() -> None:
+    cluster = MembershipCluster(options=NodeOptions(grace_ms=8_000, collect_quiet_ms=1_000))
+    admin_document(cluster.call(partial(cluster.nodes[1].admin.set_bucket, b"long", {"grace": "16"})))
+    delete_buckets(cluster, b"first", b"in use")
+    deleted_version = cluster.nodes[1].view.version
+    write(cluster, b"in use", b"k", b"new")
+    cluster.world.run(15_000)
+    delete_buckets(cluster, b"second")
+    assert buckets_with_metadata(cluster) == {b"first", b"in use", b"second"}
+    cluster.run_until(lambda: buckets_with_metadata(cluster) == {b"in use", b"second"}, limit_ms=8_000, step_ms=100)
+    state = admin_document(cluster.call(partial(cluster.nodes[1].admin.begin_restore, b"", 0)))
+    assert state["freed"] == deleted_version
+    cluster.run_until(lambda: buckets_with_metadata(cluster) == {b"in use"}, limit_ms=20_000, step_ms=100)
+    assert read_values(cluster, b"in use") == [b"new"]
+
+
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("defaults", [{"w": "2"}, {"r": "1", "w": "1"}])
 def test_deleting_a_table_also_frees_its_bucket_properties(defaults: dict[str, str]) -> None:
