@@ -34,6 +34,7 @@ _CGROUP_ROOT: Final = Path("/sys/fs/cgroup")
 _OWN_CGROUPS_FILE: Final = Path("/proc/self/cgroup")
 _OWN_DESCRIPTORS_FOLDER: Final = Path("/proc/self/fd")
 _OWN_THREADS_FOLDER: Final = Path("/proc/self/task")
+_OWN_SCHEDULING_FILE: Final = Path("/proc/thread-self/schedstat")
 _NOT_SUPPORTED_ERRNOS: Final = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY})
 _PR_SET_PDEATHSIG: Final = 1
 _HUGE_PAGE_SETTINGS_FOLDER: Final = Path("/sys/kernel/mm/transparent_hugepage")
@@ -228,6 +229,35 @@ def lower_priority_of_threads(name_prefix: str, niceness: int) -> int:
                     os.setpriority(os.PRIO_PROCESS, int(thread.name), niceness)
                     lowered += 1
     return lowered
+
+
+class RunQueueClock:
+    """Counts the time for which the thread that created it was ready to run, but had no core.
+
+    It stands still where the system does not report that time, and after `close`.
+    """
+
+    def __init__(self, path: Path = _OWN_SCHEDULING_FILE) -> None:
+        import ctypes  # noqa: PLC0415 - slow to import, and rarely needed
+
+        self._descriptor = -1
+        self._buffer = ctypes.create_string_buffer(96)
+        self._seconds = 0.0
+        with suppress(OSError, AttributeError):
+            # `os.pread` would release the GIL, and getting it back from a busy thread takes milliseconds.
+            self._pread = ctypes.PyDLL(None).pread
+            self._arguments = (self._buffer, ctypes.c_size_t(len(self._buffer)), ctypes.c_long(0))
+            self._descriptor = os.open(path, os.O_RDONLY)
+
+    def seconds(self) -> float:
+        if self._descriptor >= 0 and self._pread(self._descriptor, *self._arguments) > 0:
+            self._seconds = int(self._buffer.value.split()[1]) / 1e9
+        return self._seconds
+
+    def close(self) -> None:
+        if self._descriptor >= 0:
+            os.close(self._descriptor)
+            self._descriptor = -1
 
 
 def die_with_parent() -> None:

@@ -7,12 +7,11 @@ from queue import SimpleQueue
 
 import pytest
 
-from quorate.adapters.storage import rocksdb, rocksdb_reads
+from quorate.adapters.storage import disk_speed, rocksdb, rocksdb_reads
 from quorate.adapters.storage.rocksdb import RocksDbEngine
-from quorate.adapters.storage.rocksdb_reads import FAST_READS, SLOW_READS
 from quorate.base.ports import Space
 
-ROW_KEYS = [(Space.DATA, b"%03d" % number) for number in range(2 * FAST_READS)]
+ROW_KEYS = [(Space.DATA, b"%03d" % number) for number in range(200)]
 BLOCK_SIZED_VALUE = b"v" * 5_000
 
 
@@ -37,25 +36,31 @@ def test_a_background_read_fills_the_cache_and_a_bulk_scan_does_not(engine, call
     assert warmed == [row for row in ROW_KEYS if not engine.reads.misses_cache(row)] == [ROW_KEYS[7]]
 
 
+def set_handover_cost(monkeypatch, seconds):
+    for module in disk_speed, rocksdb, rocksdb_reads:
+        monkeypatch.setattr(module, "HANDOVER_S", seconds)
+
+
 @pytest.mark.sources
 def test_only_slow_reads_of_uncached_rows_mark_the_disk_as_slow(engine, monkeypatch):
-    monkeypatch.setattr(rocksdb, "WAIT_MIN_S", -1)
+    set_handover_cost(monkeypatch, -1)
     speeds = []
     engine.reads.watch(speeds.append)
-    for _ in range(2 * SLOW_READS):
+    for _ in range(20):
         engine.get(*ROW_KEYS[-1])
     assert speeds == [False]
-    for row in ROW_KEYS[:SLOW_READS]:
+    for row in ROW_KEYS[:4]:
         engine.get(*row)
     assert speeds == [False, True]
     assert engine.reads.waited_ms > 0
 
 
 @pytest.mark.sources
-def test_a_disk_counts_as_fast_again_after_its_sampled_reads_are_fast(engine, monkeypatch):
-    monkeypatch.setattr(rocksdb_reads, "WAIT_MIN_S", 60)
+def test_a_disk_counts_as_fast_again_after_its_sampled_reads_are_fast(engine, tmp_path, callbacks, monkeypatch):
+    engine.close()
+    set_handover_cost(monkeypatch, 60)
     speeds = []
-    engine.reads.watch(speeds.append)
-    speeds.clear()
-    assert not any(map(engine.reads.is_cold, ROW_KEYS[:FAST_READS]))
-    assert speeds == [False]
+    with closing(RocksDbEngine(tmp_path, callbacks.put, block_cache_bytes=1)) as larger_than_its_cache:
+        larger_than_its_cache.reads.watch(speeds.append)
+        assert not any(map(larger_than_its_cache.reads.is_cold, ROW_KEYS))
+    assert speeds == [True, False]

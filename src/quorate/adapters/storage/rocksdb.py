@@ -28,6 +28,7 @@ from rocksdict import ColumnFamily, Rdict, ReadOptions, WriteBatch
 from quorate._platform import flush_drive
 from quorate.adapters.storage.atomic_files import sync_directory
 from quorate.adapters.storage.directory_check import DirectoryCheck
+from quorate.adapters.storage.disk_speed import HANDOVER_S
 from quorate.adapters.storage.failures import is_damage, open_error, read_error, sync_error, write_error
 from quorate.adapters.storage.garbage_sampler import GarbageSampler
 from quorate.adapters.storage.high_water_mark import HighWaterMark, HighWaterMarkFile, read_high_water_mark
@@ -45,7 +46,7 @@ from quorate.adapters.storage.rocksdb_options import (
     open_files_max,
     purge_options,
 )
-from quorate.adapters.storage.rocksdb_reads import SLOW_READS, WAIT_MIN_S, RocksDbReads
+from quorate.adapters.storage.rocksdb_reads import RocksDbReads
 from quorate.adapters.storage.rocksdb_scan import RocksDbPin, RocksDbScan
 from quorate.adapters.storage.rocksdb_space import RocksDbSpace, compact_range, flush_busy, flush_idle, may_lack_room
 from quorate.adapters.storage.shutdown_marker import Marker, read_marker, write_marker
@@ -128,30 +129,27 @@ class RocksDbEngine:
         if reads.gets_to_check:
             reads.gets_to_check -= 1
             is_cold = reads.misses_cache((space, key))
-        began_s = _now_s()
+        began_s = reads.timer.begin() if is_cold else _now_s()
         try:
             value = self._getters_by_space[space](key)
         except StorageError:
             raise
         except Exception as error:
             raise self._handle_read_error(error) from error
-        took_s = _now_s() - began_s
-        if took_s > WAIT_MIN_S:
-            reads.on_slow_get(took_s, is_cold)
+        if is_cold or _now_s() - began_s > HANDOVER_S:
+            reads.end_get(began_s, is_cold)
         return value
 
     def get_many(self, space: Space, keys: list[bytes]) -> list[bytes | None]:
         if self._closed:
             self._raise_closed()
-        began_s = _now_s()
+        began_s = self.reads.timer.begin()
         try:
             found: list[bytes | None] = self._families[space].get(list(keys)) or []
         except Exception:
             # Repeat the reads one by one, which raises the error for the key that caused it.
             return [self.get(space, key) for key in keys]
-        took_s = _now_s() - began_s
-        if keys and took_s > WAIT_MIN_S * len(keys):
-            self.reads.on_slow_get(took_s, len(keys) > SLOW_READS)
+        self.reads.end_get_many(began_s, len(keys))
         return found
 
     def scan(self, space: Space, start: bytes, end: bytes, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:

@@ -1,9 +1,9 @@
 """Implements the `DiskReads` port: while the disk is slow, threads read the *cold* rows, which are not cached.
 
 RocksDB knows only its own cache. A row that is missing from it may still be in the operating system's page cache, and
-then handing the read to a thread costs more than the read itself. So the disk counts as slow only after several cold
-reads have blocked the event loop. A thread cannot measure whether the disk is fast again, because its timings include
-waits for the GIL. So the loop still makes an occasional cold read itself, as a sample.
+then handing the read to a thread costs more than the read itself. So `disk_speed` compares the two costs. A thread
+cannot measure whether the disk is fast again, because its timings include waits for the GIL. So the loop still makes
+an occasional cold read itself, as a sample.
 
 Scans are not moved to threads, because `rocksdict` releases the GIL only in a `get` with a list of keys.
 """
@@ -21,20 +21,15 @@ from typing import Final
 
 from rocksdict import Rdict
 
+from quorate._platform import RunQueueClock
+from quorate.adapters.storage.disk_speed import HANDOVER_S, DiskSpeed, ReadTimer
 from quorate.adapters.storage.log_sync import STOP_TIMEOUT_SECONDS, Deliver
 from quorate.base.limits import READ_THREADS_MAX
 from quorate.base.ports import Row
 
-WAIT_MIN_S: Final = 0.000_15
-"""A read that takes longer than this has probably waited for the disk. A page cache hit takes a tenth as long."""
-FAST_READS: Final = 100
-"""The disk counts as fast after this many fast reads in a row."""
-SLOW_READS: Final = 3
-"""The disk counts as slow after this many slow reads of cold rows. One is not enough, because the operating system may
-just have descheduled the thread.
-"""
-_SAMPLING_SHARE: Final = 0.001
-"""The fraction of its time that the event loop may spend on cold reads that sample the disk's speed."""
+_CHECKED_GETS: Final = 100
+_TIMED_KEYS_MIN: Final = 4
+"""A read of fewer keys at once says nothing about the disk, because its time includes a wait for the GIL."""
 _TABLES_OPENED_PER_READ: Final = 16
 
 
@@ -46,13 +41,12 @@ class RocksDbReads:
     def __init__(self, families: list[Rdict], deliver: Deliver, is_slow: bool) -> None:
         self._families = families
         self._deliver = deliver
-        self._is_slow_at_first = is_slow
-        self._on_speed_change: Callable[[bool], None] = lambda is_slow: None
+        self._run_queue = RunQueueClock()
+        self.timer = ReadTimer(monotonic, self._run_queue.seconds)
+        self._speed = DiskSpeed(is_slow)
         self.waited_ms = 0.0
         self.gets_to_check = 0
         """How many of the next gets the engine checks with `misses_cache`. Each slow get restarts this countdown."""
-        self._slow_gets = self._fast_samples = 0
-        self._next_sample_s = 0.0
         self._threads: list[threading.Thread] = []
         self._tasks: SimpleQueue[Callable[[], None]] = SimpleQueue()
         self._prefetches_in_flight = 0
@@ -62,44 +56,55 @@ class RocksDbReads:
     # --- The speed of the disk ---
 
     def watch(self, on_speed: Callable[[bool], None]) -> None:
-        self._on_speed_change = on_speed
-        on_speed(self._is_slow_at_first)
+        self._speed.on_verdict = on_speed
+        on_speed(self._speed.is_slow)
 
     def misses_cache(self, row: Row) -> bool:
         """True if `row` may exist, but is not in RocksDB's memory. This does not read the disk."""
-        with suppress(Exception):  # The caller's own read reports the failure.
+        try:
             found = self._families[row[0]].key_may_exist(row[1], True)
-            # For some cold rows, the binding returns an empty value instead of None. So treat both as a miss.
-            return isinstance(found, tuple) and found[0] and not found[1]
-        return False
+        except Exception:
+            return False  # The caller's own read reports the failure.
+        # For some cold rows, the binding returns an empty value instead of None. So treat both as a miss.
+        return isinstance(found, tuple) and found[0] and not found[1]
 
-    def on_slow_get(self, took_s: float, was_cold: bool) -> None:
-        self.waited_ms += 1000 * took_s
-        self._slow_gets = self._slow_gets + was_cold if self.gets_to_check else 0
-        self.gets_to_check = FAST_READS
-        if was_cold and self._slow_gets >= SLOW_READS:
-            self._on_speed_change(True)
+    def end_get(self, began_s: float, was_cold: bool) -> None:
+        """Account for a get that was slow, or is known to have been cold."""
+        took_s = self._end_read(began_s)
+        if took_s > HANDOVER_S or not was_cold:
+            self.gets_to_check = _CHECKED_GETS
+        if was_cold:
+            self._speed.on_cold_reads(1, began_s, took_s)
+
+    def end_get_many(self, began_s: float, count: int) -> None:
+        took_s = self.timer.end(began_s)
+        if count and took_s > count * HANDOVER_S:
+            self.waited_ms += 1000 * took_s
+            if count >= _TIMED_KEYS_MIN:
+                self._speed.on_cold_reads(count, began_s, took_s)
+
+    def time_move(self, move: Callable[[], None]) -> None:
+        """Call `move`, which moves an iterator."""
+        began_s = self.timer.begin()
+        move()
+        self._end_read(began_s)
+
+    def _end_read(self, began_s: float) -> float:
+        took_s = self.timer.end(began_s)
+        if took_s > HANDOVER_S:
+            self.waited_ms += 1000 * took_s
+        return took_s
 
     def is_cold(self, row: Row) -> bool:
         if not self.misses_cache(row):
             return False
-        if monotonic() < self._next_sample_s:
+        if monotonic() < self._speed.next_sample_s:
             return True
-        self._sample_read_speed(row)
-        return False
-
-    def _sample_read_speed(self, row: Row) -> None:
-        began_s = monotonic()
+        began_s = self.timer.begin()
         with suppress(Exception):  # The caller's own read reports the failure.
             self._families[row[0]].get(row[1])
-        took_s = monotonic() - began_s
-        self._fast_samples += 1
-        if took_s > WAIT_MIN_S:
-            self.waited_ms += 1000 * took_s
-            self._fast_samples, self._next_sample_s = 0, began_s + took_s / _SAMPLING_SHARE
-        elif self._fast_samples >= FAST_READS:
-            self._fast_samples = self._slow_gets = 0
-            self._on_speed_change(False)
+        self._speed.on_cold_reads(1, began_s, self._end_read(began_s))
+        return False
 
     # --- Threads ---
 
@@ -120,6 +125,7 @@ class RocksDbReads:
     def stop(self) -> bool:
         """End the threads, and drop their tasks. Returns False if one is stuck on a hanging disk."""
         self._has_stopped, ends_s = True, monotonic() + STOP_TIMEOUT_SECONDS
+        self._run_queue.close()
         for _ in self._threads:
             self._tasks.put(lambda: None)
         for thread in self._threads:

@@ -8,24 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
+from operator import call
 from pathlib import Path
-from time import monotonic
 
 from rocksdict import Rdict, RdictIter, ReadOptions
 
 from quorate.adapters.storage.failures import read_error
 from quorate.adapters.storage.rocksdb_options import bulk_read_options
-from quorate.adapters.storage.rocksdb_reads import WAIT_MIN_S
+from quorate.adapters.storage.rocksdb_reads import RocksDbReads
 from quorate.base.errors import StorageError
-from quorate.base.ports import DiskReads
-
-
-def _move_and_time(reads: DiskReads | None, move: Callable[[], None]) -> None:
-    """Call `move` to move an iterator. If that was slow, count its duration as a wait for the disk."""
-    began_s = monotonic()
-    move()
-    if (took_s := monotonic() - began_s) > WAIT_MIN_S and reads is not None:
-        reads.waited_ms += 1000 * took_s
 
 
 class RocksDbScan(Iterator[tuple[bytes, bytes]]):
@@ -37,8 +28,8 @@ class RocksDbScan(Iterator[tuple[bytes, bytes]]):
         "_closed_early",
         "_end",
         "_iterator",
+        "_move",
         "_path",
-        "_reads",
         "_reverse",
         "_start",
         "_translate_error",
@@ -53,10 +44,10 @@ class RocksDbScan(Iterator[tuple[bytes, bytes]]):
         reverse: bool = False,
         failed: Callable[[Exception], StorageError] | None = None,
         options: ReadOptions | None = None,
-        reads: DiskReads | None = None,
+        reads: RocksDbReads | None = None,
     ) -> None:
         self._translate_error = failed or partial(read_error, path)
-        self._reads = reads
+        self._move: Callable[[Callable[[], None]], None] = call if reads is None else reads.time_move
         options = options or ReadOptions()
         options.set_iterate_upper_bound(end)
         # Keep these bytes alive: RocksDB holds a pointer to them, and the binding holds no reference.
@@ -67,7 +58,7 @@ class RocksDbScan(Iterator[tuple[bytes, bytes]]):
         self._closed_early = False
         iterator = family.iter(options)
         self._iterator: RdictIter | None = iterator
-        _move_and_time(reads, iterator.seek_to_last if reverse else partial(iterator.seek, start))
+        self._move(iterator.seek_to_last if reverse else partial(iterator.seek, start))
         self._reverse = reverse
 
     def __next__(self) -> tuple[bytes, bytes]:
@@ -79,10 +70,10 @@ class RocksDbScan(Iterator[tuple[bytes, bytes]]):
         if iterator.valid():
             pair = (iterator.key(), iterator.value())
             if not self._reverse:
-                _move_and_time(self._reads, iterator.next)
+                self._move(iterator.next)
                 return pair
             if pair[0] >= self._start:
-                _move_and_time(self._reads, iterator.prev)
+                self._move(iterator.prev)
                 return pair
         self._iterator = None
         failure: StorageError | None = None
@@ -108,19 +99,19 @@ class RocksDbPin:
     RocksDB's snapshots are not used, because the iterators that `rocksdict` makes from them show later writes.
     """
 
-    def __init__(self, family: Rdict, failed: Callable[[Exception], StorageError], reads: DiskReads) -> None:
-        self._reads = reads
+    def __init__(self, family: Rdict, failed: Callable[[Exception], StorageError], reads: RocksDbReads) -> None:
+        self._move = reads.time_move
         self._iterator: RdictIter | None = family.iter(bulk_read_options(caches=True))
         self._translate_error = failed
 
     def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        _move_and_time(self._reads, partial(self._require_iterator().seek, start))
+        self._move(partial(self._require_iterator().seek, start))
         while self._require_iterator().valid():
             key = self._require_iterator().key()
             if key >= end:
                 return
             yield key, self._require_iterator().value()
-            _move_and_time(self._reads, self._require_iterator().next)
+            self._move(self._require_iterator().next)
         try:
             self._require_iterator().status()
         except Exception as error:
