@@ -10,9 +10,11 @@ from random import Random
 
 import pytest
 
+from quorate.base.failure import Failure
 from quorate.base.limits import COLD_REQUESTS_MAX, COLD_WAIT_MS_MAX
 from quorate.base.options import NodeOptions
-from quorate.dynamo.requests import GetRequest
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
+from quorate.values.requests import PutRequest
 from tests.oracle.known import CONDITIONAL_LINES, REDIS_8, SUPPORTED_LINES
 from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.clusters.redis_cluster import RedisCluster, send
@@ -285,6 +287,65 @@ def test_a_cached_read_overtakes_writes_that_wait_for_the_disk(bucket):
     cluster.world.run(10)
     assert (hot.replies(), cold.replies()) == ([b"1"], [])
     assert cluster.call(1, "wait 1000; GET b:{k}cold") == b"".join(b"%d" % number for number in range(20))
+
+
+BATCHED_KEYS = [b"%d" % number for number in range(20)]
+
+
+def send_together(cluster, keys, writes):
+    """Send a request for each key to node 1 in one iteration of its loop. Return the list that receives the replies."""
+    replies = []
+    for key in keys:
+        if writes:
+            cluster.nodes[1].put(PutRequest(b"b", key, b"v"), replies.append)
+        else:
+            cluster.nodes[1].get(GetRequest(b"b", key), replies.append)
+    return replies
+
+
+def cluster_with_cold_replicas(blocked, read_ms):
+    """Three nodes that store `BATCHED_KEYS`. Only node 1 has a fast disk."""
+    cluster = MembershipCluster(3, options=NodeOptions(batch_requests_min=1))
+    send_together(cluster, BATCHED_KEYS, writes=True)
+    empty_caches(cluster, blocked, read_ms)
+    cluster.engines[1].reads.set_latency(0)
+    return cluster
+
+
+@pytest.mark.parametrize("writes", [False, True])
+def test_a_batch_stays_together_while_its_rows_are_read(writes):
+    blocked = set()
+    cluster = cluster_with_cold_replicas(blocked, read_ms=1)
+    counters = cluster.nodes[1].ports.counters
+    before = dict(counters)
+    replies = send_together(cluster, BATCHED_KEYS, writes)
+    cluster.world.run(100)
+    assert [type(one) for one in replies] == [PutResult if writes else GetResult] * len(BATCHED_KEYS)
+    assert counters["requests_batched"] - before["requests_batched"] == len(BATCHED_KEYS) <= count_cold_reads(cluster)
+    assert counters.get("requests_separated") == before.get("requests_separated")
+    assert not blocked
+
+
+@pytest.mark.parametrize("writes", [False, True])
+@pytest.mark.parametrize("cached", [1, 19])
+def test_cached_keys_do_not_wait_for_the_cold_keys_of_their_batch(cached, writes):
+    cluster = cluster_with_cold_replicas(set(), read_ms=100)
+    send_together(cluster, BATCHED_KEYS[:cached], writes=True)
+    cluster.world.run(500)
+    replies = send_together(cluster, BATCHED_KEYS, writes)
+    cluster.world.run(10)
+    assert len(replies) == cached
+    cluster.world.run(500)
+    assert [type(one) for one in replies] == [PutResult if writes else GetResult] * len(BATCHED_KEYS)
+
+
+@pytest.mark.parametrize("writes", [False, True])
+def test_a_batch_is_not_confirmed_if_the_disks_of_its_replicas_hang(writes):
+    cluster = cluster_with_cold_replicas(set(), read_ms=100 * COLD_WAIT_MS_MAX)
+    replies = send_together(cluster, BATCHED_KEYS, writes)
+    cluster.world.run(15 * COLD_WAIT_MS_MAX)
+    assert [type(one) for one in replies] == [Failure] * len(BATCHED_KEYS)
+    assert not any(node.storage.cold_reads.requests for node in cluster.nodes.values())
 
 
 def test_requests_are_refused_as_overloaded_if_too_many_wait_for_the_disk_or_the_disk_hangs():

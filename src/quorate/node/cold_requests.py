@@ -23,6 +23,8 @@ from quorate.base.errors import PeerError, StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name, is_storage_key, storage_key
 from quorate.base.ports import Row, Space
+from quorate.dynamo.quorum.batch_messages import ReadBatch, ReadBatchReply, WriteBatch, WriteBatchReply
+from quorate.dynamo.quorum.batch_replica import BatchReplica
 from quorate.dynamo.quorum.messages import (
     ForwardGet,
     HintedRead,
@@ -59,6 +61,7 @@ DISK_IS_BUSY: Final = Failure(
 _FORWARD_MESSAGES: Final = frozenset({ForwardGet, ForwardPut, ForwardExpiry})
 _READ_MESSAGES: Final = frozenset({Read, HintedRead})
 _WRITE_MESSAGES: Final = frozenset({Write, PartialWrite, HintedWrite, FarWrite})
+_BATCH_REPLIES: Final[dict[type, type]] = {ReadBatch: ReadBatchReply, WriteBatch: WriteBatchReply}
 
 _Request = GetRequest | PutRequest | ExpiryRequest
 _QueuesAndRows = tuple[Sequence[object], RowFinder]
@@ -67,6 +70,8 @@ _QueuesAndRows = tuple[Sequence[object], RowFinder]
 
 class ColdRequests(Component):
     """Delays requests and messages while the rows that they need are read from disk in the background."""
+
+    batch_replica: BatchReplica
 
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
@@ -137,8 +142,13 @@ class ColdRequests(Component):
     # --- Peers' messages ---
 
     def _park_message_if_cold(self, member: int, message: Any, age_ms: float) -> bool:
-        needs = None if message is self._resumed_request else self._needs_of_message(member, message)
+        has_waited = message is self._resumed_request or self.batch_replica.sent_ahead is not None
         self._resumed_request = None
+        if has_waited:
+            return False
+        if type(message) in _BATCH_REPLIES:
+            return self._park_batch_if_cold(member, message, age_ms)
+        needs = self._needs_of_message(member, message)
         if needs is None:
             return False
         sent_ms = self._ports.clock.monotonic_ms() - age_ms
@@ -146,6 +156,42 @@ class ColdRequests(Component):
         return self._cold_reads.parks(
             *needs, resume, len(getattr(message, "body", b"")) if message.is_light else message.weigh()
         )
+
+    def _park_batch_if_cold(self, member: int, batch: ReadBatch | WriteBatch, age_ms: float) -> bool:
+        """Let a batch wait as one if most of its keys are cold. The requests for its other keys go ahead singly.
+
+        In any other batch it is the cold requests that continue singly. Either way, no cached key waits for the disk.
+        """
+        cold_reads = self._cold_reads
+        writes = isinstance(batch, WriteBatch)
+        if isinstance(batch, ReadBatch):
+            keys = [read[0] for read in batch.reads]
+        elif any(may_be_paged(write[2]) for write in batch.writes):
+            return False
+        else:
+            keys = [write[1] for write in batch.writes]
+        if cold_reads.has_backlog() or not all(is_storage_key(key, self._view.ring.partitions) for key in keys):
+            return False
+        cold = [key for key in dict.fromkeys(keys) if cold_reads.uncached_rows_for([key], writes)]
+        if 2 * len(cold) <= len(keys):
+            return False
+        ahead = [place for place, key in enumerate(keys) if key not in cold]
+        for place in ahead:
+            self._peers.dispatch.deliver(member, batch.single(place), age_ms)
+        sent_ms = self._ports.clock.monotonic_ms() - age_ms
+        disconnections = self._disconnection_counts.get(member)
+
+        def resume(may_run: bool) -> None:
+            self.batch_replica.sent_ahead = ahead
+            try:
+                self._resume_message(member, batch, sent_ms, disconnections, may_run)
+            finally:
+                self.batch_replica.sent_ahead = None
+
+        find = partial(cold_reads.uncached_rows_for, cold, writes)
+        if not cold_reads.parks(cold, find, resume, batch.weigh() if writes else sum(map(len, keys))):
+            resume(True)
+        return True
 
     def _resume_message(
         self, member: int, message: Any, sent_ms: float, disconnections: int | None, may_run: bool
@@ -167,6 +213,8 @@ class ColdRequests(Component):
         kind, send = type(message), self._ports.transport.send
         if kind in _FORWARD_MESSAGES:
             self.refuse_forward(member, message, DISK_IS_BUSY)
+        elif kind in _BATCH_REPLIES:
+            send(member, _BATCH_REPLIES[kind](message.id, Status.OVERLOADED, self.batch_replica.sent_ahead))
         elif kind in _READ_MESSAGES:
             send(member, ReadReply(message.id, Status.OVERLOADED))
         elif kind in _WRITE_MESSAGES and message.id:

@@ -420,10 +420,12 @@ def _register_handlers(router: Router, replica: ExtendedReplica, introductions: 
     """Register the handlers of peers' reads and writes. Other components register their own."""
     target = ForwardTarget(router.parts, partial(_serve_forwarded, router))
     router.cold_requests.refuse_forward = target.refuse
+    batch_replica = BatchReplica(router.parts, replica)
+    router.cold_requests.batch_replica = batch_replica
     on_reply = router.peers.dispatch.on_reply
     handlers: dict[type, Handler] = {
         **replica.handlers(),
-        **BatchReplica(router.parts, replica).handlers(),
+        **batch_replica.handlers(),
         FarWrite: router.cross_region.on_far_write,
         ReadAfterPuts: partial(open_puts.on_read, router, replica.on_read),
         Introduction: lambda member, message, age_ms: introductions.on_introduction(member, message),

@@ -29,7 +29,8 @@ others."""
 _ROUNDS_MAX: Final = 16
 """The most rounds of background reads for one piece of work. After that it runs, even if rows are still uncached."""
 _ROWS_IN_FLIGHT: Final = READ_THREADS_MAX // 2
-"""The most concurrent reads for one piece of work, so that a large request cannot occupy all reader threads."""
+"""The most concurrent reads for one piece of work, so that a large request cannot occupy all reader threads.
+Work with more lanes, such as a batch of requests, may have one for each."""
 WARM_REQUESTS: Final = 50_000
 """After this many consecutive requests without a disk read, stop checking for uncached rows until reads are slow
 again."""
@@ -111,6 +112,10 @@ class ColdReads:
 
     # --- Waiting ---
 
+    def has_backlog(self) -> bool:
+        """True if so many rows are being read that requests must wait singly, for their limit to hold."""
+        return len(self._waiters_by_row) >= COLD_REQUESTS_MAX // 8
+
     def parks(
         self, lanes: Sequence[object], find: RowFinder, resume: Callable[[bool], None], size_bytes: int = 0
     ) -> bool:
@@ -171,7 +176,7 @@ class ColdReads:
         self._start_more_reads(work)
 
     def _start_more_reads(self, work: _ParkedWork) -> None:
-        while work.unread_rows and work.reads_in_flight < _ROWS_IN_FLIGHT:
+        while work.unread_rows and work.reads_in_flight < max(_ROWS_IN_FLIGHT, len(work.queue_keys)):
             row = work.unread_rows.pop()
             work.reads_in_flight += 1
             if row in self._waiters_by_row:

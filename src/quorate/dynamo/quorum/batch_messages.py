@@ -18,6 +18,7 @@ from quorate.base.ranges import (
     StorageKey,
     WaitMs,
 )
+from quorate.dynamo.quorum.messages import Read, Write
 from quorate.net.codec import weigh_writes
 from quorate.net.messages import LIGHT_BYTES, NO_PREVIOUS, PeerMessage, PeerReply, PeerRequest
 
@@ -42,6 +43,9 @@ class ReadBatch(PeerRequest, frozen=True, tag=190):
         """Return an upper bound on the size of the encoded message, in bytes."""
         return LIGHT_BYTES * (1 + len(self.reads))
 
+    def single(self, place: int) -> Read:
+        return Read(self.id + 1 + place, self.remaining_ms, self.ring_version, self.reads[place][0], False)
+
 
 class WriteBatch(PeerMessage, frozen=True, tag=191):
     """Asks a replica to store several records. Item i of `writes` stands for a `Write` with the id `id + 1 + i`."""
@@ -57,6 +61,10 @@ class WriteBatch(PeerMessage, frozen=True, tag=191):
     def weigh(self) -> int:
         """Return an upper bound on the size of the encoded message, in bytes."""
         return LIGHT_BYTES + weigh_writes(self.writes)
+
+    def single(self, place: int) -> Write:
+        remaining_ms, key, body, flags, previous_digest = self.writes[place]
+        return Write(self.id + 1 + place, remaining_ms, self.ring_version, key, body, flags, previous_digest)
 
 
 class ReadBatchReply(PeerReply, frozen=True, tag=192):

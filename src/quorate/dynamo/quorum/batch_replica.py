@@ -1,7 +1,7 @@
 """A replica's handling of batched reads and writes (`batch`). One reply confirms all the requests that simply succeed.
 
 Any other request goes to `replica` as a single `Read` or `Write`, in order, and gets its own reply. The batch's
-reply lists it as *apart*. So only `replica` deals with refusals, merges and waiting for a ring or the disk.
+reply lists it as *apart*. So only `replica` deals with refusals, merges and waiting for a ring.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ from quorate.base.errors import StorageError
 from quorate.base.keyspace import is_storage_key
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.batch_messages import ReadBatch, ReadBatchReply, WriteBatch, WriteBatchReply
-from quorate.dynamo.quorum.messages import Read, Write
 from quorate.dynamo.quorum.replica import Replica
 from quorate.dynamo.write_flags import FLAG_FSYNC, FLAG_REGISTER
 from quorate.net.dispatch import Handler
@@ -34,6 +33,9 @@ class BatchReplica:
         self._storage = parts.storage
         self._bootstrap = parts.bootstrap
         self._partitions = parts.view.ring.partitions
+        self.sent_ahead: list[int] | None = None
+        """Set while a batch that has waited for the disk is handled: the positions of the requests that did not wait,
+        and have already been delivered singly."""
 
     def handlers(self) -> dict[type, Handler]:
         on_reply = self._dispatch.on_reply
@@ -49,17 +51,20 @@ class BatchReplica:
         return ring_version == self._view.version and self._view.serves and not self._bootstrap.held_back
 
     def on_reads(self, member: int, message: ReadBatch, age_ms: float) -> None:
-        number = message.id
-        remaining_ms = message.remaining_ms
-        version = message.ring_version
-        usual = remaining_ms > age_ms and self._can_serve_ring(version)
-        cold = self._storage.cold_reads
+        usual = message.remaining_ms > age_ms and self._can_serve_ring(message.ring_version)
+        ahead = self.sent_ahead
         apart: list[int] = []
         for place, (key, digest) in enumerate(message.reads):
-            if not usual or (cold.is_on and cold.would_park(key, False)) or not self._has_digest(key, digest):
+            if ahead is not None and place in ahead:
                 apart.append(place)
-                self._dispatch.deliver(member, Read(number + 1 + place, remaining_ms, version, key, False), age_ms)
-        self._send(member, ReadBatchReply(number, _OK, apart))
+            elif not usual or self._must_await_disk(key, False) or not self._has_digest(key, digest):
+                apart.append(place)
+                self._dispatch.deliver(member, message.single(place), age_ms)
+        self._send(member, ReadBatchReply(message.id, _OK, apart))
+
+    def _must_await_disk(self, key: bytes, writes: bool) -> bool:
+        cold = self._storage.cold_reads
+        return cold.is_on and self.sent_ahead is None and cold.would_park(key, writes)
 
     def _has_digest(self, key: bytes, digest: int) -> bool:
         """True if the local record of `key` has this digest. Always False if this replica may lack writes to the key,
@@ -75,13 +80,16 @@ class BatchReplica:
     def on_writes(self, member: int, message: WriteBatch, age_ms: float) -> None:
         number = message.id
         version = message.ring_version
+        ahead = self.sent_ahead
         apart: list[int] = []
         for place, (remaining_ms, key, body, flags, previous_digest) in enumerate(message.writes):
+            if ahead is not None and place in ahead:
+                apart.append(place)
+                continue
             usual = remaining_ms > age_ms and self._can_serve_ring(version) and self._can_batch(key, flags)
             if not (usual and self._storage.records.queue_successor(key, body, previous_digest)):
                 apart.append(place)
-                write = Write(number + 1 + place, remaining_ms, version, key, body, flags, previous_digest)
-                self._dispatch.deliver(member, write, age_ms)
+                self._dispatch.deliver(member, message.single(place), age_ms)
         self._storage.commits.wait(False, self._acknowledge_batch, (member, number, apart))
 
     def _can_batch(self, key: bytes, flags: int) -> bool:
@@ -89,10 +97,8 @@ class BatchReplica:
             self._read_only_mode.reason
             or flags & (FLAG_FSYNC | FLAG_REGISTER)
             or not is_storage_key(key, self._partitions)
+            or self._must_await_disk(key, True)
         ):
-            return False
-        cold = self._storage.cold_reads
-        if cold.is_on and cold.would_park(key, True):
             return False
         return not self._view.is_retired(key) and not self._bootstrap.may_lack_writes(key)
 
