@@ -5,6 +5,7 @@ from __future__ import annotations
 import ctypes
 import mmap
 import os
+import shutil
 import socket
 import subprocess
 import tempfile
@@ -16,12 +17,15 @@ from typing import Any
 
 from benchmarks.large_data.large_tables import copy_directory, ingest_tables, write_tables
 from benchmarks.shared.local_nodes import FIRST_PORT, cpu_s, say
+from quorate.adapters.storage.rocksdb_space import size_or_zero
 from quorate.base.errors import QuorateError
 from quorate.base.limits import MIB
 from quorate.cli.connections.link import Link
 
 FOUNDERS = (1, 2, 3)
 CACHE_BYTES = 24 * MIB
+FREE_FRACTION_MIN = 0.04
+"""A run stops when less of the disk is free. Nodes refuse writes at about 3%."""
 
 
 class Disk(ctypes.Structure):
@@ -31,17 +35,23 @@ class Disk(ctypes.Structure):
 
 
 class LargeCluster:
-    """Runs the nodes in `path` with the installation of Quorate that belongs to `python`."""
+    """Runs the nodes in `path` with the installation of Quorate that belongs to `python`.
 
-    def __init__(self, python: str, path: Path) -> None:
+    With `cache_bytes` 0, they have the default settings. `disk` has no effect unless `delays_reads`.
+    """
+
+    def __init__(self, python: str, path: Path, cache_bytes: int = CACHE_BYTES, delays_reads: bool = False) -> None:
         self._quorate_command = [python, "-m", "quorate.cli.main"]
         self.path = path
         self.directories = {number: path / f"n{number}" for number in (*FOUNDERS, 4)}
         self.nodes: dict[int, subprocess.Popen[bytes]] = {}
         self._command_processes: list[subprocess.Popen[bytes]] = []
-        source = Path(__file__).with_name("slow_disk.c")
-        subprocess.run(["cc", "-shared", "-fPIC", source, "-o", path / "slow_disk.so"], check=True)
-        (path / "node.toml").write_text(f"cache_bytes_max = {CACHE_BYTES}\n")
+        self._environment = {**os.environ, "QUORATE_SECRET": "a secret for this benchmark only"}
+        if delays_reads:
+            source = Path(__file__).with_name("slow_disk.c")
+            subprocess.run(["cc", "-shared", "-fPIC", source, "-o", path / "slow_disk.so"], check=True)
+            self._environment |= {"LD_PRELOAD": str(path / "slow_disk.so"), "SLOW_DISK": str(path / "disk")}
+        (path / "node.toml").write_text(f"cache_bytes_max = {cache_bytes}\n")
         (path / "disk").write_bytes(bytes(Disk()))
         with (path / "disk").open("r+b") as file:
             self.disk = Disk.from_buffer(mmap.mmap(file.fileno(), 0))
@@ -53,15 +63,9 @@ class LargeCluster:
         command += ["--peers", peers] if number in FOUNDERS else ["--join", node_address(1, 200)]
         for kind, offset in ("client", 0), ("http", 100), ("peer", 200):
             command += [f"--{kind}-listen", node_address(number, offset)]
-        environment = {
-            **os.environ,
-            "QUORATE_SECRET": "a secret for this benchmark only",
-            "LD_PRELOAD": str(self.path / "slow_disk.so"),
-            "SLOW_DISK": str(self.path / "disk"),
-        }
         with (self.path / "log").open("ab") as log:
             self.nodes[number] = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment
+                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=self._environment
             )
 
     def await_port(self, number: int) -> None:
@@ -105,11 +109,21 @@ class LargeCluster:
         while time.monotonic() < ends:
             if any(process.poll() for process in [*self.nodes.values(), *self._command_processes]):
                 raise SystemExit(f"a process has failed:\n{(self.path / 'log').read_text()[-2_000:]}")
+            if self.free_fraction() < FREE_FRACTION_MIN:
+                raise SystemExit(f"stopped, because less than {FREE_FRACTION_MIN:.0%} of the disk is free")
             with suppress(QuorateError):
                 if is_done():
                     return True
             time.sleep(0.25)
         return False
+
+    def free_fraction(self) -> float:
+        usage = shutil.disk_usage(self.path)
+        return usage.free / usage.total
+
+    def table_bytes(self) -> int:
+        """The size of all nodes' table files, as if they shared none."""
+        return sum(map(size_or_zero, self.path.glob("n?/store/rocksdb/*.sst")))
 
     def document(self, command: str) -> Any:
         """Run `command` on the first node, and return its JSON reply."""
@@ -145,7 +159,9 @@ def node_address(number: int, offset: int = 0) -> str:
 
 
 @contextmanager
-def large_cluster(python: str, folder: Path, keys: int, value_bytes: int) -> Iterator[LargeCluster]:
+def large_cluster(
+    python: str, folder: Path, keys: int, value_bytes: int, cache_bytes: int = CACHE_BYTES, delays_reads: bool = False
+) -> Iterator[LargeCluster]:
     """Run a copy of the cluster that is kept in `folder`. The first run builds it."""
     version = subprocess.check_output([python, "-c", "import quorate; print(quorate.__version__)"], text=True).strip()
     kept = folder / f"{keys}-keys-of-{value_bytes}" / f"{version}-port-{FIRST_PORT}"
@@ -154,7 +170,7 @@ def large_cluster(python: str, folder: Path, keys: int, value_bytes: int) -> Ite
         _build_kept_cluster(python, kept, keys, value_bytes)
     with tempfile.TemporaryDirectory(dir=folder) as path:
         copy_directory(kept, Path(path))
-        with closing(LargeCluster(python, Path(path))) as cluster:
+        with closing(LargeCluster(python, Path(path), cache_bytes, delays_reads)) as cluster:
             cluster.start(*FOUNDERS)
             yield cluster
 
