@@ -254,6 +254,9 @@ class FakeTransactions:
     def group_for(self, keys: Any) -> tuple[int, ...]:
         return ()
 
+    def is_paused_for(self, keys: Any) -> bool:
+        return False
+
     def syncs_commits_in(self, bucket: bytes) -> bool:
         return False
 

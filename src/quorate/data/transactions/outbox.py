@@ -167,6 +167,8 @@ class Outbox:
         self.clock: Clock = database.clock
         self._ready_sequences: deque[Sequence] = deque()
         """The sequences whose next programs may be sent."""
+        self._held_sequences: list[Sequence] = []
+        """The sequences that wait for the end of a backup's pause."""
         self._is_flush_scheduled = False
         self._free_slots = list(range(limits.BATCHES_MAX))
         """A heap of the slot numbers that no unanswered batch uses. Each slot stores its replies in a separate key, so
@@ -206,8 +208,8 @@ class Outbox:
             self._send_batch(full)
 
     def _take_next_part(self, sequence: Sequence, bytes_max: int) -> _Batch | None:
-        """Take the first programs of a sequence that can share a batch. If the first cannot be sent, decline or fail
-        it."""
+        """Take the first programs of a sequence that can share a batch. If the first cannot be sent, hold, decline or
+        fail it."""
         waiting = sequence.waiting
         group_for = self._database.store.transactions().batches.group_for
         part = _Batch()
@@ -226,10 +228,29 @@ class Outbox:
             part.group, part.kind = group, max(part.kind, one.kind)
             part.size_bytes += len(one.program)
         if not taken:
-            sequence.resume([waiting.popleft()], [refusal])
+            if refusal is not None or not self._hold_during_pause(sequence):
+                sequence.resume([waiting.popleft()], [refusal])
             return None
         part.parts, part.count = [(sequence, taken)], len(taken)
         return part
+
+    def _hold_during_pause(self, sequence: Sequence) -> bool:
+        """Hold a sequence whose next program could not commit during a backup's pause anyway. Run on this node, all
+        such programs would read the same versions, conflict when the pause ends, and then lock their keys."""
+        first = sequence.waiting[0]
+        batches = self._database.store.transactions().batches
+        if first.kind == PROGRAM_READS or not first.is_patient() or not batches.is_paused_for(first.keys):
+            return False
+        self._held_sequences.append(sequence)
+        if len(self._held_sequences) == 1:
+            batches.after_pause(self._release_held)
+        return True
+
+    def _release_held(self, _: None) -> None:
+        for sequence in self._held_sequences:
+            sequence.advanced_ms = self.clock.monotonic_ms()
+            sequence.resume([], [])
+        self._held_sequences.clear()
 
     def _send_batch(self, batch: _Batch) -> None:
         slot = heappop(self._free_slots)

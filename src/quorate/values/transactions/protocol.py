@@ -212,6 +212,12 @@ class LeaderBatches(Protocol):
     def group_for(self, keys: Sequence[KeyName]) -> Group:
         """Return the group whose leader can run a program on these keys now, or () if there is none."""
 
+    def is_paused_for(self, keys: Sequence[KeyName]) -> bool:
+        """True if these are several keys, which have no group only because a backup or snapshot pauses transactions."""
+
+    def after_pause(self, resume: Callable[[None], None]) -> None:
+        """Call `resume` when transactions are no longer paused."""
+
     def syncs_commits_in(self, bucket: bytes) -> bool:
         """True if a program that writes several keys of `bucket` waits for a sync, whatever its `durability`."""
 

@@ -94,7 +94,8 @@ async def _run_script_at_leader(
 ) -> bytes:
     """Run a script at the leader of its keys. Raises `Declined` if it must run on this node."""
     scripts = call.server.scripts
-    if scripts.was_declined(digest, call.database.clock.monotonic_ms()) or not programs.group_for(call, keys):
+    was_declined = scripts.was_declined(digest, call.database.clock.monotonic_ms())
+    if was_declined or not programs.may_send(call, keys, only_reads):
         raise Declined
     try:
         name = b"EVALSHA_RO" if only_reads else b"EVALSHA"
@@ -109,7 +110,7 @@ async def _run_script_at_leader(
 
 async def _run_function_at_leader(keys: list[Key], arguments: list[bytes], only_reads: bool, call: Call) -> bytes:
     stored = call.server.libraries
-    if stored.was_declined(arguments[1]) or not programs.group_for(call, keys):
+    if stored.was_declined(arguments[1]) or not programs.may_send(call, keys, only_reads):
         raise Declined
     try:
         return await programs.run_command(call, keys, arguments, only_reads)

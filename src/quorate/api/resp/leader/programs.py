@@ -129,7 +129,16 @@ def routing_keys(call: Call, command: Command, arguments: list[bytes]) -> Sequen
         return ()
 
 
-def group_for(call: Call, keys: Sequence[Key]) -> Group:
+def may_send(call: Call, keys: Sequence[Key], only_reads: bool) -> bool:
+    """True if one leader can run this call on `keys`, now or after a backup's pause."""
+    return bool(_group_for(call, keys)) or _waits_for_pause(call, keys, only_reads)
+
+
+def _waits_for_pause(call: Call, keys: Sequence[Key], only_reads: bool) -> bool:
+    return not only_reads and call.workspace is None and call.server.store.transactions().batches.is_paused_for(keys)
+
+
+def _group_for(call: Call, keys: Sequence[Key]) -> Group:
     """Return the replica group whose leader can run this call on `keys`, or () if there is none."""
     if call.workspace is not None:
         return ()
@@ -140,7 +149,9 @@ async def _send_alone(
     call: Call, keys: Sequence[Key], only_reads: bool, program: Program, may_wait: bool = False
 ) -> Ran:
     """Send a program to the leader on its own, outside the connection's ordered sequence."""
-    if not (group := group_for(call, keys)):
+    group = _group_for(call, keys)
+    # A pop does not wait for the pause, because it may find nothing, and must then keep its timeout.
+    if not group and (program.take is not None or not _waits_for_pause(call, keys, only_reads)):
         raise Declined
     pipeline = call.connection.pipeline
     sequence = outbox.Sequence(pipeline.sequence.outbox)

@@ -55,10 +55,14 @@ class BackupPause:
     def is_paused_for_backup(self) -> bool:
         return self._backup_lease_token is not None
 
-    async def outside(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Run `work`, a part of a transaction, as soon as transactions are not paused."""
+    async def wait_for_end(self) -> None:
         while self.holds:
             await pause(self._ports, _POLL_MS)
+
+    async def outside(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        """Run `work`, a part of a transaction, as soon as transactions are not paused."""
+        if self.holds:
+            await self.wait_for_end()
         self._running_transactions += 1
         result = await work()
         self._running_transactions -= 1

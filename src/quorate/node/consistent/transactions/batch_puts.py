@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from quorate.base import limits
+from quorate.base import limits, steps
 from quorate.node.common.context import NodeContext
 from quorate.node.consistent.groups.service import Groups
 from quorate.node.consistent.transactions.backup_pause import BackupPause
@@ -55,6 +55,14 @@ class BatchPuts:
         if len(keys) > limits.ONE_ROUND_KEYS_MAX or self._backup_pause.holds:
             return ()
         return self._one_round.group_of([in_live_epoch(self._node, key) for key in keys])
+
+    def is_paused_for(self, keys: Sequence[KeyName]) -> bool:
+        if not self._backup_pause.holds or not 1 < len(set(keys)) <= limits.ONE_ROUND_KEYS_MAX:
+            return False
+        return bool(self._one_round.group_of([in_live_epoch(self._node, key) for key in keys]))
+
+    def after_pause(self, resume: Callable[[None], None]) -> None:
+        steps.run(self._backup_pause.wait_for_end(), resume)
 
     def syncs_commits_in(self, bucket: bytes) -> bool:
         return self._node.storage.registers.syncs_commits_in(bucket)
