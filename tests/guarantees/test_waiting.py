@@ -3,9 +3,13 @@
 import pytest
 
 from quorate.base.admission.concurrency import LIMIT_MIN
+from quorate.base.limits import PEER_SILENCE_TIMEOUT_MS
 from quorate.base.options import NodeOptions
+from quorate.dynamo.quorum.forward import FORWARDS_SEEN_MAX
+from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.dynamo.ring.buckets import BucketProperties
-from tests.support.clusters.small_cluster import SmallCluster
+from quorate.values.requests import ForwardPut, PutRequest
+from tests.support.clusters.small_cluster import SmallCluster, messages_of, no_messages
 from tests.support.protocols.cluster_client import ClusterClient, server_of
 
 KINDS = ["none", "siblings", "lww"]
@@ -72,6 +76,69 @@ def test_commands_in_flight_outlast_a_stall(conflicts, size, after_ms, stalled):
     assert_applied(clients[0], conflicts, 2 * size)
 
 
+def freeze(cluster, node):
+    """Stop a node for three seconds. Its peers close their connections, which it notices when it continues."""
+    others = sorted(cluster.nodes.keys() - {node})
+    cluster.ports[node].pause(cluster.world.loop.now_us + 3_000_000)
+    cluster.talking.remove(node)
+    cluster.world.run(PEER_SILENCE_TIMEOUT_MS)
+    for other in others:
+        cluster.cut_links |= {(node, other), (other, node)}
+        cluster.nodes[other].on_disconnected(node)
+    cluster.world.run(3_000 - PEER_SILENCE_TIMEOUT_MS)
+    for other in others:
+        cluster.nodes[node].on_disconnected(other)
+    cluster.world.run(200)
+    cluster.talking.add(node)
+
+
+@pytest.mark.sample(4)
+@pytest.mark.parametrize("conflicts", KINDS)
+@pytest.mark.parametrize("size", [3, 5])
+@pytest.mark.parametrize("after_ms", [0, 1.5, 3])
+@pytest.mark.parametrize("frozen", [1, 2, 3])
+def test_commands_in_flight_outlast_a_stall_that_ends_connections(conflicts, size, after_ms, frozen):
+    cluster, servers = start(conflicts, size)
+    assert_served(send_work(cluster, servers, conflicts))
+    clients = send_work(cluster, servers, conflicts)
+    cluster.world.run(after_ms)
+    freeze(cluster, frozen)
+    cluster.heal()
+    assert_served(clients)
+    assert_applied(clients[0], conflicts, 2 * size)
+
+
+@pytest.mark.parametrize(
+    "fate", ["returns", "restarts", pytest.param("forgets", marks=pytest.mark.extended), "stays away", "is killed"]
+)
+def test_a_write_whose_reply_is_lost_counts_once(fate):
+    cluster, servers = start("siblings", 4)
+    (target, *_), (origin,) = cluster.preference_list(b"count")
+    client = ClusterClient(cluster, servers[origin - 1])
+    cluster.drops = messages_of(ForwardReply)
+    client.send("INCR b:count")
+    cluster.world.run(20)
+    cluster.drops = no_messages
+    if fate == "forgets":
+        expired = PutRequest(b"b", b"other")
+        forwards = cluster.nodes[target].router.cold_requests
+        cluster.drops = messages_of(ForwardReply)
+        for number in range(2 * FORWARDS_SEEN_MAX):
+            forwards.refuse_forward(origin, ForwardPut(number, 0, 1, expired), None)
+        cluster.drops = no_messages
+    if fate != "is killed":
+        freeze(cluster, target)
+    if fate in ("restarts", "is killed"):
+        cluster.kill(target)
+    if fate == "restarts":
+        cluster.boot(target)
+    if fate != "stays away":
+        cluster.heal()
+        cluster.run_until(client.has_reply, limit_ms=500)
+    assert str(client.reply()).split()[0] == ("1" if fate in ("returns", "forgets") else "UNKNOWN")
+    assert client.call("GET", "b:count") == b"1"
+
+
 @pytest.mark.parametrize("is_silent", [False, True])
 @pytest.mark.parametrize("node", [1, 2, 3])
 def test_a_node_without_a_majority_says_so_promptly(node, is_silent):
@@ -100,6 +167,26 @@ def test_a_transaction_waits_for_the_pause_of_a_backup():
         node.storage.registers.frozen = False
     assert_served(clients)
     assert_applied(clients[0], "none", 3)
+
+
+def test_writes_of_several_keys_run_at_their_leader_after_the_pause_of_a_backup():
+    cluster, servers = start("none")
+    script = ["EVAL", "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])", 2, "b:left", "b:right"]
+    commands = ["MSET b:x 1 b:y 1"], [script], ["MULTI", "INCR b:left", "INCR b:right", "EXEC"]
+    clients = [ClusterClient(cluster, server) for server in servers for _ in commands]
+    other = ClusterClient(cluster, servers[1])
+    other.call("SCRIPT", "LOAD", script[1])
+    for node in cluster.nodes.values():
+        node.consensus.backup_pause.freeze()
+    for client, command in zip(clients, commands * 3, strict=True):
+        client.send(*command)
+    assert other.pipeline("INCR b:count", "MGET b:x b:y", "BLPOP b:p b:q 0.1") == [1, [None, None], None]
+    assert not any(client.has_reply() for client in clients)
+    for node in cluster.nodes.values():
+        node.consensus.backup_pause.end()
+    assert_served(clients)
+    assert not cluster.counter("transaction_retries")
+    assert other.call("MGET", "b:left", "b:right") == [b"6", b"6"]
 
 
 @pytest.mark.parametrize("busy", [1, 2, 3])

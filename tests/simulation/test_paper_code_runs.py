@@ -36,7 +36,7 @@ NOT_SIMULATED = {
         _normalise_region_list Journal.begin_sizes""",
     "it needs a record that is too large for the cache": "RecordStore._uncached_body",
     "they refuse a request": """needs_consensus_message read_only_message GetOperation._reject_as_overloaded
-        ForwardTarget.refuse PutOperation.refuse failure_of Replica._on_write_error""",
+        ForwardTarget.refuse* PutOperation.refuse failure_of Replica._on_write_error""",
     "they need rare damage to a record": """_UnreadableRecord.* GetOperation._discard_unreadable_record
         GetTally.discard_record RecordStore.remove_damaged Trees.on_record_intact""",
     "they need rare timing": """Gossip._refute_own_state ForwardOperation._restart PutTally.allow_borrowed_copy

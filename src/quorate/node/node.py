@@ -55,9 +55,11 @@ from quorate.node.available.moved_copies import begin_move
 from quorate.node.available.replica import ExtendedReplica
 from quorate.node.common.introductions.introductions import Introductions
 from quorate.node.common.introductions.messages import Introduction, IntroductionReply, StoreState
-from quorate.node.common.parts.messages import FarWrite
+from quorate.node.common.parts.messages import FarWrite, ForwardInquiry
 from quorate.node.common.parts.peers import NodePeers
+from quorate.node.common.parts.pressure import is_patient
 from quorate.node.common.requests.forward import Forwarder
+from quorate.node.common.requests.inquiries import ForwardResults
 from quorate.node.common.ring.confirmation import confirm_ring
 from quorate.node.consistent.service import Consensus
 from quorate.node.consistent.transactions.committer import Committer
@@ -224,6 +226,7 @@ class Node:
         return self.incarnations.greet(member)
 
     def on_greeting(self, member: int, incarnation: int, greeting: bytes) -> str:
+        self.peers.on_greeting(member, incarnation)
         return self.incarnations.on_greeting(member, incarnation, greeting)
 
     def ask(self, member: int, answered: Callable[[bool], None]) -> None:
@@ -418,7 +421,8 @@ def _store_state(node: Node) -> StoreState:
 
 def _register_handlers(router: Router, replica: ExtendedReplica, introductions: Introductions) -> None:
     """Register the handlers of peers' reads and writes. Other components register their own."""
-    target = ForwardTarget(router.parts, partial(_serve_forwarded, router))
+    results = ForwardResults(router.parts)
+    target = ForwardTarget(router.parts, partial(_serve_forwarded, router, results))
     router.cold_requests.refuse_forward = target.refuse
     batch_replica = BatchReplica(router.parts, replica)
     router.cold_requests.batch_replica = batch_replica
@@ -433,18 +437,26 @@ def _register_handlers(router: Router, replica: ExtendedReplica, introductions: 
         ForwardGet: target.on_forward,
         ForwardPut: target.on_forward,
         ForwardExpiry: target.on_forward,
+        ForwardInquiry: partial(results.on_inquiry, target),
         ForwardReply: on_reply,
     }
     router.peers.dispatch.register(handlers)
 
 
 def _serve_forwarded(
-    router: Router, member: int, number: int, request: GetRequest | PutRequest | ExpiryRequest, remaining_ms: int
+    router: Router,
+    results: ForwardResults,
+    member: int,
+    number: int,
+    request: GetRequest | PutRequest | ExpiryRequest,
+    remaining_ms: int,
 ) -> None:
     reply = Forwarder(router.ports.transport.send, member, number)
     if isinstance(request, GetRequest):
         router.get(request, reply, remaining_ms)
     elif isinstance(request, PutRequest):
+        if request.delivery is None and is_patient(request):
+            reply.results = results
         router.put(request, reply, remaining_ms)
     else:
         serve_forwarded_expiry(router, request, remaining_ms, reply)

@@ -9,9 +9,9 @@ A `RepeatPolicy` relaxes these rules for writes that are safe to repeat, because
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from functools import partial
+from math import inf
 from typing import Any, ClassVar, Final
 
 from quorate.base.errors import CallerError, PeerError
@@ -23,9 +23,9 @@ from quorate.dynamo.quorum.jobs import Get, Put, partition_of
 from quorate.dynamo.quorum.messages import ForwardGet, ForwardReply
 from quorate.dynamo.quorum.repeat_policy import GIVE_UP, HANDLE_AS_USUAL, RESTART, RepeatPolicy
 
-FORWARDS_SEEN_MAX: Final = 65_536
-"""How many forwarded writes are remembered to detect duplicates. It exceeds the number that can arrive within one
-request's time limit."""
+FORWARDS_SEEN_MAX: Final = 32_768
+"""How many forwarded writes each of two generations remembers, to detect duplicates. It exceeds the number that can
+arrive within one request's time limit."""
 _EXPIRED: Final = Failure("overloaded", "the write reached its coordinator too late; try again", [], 10)
 
 
@@ -148,7 +148,7 @@ class ForwardOperation:
             self._note_unanswered_attempt()
             if self._may_be_repeated():
                 self._send_to_next_target()
-            else:
+            elif not self.policy.awaits_return(self.parts, member, self.id, self.sent_ms):
                 self._stop_forwarding()
 
     def owed(self) -> Iterable[tuple[int, float]]:
@@ -289,7 +289,11 @@ class ForwardTarget:
     def __init__(self, parts: Parts, serve: Callable[[int, int, Any, int], None]) -> None:
         self._parts = parts
         self._serve = serve
-        self._seen_requests: OrderedDict[tuple[int, int], bool] = OrderedDict()
+        self._seen_requests: dict[tuple[int, int], bool] = {}
+        """(Member, request id) of each recent write → whether it was served."""
+        self._older_requests: dict[tuple[int, int], bool] = {}
+        self._seen_since_ms = -inf
+        self._older_since_ms = -inf
 
     def on_forward(self, member: int, message: Any, age_ms: float) -> None:
         parts = self._parts
@@ -322,14 +326,28 @@ class ForwardTarget:
     def refuse(self, member: int, message: Any, failure: Failure) -> None:
         """Refuse a request without serving it. A duplicate gets no reply, because the original may have run."""
         if self._is_new(member, message.id):
+            self._seen_requests[member, message.id] = False
             self._parts.ports.transport.send(member, ForwardReply(message.id, failure))
+
+    def refuse_if_unserved(self, member: int, number: int, sent_after_ms: float) -> bool:
+        """If the write `number` has certainly not been served, refuse it for good, and return True."""
+        name = (member, number)
+        if sent_after_ms > self._older_since_ms and self._is_new(member, number):
+            self._seen_requests[name] = False
+        if self._seen_requests.get(name, self._older_requests.get(name, True)):
+            return False
+        self._parts.ports.transport.send(member, ForwardReply(number, _EXPIRED))
+        return True
 
     def _is_new(self, member: int, number: int) -> bool:
         """Remember the forwarded write with the id `number`. Returns False if it is a duplicate of a recent one."""
-        seen = self._seen_requests
-        if (member, number) in seen:
+        name = (member, number)
+        if name in self._seen_requests or name in self._older_requests:
             return False
-        seen[(member, number)] = True
-        if len(seen) > FORWARDS_SEEN_MAX:
-            seen.popitem(last=False)  # Evict the oldest. This is O(1) in an OrderedDict, unlike in a plain dict.
+        if len(self._seen_requests) == FORWARDS_SEEN_MAX:
+            self._older_requests = self._seen_requests
+            self._older_since_ms = self._seen_since_ms
+            self._seen_requests = {}
+            self._seen_since_ms = self._parts.ports.clock.monotonic_ms()
+        self._seen_requests[name] = True
         return True

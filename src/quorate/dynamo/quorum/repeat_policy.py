@@ -54,6 +54,10 @@ class RepeatPolicy:
         """True if the target's answer is still awaited although the time limit has passed."""
         return False
 
+    def awaits_return(self, parts: Parts, target: int, number: int, sent_ms: float) -> bool:
+        """True if the answer to the request `number` is still awaited although `target` has disconnected."""
+        return False
+
     def as_repeat(self, request: Any) -> Any:
         """Return the form of `request` to resend if an earlier attempt may already have been served."""
         return request

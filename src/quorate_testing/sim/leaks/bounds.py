@@ -19,6 +19,7 @@ from quorate.metadata.ring_changes import CHANGED_BUCKETS_MAX
 from quorate.metadata.users import USERS_MAX
 from quorate.node.admin.peers.incarnations import INCARNATIONS_MAX
 from quorate.node.admin.plans.candidates import CANDIDATES_MAX
+from quorate.node.common.requests.inquiries import RESULTS_KEPT_MAX
 from quorate.node.consistent.groups.loads import LOADED_KEYS_MAX
 from quorate.node.consistent.transactions.batch_keys import _CACHED_KEYS_MAX
 from quorate.node.queries.indexes import entries
@@ -51,6 +52,8 @@ CACHES: Final = {
     "Database.contended": limits.CONTENDED_KEYS_MAX,
     "DecodedRecords._young_generation": decoded_records.KEPT_BYTES_MAX // _ENTRY_BYTES_MIN,
     "Feed._last_number_by_run": RESUMABLE_RUNS_MAX,
+    "ForwardResults._recent": RESULTS_KEPT_MAX,
+    "ForwardTarget._older_requests": FORWARDS_SEEN_MAX,
     "ForwardTarget._seen_requests": FORWARDS_SEEN_MAX,
     "Incarnations._incarnations": INCARNATIONS_MAX,
     "LeaseTable._grants_by_key": GRANTS_MAX,

@@ -107,7 +107,9 @@ class ExtendedPut(PutOperation):
         self.is_forwarded = is_forwarded
 
     def on_disconnected(self, member: int) -> None:
-        if self.is_forwarded:  # The client's node may have given up, and its client may have written the key again.
+        # The client's node waits for a stalled coordinator (`inquiries`). Otherwise it may have given up, and its
+        # client may have written the key again.
+        if self.is_forwarded and not self.node.pressure.is_reconnecting():
             self.is_patient = False
         super().on_disconnected(member)
 

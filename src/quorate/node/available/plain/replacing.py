@@ -73,7 +73,7 @@ class ReplacingPut(ExtendedPut):
         clock = self.node.ports.clock
         reported = merge_conflict_reports(sent, [message.others for message in self.conflicts])
         copies = [decode_record(message.held) for message in self.conflicts if message.held]
-        is_patient = self.is_patient and not self.is_forwarded
+        is_patient = self.is_patient and (not self.is_forwarded or node.pressure.is_reconnecting())
         if is_patient and left_ms <= 0:
             left_ms = node.ports.options.request_timeout_ms
         ends_ms = clock.monotonic_ms() + left_ms

@@ -1,4 +1,4 @@
-"""The messages of cross-region replication, and those that collect sizes."""
+"""The messages of cross-region replication, and those that collect sizes or ask about a forwarded write."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from quorate.base.ranges import (
     Small,
     StorageKey,
 )
-from quorate.dynamo.quorum.messages import WriteReply
+from quorate.dynamo.quorum.messages import ForwardReply, WriteReply
 from quorate.net.messages import PeerMessage, PeerReply, PeerRequest
 from quorate.replica.retries.messages import DeduplicationReply
 
@@ -31,6 +31,16 @@ class FarWrite(PeerRequest, frozen=True, tag=61):
     replies = (WriteReply,)
     is_light = True
     checks_key = True
+
+
+class ForwardInquiry(PeerMessage, frozen=True, tag=27):
+    """Asks for the result of the write `id`, which was forwarded `age_ms` ago on a connection that has ended
+    (`node.common.requests.inquiries`). Since level 12."""
+
+    id: Count
+    age_ms: Count
+
+    replies = (ForwardReply,)
 
 
 class BacklogAsk(PeerMessage, frozen=True, tag=235):

@@ -38,6 +38,8 @@ class NodePeers(Peers):
             self.losses.on_lost(member, (0, ports.clock.wall_ms()), (), ports.clock.monotonic_ms())
         self.contact_changed_ms = ports.clock.wall_ms()
         """When (Unix ms) this node last started, stalled, or gained or lost a peer. It may have missed writes then."""
+        self._incarnations: dict[int, tuple[int, float]] = {}
+        """Each member's incarnation, and the monotonic time at which this node first met it."""
         self.steady_since = 0
         """The hybrid logical clock (HLC) time of this node's first write to a collection since `contact_changed_ms`, or
         0 if there was none."""
@@ -67,6 +69,14 @@ class NodePeers(Peers):
     def on_restarted(self) -> None:
         """Assume that every other member may hold writes that this node missed while it was down."""
         self._disconnected_members.update(self._view.other_numbers)
+
+    def on_greeting(self, member: int, incarnation: int) -> None:
+        if member not in self._incarnations or self._incarnations[member][0] != incarnation:
+            self._incarnations = {one: known for one, known in self._incarnations.items() if one in self._view.names}
+            self._incarnations[member] = (incarnation, self._ports.clock.monotonic_ms())
+
+    def has_restarted_since(self, member: int, since_ms: float) -> bool:
+        return member not in self._incarnations or self._incarnations[member][1] > since_ms
 
     def on_connected(self, member: int) -> None:
         super().on_connected(member)

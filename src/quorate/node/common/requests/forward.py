@@ -1,5 +1,5 @@
-"""Extends the paper's forwarding in two ways. A put with an operation id may be sent again, and the coordinator may
-send its result before the replicas have acknowledged it.
+"""Extends the paper's forwarding in three ways. A put with an operation id may be sent again, another put may outlast a
+stall (`inquiries`), and the coordinator may send its result before the replicas have acknowledged it.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from quorate.dynamo.quorum.repeat_policy import RepeatPolicy
 from quorate.dynamo.requests import PutResult
 from quorate.net.messages import PeerMessage
 from quorate.node.common.parts.pressure import NodePressure, is_patient
+from quorate.node.common.requests.inquiries import ForwardResults, Inquiry, may_inquire
 from quorate.values.crdt.messages import EarlyResult
 from quorate.values.requests import FIRST_ATTEMPT, ForwardPut, PutRequest
 
@@ -29,12 +30,24 @@ class RepeatById(RepeatPolicy):
         self.is_repeatable = request.operation != 0
         self.may_take_over = self.is_repeatable and not (put.bucket.strict or request.strict)
         self._request = request
+        self._inquiry: Inquiry | None = None
 
     def is_patient(self) -> bool:
         return is_patient(self._request)
 
     def keeps_waiting(self, parts: Parts, waited_ms: float) -> bool:
+        if self._inquiry is not None and self._inquiry.is_futile():
+            return False
         return self.is_patient() and NodePressure(parts).may_keep_waiting(waited_ms)
+
+    def awaits_return(self, parts: Parts, target: int, number: int, sent_ms: float) -> bool:
+        if self._inquiry is None:
+            if not (self.is_patient() and may_inquire(parts, target)):
+                return False
+            self._inquiry = Inquiry(parts, target, number, sent_ms)
+            self.target_may_wait = True
+        self._inquiry.send_when_connected()
+        return True
 
     def message(self, number: int, remaining_ms: int, ring_version: int, request: Any) -> PeerMessage:
         """Build the message that forwards the put."""
@@ -59,10 +72,15 @@ class Forwarder:
         self.member = member
         self.number = number
         self.has_result = False
+        self.results: ForwardResults | None = None
+        """Set if the result must be kept for an inquiry."""
 
     def __call__(self, result: Any) -> None:
         if not self.has_result:
-            self._send(self.member, ForwardReply(self.number, result))
+            reply = ForwardReply(self.number, result)
+            self._send(self.member, reply)
+            if self.results is not None:
+                self.results.keep(self.member, reply)
 
     def send_early(self, write_id: int, result: PutResult) -> bool:
         """Send the result to the forwarding node before the write `write_id` is acknowledged."""
