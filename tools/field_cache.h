@@ -1,4 +1,4 @@
-/* Speeds up reads of struct fields in the compiled modules. mypyc_patches.py puts this before the generated code.
+/* Speeds up reads of struct fields and global names. mypyc_patches.py puts this before the generated code.
  *
  * mypyc looks up a field by name at every read, which takes 160 instructions. This remembers the field's offset until
  * the type changes, as Python's interpreter does for slots.
@@ -42,4 +42,21 @@ static __attribute__((noinline)) PyObject *read_field(PyObject *object, PyObject
 
 #undef CPyObject_GetAttr
 #define CPyObject_GetAttr(object, name) ({ static FieldCache cache; read_field((object), (name), &cache); })
+
+/* A module's global, such as a struct's class. `place` is where its dictionary last had the name, or -1 if nowhere. */
+static __attribute__((noinline)) PyObject *read_global(PyObject *globals, PyObject *name, Py_ssize_t *place) {
+    PyObject *key, *value;
+    Py_ssize_t next = *place;
+    while (*place >= 0 && PyDict_Next(globals, &next, &key, &value)) {
+        if (key == name)
+            return Py_NewRef(value);
+        *place = next;
+    }
+    *place = -1;
+    return CPyDict_GetItem(globals, name);
+}
+
+#define READ_GLOBAL(globals, name) ({ static Py_ssize_t place; read_global((globals), (name), &place); })
+#else
+#define READ_GLOBAL CPyDict_GetItem
 #endif

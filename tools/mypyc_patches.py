@@ -10,6 +10,7 @@ A build's name depends only on the package's sources. After you change a patch, 
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from pathlib import Path
 
@@ -21,6 +22,8 @@ SOURCES = Path("src")
 HEADER = Path(__file__).with_name("field_cache.h")
 GENERATED = "__native_"
 """How the names of mypyc's C files begin."""
+GLOBAL_READ = re.compile(rb"(_globals;\n.* = CPyStatics\[.*\n.* = )CPyDict_GetItem")
+"""The three lines in which mypyc looks up a global name."""
 UNIT_BYTES = 1_000_000
 """How much generated C is compiled in one piece. Larger pieces need more memory, and keep fewer cores busy."""
 MYPY_SETTINGS = """
@@ -86,12 +89,13 @@ def join_generated_files(sources: list[str]) -> list[str]:
     generated = [Path(source) for source in sources if Path(source).name.startswith(GENERATED)]
     reads_fields = any(b"CPyObject_GetAttr(" in file.read_bytes() for file in generated)
     check_patch(reads_fields, f"the generated code never calls CPyObject_GetAttr, which {HEADER.name} replaces")
+    check_patch(any(GLOBAL_READ.search(file.read_bytes()) for file in generated), "global names are read differently")
     header = HEADER.read_bytes()
     units: list[bytes] = []
     for file in generated:
         if not units or len(units[-1]) > UNIT_BYTES:
             units.append(header)
-        units[-1] += file.read_bytes()
+        units[-1] += GLOBAL_READ.sub(rb"\1READ_GLOBAL", file.read_bytes())
     joined = [Path("build", f"{GENERATED}unit_{number}.c") for number in range(len(units))]
     for file, unit in zip(joined, units, strict=True):
         file.write_bytes(unit)

@@ -27,11 +27,14 @@ def build(monkeypatch, tmp_path):
 
 def test_the_patches_apply_to_the_installed_mypyc(tmp_path):
     package = Package(tmp_path / "src")
-    (package.path / "one.py").write_text("def read(number: complex) -> object:\n    return number.real\n")
+    (package.path / "one.py").write_text(
+        "UNIT = 1j\ndef read(number: complex) -> object:\n    return number.real, UNIT\n"
+    )
     shutil.copy(SETUP, tmp_path)
     shutil.copytree(TOOLS, tmp_path / "tools")
     subprocess.run([sys.executable, "-c", GENERATE_C, "build_ext"], cwd=tmp_path, env=clean_environment(), check=True)
     assert (tmp_path / "build/__native_unit_0.c").read_text().startswith((TOOLS / "field_cache.h").read_text())
+    assert "= READ_GLOBAL(" in (tmp_path / "build/__native_unit_0.c").read_text()
     assert "PyObject_CallOneArg(_m, value)" in (tmp_path / "build/misc_ops.c").read_text()
     assert "PyInit___init__" not in (tmp_path / "build/entry_points_0.c").read_text()
 
