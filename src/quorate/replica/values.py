@@ -80,7 +80,7 @@ class NodeValues(Values):
     def note_write(self, key: bytes, old_body: bytes, body: bytes) -> None:
         new = self._sizes.note_write(key, old_body, body)
         if new.expiry_ms != NEVER or not new.is_string or may_have_pending(body):
-            self._due_keys.note_write(key, body, new.is_string)
+            self._due_keys.note_write(key, body, new)
 
     def note_removal(self, key: bytes, body: bytes) -> None:
         self._sizes.note_removal(key, body)

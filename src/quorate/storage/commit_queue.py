@@ -24,6 +24,7 @@ from quorate.base.steps import Wait
 Waiter = tuple[Callable[[Any, bool], None], Any]
 """A callback and its argument. It is called exactly once, as `callback(argument, durable)`."""
 
+_META: Final = Space.META
 _DATA: Final = Space.DATA
 _FSYNCS_IN_FLIGHT_MAX: Final = 64
 """The most fsync requests in flight. Later writes wait, and then share one request."""
@@ -183,7 +184,7 @@ class CommitQueue:
                 batch += [(Space.HINTS, key, stored) for key, stored in self._queued_hints.items()]
                 self._queued_hints = {}
             if self._queued_documents:
-                batch += [(Space.META, key, document) for key, document in self._queued_documents.items()]
+                batch += [(_META, key, document) for key, document in self._queued_documents.items()]
                 self._queued_documents = {}
             try:
                 if self.failed:

@@ -19,12 +19,12 @@ import random
 import secrets
 from collections.abc import Callable
 from heapq import heapify, heappop, heappush
-from time import monotonic, time_ns
+from time import monotonic, time
 from typing import Final
 
 _TIMER_RESOLUTION_S: Final = 0.001
 _CANCELLED_MIN_TO_SWEEP: Final = 64
-_time_ns: Final = time_ns
+_time: Final = time
 _monotonic: Final = monotonic
 """Compiled code reads `Final` aliases directly, instead of looking up the module's attribute for each call."""
 
@@ -33,7 +33,7 @@ class SystemClock:
     """Implements the `Clock` port with the operating system's clocks."""
 
     def wall_ms(self) -> int:
-        return _time_ns() // 1_000_000
+        return int(_time() * 1000.0)
 
     def monotonic_ms(self) -> float:
         return _monotonic() * 1000.0

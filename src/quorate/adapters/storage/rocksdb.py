@@ -56,6 +56,7 @@ from quorate.base.ports import OpenReport, Space, Witness, WriteOperation
 log: Final = logging.getLogger("quorate.storage")
 
 _now_s: Final[Callable[[], float]] = time.monotonic
+_DATA: Final = Space.DATA
 _LIVE_BYTES_PROPERTY: Final = "rocksdb.estimate-live-data-size"
 _MEMTABLES_BYTES_PROPERTY: Final = "rocksdb.size-all-mem-tables"
 _FREE_FRACTION_AGE_MAX_SECONDS: Final = 1.0
@@ -195,6 +196,8 @@ class RocksDbEngine:
         for space, key, value in batch:
             if value is None:
                 joined.delete(key, handles[space])
+            elif space is _DATA:
+                put(key, value)  # The default family. Naming it would cost more.
             else:
                 put(key, value, handles[space])
         self._write(joined)

@@ -30,7 +30,7 @@ from quorate.dynamo.versions.record import Actor, Context, Record, Sibling, Vers
 from quorate.dynamo.versions.version_vectors import descends, end_of_block
 from quorate.net.messages import NO_PREVIOUS
 
-COUNTER_MAX: Final = 1 << 62
+COUNTER_MAX: Final = (1 << 62) - 1
 """A counter above this can only come from a faulty peer. The next put then uses a new actor, to avoid an overflow."""
 
 

@@ -27,6 +27,7 @@ from quorate.node.upkeep.scrub_schedule import ScrubSchedule
 from quorate.node.upkeep.tombstones.strays import Strays
 from quorate.node.upkeep.tombstones.sweep import Sweep
 from quorate.replica.streamer import Chunk, Pace, Range, RangeStreamer, partition_range, range_of
+from quorate.replica.tombstones.encoded_expiry import earliest_expiry_ms
 
 log = logging.getLogger(__name__)
 
@@ -108,7 +109,9 @@ class Scrub(Component):
             for key in self._sweep.due_records(chunk):
                 self._storage.due_keys.add(key)
             for copy in chunk.copies:
-                self._storage.due_keys.expiries.note_write(copy.key, copy.body, is_string=False)
+                self._storage.due_keys.expiries.note_write(
+                    copy.key, copy.body, earliest_expiry_ms(copy.body), is_string=False
+                )
             self._storage.due_keys.commit()
             await self._strays.clear(chunk)
 

@@ -61,6 +61,8 @@ class Meter:
         """When the value was written. Set only if it has a TTL."""
         self.is_string = False
         """True if the record is known to have one sibling, and no elements."""
+        self.has_one_expiry = False
+        """True if no part of the record can expire before `expiry_ms`, so nobody needs to search it for TTLs."""
 
     def read(self, key: bytes, body: bytes) -> None:
         if not self.read_encoded(key, body):
@@ -70,6 +72,7 @@ class Meter:
         """The fast path of `read`, for one string, one tombstone, or a collection. Returns False for other records."""
         self.size_bytes = len(key) + HEADER_BYTES + len(body)
         self.is_string = False
+        self.has_one_expiry = False
         try:
             return self._read_siblings(body)
         except IndexError:
@@ -129,6 +132,7 @@ class Meter:
             self.expiry_ms = uint_at(body, expiry_at)
             self.written_ms = uint_at(body, skip_values(body, at + 2, 2)) >> LOGICAL_BITS
         self.is_string = True
+        self.has_one_expiry = self.expiry_ms != DELETED
         return True
 
     def _read_elements(self, body: bytes, at: i64) -> bool:
@@ -145,6 +149,7 @@ class Meter:
             is_named = body[at + 2] != 0
             if body[at + 1] != _SHORT_NAME or (is_named and body[at + 3] > _EXPIRY_NAME):
                 self._read_pages(body, at, left)
+                self.has_one_expiry = body[0] == _RECORD and not by_command
                 return True
             time_at: i64 = skip_values(body, at + 1, 3)
             at = skip_values(body, time_at, 1)

@@ -15,6 +15,8 @@ from quorate.base.limits import MIB, SWEEP_CHUNK_RECORDS
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
 from quorate.metadata.view import NodeView
+from quorate.replica.sizes.meter import Meter
+from quorate.replica.tombstones.encoded_expiry import earliest_expiry_ms
 from quorate.replica.tombstones.expiry_queue import ExpiryQueue
 from quorate.storage.commit_queue import CommitQueue, no_waiter
 from quorate.storage.scans import first_rows
@@ -45,9 +47,10 @@ class DueKeys:
         """A lower bound on the keys of the timer rows. Scans begin here, because the engine is slow to skip removed
         rows."""
 
-    def note_write(self, key: bytes, body: bytes, is_string: bool) -> None:
+    def note_write(self, key: bytes, body: bytes, measured: Meter) -> None:
         """Call this with each written record, unless it is one plain value without a TTL."""
-        self.expiries.note_write(key, body, is_string)
+        expiry_ms = measured.expiry_ms if measured.has_one_expiry else earliest_expiry_ms(body)
+        self.expiries.note_write(key, body, expiry_ms, measured.is_string)
         if key not in self._recently_listed:
             self.add(key)
 

@@ -20,7 +20,6 @@ from quorate.base.limits import SWEEP_CHUNK_RECORDS
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
 from quorate.metadata.view import NodeView
-from quorate.replica.tombstones.encoded_expiry import earliest_expiry_ms
 from quorate.storage.commit_queue import CommitQueue, no_waiter
 from quorate.storage.scans import first_rows
 from quorate.values.pages.layout import may_be_paged
@@ -47,20 +46,21 @@ class ExpiryQueue:
         self._ports = ports
         self._view = view
         self._commits = commits
+        self._bytes_min = ports.options.expired_bytes_min
         self.step_ms = max(1, ports.options.expired_kept_ms // _STEPS_PER_DELAY)
         """The precision of timers."""
         self._first_row = _PREFIX
         """A lower bound on the rows that `take` has yet to return. The engine is slow to skip removed rows."""
         self.on_earlier_timer: Callable[[], None] = lambda: None
 
-    def note_write(self, key: bytes, body: bytes, is_string: bool) -> None:
-        """`is_string` saves the search for pages, which would cost a small `SET EX` 5% more."""
-        if (expiry_ms := earliest_expiry_ms(body)) and self.is_worth_deleting(key, body, is_string):
+    def note_write(self, key: bytes, body: bytes, expiry_ms: int, is_string: bool) -> None:
+        """`expiry_ms` is the record's earliest expiry, or 0. `is_string` saves the search for pages."""
+        if expiry_ms and self.is_worth_deleting(key, body, is_string):
             self.set_timer(key, expiry_ms, self._ports.clock.wall_ms())
 
     def is_worth_deleting(self, key: bytes, body: bytes, is_string: bool = False) -> bool:
         """False for a record that has neither pages nor index rows, and is hardly larger than its tombstone."""
-        if len(body) >= self._ports.options.expired_bytes_min or (not is_string and may_be_paged(body)):
+        if len(body) >= self._bytes_min or (not is_string and may_be_paged(body)):
             return True
         indexes = self._view.metadata.indexes
         return bool(indexes) and bucket_name(bucket_of_storage_key(key)) in indexes

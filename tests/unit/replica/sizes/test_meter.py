@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorate.replica.sizes.meter import DELETED, NEVER, Meter
+from quorate.replica.tombstones.encoded_expiry import earliest_expiry_ms
 from tests.support.clusters.redis_cluster import RedisCluster
 
 LARGE = " ".join(f"{number:0100}" for number in range(600))
@@ -26,6 +27,7 @@ def test_the_encoded_and_the_decoded_record_have_the_same_measures(conflicts):
         fast.read(b"", body)
         slow.read_decoded(b"", body)
         assert (fast.size_bytes, fast.slot_ms()) == (slow.size_bytes, slow.slot_ms()), command[:20]
+        assert not fast.has_one_expiry or fast.expiry_ms == earliest_expiry_ms(body), command[:20]
         return Meter().read_encoded(b"", body)
 
     for number, write in enumerate(WRITES + CONSENSUS_WRITES if conflicts == "none" else WRITES):

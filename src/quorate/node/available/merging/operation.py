@@ -240,7 +240,7 @@ class ElementOperation(PendingWrite):
         wait."""
         lease = self._lease
         if lease is None:
-            if not any(map(needs_lease, self._changes)):
+            if not any(needs_lease(one) for one in self._changes):
                 return False
             lease = self._new_lease()
         elif self._peer_records or not lease.is_stale():
@@ -291,7 +291,7 @@ class ElementOperation(PendingWrite):
     def _majority_needed(self, placement: Placement) -> int:
         """The size of a majority of replicas, or 0 if the write needs none. A write under a lease, including a step of
         RENAME, must reach a majority, so that the next lease holder sees it."""
-        if self._has_lease() or any(map(is_part_of_move, self._changes)):
+        if self._has_lease() or any(is_part_of_move(one) for one in self._changes):
             return majority(len(placement.read_replicas))
         return 0
 

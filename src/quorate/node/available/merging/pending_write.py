@@ -123,7 +123,7 @@ class PendingWrite:
         """
         if self._handover is not None:
             self._handover.reset()
-        elif self._lease is not None or any(map(is_part_of_move, self._changes)):
+        elif self._lease is not None or any(is_part_of_move(one) for one in self._changes):
             self._handover = Handover(self._leases, self._key, self._lease)
         if self._removes_nothing(found.record):
             return None, 0
@@ -286,7 +286,9 @@ class PendingWrite:
             or self._open_put_wait_count == OPEN_PUT_WAITS_MAX
         ):
             return []
-        if any(map(is_part_of_move, self._changes)) or not any(one[0].action in (ADD, ASSIGN) for one in self._changes):
+        if any(is_part_of_move(one) for one in self._changes) or not any(
+            one[0].action in (ADD, ASSIGN) for one in self._changes
+        ):
             return []
         del self._node.storage.arrivals.raced[self._key]
         self._open_put_wait_count += 1
