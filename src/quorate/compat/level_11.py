@@ -87,6 +87,7 @@ _STEP_BY_ACTION: Final[dict[int, type[steps.Step]]] = {
     15: steps.RunBatch,
 }
 _ACTION_BY_STEP: Final = {kind: action for action, kind in _STEP_BY_ACTION.items()}
+_OVERLOADED_ACTIONS: Final = (REMOVE, changes.PATCH, changes.EXCHANGE)
 _OFFSET_AND_LIMIT: Final = struct.Struct(">qq")
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_puts: Final = msgspec.msgpack.Decoder(list[PutRequest]).decode
@@ -118,14 +119,14 @@ def _read_put(old: OldPut) -> PutRequest:
     step = None if old.step is None else _read_step(old.step, old.w)
     return replace(
         PutRequest(*astuple(old)),
-        changes=tuple([_read_change(one) if one.action in (REMOVE, changes.PATCH) else one for one in old.changes]),
+        changes=tuple([_read_change(one) if one.action in _OVERLOADED_ACTIONS else one for one in old.changes]),
         w=0 if type(step) is steps.Reserve else old.w,
         step=step,
     )
 
 
 def _write_change(change: Change) -> Change:
-    """0.12 writes pops and guards as removals, and packs the arguments of a patch into its name."""
+    """0.12 writes pops and guards as removals, and packs a patch's arguments or a content type into the name."""
     match change.action:
         case changes.POP:
             return Change(REMOVE, change.name, b"")
@@ -141,6 +142,9 @@ def _write_change(change: Change) -> Change:
         case changes.PATCH:
             patch = changes.patch_in(change)
             return Change(changes.PATCH, COUNTER + _OFFSET_AND_LIMIT.pack(patch.offset, patch.bytes_max), patch.part)
+        case changes.SAVE_STRING:
+            string = changes.string_in(change)
+            return Change(changes.EXCHANGE, COUNTER + string.content_type.encode(), string.value)
     return change
 
 
@@ -157,6 +161,8 @@ def _read_change(old: Change) -> Change:
         case (changes.PATCH, changes.ALWAYS, bytes(part)):
             offset, bytes_max = _OFFSET_AND_LIMIT.unpack(old.name[1:])
             return changes.patch(offset, part, bytes_max)[0]
+        case (changes.EXCHANGE, changes.ALWAYS, bytes(value)) if old.name:
+            return changes.string_with_type(value, old.name[1:].decode(errors="replace"))
     return old
 
 

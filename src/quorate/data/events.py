@@ -131,7 +131,7 @@ def effects_of(request: PutRequest, result: PutResult) -> list[bytes]:
             effects.update(
                 {EXPIRE_EVENT if change.value else PERSIST_EVENT: None} if action != actions.KEEP_EXPIRY else {}
             )
-        elif action in (actions.EXCHANGE, actions.PATCH) and change.value is not None:
+        elif action in (actions.EXCHANGE, actions.PATCH, actions.SAVE_STRING) and change.value is not None:
             effects[STRING_WRITTEN] = None
         elif action in (actions.CLEAR, actions.EXCHANGE):
             effects.update({DELETED: None} if outcome not in (0, None) else {})

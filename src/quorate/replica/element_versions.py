@@ -11,7 +11,7 @@ from quorate.dynamo.store.records import PreviousRecord
 from quorate.dynamo.versions.record import Record
 from quorate.replica.new_versions import NodeVersions
 from quorate.values.collections.partial_records import RecordWrite
-from quorate.values.elements.changes import EXCHANGE, PATCH, Change
+from quorate.values.elements.changes import PATCH, SAVE_STRING, Change
 from quorate.values.expiry.late_extensions import expired_strings_to_keep
 from quorate.values.pages.page_set import PageSet
 from quorate.values.plain.conditional_writes import can_take_earlier_time
@@ -21,7 +21,7 @@ from quorate.values.versions.write_rules import WriteRules
 
 def _keeps_expired_strings(change: Change) -> bool:
     """True if `change` leaves the key's expired strings in the record."""
-    return change.action == PATCH or (change.action == EXCHANGE and bool(change.name))
+    return change.action in (PATCH, SAVE_STRING)
 
 
 class ElementVersions:

@@ -81,6 +81,9 @@ def test_every_step_is_translated():
         (Change(changes.REQUIRE_UNCHANGED, b"hf", b"clock"), [1, b"hf", b"clock", 32]),
         (changes.only_if_continued(b"s", 7), [1, b"s", bytes(7) + b"\x07", 1]),
         (changes.patch(-1, b"v", 9)[0], [12, b"c" + b"\xff" * 8 + bytes(7) + b"\x09", b"v", 0]),
+        (changes.string_with_type(b"v", "text/plain"), [5, b"ctext/plain", b"v", 0]),
+        (changes.string_with_type(b"v", ""), [5, b"c", b"v", 0]),
+        (Change(changes.EXCHANGE, b"", b"v"), [5, b"", b"v", 0]),
     ],
 )
 def test_guards_pops_and_patches_are_translated(change, old):

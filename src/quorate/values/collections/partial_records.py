@@ -40,6 +40,7 @@ from quorate.values.elements.changes import (
     GUARDS,
     POP,
     REMOVE,
+    SAVE_STRING,
     Change,
 )
 from quorate.values.elements.elements import EXPIRY, HASH, LATEST, SORTED_SET, elements_of_type, value_elements
@@ -487,7 +488,8 @@ def _observes_all_shards(change: Change) -> bool:
     """True if `change` replaces the key or gives it a TTL, so that the write must record every counter shard's
     total."""
     value = change.value
-    return change.action in (CLEAR, EXCHANGE) or (change.name == EXPIRY and isinstance(value, int) and value > 0)
+    sets_ttl = change.name == EXPIRY and isinstance(value, int) and value > 0
+    return sets_ttl or change.action in (CLEAR, EXCHANGE, SAVE_STRING)
 
 
 def _is_plain(record: Record, changes: list[Change], now_ms: int) -> bool:

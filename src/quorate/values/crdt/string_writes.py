@@ -9,32 +9,48 @@ from quorate.values.crdt.edit_buffer import EditBuffer
 from quorate.values.elements import elements as read
 from quorate.values.elements.changes import (
     Change,
-    content_type_in,
     patch_in,
+    string_in,
 )
 from quorate.values.versions.attempts import name_of_put
 
 
 def exchange_string(buffer: EditBuffer, change: Change) -> bytes | None:
-    strings = buffer.visible_strings()
-    buffer.event.taken += map(name_of_put, buffer.siblings[-1:])
+    previous = _take_previous(buffer)
     if change.value is None:
         _clear_taken(buffer)
-        return strings[-1].value if strings else None
-    assert isinstance(change.value, bytes)
+    else:
+        assert isinstance(change.value, bytes)
+        _replace_string(buffer, change.value, "", blind=True)
+    return previous
+
+
+def save_string(buffer: EditBuffer, change: Change) -> bytes | None:
+    string = string_in(change)
+    previous = _take_previous(buffer)
+    _replace_string(buffer, string.value, string.content_type, blind=False)
+    return previous
+
+
+def _take_previous(buffer: EditBuffer) -> bytes | None:
+    strings = buffer.visible_strings()
+    buffer.event.taken += map(name_of_put, buffer.siblings[-1:])
+    return strings[-1].value if strings else None
+
+
+def _replace_string(buffer: EditBuffer, value: bytes, content_type: str, blind: bool) -> None:
     buffer.event.note_edit_of([])  # If the key was deleted, keep a late retry of that delete from undoing this write.
-    spares = buffer.has_expired_versions(read.COUNTER) or (bool(change.name) and buffer.keeps_expired())
+    spares = buffer.has_expired_versions(read.COUNTER) or (not blind and buffer.keeps_expired())
     if spares and len(buffer.current_elements()) == len(buffer.versions_of(read.COUNTER)):
         buffer.remove_live_value(read.COUNTER)
         buffer.event.forget_expiry()
-    elif change.name:
-        _clear_for_edit(buffer, len(change.value))
-    else:
-        since = _creation_time_after(buffer, change.value)
+    elif blind:
+        since = _creation_time_after(buffer, value)
         buffer.clear_key()
         buffer.event.since = since
-    buffer.write_string(change.value, content_type_in(change), blind=not change.name)
-    return strings[-1].value if strings else None
+    else:
+        _clear_for_edit(buffer, len(value))
+    buffer.write_string(value, content_type, blind=blind)
 
 
 def patch_string(buffer: EditBuffer, change: Change) -> int:

@@ -23,7 +23,7 @@ from quorate.values.crdt.edit_buffer import EditBuffer, Savepoint
 from quorate.values.crdt.events import ElementEvent
 from quorate.values.crdt.expiry_writes import current_expiry, set_expiry, swap_expiry
 from quorate.values.crdt.removal_writes import drop_expired, remove, remove_moved_value, remove_seen
-from quorate.values.crdt.string_writes import exchange_string, patch_string
+from quorate.values.crdt.string_writes import exchange_string, patch_string, save_string
 from quorate.values.elements import elements as read
 from quorate.values.elements.changes import (
     ADD,
@@ -46,6 +46,7 @@ from quorate.values.elements.changes import (
     REMOVE_SEEN,
     REQUIRE_ABSENT,
     RESCORE,
+    SAVE_STRING,
     SWAP_EXPIRY,
     UNCHANGED,
     WITHDRAW,
@@ -165,6 +166,8 @@ class ElementWrite:
             return buffer.clear_key()
         if action == EXCHANGE:
             return exchange_string(buffer, change)
+        if action == SAVE_STRING:
+            return save_string(buffer, change)
         if action in GUARDS:
             return check_guard(buffer, change)
         elements = buffer.versions_of(name)

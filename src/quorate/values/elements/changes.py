@@ -6,6 +6,7 @@ An *outcome* is an operation's result. A *move* is a command such as RENAME or S
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from math import isnan
 from types import NoneType
 from typing import Annotated, Final
@@ -49,8 +50,8 @@ register rose, else 0."""
 CLEAR: Final = 4
 """Remove the key's whole value, of any type. `Change.name` is ignored. The outcome is 1 if the key existed."""
 EXCHANGE: Final = 5
-"""Replace the key's whole value with the string `value`, or delete the key if `value` is None. `Change.name` is empty,
-or holds the string's content type (`string_with_type`). The outcome is the previous string, or None."""
+"""Replace the key's whole value with the string `value`, or delete the key if `value` is None. `Change.name` is empty.
+The outcome is the previous string, or None."""
 WITHDRAW: Final = 6
 """Remove `value` from the source key of a move, such as RENAME, after it has been copied to the target key.
 `Change.name` is the element, or `COUNTER` for a string. The outcome is 1 if anything was removed, else 0.
@@ -100,6 +101,11 @@ REQUIRE_UNCHANGED: Final = 22
 REQUIRE_CONTINUED: Final = 23
 """Fail unless the collection that was created at the HLC time `value` still exists (`only_if_continued`)."""
 
+SAVE_STRING: Final = 24
+"""Write a string whose guard has just checked what it replaces. `value` is an encoded `TypedString`. Unlike `EXCHANGE`,
+it does not affect concurrent strings, nor expired ones whose TTL another node may have extended. The outcome is the
+previous string, or None."""
+
 GUARDS: Final = (REQUIRE_ABSENT, REQUIRE_TYPE, REQUIRE_UNCHANGED, REQUIRE_CONTINUED)
 LOCK_ACTIONS: Final = (LOCK_SOURCE, LOCK_TARGET, RELEASE)
 
@@ -127,7 +133,7 @@ class Change(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """One operation on one element. Its outcome is None if its `conditions` are not met. Each coordinator checks them
     against its own record, so two concurrent changes may both pass."""
 
-    action: Annotated[int, Meta(ge=ASSIGN, le=REQUIRE_CONTINUED)]
+    action: Annotated[int, Meta(ge=ASSIGN, le=SAVE_STRING)]
     name: ElementName
     value: ElementValue = None
     conditions: Annotated[int, Meta(ge=0, le=127)] = 0
@@ -148,6 +154,13 @@ class Patch(msgspec.Struct, array_like=True, frozen=True, gc=False):
     part: bytes
     bytes_max: Annotated[int, Meta(le=RECORD_BYTES_MAX)]
     """The length to which the string may grow."""
+
+
+class TypedString(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The arguments of a `SAVE_STRING`."""
+
+    value: bytes
+    content_type: Annotated[str, Meta(max_length=CONTENT_TYPE_BYTES_MAX)]
 
 
 class VersionRange(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -188,11 +201,12 @@ Changes = Annotated[tuple[Change, ...], Meta(max_length=CHANGES_MAX)]
 
 _VALUE_TYPE_BY_ACTION: Final = {REQUIRE_UNCHANGED: bytes, REQUIRE_CONTINUED: int}
 _decode_patch: Final = msgspec.msgpack.Decoder(Patch).decode
+_decode_string: Final = msgspec.msgpack.Decoder(TypedString).decode
 
 
 def adds_data(change: Change) -> bool:
     """True if the change can make the key larger. Removals, locks and changes of the TTL cannot."""
-    if change.action == EXCHANGE:
+    if change.action in (EXCHANGE, SAVE_STRING):
         return change.value is not None
     return change.action in (ASSIGN, ADD, RAISE, ADOPT, PATCH, RESCORE, ASSIGN_EXPIRING) and change.name != EXPIRY
 
@@ -214,7 +228,13 @@ def new_string(value: bytes, content_type: str) -> tuple[Change, ...]:
 
 
 def string_with_type(value: bytes, content_type: str) -> Change:
-    return Change(EXCHANGE, COUNTER + content_type.encode(), value)
+    string = TypedString(value, content_type[:CONTENT_TYPE_BYTES_MAX])
+    return Change(SAVE_STRING, COUNTER, msgspec.msgpack.encode(string))
+
+
+def string_in(change: Change) -> TypedString:
+    assert isinstance(change.value, bytes)
+    return _decode_string(change.value)
 
 
 def only_if_unchanged(name: bytes, read: VersionVector) -> Change:
@@ -227,10 +247,6 @@ def only_if_continued(kind: bytes, time: int) -> Change:
     """Build a guard that fails its request if the collection created at the HLC `time` no longer exists. A large
     collection is imported in several requests, and each request after the first begins with this guard."""
     return Change(REQUIRE_CONTINUED, kind, time)
-
-
-def content_type_in(change: Change) -> str:
-    return change.name[1:].decode(errors="replace")[:CONTENT_TYPE_BYTES_MAX]
 
 
 def keeps_expiry(changes: tuple[Change, ...]) -> bool:
@@ -278,13 +294,21 @@ def _writes_string(changes: tuple[Change, ...]) -> bool:
     if not isinstance(last.value, bytes) or last.conditions:
         return False
     if last.action == PATCH:
-        try:
-            patch_in(last)
-        except msgspec.DecodeError:
-            return False
-        return len(changes) == 1 and last.name == COUNTER
-    is_guarded = len(changes) == 2 and changes[0].action == REQUIRE_UNCHANGED
-    return last.action == EXCHANGE and (changes[:-1] in ((), DELETE) or is_guarded)
+        return len(changes) == 1 and _has_valid_arguments(last, _decode_patch)
+    if last.action == SAVE_STRING:
+        return len(changes) == 2 and changes[0].action == REQUIRE_UNCHANGED and all(map(_is_well_formed, changes))
+    return last.action == EXCHANGE and changes[:-1] in ((), DELETE)
+
+
+def _has_valid_arguments(change: Change, decode: Callable[[bytes], object]) -> bool:
+    """True if `change` addresses the key's string, and `decode` accepts its value."""
+    if change.name != COUNTER or change.conditions or not isinstance(change.value, bytes):
+        return False
+    try:
+        decode(change.value)
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return False
+    return True
 
 
 def _is_well_formed(change: Change) -> bool:
@@ -294,6 +318,8 @@ def _is_well_formed(change: Change) -> bool:
         return change.action == REMOVE and kind == SORTED_SET and isinstance(value, bytes) and len(value) == 16
     if change.action in (REMOVE, CLEAR, EXCHANGE, WITHDRAW):
         return value is None or isinstance(value, bytes)
+    if change.action == SAVE_STRING:
+        return _has_valid_arguments(change, _decode_string)
     if change.action >= POP:
         return not change.conditions and type(value) is _VALUE_TYPE_BY_ACTION.get(change.action, NoneType)
     if change.action == RESCORE:
@@ -306,6 +332,12 @@ def _is_well_formed(change: Change) -> bool:
         return isinstance(value, bytes)
     if change.action in LOCK_ACTIONS:
         return isinstance(value, int)
+    return _value_fits_type(change, kind)
+
+
+def _value_fits_type(change: Change, kind: bytes) -> bool:
+    """True if an `ASSIGN`, `ADD` or `RAISE` has a value that elements of this `kind` can hold."""
+    value = change.value
     if change.action == RAISE:
         return kind == HYPERLOGLOG and isinstance(value, bytes)
     if kind == SORTED_SET:

@@ -45,6 +45,7 @@ from quorate.values.elements.changes import (
     REQUIRE_TYPE,
     REQUIRE_UNCHANGED,
     RESCORE,
+    SAVE_STRING,
     SWAP_EXPIRY,
     WITHDRAW,
     Change,
@@ -58,7 +59,7 @@ SHOWN_ID_MODULUS = 1_000_000
 _ACTION_NAMES = {ASSIGN: "assign", REMOVE: "remove", ADD: "add", RAISE: "raise", CLEAR: "clear"}
 _ACTION_NAMES.update({EXCHANGE: "exchange", WITHDRAW: "withdraw", REMOVE_SEEN: "remove seen"})
 _ACTION_NAMES.update({LOCK_SOURCE: "claim source", LOCK_TARGET: "claim target", RELEASE: "release"})
-_ACTION_NAMES.update({PATCH: "patch", KEEP_EXPIRY: "keep lifetime"})
+_ACTION_NAMES.update({PATCH: "patch", SAVE_STRING: "save string", KEEP_EXPIRY: "keep lifetime"})
 _ACTION_NAMES.update({SWAP_EXPIRY: "swap lifetime", GET_AND_EXPIRE: "get and expire", RESCORE: "rescore"})
 _ACTION_NAMES.update({ASSIGN_EXPIRING: "assign with TTL", DROP_EXPIRED: "drop expired", POP: "pop"})
 _ACTION_NAMES.update({REQUIRE_ABSENT: "require absent", REQUIRE_TYPE: "require type"})

@@ -9,7 +9,17 @@ import pytest
 from quorate.data import entries
 from quorate.data.database import Database
 from quorate.data.session import Session as DataSession
-from quorate.values.elements.changes import DELETE, EXCHANGE, KEEP_EXPIRY_CHANGE, PATCH, Change, are_well_formed, patch
+from quorate.values.elements.changes import (
+    DELETE,
+    EXCHANGE,
+    KEEP_EXPIRY_CHANGE,
+    PATCH,
+    SAVE_STRING,
+    Change,
+    are_well_formed,
+    new_string,
+    patch,
+)
 from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.clusters.redis_cluster import (
     RedisCluster,
@@ -192,6 +202,10 @@ def test_a_peer_cannot_forward_a_malformed_edit() -> None:
         patch(0, b"v", 1 << 40),
     ]
     assert not any(map(are_well_formed, [*wrong, (Change(PATCH, b"c", b"v"), KEEP_EXPIRY_CHANGE)]))
+    guard, save = new_string(b"v", "text/plain")
+    assert are_well_formed((guard, save))
+    for undecodable in (None, b"v", save.value.replace(b"/", b"\xff")):
+        assert not are_well_formed((guard, Change(SAVE_STRING, save.name, undecodable)))
 
 
 @pytest.mark.extended
