@@ -30,6 +30,7 @@ from benchmarks.shared.local_nodes import QUORATE_COMMAND, Load, say
 from quorate.base.errors import QuorateError
 from quorate.server.backups.parts import chosen_backup
 from quorate.server.backups.reader import BackupReader
+from quorate_testing.processes import NodeProcess
 from quorate_testing.trials.ground import command
 from quorate_testing.trials.namespaces import Namespaces
 
@@ -48,7 +49,7 @@ class Hosts:
         self.addresses: dict[int, str] = {}
         self.options: dict[int, Sequence[str]] = {}
         """Additional options of `quorate start` for each host."""
-        self._processes: dict[int, subprocess.Popen[bytes]] = {}
+        self._processes: dict[int, NodeProcess] = {}
 
     def start(self, hosts: Sequence[int], option: str, others: Sequence[int]) -> None:
         """Start nodes with `--peers` or `--join`, and the peer addresses of `others`."""
@@ -61,12 +62,9 @@ class Hosts:
             if option == "--join":
                 where += [f"--peer-listen={self.addresses[host]}:{PEER_PORT}"]
                 where += [f"--client-listen={self.addresses[host]}:{CLIENT_PORT}"]
-            with (self._path / f"{name}.log").open("ab") as log:
-                self._processes[host] = subprocess.Popen(
-                    [*self._net.launcher(host), *QUORATE_COMMAND, "start", *where, option, peers],
-                    stdout=log,
-                    stderr=log,
-                )
+            start = [*self._net.launcher(host), *QUORATE_COMMAND, "start", *where, option, peers]
+            self._processes[host] = NodeProcess(start, self._path / f"{name}.log", wait_s=WAIT_S)
+            self._processes[host].start()
 
     def data(self, host: int) -> Path:
         """Return the data directory of `host`."""
@@ -77,10 +75,11 @@ class Hosts:
         for host in hosts:
             self._processes[host].send_signal(how)
         for host in hosts:
-            self._processes.pop(host).wait()
+            self._processes.pop(host).wait_until_gone()
 
     def close(self) -> None:
-        self.end(list(self._processes), signal.SIGKILL)
+        while self._processes:
+            self._processes.popitem()[1].close()
 
     def move(self, host: int) -> None:
         """Give a host another address."""

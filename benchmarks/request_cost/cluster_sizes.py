@@ -21,7 +21,6 @@ import argparse
 import cProfile
 import itertools
 import random
-import subprocess
 import sys
 import tempfile
 import time
@@ -44,6 +43,7 @@ from quorate.cli.nodes.local_cluster import plan_cluster
 from quorate.dynamo.gossip.failure_detector import TICK_INTERVAL_MS
 from quorate.metadata.paxos.protocol import RecoveryQuestion
 from quorate.net.messages import PeerMessage
+from quorate_testing.processes import NodeProcess
 
 MGET_KEYS = 16
 KEYS_PER_NODE = 256
@@ -124,7 +124,7 @@ def measure(size: int, depth: int, folder: Path) -> None:
         slowed = instructions.slow_clock_prefix(folder)
         nodes = [stack.enter_context(instructions.running_process([*slowed, *one], folder)) for one in commands]
         for node in nodes:
-            instructions.wait_ready(node, folder)
+            node.wait_ready()
         clients = [Client([stack.enter_context(instructions.connect(port + one.number))]) for one in ring.members]
         clients[-1].wait_connected()
         measured = list(generate_cases(ring.owners, depth, rounds))
@@ -138,7 +138,7 @@ def measure(size: int, depth: int, folder: Path) -> None:
             say(f"{size:3} nodes  {name:14} {count:9,.0f} instructions")
 
 
-def warm_up(loads: list[Rounds], folder: Path, clients: list[Client], nodes: list[subprocess.Popen[bytes]]) -> None:
+def warm_up(loads: list[Rounds], folder: Path, clients: list[Client], nodes: list[NodeProcess]) -> None:
     """Write every key through each of its coordinators, and then freeze the nodes' clocks.
 
     While the clocks run, the node under callgrind looks slow, so reads would avoid it. These writes take no time on the
@@ -157,7 +157,7 @@ def warm_up(loads: list[Rounds], folder: Path, clients: list[Client], nodes: lis
     time.sleep(2)
 
 
-def run_rounds(load: Rounds, clients: list[Client], nodes: list[subprocess.Popen[bytes]]) -> None:
+def run_rounds(load: Rounds, clients: list[Client], nodes: list[NodeProcess]) -> None:
     with instructions.stopped_nodes(nodes):
         for own in load:
             for client, sent in zip(clients, own, strict=True):

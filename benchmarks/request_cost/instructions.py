@@ -33,7 +33,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -41,6 +41,7 @@ import hiredis
 from tests.releases.installed import RELEASES, ROOT, git
 
 from benchmarks.shared.local_nodes import free_base_port, say
+from quorate_testing.processes import NodeProcess
 
 GROWTH_FACTOR_MAX = 1.05
 BASELINE_COMMIT = "25663e11"
@@ -158,7 +159,7 @@ def measure(python: str, folder: Path, cases: dict[str, Case], rounds: int) -> d
             for name in NODES
         ]
         for node in nodes:
-            wait_ready(node, folder)
+            node.wait_ready()
         sockets = [stack.enter_context(connect(port + 1)) for _ in range(2 + PIPELINE_DEPTH)]
         redis, python, apart = Client(sockets[:1]), Client(sockets[1:2]), Client(sockets[2:])
         redis.wait_connected()
@@ -188,11 +189,10 @@ def create_cluster(quorate: list[str], folder: Path, port: int) -> None:
     """Create a cluster with the command `quorate`, so that each compared release uses its own data formats."""
     up = [*quorate, "up", "--json", "--partitions=16", f"--port={port}", f"--data={folder / 'data'}"]
     with running_process(up, folder) as process:
-        wait_ready(process, folder)
+        process.wait_ready()
         settings = ["bucket", "set", "none", "conflicts=none", f"--node=127.0.0.1:{port + 1}"]
         subprocess.run([*quorate, *settings], capture_output=True, check=True, timeout=WAIT_S)
         process.terminate()
-        process.wait(WAIT_S)
 
 
 def set_clocks(folder: Path, rate: float) -> None:
@@ -225,27 +225,16 @@ def callgrind_prefix(folder: Path, name: str) -> list[str]:
 
 
 @contextmanager
-def running_process(command: list[str], folder: Path) -> Iterator[subprocess.Popen[bytes]]:
-    with (
-        (folder / "log").open("ab") as log,
-        subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log) as process,
-    ):
-        try:
-            yield process
-        finally:
-            process.kill()
+def running_process(command: list[str], folder: Path) -> Iterator[NodeProcess]:
+    with closing(NodeProcess(command, folder / "log", wait_s=WAIT_S)) as process:
+        process.start()
+        yield process
 
 
-def wait_ready(process: subprocess.Popen[bytes], folder: Path) -> None:
-    assert process.stdout is not None
-    if not any(json.loads(line)["event"] == "ready" for line in process.stdout):
-        raise SystemExit(f"a node did not start:\n{(folder / 'log').read_text()[-2000:]}")
-
-
-def send_to_callgrind(nodes: list[subprocess.Popen[bytes]], *command: str) -> None:
+def send_to_callgrind(nodes: list[NodeProcess], *command: str) -> None:
     """Send `command` to the callgrind instance of each node."""
 
-    def send_to_one(node: subprocess.Popen[bytes]) -> None:
+    def send_to_one(node: NodeProcess) -> None:
         subprocess.run(["vgdb", f"--pid={node.pid}", *command], capture_output=True, check=True, timeout=WAIT_S)
 
     with ThreadPoolExecutor() as pool:
@@ -263,19 +252,19 @@ def connect(port: int) -> socket.socket:
     return connection
 
 
-def signal_and_wait(node: subprocess.Popen[bytes], number: int, state: str) -> None:
+def signal_and_wait(node: NodeProcess, number: int, state: str) -> None:
     """Send a signal, and wait until all threads of the node are in this state (see proc_pid_stat(5))."""
     node.send_signal(number)
     deadline = time.monotonic() + WAIT_S
     threads = Path(f"/proc/{node.pid}/task")
     while not all(stat.read_text().rpartition(") ")[2].startswith(state) for stat in threads.glob("*/stat")):
-        if node.poll() is not None or time.monotonic() > deadline:
+        if not node.running or time.monotonic() > deadline:
             raise SystemExit("a node has ended, or stays busy")
         time.sleep(0.005)
 
 
 @contextmanager
-def stopped_nodes(nodes: Sequence[subprocess.Popen[bytes]]) -> Iterator[None]:
+def stopped_nodes(nodes: Sequence[NodeProcess]) -> Iterator[None]:
     """Stop the nodes, so that they run only in `take_turns`."""
     for node in nodes:
         signal_and_wait(node, signal.SIGSTOP, "T")
@@ -284,7 +273,7 @@ def stopped_nodes(nodes: Sequence[subprocess.Popen[bytes]]) -> Iterator[None]:
         signal_and_wait(node, signal.SIGCONT, "S")
 
 
-def take_turns(nodes: Sequence[subprocess.Popen[bytes]]) -> None:
+def take_turns(nodes: Sequence[NodeProcess]) -> None:
     """Let each of the stopped nodes run until it is idle."""
     for node in nodes:
         signal_and_wait(node, signal.SIGCONT, "S")
@@ -305,7 +294,7 @@ class Client:
             time.sleep(1)
         raise SystemExit("the nodes did not connect")
 
-    def run(self, case: Case, replies: list[Any], rounds: int, nodes: list[subprocess.Popen[bytes]]) -> list[Any]:
+    def run(self, case: Case, replies: list[Any], rounds: int, nodes: list[NodeProcess]) -> list[Any]:
         """Send the request for each key, `rounds` times, while the nodes run in turns. Returns the last replies."""
         with stopped_nodes(nodes):
             for _ in range(rounds):
@@ -314,7 +303,7 @@ class Client:
                 replies = [reply for batch in batches for reply in self.exchange(batch, nodes)]
         return replies
 
-    def exchange(self, requests: list[tuple[Any, ...]], stopped: Sequence[subprocess.Popen[bytes]] = ()) -> list[Any]:
+    def exchange(self, requests: list[tuple[Any, ...]], stopped: Sequence[NodeProcess] = ()) -> list[Any]:
         self.send(requests)
         return self.replies(requests, stopped)
 
@@ -322,7 +311,7 @@ class Client:
         for place, connection in enumerate(self._readers):
             connection.sendall(b"".join(map(hiredis.pack_command, requests[place :: len(self._readers)])))
 
-    def replies(self, requests: list[tuple[Any, ...]], stopped: Sequence[subprocess.Popen[bytes]]) -> list[Any]:
+    def replies(self, requests: list[tuple[Any, ...]], stopped: Sequence[NodeProcess]) -> list[Any]:
         """Return the replies to `requests`, and let the `stopped` nodes run in turns until all replies have arrived."""
         replies: dict[socket.socket, list[Any]] = {connection: [] for connection in self._readers}
         deadline = time.monotonic() + WAIT_S

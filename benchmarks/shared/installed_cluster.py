@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-import json
 import os
 import select
 import shutil
 import signal
 import subprocess
 import tempfile
-import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from benchmarks.shared.local_nodes import free_base_port
+from benchmarks.shared.local_nodes import WAIT_S, free_base_port
+from quorate_testing.processes import NodeProcess
 
 
 class InstalledCluster:
@@ -68,20 +67,12 @@ class InstalledCluster:
 
     def _start(self, *arguments: str, until: str = "ready") -> int:
         """Start a process, wait until it reports the event `until`, and return its id."""
-        process = subprocess.Popen(
-            [*self.program, *arguments], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
-        )
-        self._stack.callback(process.wait)
-        self._stack.callback(process.terminate)
-        assert process.stdout is not None
-        for event in map(json.loads, process.stdout):
-            if event["event"] == "node":
-                self._pids[event["name"]] = event["pid"]
-            if event["event"] == until:
-                # Keep draining the output, or the pipe would fill up.
-                threading.Thread(target=process.stdout.read, daemon=True).start()
-                return process.pid
-        raise SystemExit(f"`quorate {arguments[0]}` has ended; see the logs in {self._path}")
+        process = NodeProcess([*self.program, *arguments], self._path.with_suffix(".log"), wait_s=WAIT_S)
+        process.start()
+        self._stack.callback(lambda: process.terminate() if process.running else process.close())
+        process.wait_for(until)
+        self._pids.update(process.pids)
+        return process.pid
 
 
 @contextmanager
