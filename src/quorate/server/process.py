@@ -370,7 +370,8 @@ class NodeProcess:
             self._tls.follow_files(node.ports.tasks)
             own = self._standing.own
             node.admin.inspection.certificate_fault = partial(self._tls.fault, own.client_address, own.http_address)
-        resp.settings, resp.change_settings = self._reloading.settings, self._reloading.set
+        resp.process.settings = self._reloading.settings
+        resp.process.change_settings = self._reloading.set
 
     def _on_serving(self, node: WatchedNode) -> None:
         node.on_peers_changed()
@@ -412,7 +413,7 @@ class NodeProcess:
 
     def _start_compactor(self, node: Node, resp: RespServer) -> None:
         if self._compactor is not None:
-            resp.compactions = self._compactor
+            resp.process.compactions = self._compactor
             node.upkeep.scrub.on_pass = self._compactor.on_sweep
             self._compactor.start(node.read_only_mode)
 
@@ -445,7 +446,7 @@ class NodeProcess:
         )
         resp.sentinel.name = self.configuration.sentinel_name
         node.consensus.groups.preferred_leader = resp.sentinel.preferred_leader
-        resp.relay = CommandRelay(node.router, partial(run_relayed, resp))
+        resp.process.relay = CommandRelay(node.router, partial(run_relayed, resp))
         resp.configured_as_redis = self.configuration.as_redis
         if (self.configuration.kv_get_elements or (3 if self._standing.identity.from_first_release else 4)) == 3:
             resp.presumed_release = first_release.PRESUMED_FIRST
@@ -629,8 +630,9 @@ async def _move_to_huge_pages() -> None:
 
 def _start_activity_recorder(node: Node, resp: RespServer, http: HttpServer, backups: BackupService | None) -> Recorder:
     recorder = Recorder(node, resp.command_log, (lambda: None) if backups is None else backups.last)
-    resp.activity = http.activity = recorder.reports
-    resp.measures, http.command_log = node.load.measures, resp.command_log
+    resp.process.activity = http.activity = recorder.reports
+    resp.process.measures = node.load.measures
+    http.command_log = resp.command_log
     return recorder
 
 

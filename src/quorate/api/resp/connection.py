@@ -85,7 +85,7 @@ class RespConnection(Client):
         self.state.address = f"{unmapped(peer[0])}:{peer[1]}" if isinstance(peer, tuple) else ""
         if lacks_certificate(transport):
             self.flow.transport.write(replies.error("ERR", "this cluster needs a client certificate"))
-        elif self.server.admit(self):
+        elif self.server.limit.admit(self):
             self.announces = self.server.announces
             self.state.expects_replica = self.server.sentinel.roles.is_expected(self.state.address)
             self.log_in(self.server.logins.initial)
@@ -109,7 +109,7 @@ class RespConnection(Client):
             pop.hand_over()
         while self.writer.deferred:
             self.writer.deferred.popitem()[1](None)
-        self.server.forget(self)
+        self.server.limit.forget(self)
 
     def data_received(self, data: bytes) -> None:
         pipeline = self.pipeline
@@ -244,7 +244,7 @@ class RespConnection(Client):
             user = self.state.account.name
             self.server.queue.join(self._seat, "" if login is None or user == DEFAULT_USER else user)
         if login is None:
-            self.server.mark_unauthenticated(self)
+            self.server.limit.mark_unauthenticated(self)
         self.release()
         self._check_subscriptions()
 
@@ -422,7 +422,7 @@ class RespConnection(Client):
 
     def _note_authenticated(self) -> None:
         if self.stranger and self.flow.authenticated:
-            self.server.mark_authenticated(self)
+            self.server.limit.mark_authenticated(self)
             enlarge_receive_buffer(self.flow.transport)
 
     def _is_lone_pop(self, arguments: list[bytes]) -> bool:

@@ -1,21 +1,23 @@
 """The state that all Redis connections of one node share.
 
-The listener admits connections, flushes their replies once per iteration of the event loop, and checks all their time
-limits with a single timer.
+The listener flushes their replies once per iteration of the event loop, and checks all their time limits with a single
+timer.
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Any, Final, cast
 
 from quorate.api.logins import Logins, logins_for_password
 from quorate.api.resp.command import BLOCKING, Command, CommandTable
+from quorate.api.resp.connection_limit import ConnectionLimit
 from quorate.api.resp.key_counts import KeyCounts
 from quorate.api.resp.peers.sentinel import Sentinel
 from quorate.api.resp.peers.subscriber_counts import SubscriberCounts
 from quorate.api.resp.peers.topology import Topology
+from quorate.api.resp.process_services import ProcessServices
 from quorate.api.resp.scan_cursors import CURSOR_CHANNEL, ScanCursors
 from quorate.api.resp.scripting.libraries import LIBRARIES_CHANGED, Libraries
 from quorate.api.resp.scripting.scripts import SCRIPT_CHANNEL, Script, Scripts
@@ -27,7 +29,7 @@ from quorate.base import limits
 from quorate.base.admission.client_memory import ClientMemory
 from quorate.base.admission.fair_queue import FairQueue
 from quorate.base.failure import Failure
-from quorate.base.measures import ListenerStatistics, RequestStatistics
+from quorate.base.measures import ListenerStatistics
 from quorate.base.ports import Clock, Scheduler
 from quorate.base.tasks import Tasks
 from quorate.compat import first_release
@@ -35,10 +37,7 @@ from quorate.data.database import Database
 from quorate.interface.backups.backups import Backups
 from quorate.interface.notifications.messages import Changed
 from quorate.interface.notifications.protocol import SUBSCRIBES, TRACKS
-from quorate.interface.relay import Relay
-from quorate.interface.reports.activity import Activity
 from quorate.interface.reports.command_log import CommandLog, Usage
-from quorate.interface.reports.compaction import Compactions
 from quorate.interface.store import Store
 
 _STALL_MS: Final = 150.0
@@ -71,14 +70,13 @@ class RespListener:
         self.store = store
         self.first_release_names = first_release_names
         self.presumed_release = first_release.UNKNOWN
-        self.backups = backups  # None if the store is in memory.
+        self.process = ProcessServices(backups)
         self.clock = clock
         self.scheduler = scheduler
         self.memory = memory or ClientMemory(clock)
         self.logins = logins or logins_for_password(clock, scheduler, password, store.count)
         self.logins.on_change.append(self._renew_logins)
         self.value_bytes_max = value_bytes_max
-        self.connections_max = connections_max
         self.timeouts = timeouts or Timeouts()
         self.started_ms = self.now_ms = clock.monotonic_ms()  # Each sweep updates `now_ms`.
         self.subscriptions = Subscriptions()
@@ -86,23 +84,15 @@ class RespListener:
         self.database = Database(store, clock, scheduler, random.random, self.memory, value_bytes_max)
         self.scripts, self.libraries = Scripts(), Libraries(store, self.database)
         self.is_stopping = False  # If True, no blocking or lone pop starts, but other commands still run.
-        self.ignores_new_clients = False  # If True, new clients wait unanswered until the node has stopped.
         self.pops_in_flight = 0  # Pops whose elements are neither delivered nor requeued yet.
         self.connections: dict[int, Client] = {}  # By client id, oldest first.
-        self._unauthenticated: dict[int, Client] = {}  # The connections that are evicted first.
-        self.on_empty: Callable[[], None] = lambda: None  # Called when the last client has disconnected.
-        self.compactions: Compactions | None = None  # None if the store is in memory.
-        self.settings: Callable[[], Mapping[str, str]] = dict  # Returns the settings that CONFIG SET can change.
-        self.change_settings: Callable[[Mapping[str, str]], None] = lambda changes: None  # Applies CONFIG SET.
         self.command_log = CommandLog()
         self.key_counts = KeyCounts(store, clock, scheduler)
-        self.activity: Activity | None = None  # The sources of KV.TOP and INFO. Both are None in tests.
-        self.measures: RequestStatistics | None = None
-        self.relay: Relay | None = None
         self.statistics = ListenerStatistics()
+        self.limit = ConnectionLimit(self.connections, connections_max, self.statistics, store.count)
         self.queue = FairQueue(clock, scheduler, store.pressure)
         self._clients_to_flush: list[Client] = []
-        self._closed = self._sweep_was_late = False
+        self._sweep_was_late = False
         self.tasks = Tasks(clock, scheduler)
         self.tasks.add("redis-timeouts", self._run_periodic_checks, self.timeouts.sweep_ms)
         self.tasks.start()
@@ -138,7 +128,7 @@ class RespListener:
 
     def close(self) -> None:
         """Stop accepting commands. Each connection closes once its replies are sent. Safe to call repeatedly."""
-        self._closed = True
+        self.limit.is_closed = True
         self.tasks.stop()
         self._disconnect_clients()
 
@@ -211,44 +201,10 @@ class RespListener:
             text = self.libraries.cached_code(arguments[1])
         return text is None or self.commands.pop_pattern.search(text) is not None
 
-    def admit(self, connection: Client) -> bool:
-        """Register a new connection, or return False. At the limit, the oldest unauthenticated one is evicted."""
-        if self._closed:
-            return False
-        if len(self.connections) >= self.connections_max:
-            if not self._unauthenticated:
-                self.statistics.connections_rejected += 1
-                return False
-            oldest = next(iter(self._unauthenticated.values()))
-            self.forget(oldest)
-            oldest.flow.abort()
-            self.store.count("strangers_dropped")
-        self.connections[connection.number] = connection
-        connection.flow.ignores_input = self.ignores_new_clients
-        self.mark_unauthenticated(connection)
-        return True
-
-    def mark_unauthenticated(self, connection: Client) -> None:
-        """Mark a connection as unauthenticated, which makes it a candidate for eviction."""
-        connection.stranger = True
-        self._unauthenticated[connection.number] = connection
-
-    def mark_authenticated(self, connection: Client) -> None:
-        """Protect an authenticated connection from eviction."""
-        connection.stranger = False
-        self._unauthenticated.pop(connection.number, None)
-
     def set_value_bytes_max(self, value_bytes_max: int) -> None:
         self.value_bytes_max = self.database.value_bytes_max = value_bytes_max
         for connection in self.connections.values():
             connection.flow.parser.value_bytes_max = value_bytes_max
-
-    def forget(self, connection: Client) -> None:
-        """Unregister a connection that has closed."""
-        self._unauthenticated.pop(connection.number, None)
-        self.connections.pop(connection.number, None)
-        if not self.connections:
-            self.on_empty()
 
     def _renew_logins(self) -> None:
         """Apply a change of users to all open connections."""

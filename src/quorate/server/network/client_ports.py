@@ -127,7 +127,7 @@ async def finish_pipelines(server: RespServer) -> int:
     """
     now_s = asyncio.get_running_loop().time
     began_s = now_s()
-    server.ignores_new_clients = True
+    server.limit.ignores_new_clients = True
     pipelines = LastPipelines(server.connections)
     while not pipelines.poll():
         if now_s() - began_s > _PIPELINES_S:
@@ -148,7 +148,10 @@ async def drain(server: RespServer | HttpServer, spent_ms: int = 0) -> None:
     unsent output instead of waiting for connections to end. Pops have already had `spent_ms` to finish.
     """
     empty = asyncio.Event()
-    server.on_empty = empty.set
+    if isinstance(server, HttpServer):
+        server.on_empty = empty.set
+    else:
+        server.limit.on_empty = empty.set
     what = "HTTP clients" if isinstance(server, HttpServer) else "clients"
     clients = server.clients if isinstance(server, HttpServer) else server.connections
 

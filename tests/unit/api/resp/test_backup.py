@@ -40,7 +40,7 @@ class FakeBackups:
 
 def test_each_backup_command_reaches_the_store() -> None:
     session = Session()
-    backups = session.server.backups = FakeBackups()
+    backups = session.server.process.backups = FakeBackups()
     for arguments in (
         ("START", "/b", "20261223T161500Z"),
         ("start", "/b", "20261223T161500Z", "full"),
@@ -83,7 +83,7 @@ def test_each_backup_command_reaches_the_store() -> None:
 )
 def test_invalid_input_is_named_in_the_error_and_not_passed_to_the_store(arguments: list[str], message: str) -> None:
     session = Session()
-    backups = session.server.backups = FakeBackups()
+    backups = session.server.process.backups = FakeBackups()
     assert message in session.error(*arguments)
     assert backups.received_calls == session.store.requests == []
 
@@ -94,6 +94,6 @@ def test_an_in_memory_store_refuses_to_be_backed_up() -> None:
 
 def test_clients_that_have_not_authenticated_are_refused() -> None:
     session = Session(password="secret")
-    session.server.backups = FakeBackups()
+    session.server.process.backups = FakeBackups()
     assert "NOAUTH" in session.error("KV.BACKUP", "START", "/b", "20261223T161500Z")
     assert "NOAUTH" in session.error("KV.RESTORE", "BEGIN", "1")

@@ -227,7 +227,7 @@ def test_only_admins_can_change_users() -> None:
 def test_the_audit_log_shows_no_value_of_an_unknown_setting(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
     session = session_of("anna")
-    session.server.settings = lambda: {"log_level": "info"}
+    session.server.process.settings = lambda: {"log_level": "info"}
     caplog.clear()
     session.call("CONFIG", "SET", "requirepass", "hunter2")
     session.call("CONFIG", "SET", "LOG_LEVEL", "debug", "masterauth", "hunter2", "log_level", "info")

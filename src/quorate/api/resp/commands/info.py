@@ -60,7 +60,7 @@ def _clients_section(server: RespListener, account: Account) -> Fields:
     clients = [one for one in server.connections.values() if isinstance(one, RespConnection)]
     return {
         "connected_clients": len(server.connections),
-        "maxclients": server.connections_max,
+        "maxclients": server.limit.connections_max,
         "tracking_clients": len(server.tracking.trackers),
         "blocked_clients": sum([one.pipeline.is_blocked() for one in clients]),
         "pubsub_clients": sum([one.subscriber is not None for one in clients]),
@@ -111,8 +111,8 @@ def _read_counters(server: RespListener) -> dict[str, float]:
     }
     for name, usage in server.command_log.usages.items():
         counts |= {f"{field} {name}": getattr(usage, field) for field in ("calls", "total_ms", "rejected", "failed")}
-    if server.measures is not None:
-        gets = server.measures.gets
+    if server.process.measures is not None:
+        gets = server.process.measures.gets
         counts |= {"hits": gets["ok"] + gets["siblings"], "misses": gets["not_found"]}
     return counts
 

@@ -139,7 +139,7 @@ def config(connection: RespConnection, arguments: list[bytes]) -> None:
         )
     connection.state.has_read_config = True
     known = {
-        **{name.encode(): value.encode() for name, value in server.settings().items()},
+        **{name.encode(): value.encode() for name, value in server.process.settings().items()},
         **{name.encode(): b"%d" % value for name, value in _slowlog_settings(server.command_log).items()},
         _KEYSPACE_EVENTS.encode(): server.store.notifications.settings.shown_events.encode(),
         _MAXMEMORY.encode(): b"%d" % (server.store.notifications.settings.maxmemory or 0),
@@ -148,7 +148,7 @@ def config(connection: RespConnection, arguments: list[bytes]) -> None:
         **{name.encode(): values[0].encode() for name, (values, _) in _FIXED_SETTINGS.items()},
         b"databases": b"%d" % DATABASES,
         b"cluster-enabled": b"no" if server.as_redis else b"yes",
-        b"maxclients": b"%d" % connection.server.connections_max,
+        b"maxclients": b"%d" % connection.server.limit.connections_max,
         b"timeout": b"%d" % (connection.server.timeouts.idle_ms // 1000),
         b"proto-max-bulk-len": b"%d" % COMMAND_BYTES_MAX,
     }
@@ -225,7 +225,7 @@ def _change_settings(connection: RespConnection, changes: dict[str, str]) -> Non
     threshold_us = parse_integer(wanted[_SLOWLOG_THRESHOLD], _SLOWLOG_THRESHOLD, -1, INTEGER_MAX)
     length = parse_integer(wanted[_SLOWLOG_LENGTH], _SLOWLOG_LENGTH, 0, SLOW_LOG_LENGTH_MAX)
     if changes:
-        server.change_settings(changes)
+        server.process.change_settings(changes)
     log.slow_ms = threshold_us / 1000
     log.trim_to(length)
     pending = connection.pending_reply()
@@ -306,7 +306,7 @@ async def memory(call: Call, arguments: list[bytes]) -> bytes:
 
 
 def kv_top(connection: RespConnection, arguments: list[bytes]) -> None:
-    activity = connection.server.activity
+    activity = connection.server.process.activity
     if activity is None:
         raise CallerError("this node does not record a history of its metrics")
     pending = connection.pending_reply()
@@ -315,7 +315,7 @@ def kv_top(connection: RespConnection, arguments: list[bytes]) -> None:
 
 def _count_before_unknown_value(connection: RespConnection, arguments: list[bytes]) -> int:
     """The value of an unknown setting in CONFIG SET may be a password."""
-    known = connection.server.settings()
+    known = connection.server.process.settings()
     for at in range(2, len(arguments), 2):
         if arguments[at].decode(errors="replace").lower() not in known:
             return at + 1

@@ -168,7 +168,7 @@ COMPACT_STATUS_DELAY_MS: Final = 200.0
 def kv_compact(connection: Requester, arguments: list[bytes]) -> None:
     """KV.COMPACT START | STATUS. START begins a compaction of this node's store, and both return its progress."""
     action = arguments[1].upper()
-    compactions = connection.server.compactions
+    compactions = connection.server.process.compactions
     if action not in (b"START", b"STATUS"):
         raise CallerError("KV.COMPACT takes START or STATUS")
     if compactions is None:  # A store in memory has nothing to compact.

@@ -115,9 +115,9 @@ def _parse_merge_source(word: bytes) -> Source:
 
 
 def _require_backups(connection: Requester) -> Backups:
-    if connection.server.backups is None:
+    if connection.server.process.backups is None:
         raise CallerError("this node keeps its data in memory, so it has no files to back up; use `quorate export`")
-    return connection.server.backups
+    return connection.server.process.backups
 
 
 def _parse_folder_path(folder: bytes) -> str:

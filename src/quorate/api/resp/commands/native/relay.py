@@ -32,7 +32,7 @@ _ARGUMENTS_MAX_BY_COMMAND: Final = {
 
 def kv_relay(connection: RespConnection, arguments: list[bytes]) -> None:
     """KV.RELAY member command argument … runs the command on that member, and returns its reply."""
-    relay = connection.server.relay
+    relay = connection.server.process.relay
     if relay is None:
         raise CallerError("this cluster has no other member to relay the command to")
     if max(map(len, arguments)) > RELAYED_WORD_BYTES_MAX:

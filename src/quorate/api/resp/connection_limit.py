@@ -1,0 +1,65 @@
+"""Decides which new connections a node admits.
+
+At the limit, the oldest unauthenticated connection makes room, so idle strangers cannot lock out real clients.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from quorate.api.resp.traffic.client import Client
+from quorate.base.measures import ListenerStatistics
+
+
+class ConnectionLimit:
+    """Adds clients to `connections`, and removes them. `count` counts an event by its name."""
+
+    def __init__(
+        self,
+        connections: dict[int, Client],
+        connections_max: int,
+        statistics: ListenerStatistics,
+        count: Callable[[str], None],
+    ) -> None:
+        self._connections = connections
+        self.connections_max = connections_max
+        self._statistics = statistics
+        self._count = count
+        self._unauthenticated: dict[int, Client] = {}
+        self.ignores_new_clients = False  # If True, new clients wait unanswered until the node has stopped.
+        self.is_closed = False
+        self.on_empty: Callable[[], None] = lambda: None  # Called when the last client has disconnected.
+
+    def admit(self, connection: Client) -> bool:
+        """Register a new connection, or return False."""
+        if self.is_closed:
+            return False
+        if len(self._connections) >= self.connections_max:
+            if not self._unauthenticated:
+                self._statistics.connections_rejected += 1
+                return False
+            oldest = next(iter(self._unauthenticated.values()))
+            self.forget(oldest)
+            oldest.flow.abort()
+            self._count("strangers_dropped")
+        self._connections[connection.number] = connection
+        connection.flow.ignores_input = self.ignores_new_clients
+        self.mark_unauthenticated(connection)
+        return True
+
+    def mark_unauthenticated(self, connection: Client) -> None:
+        """Mark a connection as unauthenticated, which makes it a candidate for eviction."""
+        connection.stranger = True
+        self._unauthenticated[connection.number] = connection
+
+    def mark_authenticated(self, connection: Client) -> None:
+        """Protect an authenticated connection from eviction."""
+        connection.stranger = False
+        self._unauthenticated.pop(connection.number, None)
+
+    def forget(self, connection: Client) -> None:
+        """Unregister a connection that has closed."""
+        self._unauthenticated.pop(connection.number, None)
+        self._connections.pop(connection.number, None)
+        if not self._connections:
+            self.on_empty()
