@@ -3,6 +3,7 @@
 import pytest
 
 from quorate.base.admission.concurrency import LIMIT_MIN
+from quorate.base.failure import Failure
 from quorate.base.limits import PEER_SILENCE_TIMEOUT_MS
 from quorate.base.options import NodeOptions
 from quorate.dynamo.quorum.forward import FORWARDS_SEEN_MAX
@@ -204,6 +205,53 @@ def test_commands_that_a_busy_node_refuses_still_run_at_their_leader(busy):
         assert_served(clients)
     assert cluster.counter("requests_shed") and cluster.counter("transactions_declined") == declined
     assert clients[0].call("MGET", "b:left", "b:right") == [b"6", b"6"]
+
+
+LIBRARY = "#!lua name=%s\nredis.register_function('%s', function(keys) return redis.call('INCR', keys[1]) end)"
+OTHER_COMMANDS = [
+    *["BRPOP b:jobs 5", "BRPOP b:empty b:jobs 5", "BLMOVE b:jobs b:taken LEFT LEFT 0", "LPOP b:jobs", "GETDEL b:once"],
+    *[f"XREADGROUP GROUP g c COUNT 1 {block}STREAMS b:stream >" for block in ("", "BLOCK 0 ")],
+    *["WATCH b:jobs", "RENAME b:old b:new", "COPY b:jobs b:copy", "SCAN 0", "KEYS *", "DBSIZE", "RANDOMKEY"],
+    *["FCALL one 1 b:count", "FUNCTION LIST", ["FUNCTION", "LOAD", LIBRARY % ("two", "two")]],
+    *["KV.GET b:plain", "KV.PUT b:plain 1", "XREAD STREAMS b:stream 0", "SORT b:jobs", "GETEX b:plain EX 100"],
+]
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("busy", [1, 2])
+def test_every_kind_of_command_waits_for_a_busy_node(busy):
+    cluster, servers = start("none")
+    ClusterClient(cluster, servers[0]).pipeline(
+        *["RPUSH b:jobs 1 2 3 4 5", "MSET b:once 1 b:old 1", *["XADD b:stream * f v"] * 2],
+        *["XGROUP CREATE b:stream g 0", ["FUNCTION", "LOAD", LIBRARY % ("one", "one")]],
+    )
+    cluster.world.run(2_000)  # The cache of functions expires.
+    clients = [ClusterClient(cluster, servers[1]) for _ in OTHER_COMMANDS]
+    cluster.nodes[busy].load.in_flight += 1_000_000
+    for client, command in zip(clients, OTHER_COMMANDS, strict=True):
+        client.send(command)
+    cluster.world.run(6_000)
+    cluster.nodes[busy].load.in_flight -= 1_000_000
+    assert_served(clients)
+    assert clients[0].pipeline("LLEN b:jobs", "GET b:count") == [1, b"1"]
+
+
+def test_a_transaction_does_not_skip_a_function_whose_code_a_busy_node_cannot_read_yet(monkeypatch):
+    cluster, servers = start("none")
+    client = ClusterClient(cluster, servers[1])
+    client.call("FUNCTION", "LOAD", LIBRARY % ("one", "one"))
+    cluster.world.run(200)
+    get = cluster.nodes[2].get
+    busy_until_ms = cluster.world.now_ms + 300
+
+    def shed_libraries(request, reply):
+        if request.bucket != b"b" and cluster.world.now_ms < busy_until_ms:
+            reply(Failure("overloaded", "shed"))
+        else:
+            get(request, reply)
+
+    monkeypatch.setattr(cluster.nodes[2], "get", shed_libraries)
+    assert client.multi(["INCR b:left", "FCALL one 1 b:right"]) == [1, 1]
 
 
 def test_commands_on_many_keys_share_the_window_if_they_run_at_their_leader():

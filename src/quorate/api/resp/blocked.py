@@ -23,7 +23,7 @@ from itertools import islice
 from typing import Any, Final, NamedTuple, Unpack
 
 from quorate.api.resp import replies
-from quorate.api.resp.call import Call, ClientCall
+from quorate.api.resp.call import Call, ClientCall, until_served
 from quorate.api.resp.command import BLOCKING, Command
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.leader import programs
@@ -33,6 +33,7 @@ from quorate.api.resp.pops import POP_IN_DOUBT, Pop, run_nonblocking_pop
 from quorate.api.resp.traits import Traits
 from quorate.api.sockets import keep_alive
 from quorate.base import limits
+from quorate.base.admission.pressure import retry_delay_ms
 from quorate.base.failure import Failure
 from quorate.data.failures import NOT_SERVING, Failed
 from quorate.data.fan_out import for_each
@@ -326,24 +327,28 @@ class BlockedClient:
             if not self._connection.open:
                 self.hand_over()
         elif result is not None:
-            has_taken = self._pop is not None and self._pop.may_have_taken
+            pop = self._pop
+            assert pop is not None, "an attempt ends once"
             self._end_attempt()
-            self._on_failure(result, has_taken)
+            self._on_failure(result, pop.may_have_taken, pop.began_ms)
         else:
             self._end_attempt()
             self._start_waiting()
 
-    def _on_failure(self, failure: Failure, has_taken: bool) -> None:
-        """Handle a failed attempt. A waiting client retries during a short outage, such as the loss of a replica."""
+    def _on_failure(self, failure: Failure, has_taken: bool, began_ms: float) -> None:
+        """Handle a failed attempt. Every client retries on a busy node. A waiting client also retries during a short
+        outage, such as the loss of a replica."""
         now_ms = self._server.clock.monotonic_ms()
         if self._failing_since_ms is None:
             self._failing_since_ms = now_ms
+        failing_ms = now_ms - self._failing_since_ms
+        is_busy = retry_delay_ms(self._server.store.pressure, failure, failing_ms, now_ms - began_ms) > 0
         may_pass = failure.kind in ("unavailable", "overloaded") or (failure.kind == "unknown" and not has_taken)
         if self._refusal or (has_taken and failure.kind == "unknown" and not self._may_deliver()):
             self._finish_with_reply(self._refusal)
         elif failure == _REPEAT_ATTEMPT:
             self._advance_later(0)
-        elif not (may_pass and self._has_waited) or now_ms - self._failing_since_ms > limits.ISOLATED_MS_MAX:
+        elif not is_busy and not (may_pass and self._has_waited and failing_ms <= limits.ISOLATED_MS_MAX):
             self._finish_with_reply(replies.failure(failure))
         else:
             if self._queues_with_turn:
@@ -515,7 +520,7 @@ def blocking_command(
             call.reply(error.failure)
             return
         if request.timeout_ms is None:
-            call.run(_run_without_waiting(call, request), call.reply)
+            call.run(until_served(call, _run_without_waiting, request), call.reply)
         else:
             BlockedClient(call, command, given, request).advance()
 

@@ -15,6 +15,7 @@ from quorate.api.resp.client_state import ClientState
 from quorate.api.resp.command import USUAL_ARGUMENTS_MAX, WRITE, Command
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.overload_retries import back_off
+from quorate.api.resp.scripting import libraries
 from quorate.api.resp.traffic.pipeline import PendingReply
 from quorate.api.resp.traits import Handler, Traits
 from quorate.base.errors import CallerError
@@ -251,7 +252,10 @@ async def execute(call: Call, command: Command, arguments: list[bytes]) -> bytes
         usage.rejected += 1
         return denied
     call.command, started_ms = arguments, clock.monotonic_ms()
-    reply = encode_result(await call.outcome(command.run(call, arguments)))
+    result = await call.outcome(command.run(call, arguments))
+    if result is libraries.UNREADABLE:
+        raise Failed(libraries.UNREADABLE)
+    reply = encode_result(result)
     usage.calls += 1
     usage.failed += reply.startswith(b"-")
     usage.total_ms += clock.monotonic_ms() - started_ms

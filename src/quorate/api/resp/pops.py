@@ -60,7 +60,7 @@ class Pop(Generic[R]):
         self._server = call.server
         self._keys = keys
         self._dismiss_client = dismiss
-        self._began_ms = self._server.clock.monotonic_ms()
+        self.began_ms = self._server.clock.monotonic_ms()
         self.taken: R | None = None
         """What the latest run of the transaction has popped. Its commit may still fail."""
         self._is_at_leader = False
@@ -123,10 +123,10 @@ class Pop(Generic[R]):
     def _should_keep_resolving(self) -> bool:
         """True while the node should keep asking for the outcome. The node continues even after it has replied to the
         client, because no other node can requeue the element."""
-        age_ms = self._server.clock.monotonic_ms() - self._began_ms
+        age_ms = self._server.clock.monotonic_ms() - self.began_ms
         if age_ms < limits.REQUEUE_MS_MAX:
             return True
-        if not self.may_have_taken or not _may_continue_without_client(self._call, self._began_ms):
+        if not self.may_have_taken or not _may_continue_without_client(self._call, self.began_ms):
             return False
         self._dismiss_client()
         return True

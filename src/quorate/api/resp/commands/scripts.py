@@ -63,7 +63,9 @@ def _eval_command(name: str, summary: str, read_only: bool, script: Script) -> C
         invocation = Invocation(names, others, call.resp3, call.database.random())
         source = None
         if is_function:
-            function, digest, source = await call.server.libraries.function(arguments[1], call.libraries)
+            function, digest, source = await call.server.libraries.function(
+                arguments[1], call.libraries, call.workspace is not None
+            )
             scripts.receive(source, digest)
             invocation = invocation._replace(function=function.name.encode())
             only_reads = "no-writes" in function.flags

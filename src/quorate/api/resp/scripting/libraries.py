@@ -24,7 +24,8 @@ from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.limits import MIB, SCRIPTS_BYTES_MAX
 from quorate.data.database import Database
-from quorate.data.session import Session, raise_if_failure
+from quorate.data.failures import Failed
+from quorate.data.session import Session
 from quorate.data.tables.catalog import Catalog
 from quorate.data.transactions.runner import atomically
 from quorate.data.ttls import NEVER
@@ -36,6 +37,8 @@ from quorate.values.elements.elements import HASH
 LIBRARIES_CHANGED: Final = b"-- The libraries have changed."
 """A message on `SCRIPT_CHANNEL`. To a node of 0.12 it is an empty script."""
 _LIBRARIES_KEY: Final = (FUNCTIONS_BUCKET, b"libraries")
+UNREADABLE: Final = Failure("overloaded", "not done: this node cannot read the functions now; try again")
+"""The failure of an FCALL inside a MULTI, which then fails or is retried as a whole."""
 _CACHE_LEASE_MS: Final = 100
 _VALID_NAME_PATTERN: Final = re.compile(rb"\w{1,256}")
 _NAME_RULE: Final = "can only contain letters, numbers, or underscores(_) and must be at least one character long"
@@ -104,7 +107,9 @@ class Libraries:
         """When the latest unanswered read began, and who waits for it."""
         self._declined_ms: dict[bytes, float] = {}
 
-    async def function(self, name: bytes, current_ids: bytes = b"") -> tuple[Function, bytes, bytes]:
+    async def function(
+        self, name: bytes, current_ids: bytes = b"", is_in_transaction: bool = False
+    ) -> tuple[Function, bytes, bytes]:
         """Return a function, the id of its library in the script cache, and the library's code. Any user may call it.
 
         On a leader, `current_ids` comes from `find_ids` on the client's node. Cached code then needs no read.
@@ -115,7 +120,8 @@ class Libraries:
         if current_ids:  # Load the code in the background for later calls. The pause makes the leader decline this one.
             self._when_current(lambda _: None)
             await Session(self._database).pause()
-        raise_if_failure(await steps.Wait[Failure | None](self._when_current))
+        if failure := await steps.Wait[Failure | None](self._when_current):
+            raise Failed(UNREADABLE if is_in_transaction else failure)
         if name.lower() not in self._functions_by_name:
             raise CallerError("Function not found")
         return self._functions_by_name[name.lower()]
