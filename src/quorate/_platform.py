@@ -447,6 +447,18 @@ def peer_closed(descriptor: int) -> bool:
     return _at_end_of_stream(descriptor) if events == select.POLLIN else events != 0
 
 
+def peer_reset(descriptor: int) -> bool:
+    """True if the connection has ended in both directions, and not only the peer's stream."""
+    borrowed = socket.socket(fileno=descriptor)
+    try:
+        borrowed.getpeername()
+    except OSError:
+        return True
+    finally:
+        borrowed.detach()
+    return False
+
+
 def _at_end_of_stream(descriptor: int) -> bool:
     """True if a readable socket has reached the end of its stream."""
     borrowed = socket.socket(fileno=descriptor)

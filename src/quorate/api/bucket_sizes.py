@@ -16,12 +16,18 @@ from quorate.metadata.users import Account
 
 
 def permitted_bucket_sizes(
-    store: Store, account: Account, request: SizesRequest, reply: Callable[[SizesPage | Failure], None]
+    store: Store,
+    account: Account,
+    request: SizesRequest,
+    has_left: Callable[[], bool],
+    reply: Callable[[SizesPage | Failure], None],
 ) -> None:
-    run(_fetch_permitted_page(store, account, request), reply)
+    run(_fetch_permitted_page(store, account, request, has_left), reply)
 
 
-async def _fetch_permitted_page(store: Store, account: Account, request: SizesRequest) -> SizesPage | Failure:
+async def _fetch_permitted_page(
+    store: Store, account: Account, request: SizesRequest, has_left: Callable[[], bool]
+) -> SizesPage | Failure:
     """Fetch one page. Its cursor reveals a bucket's name, so the page must end at a bucket that the user may read."""
     while True:
         page: SizesPage | Failure = await Wait(partial(store.admin.bucket_sizes, request))
@@ -33,4 +39,6 @@ async def _fetch_permitted_page(store: Store, account: Account, request: SizesRe
         if page.buckets:
             last = page.buckets[-1].name
             return replace(page, cursor=stored_bucket(last, store.admin.bucket_epoch(last)).hex())
+        if has_left():
+            return Failure("unavailable", "the client closed the connection")
         request = replace(request, cursor=page.cursor)

@@ -70,3 +70,11 @@ def has_peer_closed(transport: asyncio.Transport) -> bool:
     if handle is None:
         return False
     return transport.is_closing() or handle.fileno() < 0 or _platform.peer_closed(handle.fileno())
+
+
+def has_peer_reset(transport: asyncio.Transport) -> bool:
+    """True if the client can no longer read. The event loop does not report that for a paused socket."""
+    handle = transport.get_extra_info("socket")
+    if handle is None:
+        return False
+    return transport.is_closing() or handle.fileno() < 0 or _platform.peer_reset(handle.fileno())

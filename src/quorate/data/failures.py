@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 
 NOT_SERVING: Final = Failure("unavailable", "nothing was done: this node is not serving requests; use another node")
@@ -22,3 +23,11 @@ class Failed(Exception):
     def __init__(self, failure: Failure) -> None:
         super().__init__(failure.message)
         self.failure = failure
+
+
+class Abandoned(CallerError):
+    """A read has stopped because its client has left. As after any `CallerError`, the transactions that shared its
+    batch run again without it."""
+
+    def __init__(self) -> None:
+        super().__init__("the read was stopped, because the client closed the connection while it waited")

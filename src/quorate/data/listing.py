@@ -6,9 +6,10 @@ They list the keys page by page, check the user's rights for each page, and stop
 from __future__ import annotations
 
 from collections.abc import Sequence
-from math import inf
+from functools import partial
 from typing import Final
 
+from quorate.base import databases, steps
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS, split_name
@@ -17,7 +18,13 @@ from quorate.data.fan_out import for_each
 from quorate.data.key_patterns import KeyPattern
 from quorate.data.session import Failed, Session
 from quorate.data.types import generic
+from quorate.interface.reports.bucket_sizes import ClusterSizes
+from quorate.interface.store import Store
 
+LISTED_KEYS_MAX: Final = 10_000
+"""A database of up to this many keys is counted with quorum reads, which see every write and expiry at once."""
+LISTED_MS_MAX: Final = 250
+"""After this long, the counters' figure is used anyway. Other databases' keys, or dead ones, may be in the way."""
 _JOINED_PAGES_MAX: Final = 20
 """The most extra pages that one `scan` reads in order to find enough matches."""
 _NAME_OVERHEAD_BYTES: Final = 8
@@ -63,6 +70,10 @@ class NamePages:
         self._pattern = pattern
         self._cursor: str | None = None
 
+    @property
+    def has_ended(self) -> bool:
+        return self._cursor == ""
+
     def restart(self) -> None:
         self._cursor = None
 
@@ -71,7 +82,7 @@ class NamePages:
 
     async def __anext__(self) -> list[bytes]:
         session = self._session
-        if self._cursor == "":
+        if self.has_ended:
             raise StopAsyncIteration
         if self._cursor is not None:
             await session.pause()  # Yield, because the store may return every page without waiting.
@@ -125,19 +136,32 @@ async def names(session: Session, pattern: KeyPattern) -> list[bytes]:
     return found
 
 
-async def count(session: Session, pattern: KeyPattern, enough: float = inf) -> int:
-    """Count the matching keys, but stop once there are more than `enough`."""
-    total = 0
-    async for page in NamePages(session, pattern):
-        total += len(page)
-        if total > enough:
-            break
-    return total
+async def count(session: Session, node: Store, database: int) -> int:
+    """Count the keys of a database. They are all listed only if they are few, or the nodes' counters cannot tell."""
+    clock = session.database.clock
+    among = [databases.BUCKETS[database]] if database else session.account.rights(False)
+    pages = NamePages(session, KeyPattern(b"*", database))
+    listed = 0
+    while True:
+        sizes = await steps.Wait[ClusterSizes | None](partial(node.admin.cluster_sizes, among=among))
+        counted = 0 if sizes is None else sizes.database(database).keys
+        is_counted = sizes is not None and not sizes.is_estimate
+        if is_counted and counted > LISTED_KEYS_MAX:
+            return counted
+        ends_ms = clock.monotonic_ms() + LISTED_MS_MAX
+        async for page in pages:
+            listed += len(page)
+            if clock.monotonic_ms() >= ends_ms:
+                break
+        if pages.has_ended:
+            return listed
+        if is_counted or counted > LISTED_KEYS_MAX:
+            return max(counted, listed)
 
 
-async def random_name(session: Session, pattern: KeyPattern) -> bytes | None:
-    """Return a random name from the first page that is not empty."""
+async def first_names(session: Session, pattern: KeyPattern) -> list[bytes]:
+    """Return the first page that is not empty, if there is one."""
     async for page in NamePages(session, pattern):
         if page:
-            return page[int(session.database.random() * len(page))]
-    return None
+            return page
+    return []

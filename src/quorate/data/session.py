@@ -29,7 +29,7 @@ from quorate.base.limits import (
 )
 from quorate.data import events
 from quorate.data.database import Database
-from quorate.data.failures import BECAME_CONFLICTS_NONE
+from quorate.data.failures import BECAME_CONFLICTS_NONE, Abandoned
 from quorate.data.failures import Failed as Failed  # noqa: PLC0414
 from quorate.data.keys import Key, require_field_ttls, require_streams
 from quorate.data.rights import Need, require
@@ -154,6 +154,8 @@ class Session:
         """True while Lua is waiting for this command, which therefore cannot pause."""
         self.script_is_late: Callable[[], bool] = _ALWAYS_FALSE
         """Returns True once the running script has used up its time."""
+        self.has_reader_left: Callable[[], bool] = _ALWAYS_FALSE
+        """A front end sets this if the command only reads, or it overrides `is_abandoned`."""
         self.has_written = False
         self.progress = ""
         """Describes the part of the command that is done, for the error message if the rest fails."""
@@ -229,6 +231,10 @@ class Session:
         """False if the client no longer waits for the result."""
         return True
 
+    def is_abandoned(self) -> bool:
+        """True if the command only reads, and its client has left."""
+        return self.has_reader_left()
+
     def fork(self, workspace: Workspace | None = None) -> Self:
         """Copy this session for a step with a separate outcome, optionally inside a transaction's `workspace`."""
         session = self.twin()
@@ -239,6 +245,7 @@ class Session:
         session.workspace = self.workspace if workspace is None else workspace
         session.in_script = self.in_script
         session.script_is_late = self.script_is_late
+        session.has_reader_left = self.has_reader_left
         session.patience.copy_from(self.patience)
         session.move = self.move
         session.read_before_write = self.read_before_write
@@ -461,6 +468,7 @@ class Session:
         """Let other requests run, for at least `delay_ms`. A transaction's copies do not change during the pause.
 
         A command that Lua is waiting for cannot pause. It raises `CallerError` here if the script has used up its time.
+        Without a delay, this separates the steps of long work, and raises `Abandoned` if nobody waits for that.
         """
         if self.in_script:
             if self.script_is_late():
@@ -475,6 +483,8 @@ class Session:
                 scheduler.call_soon(lambda: resume(None))
 
         await steps.Wait(start)
+        if not delay_ms and self.is_abandoned():
+            raise Abandoned
 
     def left_ms(self) -> int:
         """Return the milliseconds left of the client's time limit, or 0 if it has set none."""

@@ -27,7 +27,7 @@ from quorate.interface.membership import NO_REMEDY, MembershipChange, Remedy
 from quorate.interface.merged_backups import Source
 from quorate.interface.notifications.protocol import Notifications as Notifications  # noqa: PLC0414
 from quorate.interface.quotas import QuotaState
-from quorate.interface.reports.bucket_sizes import ClusterSizes, CountRequest, SizesPage, SizesRequest
+from quorate.interface.reports.bucket_sizes import EVERY_BUCKET, ClusterSizes, SizesPage, SizesRequest
 from quorate.metadata.users import PasswordHash, UserChange
 from quorate.values.elements.changes import ALWAYS
 from quorate.values.indexes.declarations import Index, IndexChange
@@ -289,11 +289,14 @@ class ClusterAdmin(Protocol):
     def bucket_sizes(self, request: SizesRequest, reply: Callable[[SizesPage | Failure], None]) -> None:
         """Reply with one page of the list of non-empty buckets, and their estimated sizes."""
 
-    def cluster_sizes(self, reply: Callable[[ClusterSizes | None], None]) -> None:
-        """Reply with the sizes of databases and configured buckets, without a scan, or None if they are unknown."""
+    def cluster_sizes(
+        self, reply: Callable[[ClusterSizes | None], None], among: Sequence[bytes] = EVERY_BUCKET
+    ) -> None:
+        """Reply with the sizes of databases and configured buckets, without a scan, or None if they are unknown.
 
-    def count_keys(self, request: CountRequest, reply: Callable[[int | None], None]) -> None:
-        """Count the live keys exactly. Replies with None if the caller must list the keys to count them."""
+        Only the buckets in `among` count, which has names and prefixes as a user's rights do. While all replicas of a
+        partition are recounting, the sizes are estimates.
+        """
 
     def flush_buckets(
         self, buckets: Sequence[bytes], reply: Callable[[Admin | Failure], None], spared: Sequence[bytes] = ()

@@ -470,10 +470,7 @@ class FakeStore:
     def bucket_sizes(self, request: SizesRequest, reply: Callable[[SizesPage | Failure], None]) -> None:
         reply(SizesPage([], ""))
 
-    def cluster_sizes(self, reply: Callable[[Any], None]) -> None:
-        reply(None)
-
-    def count_keys(self, request: Any, reply: Callable[[int | None], None]) -> None:
+    def cluster_sizes(self, reply: Callable[[Any], None], among: Sequence[bytes] = ()) -> None:
         reply(None)
 
     def flush_buckets(

@@ -71,6 +71,9 @@ class Call:
         """The bucket and key in the request's path."""
         return self.path["bucket"], self.path["key"]
 
+    def has_client_left(self) -> bool:
+        return self.connection.transport is None
+
     def check_right(self, need: Need, bucket: bytes, action: str = "") -> None:
         """Raise `Problem` if the user lacks a right to a bucket. The denial is logged under `action`, or by default
         under the request's method and path."""
@@ -95,6 +98,8 @@ class Call:
         given = self.options
         options = Options(given.get("r", 0), given.get("w", 0), given.get("strict", False), given.get("timeout_ms", 0))
         session = Session(self.server.database, self.account, options)
+        if self.request.method in ("GET", "HEAD"):
+            session.has_reader_left = self.has_client_left
         result: Result | Failure = await await_callback(lambda reply: session.run(operation(session), reply))
         if isinstance(result, Failure):
             raise problem_of_failure(result)

@@ -11,6 +11,7 @@ from functools import partial
 from typing import Final, TypeVar, Unpack, cast
 
 from quorate.api.resp import replies
+from quorate.api.resp.abandoned_reads import is_abandoned_read
 from quorate.api.resp.client_state import ClientState
 from quorate.api.resp.command import USUAL_ARGUMENTS_MAX, WRITE, Command
 from quorate.api.resp.connection import RespConnection
@@ -132,6 +133,9 @@ class ClientCall(Call):
     @property
     def connected(self) -> bool:
         return self._connection.open
+
+    def is_abandoned(self) -> bool:
+        return is_abandoned_read(self._connection, self._pending)
 
 
 DataCommand = Callable[[Call, list[bytes]], Operation[bytes]]

@@ -10,10 +10,10 @@ import random
 from collections.abc import Callable
 from typing import Any, Final, cast
 
+from quorate.api.key_counts import KeyCounts
 from quorate.api.logins import Logins, logins_for_password
 from quorate.api.resp.command import BLOCKING, Command, CommandTable
 from quorate.api.resp.connection_limit import ConnectionLimit
-from quorate.api.resp.key_counts import KeyCounts
 from quorate.api.resp.peers.sentinel import Sentinel
 from quorate.api.resp.peers.subscriber_counts import SubscriberCounts
 from quorate.api.resp.peers.topology import Topology
@@ -24,6 +24,7 @@ from quorate.api.resp.scripting.scripts import SCRIPT_CHANNEL, Script, Scripts
 from quorate.api.resp.subscriptions import Subscriptions
 from quorate.api.resp.tracking import Tracking
 from quorate.api.resp.traffic.client import Client
+from quorate.api.shared_reads import SharedReads
 from quorate.api.sockets import Timeouts
 from quorate.base import limits
 from quorate.base.admission.client_memory import ClientMemory
@@ -87,6 +88,7 @@ class RespListener:
         self.pops_in_flight = 0  # Pops whose elements are neither delivered nor requeued yet.
         self.connections: dict[int, Client] = {}  # By client id, oldest first.
         self.command_log = CommandLog()
+        self.shared_reads = SharedReads(scheduler)
         self.key_counts = KeyCounts(store, clock, scheduler)
         self.statistics = ListenerStatistics()
         self.limit = ConnectionLimit(self.connections, connections_max, self.statistics, store.count)

@@ -1,15 +1,16 @@
-"""The requests for the sizes of buckets and for exact counts of keys, and their results."""
+"""The requests for the sizes of buckets, and their results."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 
 from quorate.base.databases import FUNCTIONS_BUCKET, NUMBER_BY_BUCKET
 
 BUCKETS_PER_PAGE_MAX: Final = 1_000
+EVERY_BUCKET: Final = (b"*",)
+"""The patterns that match all buckets."""
 
 
 class SizesRequest(msgspec.Struct, frozen=True):
@@ -48,13 +49,17 @@ class Size(msgspec.Struct, frozen=True):
     dead_bytes: int = 0
     expiring: int = 0
     """How many of the keys have a TTL."""
+    mean_expiry_ms: int = 0
+    """The mean Unix time at which those expire, from a sample."""
 
     def __add__(self, other: Size) -> Size:
+        expiring = self.expiring + other.expiring
         return Size(
             self.keys + other.keys,
             self.live_bytes + other.live_bytes,
             self.dead_bytes + other.dead_bytes,
-            self.expiring + other.expiring,
+            expiring,
+            (self.expiring * self.mean_expiry_ms + other.expiring * other.mean_expiry_ms) // max(1, expiring),
         )
 
 
@@ -65,6 +70,7 @@ class ClusterSizes(msgspec.Struct, frozen=True):
     """The buckets that have properties or store a database, by name. An empty one may be missing."""
     others: Size
     """All other buckets together."""
+    is_estimate: bool = False
 
     def database(self, number: int) -> Size:
         """The size of a Redis database (`base.databases`)."""
@@ -81,14 +87,3 @@ class SizesPage(msgspec.Struct, frozen=True):
     """Where the next page begins; empty on the last page."""
     complete: bool = True
     """False if some partition had no reachable replica. That partition's keys are then missing from the figures."""
-
-
-class CountRequest(NamedTuple):
-    """A request for the exact number of keys (`node.admin.reports.key_count`)."""
-
-    bucket: bytes
-    """The only bucket to count, or empty for all."""
-    counts: Callable[[bytes], bool]
-    """Returns True for the name of each bucket whose keys should be counted."""
-    is_wanted: Callable[[], bool]
-    """Returns False once the caller no longer needs the result, which ends the count."""

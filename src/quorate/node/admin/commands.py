@@ -10,12 +10,11 @@ from quorate.base.keyspace import check_bucket_name, check_key
 from quorate.base.steps import run
 from quorate.interface.membership import NO_REMEDY, MembershipChange, Remedy
 from quorate.interface.merged_backups import Source
-from quorate.interface.reports.bucket_sizes import ClusterSizes, CountRequest, SizesPage, SizesRequest
+from quorate.interface.reports.bucket_sizes import EVERY_BUCKET, ClusterSizes, SizesPage, SizesRequest
 from quorate.interface.store import Admin, BucketEpochStep, RestoredRecord, RotationStep
 from quorate.metadata.users import PasswordHash, UserChange
 from quorate.node.admin.reports.bucket_census import BucketCensus
 from quorate.node.admin.reports.inspection import Inspection
-from quorate.node.admin.reports.key_count import KeyCount
 from quorate.node.admin.reports.readiness import Readiness
 from quorate.node.admin.reports.staleness.service import Staleness
 from quorate.node.admin.service import RingService
@@ -47,7 +46,6 @@ class AdminCommands:
         )
         self.inspection.groups = groups.report
         self._census = BucketCensus(node)
-        self._key_count = KeyCount(node)
 
     def where(self, bucket: bytes, key: bytes, reply: Reply) -> None:
         """Reply with the replicas of a key, and the record that each holds."""
@@ -90,11 +88,10 @@ class AdminCommands:
     def bucket_sizes(self, request: SizesRequest, reply: Callable[[SizesPage | Failure], None]) -> None:
         self._census.page(request, reply)
 
-    def cluster_sizes(self, reply: Callable[[ClusterSizes | None], None]) -> None:
-        run(self._node.sizes.collect(), reply)
-
-    def count_keys(self, request: CountRequest, reply: Callable[[int | None], None]) -> None:
-        self._key_count.count(request, reply)
+    def cluster_sizes(
+        self, reply: Callable[[ClusterSizes | None], None], among: Sequence[bytes] = EVERY_BUCKET
+    ) -> None:
+        run(self._node.sizes.collect_or_estimate(tuple(among)), reply)
 
     def flush_buckets(self, buckets: Sequence[bytes], reply: Reply, spared: Sequence[bytes] = ()) -> None:
         self._ring_service.bucket_epochs.flush(self._node.write_holds, buckets, reply, spared)

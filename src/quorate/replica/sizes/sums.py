@@ -5,14 +5,18 @@ from __future__ import annotations
 from typing import Final
 
 from quorate.base.databases import FUNCTIONS_BUCKET, NUMBER_BY_BUCKET
-from quorate.base.keyspace import bucket_epoch_of, bucket_name
+from quorate.base.keyspace import bucket_epoch_of, bucket_name, storage_key
+from quorate.base.ranges import COUNT_MAX
+from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import Placement
+from quorate.metadata.users import covers
 from quorate.metadata.view import NodeView
 from quorate.replica.sizes.counters import OTHERS, SizeCounters
 from quorate.replica.sizes.tally import NO_SLOT, Tally
 
 CLOCK_STEP_MS_MAX: Final = 10_000
 """If the clock is set back by more, a partition is recounted, because its expired keys may be live again."""
+SAMPLED_TTLS: Final = 1_000
 
 
 class Total:
@@ -23,12 +27,27 @@ class Total:
         self.live_bytes = 0
         self.dead_bytes = 0
         self.expiring = 0
+        self._sampled_keys = 0
+        self._sampled_expiries_ms = 0
 
     def add(self, tally: Tally) -> None:
         self.keys += tally.keys
         self.live_bytes += tally.live_bytes
         self.dead_bytes += tally.dead_bytes
         self.expiring += tally.expiring
+        if tally.expiring and self._sampled_keys < SAMPLED_TTLS:
+            self._sampled_keys += tally.expiring
+            self._sampled_expiries_ms += tally.total_ttl_ms(0)
+
+    def figures(self, scale: float) -> tuple[int, int, int, int, int]:
+        """The fields of a `Size`."""
+        return (
+            round(scale * self.keys),
+            round(scale * self.live_bytes),
+            round(scale * self.dead_bytes),
+            round(scale * self.expiring),
+            min(COUNT_MAX, self._sampled_expiries_ms // max(1, self._sampled_keys)),
+        )
 
 
 def counting_member(placement: Placement, members: list[int]) -> int:
@@ -51,8 +70,18 @@ class _Bucket:
 class Sums:
     """One pass over the tallies, which also turns expired keys into dead bytes."""
 
-    def __init__(self, counters: SizeCounters, view: NodeView, own: int, members: list[int], now_ms: int) -> None:
+    def __init__(
+        self,
+        counters: SizeCounters,
+        view: NodeView,
+        own: int,
+        members: list[int],
+        now_ms: int,
+        among: tuple[bytes, ...],
+    ) -> None:
         self._counters = counters
+        self._among = among
+        self._recounting: set[int] = set()
         self._view = view
         self._own = own
         self._changes = counters.changes
@@ -66,8 +95,23 @@ class Sums:
         """All that this node stores. The records of deleted buckets are dead."""
         self.share: dict[bytes, Total] = {}
         """The partitions that this node counts for the cluster, by the name of a bucket or `OTHERS`."""
-        self.is_complete = True
-        """False if a partition is being recounted."""
+        self.keys_by_replicas: dict[tuple[int, ...], int] = {}
+        """This node's keys, by the members that should have them."""
+        self.is_ambiguous = False
+        """True if a bucket in `among` may share a tally with one that is not."""
+
+    @property
+    def is_complete(self) -> bool:
+        """False if a partition is being recounted. It is then missing from the sums."""
+        return not self._recounting
+
+    def extrapolation(self) -> float | None:
+        """The factor that makes up for the partitions that `share` lacks. None if it lacks all."""
+        placements = self._view.bucket(DEFAULTS).placements
+        own = {number for number, one in enumerate(placements) if counting_member(one, self.members) == self._own}
+        if not own:
+            return 1.0
+        return None if own <= self._recounting else len(own) / len(own - self._recounting)
 
     def is_current(self, now_ms: int) -> bool:
         unchanged = self._changes == self._counters.changes and self._ring_version == self._view.version
@@ -85,11 +129,14 @@ class Sums:
     def _add_partition(self, number: int) -> None:
         partition = self._counters.partitions[number]
         if partition.recount_from is not None:
-            self.is_complete = False
+            self._recounting.add(number)
+            return
+        if partition.shared and b"*" not in self._among and not self.is_ambiguous:
+            self.is_ambiguous = not all(self._has_own_tally(number, one) for one in self._among)
         for tally in partition.tallies.values():
             if tally.expired_ms > self.began_ms + CLOCK_STEP_MS_MAX:
                 self._counters.invalidate(number)
-                self.is_complete = False
+                self._recounting.add(number)
                 return
             tally.expire(self.began_ms)
             self._due_ms = min(self._due_ms, tally.due_ms)
@@ -101,8 +148,20 @@ class Sums:
                 self.local.dead_bytes += tally.live_bytes + tally.dead_bytes
                 continue
             self.local.add(tally)
-            if bucket.share is not None and counting_member(bucket.placements[number], self.members) == self._own:
-                bucket.share.add(tally)
+            if bucket.share is not None:
+                placement = bucket.placements[number]
+                replicas = placement.all_replicas
+                self.keys_by_replicas[replicas] = self.keys_by_replicas.get(replicas, 0) + tally.keys
+                if counting_member(placement, self.members) == self._own:
+                    bucket.share.add(tally)
+
+    def _has_own_tally(self, number: int, pattern: bytes) -> bool:
+        if pattern.endswith(b"*"):
+            return False
+        partition = self._counters.partitions[number]
+        if pattern in partition.kept_apart or pattern in NUMBER_BY_BUCKET or pattern == FUNCTIONS_BUCKET:
+            return True
+        return storage_key(number, self._view.bucket_epochs.live(pattern), b"") in partition.tallies
 
     def _look_up(self, stored: bytes) -> _Bucket:
         table = self._view.bucket_epochs
@@ -111,7 +170,8 @@ class Sums:
         if name == OTHERS and not is_live:
             epoch = bucket_epoch_of(stored)
             is_live = any(entry.live == epoch and not self._is_apart(one) for one, entry in table.buckets.items())
-        share = self.share.setdefault(name if self._is_apart(name) else OTHERS, Total()) if is_live else None
+        is_wanted = is_live and any(covers(pattern, name) for pattern in self._among)
+        share = self.share.setdefault(name if self._is_apart(name) else OTHERS, Total()) if is_wanted else None
         return _Bucket(not is_live and table.is_dropped(stored), share, self._view.bucket(stored).placements)
 
     def _is_apart(self, name: bytes) -> bool:

@@ -7,11 +7,13 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+import aiohttp
 import msgspec
 import pytest
 
 from quorate.api.http.handlers.commands import REPLY_BYTES_MAX
 from quorate.api.resp.server import RespServer
+from quorate.interface.store import KeysPage
 from tests.support.protocols.http_session import Reply, Session, run
 from tests.support.protocols.user_examples import SHOP_USER, basic_auth_header
 
@@ -104,3 +106,21 @@ def test_the_redis_client_limit_applies_to_commands_over_http() -> None:
         assert (await post_commands(http, "PING")).status == 503
 
     run_with_redis(story, connections_max=0)
+
+
+@pytest.mark.extended
+def test_a_listing_stops_when_its_http_client_leaves() -> None:
+    async def story(http: Session) -> None:
+        def endless(request, reply):
+            for connection in list(http.server.connections):
+                if connection.transport is not None:
+                    connection.transport.abort()
+            asyncio.get_running_loop().call_later(0.01, reply, KeysPage([], "more"))
+
+        http.store.keys = endless
+        with pytest.raises(aiohttp.ServerDisconnectedError):
+            await post_commands(http, "KEYS *", "SET a 1")
+        await http.until(lambda: not http.server.redis.connections)
+        assert (await post_commands(http, "EXISTS a")).json()["resp"] == ":1\r\n"
+
+    run_with_redis(story)

@@ -7,12 +7,9 @@ from typing import Any
 
 import pytest
 
-from quorate.api.resp.commands import all_keys
 from quorate.base.failure import Failure
 from quorate.data import flush, listing
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.interface.reports.bucket_sizes import CountRequest
-from quorate.node.admin.reports import key_count
 from tests.support.protocols.user_examples import PASSWORD, user
 from tests.support.scenarios.isolated_sessions import Client, Clients
 
@@ -25,9 +22,7 @@ def small_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(listing, "LIST_PAGE_KEYS_MAX", 10)
     monkeypatch.setattr(flush, "DROPPED_KEYS_MIN", 10)
     monkeypatch.setattr(flush, "COMMITTED_KEYS_MAX", 10)
-    monkeypatch.setattr(all_keys, "LISTED_KEYS_MAX", 10)
-    monkeypatch.setattr(key_count, "CHUNK_RECORDS", 2)
-    monkeypatch.setattr(key_count, "PAGE_MS", 0)
+    monkeypatch.setattr(listing, "LISTED_KEYS_MAX", 10)
 
 
 def client_with_large_buckets(clients: Clients) -> Client:
@@ -70,15 +65,16 @@ def test_flushall_drops_all_buckets_in_one_step(defaults) -> None:
     assert clients.client(3).call("EXISTS", "carts:1", "small:a", "redis-db-1:1") == 0
 
 
-def count_keys(clients: Clients, bucket: bytes = b"") -> int | None:
-    request = CountRequest(bucket, lambda name: True, lambda: True)
-    return clients.cluster.call(partial(clients.cluster.nodes[1].admin.count_keys, request))
+def count_keys(clients: Clients, bucket: bytes = b"*") -> int:
+    sizes = clients.cluster.call(partial(clients.cluster.nodes[1].admin.cluster_sizes, among=[bucket]))
+    return sizes.database(0).keys + sizes.database(1).keys
 
 
 def test_dbsize_is_exact_even_if_some_replicas_have_missed_writes() -> None:
     clients = Clients(4, ALWAYS_WRITABLE)
     client, cluster = client_with_large_buckets(clients), clients.cluster
     client.together(("DEL", "carts:1", "carts:2"), ("PEXPIRE", "stock:1", 1), ("HSET", "small:b", "f", 1))
+    cluster.world.run(128)
     assert (count_keys(clients), count_keys(clients, b"carts")) == (3 * LARGE_BUCKET_KEYS - 1, LARGE_BUCKET_KEYS - 2)
     assert call_and_wait(client, "KV.DROP", "stock") and call_and_wait(client, "SET", "stock:1", 1) == b"OK"
     assert (call_and_wait(client, "DBSIZE"), count_keys(clients)) == (LARGE_BUCKET_KEYS + 1, 2 * LARGE_BUCKET_KEYS + 1)
@@ -86,7 +82,7 @@ def test_dbsize_is_exact_even_if_some_replicas_have_missed_writes() -> None:
     cluster.world.run(3_000)
     assert count_keys(clients) == 2 * LARGE_BUCKET_KEYS + 1
     cluster.nodes[3].bootstrap.begin()
-    assert count_keys(clients) is None
+    assert count_keys(clients) == 2 * LARGE_BUCKET_KEYS + 1
 
 
 def test_dbsize_counts_conflicts_none_keys_that_a_replica_has_missed() -> None:
@@ -97,6 +93,54 @@ def test_dbsize_counts_conflicts_none_keys_that_a_replica_has_missed() -> None:
     assert count_keys(clients) == 3 * LARGE_BUCKET_KEYS + 1
     clients.cluster.come_back(3)
     assert call_and_wait(client, "DBSIZE") == 2 * LARGE_BUCKET_KEYS + 1
+
+
+def keyspace(client: Client) -> dict[str, list[int]]:
+    lines = call_and_wait(client, "INFO", "keyspace").decode().split()[2:]
+    return {line.split(":")[0]: [int(one.split("=")[1]) for one in line.split(",")] for line in lines}
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("defaults", [(), (ALWAYS_WRITABLE,)], ids=["conflicts=none", "always writable"])
+def test_dbsize_and_info_use_only_counters_for_any_user_with_ttls_and_a_node_down(defaults, monkeypatch) -> None:
+    clients = Clients(4, *defaults)
+    admin = client_with_large_buckets(clients)
+    admin.together(("EXPIRE", "carts:1", 1), ("EXPIRE", "carts:2", 1_000))
+    clients.servers[1].logins.renew({"shop": user(write=("carts",), read=("sm*",))})
+    shop = clients.client()
+    shop.call("AUTH", "shop", PASSWORD)
+    clients.cluster.kill(4)
+    clients.cluster.world.run(3_000)
+    monkeypatch.setattr(clients.cluster.nodes[1], "keys", None)
+    monkeypatch.setattr(clients.cluster.nodes[1].admin, "bucket_sizes", None)
+    assert (admin.call("DBSIZE"), shop.call("DBSIZE")) == (2 * LARGE_BUCKET_KEYS, LARGE_BUCKET_KEYS)
+    ttl_ms = pytest.approx(1_000_000, rel=1 / 16)
+    assert keyspace(admin) == {"db0": [2 * LARGE_BUCKET_KEYS, 1, ttl_ms], "db1": [LARGE_BUCKET_KEYS, 0, 0]}
+    assert keyspace(shop) == {"db0": [LARGE_BUCKET_KEYS, 1, ttl_ms]}
+
+
+def test_dbsize_is_estimated_only_while_all_replicas_recount(monkeypatch) -> None:
+    monkeypatch.setattr(listing, "LISTED_MS_MAX", 0)
+    clients = Clients(3, ALWAYS_WRITABLE)
+    client = client_with_large_buckets(clients)
+    for node in clients.cluster.nodes.values():
+        assert client.call("DBSIZE") == 2 * LARGE_BUCKET_KEYS + 1
+        counters = node.storage.sizes
+        counters.on_invalid = lambda partition: None
+        for partition in range(len(counters.partitions) // 2):
+            counters.invalidate(partition)
+    assert clients.cluster.call(clients.cluster.nodes[1].admin.cluster_sizes).is_estimate
+    assert client.call("DBSIZE") == pytest.approx(2 * LARGE_BUCKET_KEYS, rel=0.3)
+
+
+@pytest.mark.parametrize("right", ["carts", "ca*"])
+def test_dbsize_is_exact_for_a_user_whose_bucket_shares_a_counter(right) -> None:
+    clients = Clients(1, partitions=1)
+    clients.client().together(*[("SET", f"other{number}:a", 1) for number in range(40)])
+    client = client_with_large_buckets(clients)
+    clients.servers[1].logins.renew({"shop": user(read=(right, "other1"))})
+    client.call("AUTH", "shop", PASSWORD)
+    assert client.call("DBSIZE") == keyspace(client)["db0"][0] == LARGE_BUCKET_KEYS + 1
 
 
 def test_a_write_made_after_a_flush_on_the_other_side_of_a_partition_survives() -> None:

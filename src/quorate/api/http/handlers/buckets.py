@@ -133,7 +133,7 @@ async def list_buckets(call: Call) -> web.StreamResponse:
     page: SizesPage | Failure = SizesPage([], "")
     request = SizesRequest(cursor=cursor, with_dead=bool(call.options.get("dead")))
     if not call.options.get("configured"):
-        page = await await_callback(permitted_bucket_sizes, store, call.account, request)
+        page = await await_callback(permitted_bucket_sizes, store, call.account, request, call.has_client_left)
     if isinstance(page, Failure):
         if cursor:
             raise problem_of_failure(page, "bad-request")

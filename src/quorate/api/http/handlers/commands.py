@@ -7,6 +7,7 @@ and the audit log apply exactly as they do on the Redis port.
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import Annotated, Any, Final
 
 import msgspec
@@ -21,6 +22,7 @@ from quorate.api.resp.command import BLOCKING, CommandTable
 from quorate.base.errors import CallerError
 
 REPLY_BYTES_MAX: Final = 256 * 1024
+_CLIENT_CHECK_S: Final = 0.25
 _REFUSAL_REASONS: Final = {
     **dict.fromkeys(
         (b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE"), "it waits for messages. Use a Redis client, such as redis-cli"
@@ -92,7 +94,10 @@ async def run_commands(call: Call) -> web.StreamResponse:
         connection.log_in(call.login)
         # QUIT makes the server close the connection after the last reply.
         connection.data_received(b"".join(map(replies.bulks, [*commands, [b"QUIT"]])))
-        await transport.closed.wait()
+        while not transport.closed.is_set():
+            connection.writer.is_discarding = call.has_client_left()  # That stops long reads, but no write.
+            with suppress(TimeoutError):
+                await asyncio.wait_for(transport.closed.wait(), _CLIENT_CHECK_S)
     finally:
         connection.connection_lost(None)
     is_whole = len(transport.data) <= REPLY_BYTES_MAX and transport.data.endswith(replies.OK)

@@ -21,7 +21,6 @@ from quorate.api.resp.call import Call, handler_of, without_keys
 from quorate.api.resp.command import READ, USUAL_ARGUMENTS_MAX, WRITE, Command
 from quorate.api.resp.options import SCAN_OPTIONS, parse_options
 from quorate.api.resp.scan_cursors import CURSOR_MAX
-from quorate.base import steps
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import slot_of_name
@@ -31,11 +30,7 @@ from quorate.data.events import Events
 from quorate.data.flush import Flush
 from quorate.data.key_patterns import KeyPattern
 from quorate.data.rights import Need
-from quorate.interface.reports.bucket_sizes import CountRequest
 
-LISTED_KEYS_MAX: Final = 10_000
-"""DBSIZE counts up to this many keys by listing them with quorum reads. Beyond that, it asks the replicas for
-counts."""
 _OWN_SLOTS_SUFFIX: Final = b"@slots"
 """A client whose name has this suffix gets only the keys in this node's slots from SCAN."""
 
@@ -79,25 +74,25 @@ async def scan(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def keys(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.bulks(_names_for_client(call, await listing.names(call, _key_pattern(call, arguments[1]))))
+    async def read() -> bytes:
+        return replies.bulks(_names_for_client(call, await listing.names(call, _key_pattern(call, arguments[1]))))
+
+    name = ("keys", _selected_database(call), arguments[1], call.state.has_former_names)
+    return await call.server.shared_reads.run(call, name, read)
 
 
 async def dbsize(call: Call, arguments: list[bytes]) -> bytes:
-    pattern = _key_pattern(call)
-
-    def counts(bucket: bytes) -> bool:
-        return pattern.lists(bucket) and call.account.reads(bucket)
-
-    count: int | None = await listing.count(call, pattern, LISTED_KEYS_MAX)
-    if count is not None and count > LISTED_KEYS_MAX:
-        request = CountRequest(pattern.bucket, counts, lambda: call.connected)
-        count = await steps.Wait(partial(call.server.store.admin.count_keys, request))
-    return replies.integer(await listing.count(call, pattern) if count is None else count)
+    database = _selected_database(call)
+    read = partial(listing.count, call, call.server.store, database)
+    return replies.integer(await call.server.shared_reads.run(call, ("dbsize", database), read))
 
 
 async def randomkey(call: Call, arguments: list[bytes]) -> bytes:
-    name = await listing.random_name(call, _key_pattern(call))
-    return replies.null(call.resp3) if name is None else replies.bulk(*_names_for_client(call, [name]))
+    read = partial(listing.first_names, call, _key_pattern(call))
+    names = await call.server.shared_reads.run(call, ("randomkey", _selected_database(call)), read)
+    if not names:
+        return replies.null(call.resp3)
+    return replies.bulk(*_names_for_client(call, [names[int(call.database.random() * len(names))]]))
 
 
 async def flush(call: Call, arguments: list[bytes]) -> bytes:

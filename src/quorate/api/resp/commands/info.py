@@ -19,16 +19,16 @@ from quorate.api.resp.commands.connection import REDIS_VERSION
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.listener import RespListener
 from quorate.base import steps
-from quorate.base.databases import NUMBER_BY_BUCKET
+from quorate.base.databases import DATABASES
 from quorate.data.rights import Need
-from quorate.interface.reports.bucket_sizes import BucketSize
+from quorate.interface.reports.bucket_sizes import ClusterSizes
 from quorate.metadata.users import Account
 from quorate.net.address import split_address
 
 Fields = dict[str, object]
 
 _KEY_COUNT_WAIT_MS: Final = 100
-_COUNT_WAIT_IF_ASKED_MS: Final = 5_000
+_COUNT_WAIT_IF_ASKED_MS: Final = 800
 _system_memory_bytes: Final = cache(memory_bytes)
 
 
@@ -169,17 +169,15 @@ def _commandstats_section(server: RespListener, account: Account) -> Fields:
     return fields
 
 
-def _keyspace_section(server: RespListener, account: Account) -> Fields:
+async def _keyspace_section(call: Call, patience_ms: int) -> Fields:
     """Return the key counts of each database, across the cluster, for the buckets that the user may read."""
-    databases: dict[int, list[BucketSize]] = {}
-    for size in server.key_counts.sizes:
-        if account.reads(size.name):
-            databases.setdefault(NUMBER_BY_BUCKET.get(size.name, 0), []).append(size)
+    sizes = await steps.Wait[ClusterSizes](partial(call.server.key_counts.get, call.account, patience_ms))
     fields: Fields = {}
-    for number, sizes in sorted(databases.items()):
-        expiring = sum([size.expiring for size in sizes])
-        mean_ms = sum([size.expiring * size.mean_ttl_ms for size in sizes]) // max(1, expiring)
-        fields[f"db{number}"] = f"keys={sum([size.keys for size in sizes])},expires={expiring},avg_ttl={mean_ms}"
+    for number in range(DATABASES):
+        size = sizes.database(number)
+        if size.keys:
+            mean_ms = max(0, size.mean_expiry_ms - call.server.clock.wall_ms())
+            fields[f"db{number}"] = f"keys={size.keys},expires={size.expiring},avg_ttl={mean_ms}"
     return fields
 
 
@@ -193,22 +191,22 @@ _SECTIONS: Final[dict[str, Callable[[RespListener, Account], Fields]]] = {
     "CPU": _cpu_section,
     "Commandstats": _commandstats_section,
     "Cluster": lambda server, account: {"cluster_enabled": int(not server.as_redis)},
-    "Keyspace": _keyspace_section,
 }
+_TITLES: Final = (*_SECTIONS, "Keyspace")
 
 
 async def info(call: Call, arguments: list[bytes]) -> bytes:
     """INFO [section …]. As in Redis, the default is all sections but `commandstats`."""
     wanted = {argument.decode("latin-1").lower() for argument in arguments[1:]} or {"default"}
-    named = {title for title in _SECTIONS if title.lower() in wanted or wanted & {"all", "everything"}}
-    chosen = [title for title in _SECTIONS if title in named or ("default" in wanted and title != "Commandstats")]
-    server = call.server
-    if "Keyspace" in chosen:
-        patience_ms = _COUNT_WAIT_IF_ASKED_MS if "Keyspace" in named else _KEY_COUNT_WAIT_MS
-        await steps.Wait[None](lambda resume: server.key_counts.refresh(patience_ms, partial(resume, None)))
-    sections = [
-        _format_section(title, _SECTIONS[title](server, call.account) | _role_fields(call, title)) for title in chosen
-    ]
+    named = {title for title in _TITLES if title.lower() in wanted or wanted & {"all", "everything"}}
+    chosen = [title for title in _TITLES if title in named or ("default" in wanted and title != "Commandstats")]
+    sections = []
+    for title in chosen:
+        if title == "Keyspace":
+            fields = await _keyspace_section(call, _COUNT_WAIT_IF_ASKED_MS if title in named else _KEY_COUNT_WAIT_MS)
+        else:
+            fields = _SECTIONS[title](call.server, call.account) | _role_fields(call, title)
+        sections.append(_format_section(title, fields))
     return replies.bulk("\r\n".join(sections).encode())
 
 

@@ -16,6 +16,7 @@ from quorate.base.errors import CallerError
 from quorate.base.keyspace import split_name
 from quorate.base.limits import MIB, SCRIPT_DATA_BYTES_MAX
 from quorate.data.built_trees import NeedsPauses
+from quorate.data.failures import Abandoned
 from quorate.data.keys import Key
 from quorate.data.session import Operation
 from quorate.data.transactions.lookahead import Lookahead
@@ -165,6 +166,8 @@ class ScriptCalls:
         async def read() -> list[bytes]:
             try:
                 return [await run(outside, arguments)]
+            except Abandoned:
+                raise
             except CallerError as error:
                 # Only a caller's error becomes a reply. Any other failure ends the transaction, which then changes
                 # nothing.

@@ -48,6 +48,7 @@ class FlowControl:
         self.counted_bytes = 0  # The bytes that this connection has registered in `memory`.
         self.connected_ms = now_ms
         self.received_ms = now_ms
+        self.seen_open_ms = 0.0  # When a long read last found that the client had not hung up.
         self._command_age = FrameAge()  # Estimates the age of commands that carry the client's clock.
         self._input_ended = False  # The client has half-closed the connection, or this node has aborted it.
         self._timed_out = False  # True once the client is known to have given up waiting.
@@ -270,6 +271,11 @@ class FlowControl:
     def hung_up(self) -> bool:
         """True if the client has closed at least its side of the connection. Costs a system call."""
         return self.transport is None or self._input_ended or has_peer_closed(self.transport)
+
+    def is_at_last_command(self) -> bool:
+        """True if the client's input has ended, and only one command is unanswered."""
+        has_input = self.parser.has_more or self.parser.repeats or bool(self._read_ahead)
+        return self._input_ended and not has_input and len(self._pipeline.pending) == 1
 
     def eof_received(self) -> bool:
         """Handle a half close: the client still gets its outstanding replies. With TLS, both directions are closed."""

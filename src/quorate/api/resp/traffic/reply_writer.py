@@ -30,6 +30,9 @@ class ReplyWriter:
         self._barrier: tuple[PendingReply, Callable[[], bytes]] | None = None
         self._held_messages: list[bytes] = []  # Push messages held back until EXEC's reply is complete.
         self.held_message_bytes = 0
+        self.is_discarding = False
+        """True once the client is known to be gone. A failed send would end the connection before its queued writes."""
+        self._has_begun_array = False
 
     def take_finished(self) -> list[bytes]:
         """Remove and return all replies up to the first unfinished one."""
@@ -64,8 +67,23 @@ class ReplyWriter:
         self._pipeline.held_bytes -= len(joined)
         if self.muting is not None:
             joined = self.muting.join_wanted(bodies, is_resp2_subscriber)
-        transport.write(joined)
+        if self._has_begun_array:
+            self._has_begun_array = False
+            joined = joined[1:] if joined.startswith(b"*") else b"1\r\n" + joined
+        if not self.is_discarding:
+            transport.write(joined)
         return len(joined)
+
+    def begin_array(self, own: PendingReply) -> None:
+        """Send the first byte of a running command's reply, if that is the next one (`abandoned_reads`). Should the
+        command fail, its error becomes the array's only element."""
+        transport = self._flow.transport
+        place = own if own.ticket is None or own.ticket.place is None else own.ticket.place
+        if transport is None or self._has_begun_array or self.muting is not None:
+            return
+        if self._pipeline.pending and self._pipeline.pending[0] is place:
+            self._has_begun_array = True
+            transport.write(b"*")
 
     def set_barrier(self, place: PendingReply, action: Callable[[], bytes]) -> None:
         """Fill `place` with `action()` when it is the next reply, and start no command until then."""

@@ -101,31 +101,22 @@ class ActivityAsk(PeerMessage, frozen=True, tag=140):
 
 
 class CountReply(PeerReply, frozen=True, tag=115):
-    """One page of a member's exact key counts."""
+    """Refuses a `CountAsk`. Quorate 0.12 requires the fields."""
 
     counts: Annotated[list[tuple[Bucket, Count]], Meta(max_length=BUCKETS_PER_PAGE_MAX)]
-    """The number of live keys in each bucket, by its stored name (`base.keyspace.stored_bucket`)."""
     next_key: KeyBegin
-    """The storage key at which the next request continues; empty at the end."""
     fingerprint: Count
-    """The sum of the hashes of the counted `conflicts=none` keys. Equal sums show that two replicas counted the same
-    keys."""
 
 
 class CountAsk(PeerMessage, frozen=True, tag=114):
-    """Asks a member to count live keys exactly. Each partition is counted by the one replica among `members` that is
-    nearest to the sender."""
+    """Quorate 0.12 asks a member to scan its keys for DBSIZE. After a refusal, it lists them itself."""
 
     id: Count
     ring_version: Count
     members: Numbers
-    """The members that take part. The first is the one that asks."""
     bucket: BucketOrAll
     start: KeyBegin
-    """The storage key at which to begin; empty for the first page."""
     rank: Count
-    """Which replica counts each partition: 0 is the nearest to the sender, 1 the next, and so on. Ranks above 0 recount
-    only the `conflicts=none` keys, as a check."""
 
     replies = (CountReply,)
 

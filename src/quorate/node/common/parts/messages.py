@@ -15,6 +15,7 @@ from quorate.base.ranges import (
     StorageKey,
 )
 from quorate.dynamo.quorum.messages import ForwardReply, WriteReply
+from quorate.metadata.users import PATTERNS_MAX
 from quorate.net.messages import PeerMessage, PeerReply, PeerRequest
 from quorate.replica.retries.messages import DeduplicationReply
 
@@ -57,8 +58,10 @@ class BacklogAsk(PeerMessage, frozen=True, tag=235):
 class SizesReply(PeerReply, frozen=True, tag=161):
     """A member's share of the cluster's sizes."""
 
-    sizes: Annotated[list[tuple[Bucket, Count, Count, Count, Count]], Meta(max_length=1 << 16)]
-    """Each bucket's name, keys, live bytes, dead bytes, and keys with a TTL."""
+    sizes: Annotated[list[tuple[Bucket, Count, Count, Count, Count, Count]], Meta(max_length=1 << 16)]
+    """Each bucket's name, and the fields of its `Size`."""
+    keys_by_replicas: Annotated[list[tuple[Numbers, Count]], Meta(max_length=1 << 16)] = []
+    """All of the member's keys, by the members that should have them."""
 
 
 class SizesAsk(PeerMessage, frozen=True, tag=160):
@@ -67,5 +70,11 @@ class SizesAsk(PeerMessage, frozen=True, tag=160):
     id: Count
     members: Numbers
     age_ms_max: Count
+    among: Annotated[tuple[Bucket, ...], Meta(max_length=2 * PATTERNS_MAX)]
+    """The names and prefixes of the buckets to count."""
+    may_estimate: bool
+    """True if a member that is recounting should extrapolate from the partitions that it has finished."""
+    compares: bool
+    """True to ask for `keys_by_replicas`."""
 
     replies = (SizesReply,)

@@ -6,9 +6,11 @@ someone uses the result, so an idle cluster sends nothing.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 from functools import partial
 from math import inf
+from statistics import median_high
 from typing import Final
 
 from quorate.base.feature_level import LEVEL_0_13
@@ -16,7 +18,7 @@ from quorate.base.keyspace import ALL_BUCKETS
 from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.answers import answers_with_own, serve_questions
 from quorate.dynamo.store.bootstrap import Bootstrap
-from quorate.interface.reports.bucket_sizes import ClusterSizes, Size
+from quorate.interface.reports.bucket_sizes import EVERY_BUCKET, ClusterSizes, Size
 from quorate.metadata.view import NodeView
 from quorate.net.messages import Status
 from quorate.net.waits import pause
@@ -31,7 +33,8 @@ WANTED_MS: Final = 60_000
 """How long after a call of `Sizes.latest` its result is kept up to date."""
 TIMEOUT_MS: Final = 1_000
 TALLIES_PER_STEP: Final = 2_048
-ROUNDS_MAX: Final = 3
+ROUNDS_MAX: Final = 4
+OUTLIERS_MAX: Final = 16
 
 
 class Sizes:
@@ -65,34 +68,61 @@ class Sizes:
         self._is_used = True
         return self._latest
 
-    async def collect(self, age_ms_max: int = 0) -> ClusterSizes | None:
+    async def collect(
+        self, age_ms_max: int = 0, among: tuple[bytes, ...] = EVERY_BUCKET, may_estimate: bool = False
+    ) -> ClusterSizes | None:
         """Ask the members now. None if some partition has no replica that can count it."""
-        replies = await self.survey(age_ms_max, needs_all_partitions=True)
+        replies = await self.survey(age_ms_max, needs_all_partitions=True, among=among, may_estimate=may_estimate)
         sizes = sizes_by_name(replies.values())
         others = sizes.pop(OTHERS, Size())
-        return ClusterSizes(sizes, others) if replies else None
+        return ClusterSizes(sizes, others, may_estimate) if replies else None
 
-    async def survey(self, age_ms_max: int, needs_all_partitions: bool) -> dict[int, SizesReply]:
+    async def collect_or_estimate(self, among: tuple[bytes, ...]) -> ClusterSizes | None:
+        among = EVERY_BUCKET if b"*" in among else among
+        return await self.collect(0, among) or await self.collect(REFRESH_MS // 2, among, may_estimate=True)
+
+    async def survey(
+        self,
+        age_ms_max: int,
+        needs_all_partitions: bool,
+        among: tuple[bytes, ...] = EVERY_BUCKET,
+        may_estimate: bool = False,
+    ) -> dict[int, SizesReply]:
         """The share of each member that can count. Empty if the survey has failed."""
         view = self._view
         if view.level < LEVEL_0_13 or not view.serves:
             return {}
         members = sorted([self._ports.number, *filter(self._peers.usable, view.other_numbers)])
+        should_compare = needs_all_partitions and not age_ms_max
         for _ in range(ROUNDS_MAX):
-            if needs_all_partitions and not self._have_all_partitions(members):
+            if needs_all_partitions and not self._have_all_partitions(members, among):
                 break
-            ask = partial(SizesAsk, members=members, age_ms_max=age_ms_max)
+            ask = partial(
+                SizesAsk,
+                members=members,
+                age_ms_max=age_ms_max,
+                among=among,
+                may_estimate=may_estimate,
+                compares=should_compare,
+            )
             others = [member for member in members if member != self._ports.number]
             found = await answers_with_own(self._peers, others, ask, TIMEOUT_MS, self._answer)
             able = [member for member in members if member in found and found[member].status == Status.OK]
+            if able == members and should_compare:
+                should_compare = False
+                for outlier in _outliers(found):
+                    rest = [member for member in able if member != outlier]
+                    able = rest if self._have_all_partitions(rest, among) else able
             if able == members:
                 return {member: found[member] for member in members}
             members = able
         return {}
 
-    def _have_all_partitions(self, members: list[int]) -> bool:
+    def _have_all_partitions(self, members: list[int], among: tuple[bytes, ...]) -> bool:
         return set(members) >= set(self._view.names) or all(
-            counting_member(one, members) for bucket in self._view.listed(ALL_BUCKETS) for one in bucket.placements
+            counting_member(one, members)
+            for bucket in self._view.listed(ALL_BUCKETS, among)
+            for one in bucket.placements
         )
 
     async def _refresh(self) -> float:
@@ -110,20 +140,52 @@ class Sizes:
         sums = self._sums
         if sums and sums.members == members and (0 <= now_ms - sums.began_ms < age_ms_max or sums.is_current(now_ms)):
             return sums
-        sums = Sums(self._storage.sizes, self._view, self._ports.number, members, now_ms)
+        self._sums = await self._sum_afresh(members, EVERY_BUCKET)
+        return self._sums
+
+    async def _sum_afresh(self, members: list[int], among: tuple[bytes, ...]) -> Sums:
+        sums = Sums(self._storage.sizes, self._view, self._ports.number, members, self._ports.clock.wall_ms(), among)
         while sums.advance(TALLIES_PER_STEP):
             await pause(self._ports, 0)
-        self._sums = sums
         return sums
 
     async def _answer(self, ask: SizesAsk) -> SizesReply:
         # An exact answer includes the latest writes of `conflicts=none` keys.
         is_applied = bool(ask.age_ms_max) or await self._storage.tails.applied(ALL_BUCKETS)
-        sums = await self._sum(list(ask.members), ask.age_ms_max)
-        if not (is_applied and sums.is_complete and self._view.serves) or self._bootstrap.lacks_writes():
+        if ask.among == EVERY_BUCKET:
+            sums = await self._sum(list(ask.members), ask.age_ms_max)
+        else:
+            sums = await self._sum_afresh(list(ask.members), ask.among)
+        scale = 1.0 if sums.is_complete else sums.extrapolation() if ask.may_estimate else None
+        if (
+            scale is None
+            or sums.is_ambiguous
+            or not (is_applied and self._view.serves)
+            or self._bootstrap.lacks_writes()
+        ):
             return SizesReply(ask.id, Status.NOT_READY, [])
-        rows = [(name, one.keys, one.live_bytes, one.dead_bytes, one.expiring) for name, one in sums.share.items()]
-        return SizesReply(ask.id, Status.OK, rows)
+        rows = [(name, *one.figures(scale)) for name, one in sums.share.items()]
+        held = [(list(replicas), keys) for replicas, keys in sums.keys_by_replicas.items()] if ask.compares else []
+        return SizesReply(ask.id, Status.OK, rows, held)
+
+
+def _outliers(replies: dict[int, SizesReply]) -> list[int]:
+    """The members whose counts differ from the median of their fellow replicas, farthest first.
+
+    A replica may not know that it has missed writes. If three count 60, 43 and 60 keys, the second has.
+    """
+    counts: dict[frozenset[int], Counter[int]] = {}
+    for member, reply in replies.items():
+        for numbers, keys in reply.keys_by_replicas:
+            if member in numbers:
+                counts.setdefault(frozenset(numbers), Counter())[member] += keys
+    distances: Counter[int] = Counter()
+    for replicas, by_member in counts.items():
+        asked = sorted(replicas & replies.keys())
+        median = median_high([by_member[member] for member in asked])
+        for member in asked:
+            distances[member] += abs(by_member[member] - median)
+    return [member for member, distance in distances.most_common(OUTLIERS_MAX) if distance]
 
 
 def sizes_by_name(replies: Iterable[SizesReply]) -> dict[bytes, Size]:

@@ -17,7 +17,7 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS, stored_bucket
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.interface.membership import Join
-from quorate.interface.reports.bucket_sizes import CountRequest, SizesRequest
+from quorate.interface.reports.bucket_sizes import SizesRequest
 from quorate.interface.store import Admin, KeysRequest
 from quorate.metadata.bucket_epochs import NO_BUCKET_EPOCHS, wildcard_name
 from quorate.metadata.messages import StandingAsk
@@ -423,8 +423,8 @@ def test_every_region_counts_each_key_once(conflicts: str) -> None:
     cluster.until_steady()
     fill_bucket(cluster, b"b", b"v")
     cluster.world.run(1_000)
-    request = CountRequest(ALL_BUCKETS, lambda name: True, lambda: True)
-    assert [cluster.call(partial(cluster.nodes[node].admin.count_keys, request)) for node in (1, 2)] == [len(KEYS)] * 2
+    for node in (1, 2):
+        assert cluster.call(cluster.nodes[node].admin.cluster_sizes).database(0).keys == len(KEYS)
 
 
 def test_a_bucket_swap_waits_until_every_region_has_the_loaded_data() -> None:

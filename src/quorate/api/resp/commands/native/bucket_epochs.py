@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 from quorate.api.arguments import Convert, integer_option, parse_cursor, parse_integer
 from quorate.api.bucket_sizes import permitted_bucket_sizes
 from quorate.api.resp import replies
+from quorate.api.resp.abandoned_reads import is_abandoned_read
 from quorate.api.resp.call import ClientCall
 from quorate.api.resp.command import ADMIN, Command
 from quorate.api.resp.connection import RespConnection
@@ -53,7 +55,10 @@ def kv_sizes(connection: RespConnection, arguments: list[bytes]) -> None:
         document = {"buckets": buckets, "dead_bytes": dead, "cursor": page.cursor or None, "complete": page.complete}
         pending.fill(replies.json(document))
 
-    permitted_bucket_sizes(connection.store, connection.state.account, request, pending.unless_failed(on_page))
+    has_left = partial(is_abandoned_read, connection, pending)
+    permitted_bucket_sizes(
+        connection.store, connection.state.account, request, has_left, pending.unless_failed(on_page)
+    )
 
 
 def kv_drop(connection: RespConnection, arguments: list[bytes]) -> None:

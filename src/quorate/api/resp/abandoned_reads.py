@@ -1,0 +1,51 @@
+"""Decides whether the client of a long read has left. A command that may write is never stopped here.
+
+The end of a client's input does not show that: a client that times out sends the same FIN as `nc -N`, which still reads
+its replies. But a closed socket answers data with a reset. So there are three signs:
+
+- The connection is reset, as happens after any earlier reply of a pipeline.
+- KEYS, which may take hours, provokes that reset by sending the first byte of its reply early.
+- Other replies have no known first byte. Their client has left if it waited for its last command, and then hung up.
+
+TCP keepalive finds the remaining closed sockets within minutes.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.api.resp.connection import RespConnection
+from quorate.api.resp.traffic.flow_control import HALF_CLOSED_MS
+from quorate.api.resp.traffic.pipeline import PendingReply
+from quorate.api.sockets import has_peer_reset, keep_alive
+
+_LONG_READ_MS: Final = 100
+"""Shorter reads cause no system call."""
+
+
+def is_abandoned_read(connection: RespConnection, pending: PendingReply) -> bool:
+    """True if this running command only reads, and nobody will get its reply."""
+    arguments = pending.arguments
+    now_ms = connection.server.clock.monotonic_ms()
+    if arguments is None or (now_ms < pending.started_ms + _LONG_READ_MS and not connection.writer.is_discarding):
+        return False
+    command = connection.server.commands.find(arguments[0])
+    if command is None or not ("readonly" in command.flags or command.name == "kv.sizes"):
+        return False
+    if connection.writer.is_discarding:
+        return True
+    flow = connection.flow
+    if not flow.hung_up():
+        flow.seen_open_ms = now_ms
+        return False
+    if flow.transport is None or has_peer_reset(flow.transport):
+        connection.writer.is_discarding = True
+        flow.has_timed_out(HALF_CLOSED_MS, False)  # Record it, so that later commands pop nothing.
+        return True
+    if now_ms < pending.started_ms + HALF_CLOSED_MS:
+        return False
+    keep_alive(flow.transport)
+    if command.name == "keys":
+        connection.writer.begin_array(pending)
+        return False
+    return flow.seen_open_ms >= pending.started_ms + _LONG_READ_MS and flow.is_at_last_command()
