@@ -168,7 +168,7 @@ def neighbours(folder: Path, options: argparse.Namespace) -> None:
     with running_cluster(folder, options.nodes, as_redis=True) as nodes, ThreadPoolExecutor() as pool:
         set_bucket(nodes, "logs", options)
         add_user(nodes, "logger", password, "--write", "logs")
-        add_user(nodes, "jobs", password, "--write", "default", "--read", "*")  # Celery subscribes to a pattern.
+        add_user(nodes, "jobs", password, "--write", "default")
         say(f"dashboard: http://{nodes.members[0].http_address}/ui/")
         with (
             patch.dict(os.environ, JOBS_USER="jobs", JOBS_PASSWORD=password),

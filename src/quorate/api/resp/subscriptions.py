@@ -15,7 +15,7 @@ from quorate.api.resp import replies
 from quorate.api.resp.scan_cursors import CURSOR_CHANNEL
 from quorate.base import databases, limits
 from quorate.base.errors import CallerError
-from quorate.base.keyspace import split_name
+from quorate.base.keyspace import DEFAULT_BUCKET, split_name
 from quorate.data.glob import Glob, compile_glob, literal_prefix, matches
 from quorate.metadata.users import WILDCARD, Account
 
@@ -49,16 +49,20 @@ def _may_receive(account: Account, channel: bytes) -> bool:
 
 
 def may_read_channel(account: Account, kind: int, name: bytes) -> bool:
-    """True if the user may receive the messages of a channel, or of all channels that match a pattern."""
+    """True if the user may receive the messages of a channel, or subscribe to a pattern."""
     return account.everything or name in SENTINEL_CHANNELS or account.reads(bucket_of(kind, name))
 
 
 def bucket_of(kind: int, name: bytes) -> bytes:
-    """Return the bucket that a channel belongs to, or `*` for a pattern that spans several. Raises `CallerError`."""
+    """Return the bucket that a channel belongs to. Raises `CallerError`.
+
+    A pattern that names no bucket, such as Celery's `/0.celeryev/worker.*`, belongs to the default one. It can match
+    other buckets' channels too, so the rights are checked again for each message.
+    """
     if kind == PATTERN:
         prefix = literal_prefix(name)
         if prefix != name and b":" not in prefix:
-            return WILDCARD.encode()
+            return DEFAULT_BUCKET
         name = prefix  # Use the unescaped prefix, because that is how the matching channels begin.
     return split_name(name)[0]
 
@@ -213,7 +217,7 @@ class Subscriptions:
         encoded = replies.array([replies.bulk(part) for part in (_MESSAGE_TYPES_BY_KIND[kind], *parts)])
         pushed = replies.push(encoded)
         allowed = [one for one in subscribers if not about or one.connection.state.account.reads(about)]
-        if kind == PATTERN and name == b"*":
+        if kind == PATTERN and (name == b"*" or not about):
             allowed = [one for one in allowed if _may_receive(one.connection.state.account, parts[1])]
         return sum([one.connection.push(pushed if one.connection.state.resp3 else encoded) for one in allowed])
 

@@ -232,6 +232,17 @@ def test_a_channel_needs_the_same_bucket_rights_as_a_key_of_that_name() -> None:
     assert len(send_subscription(session, "PSUBSCRIBE", "carts:*")) == 1
 
 
+def test_a_pattern_without_a_bucket_delivers_only_the_channels_that_its_user_may_read() -> None:
+    session = Session(password="sesame")
+    session.server.logins.renew({"jobs": user(write=("default",))})
+    session.call("AUTH", "jobs", PASSWORD)
+    admin = another_client(session)
+    admin.call("AUTH", "sesame")
+    send_subscription(session, "PSUBSCRIBE", "pay*")
+    assert [admin.call("PUBLISH", channel, "x") for channel in ("payroll:a", "payday")] == [0, 1]
+    assert session.replies() == [[b"pmessage", b"pay*", b"payday", b"x"]]
+
+
 def test_a_client_that_loses_the_right_to_a_channel_is_disconnected() -> None:
     session = Session(password="sesame")
     session.server.logins.renew({"shop": user(read=("catalog", "logs"))})
