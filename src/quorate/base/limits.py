@@ -450,6 +450,8 @@ EXCHANGE_ANSWERS_MAX: Final = 64
 BLOCK_RECORDS_MAX: Final = 256
 BLOCK_BYTES_MAX: Final = 256 * KIB
 """Bootstrap and restore copy records in blocks of at most this many records and bytes. Storing one takes 1 to 2 ms."""
+BULK_RECORDS_MAX: Final = 1_024
+"""The most records in a block of work that takes only a few microseconds for each."""
 BLOCKS_WAITING_MAX: Final = 64
 """How many blocks of restored records a replica works on at a time."""
 TRANSFER_PERCENT_DEFAULT: Final = 40

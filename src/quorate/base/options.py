@@ -45,6 +45,9 @@ class NodeOptions(msgspec.Struct, frozen=True):
     """An expired value is deleted after this long, when no request that extends its TTL can still be running."""
     expired_bytes_min: int = 200
     """A smaller expired record serves as its own tombstone, unless it has pages or index rows."""
+    small_range_records_max: int = 32
+    """With more records in a partition, a bucket is converted by its hash trees. With eight times as many, it is
+    deleted by ranges."""
     scrub_interval_ms: int = limits.SCRUB_INTERVAL_MS
     """The longest pause between two passes that verify all checksums."""
     accept_partial_transactions: bool = False

@@ -244,8 +244,11 @@ class Engine(Protocol):
     def write(self, batch: Sequence[WriteOperation]) -> None:
         """Apply all operations, or none, in order."""
 
-    def delete_range(self, space: Space, start: bytes, end: bytes) -> None:
-        """Delete the keys with start ≤ key < end, as one write whose cost does not depend on their number."""
+    def delete_range(self, space: Space, start: bytes, end: bytes, size_bytes: int = 0) -> None:
+        """Delete the keys with start ≤ key < end, as one write whose cost does not depend on their number.
+
+        `size_bytes` estimates their size, by which the engine decides when to free their space.
+        """
 
     def sync(self, done: Callable[[StorageError | None], None]) -> None:
         """Flush all earlier writes to the disk in the background, and then call `done` on the event loop."""

@@ -16,13 +16,21 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from itertools import groupby
 from typing import Final, Generic, TypeVar
 
 import msgspec
 
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.keyspace import prefix_end
-from quorate.base.limits import COLLECT_READS_MAX, HOLDS_ENTRIES_MAX, SCAN_CHUNK_BYTES, SCAN_RECORDS_PER_OPERATION
+from quorate.base.limits import (
+    BLOCK_BYTES_MAX,
+    BULK_RECORDS_MAX,
+    COLLECT_READS_MAX,
+    HOLDS_ENTRIES_MAX,
+    SCAN_CHUNK_BYTES,
+    SCAN_RECORDS_PER_OPERATION,
+)
 from quorate.base.ports import Space
 from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.parts import Parts
@@ -31,7 +39,7 @@ from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.store.hint import split_hint_key, unpack_hint
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, admission, pause
-from quorate.replica.bucket_ranges import first_bucket
+from quorate.replica.bucket_ranges import bucket_prefix, first_bucket
 from quorate.replica.tombstones.messages import HoldsAsk, HoldsReply
 from quorate.storage.commit_queue import no_waiter
 from quorate.storage.envelope import digest_of, unpack
@@ -51,6 +59,8 @@ T = TypeVar("T")
 
 Range = tuple[bytes, bytes]
 """(start, end): the storage keys with start ≤ key < end."""
+Rows = list[tuple[bytes, bytes]]
+"""Storage keys with their stored bytes, whose checksums are not verified."""
 
 
 def range_of(prefix: bytes) -> Range:
@@ -120,6 +130,7 @@ class RangeStreamer:
         self._peers = parts.peers
         self._storage = parts.storage
         self._background_limiter = parts.load.background
+        self._transfers = parts.load.transfers
 
     @property
     def stopped(self) -> bool:
@@ -140,6 +151,26 @@ class RangeStreamer:
         outdated."""
         return _PacedScan(self, self._snapshot_chunks(*keys), pace or self.admit)
 
+    def blocks(
+        self, keys: Range, wants: Callable[[bytes], bool] = bool, without: Range | None = None
+    ) -> _PacedScan[Rows]:
+        """Scan a snapshot from the moment of this call, at the pace of a transfer. It is the cheapest scan.
+
+        `wants` selects buckets by their prefix, and the part `without` is not even read.
+        """
+        self._storage.commits.write_range(*keys)
+        ranges = [keys] if without is None else [(keys[0], without[0]), (without[1], keys[1])]
+        cursors = [Cursor(self._ports.engine, Space.DATA, start, end) for start, end in ranges]
+        for cursor in cursors:
+            cursor.open()
+        return _PacedScan(self, _read_blocks(cursors, wants), lambda rows: self.step())
+
+    async def step(self) -> None:
+        """Wait for a turn of bulk work (`base.admission.transfers`)."""
+        await self._transfers.step()
+        if self.stopped:
+            await Wait(lambda resume: None)
+
     def read_keys(self, keys: list[bytes], writes: bool = False) -> _PacedScan[Chunk]:
         """Read the records of `keys`, bypassing the cache. Set `writes` if the caller will change them. This scan is
         not throttled, so the caller must limit its rate."""
@@ -151,8 +182,8 @@ class RangeStreamer:
         handoff reports them."""
         return _PacedScan(self, self._hint_chunks(replica, prefix), pace or self.admit)
 
-    def buckets(self) -> _PacedScan[bytes]:
-        """Yield the key prefix of each stored bucket in each partition, with one seek for each."""
+    def buckets(self, keys: Range | None = None) -> _PacedScan[bytes]:
+        """Yield the key prefix of each stored bucket in each partition, or in `keys`, with one seek for each."""
         seeks = 0
 
         async def pace(prefix: bytes) -> None:
@@ -161,7 +192,7 @@ class RangeStreamer:
             if seeks % CHUNK_BUCKETS == 0:
                 await self.throttle(1)
 
-        return _PacedScan(self, self._bucket_prefixes(), pace)
+        return _PacedScan(self, self._bucket_prefixes(keys), pace)
 
     async def admit(self, chunk: Chunk) -> None:
         """The default `Pace`: charge `chunk` to the rate limiter of background work, and wait until the limiter admits
@@ -248,9 +279,9 @@ class RangeStreamer:
                 chunk.size_bytes += len(stored_key) + len(stored)
             yield chunk
 
-    def _bucket_prefixes(self) -> Iterator[bytes]:
+    def _bucket_prefixes(self, keys: Range | None) -> Iterator[bytes]:
         self._storage.commits.flush()
-        start, end = partition_range(0, self._view.ring.partitions)
+        start, end = keys or partition_range(0, self._view.ring.partitions)
         while prefix := first_bucket(self._ports.engine, start, end):
             yield prefix
             start = prefix_end(prefix)
@@ -300,6 +331,17 @@ class RangeStreamer:
         if copy.hint is not None:
             return self._storage.hints.remove_if_unchanged(*copy.hint)
         return self._storage.records.remove(copy.key, copy.digest, no_waiter, None)
+
+
+def _read_blocks(cursors: list[Cursor], wants: Callable[[bytes], bool]) -> Iterator[Rows]:
+    for cursor in cursors:
+        while rows := cursor.read(BULK_RECORDS_MAX, BLOCK_BYTES_MAX):
+            prefix = bucket_prefix(rows[0][0])
+            if prefix and rows[-1][0].startswith(prefix):
+                yield rows if wants(prefix) else []
+            else:
+                groups = groupby(rows, lambda row: bucket_prefix(row[0]))
+                yield [row for prefix, group in groups if prefix and wants(prefix) for row in group]
 
 
 class _PacedScan(Generic[T]):

@@ -111,6 +111,27 @@ class CommitQueue:
         if key in self._queued_hints:
             self._write_now()
 
+    def write_range(self, start: bytes, end: bytes) -> None:
+        """Like `write_if_queued`, for start ≤ key < end. Afterwards a scan of that range matches the hash trees."""
+        while self.queued_between(start, end):  # The callbacks of a batch may queue further writes.
+            self._write_now()
+
+    def delete_range(self, start: bytes, end: bytes, size_bytes: int, outdated: bytes) -> None:
+        """Empty the metadata document `outdated`, and then delete a range of data keys, of which none may be queued.
+
+        Both happen now, and no hook is called. Raises `StorageError`.
+        """
+        try:
+            if self.failed:
+                raise StorageError("the node is in read-only mode after a failure of its disk")
+            self._queued_documents.pop(outdated, None)
+            self._engine.write([(Space.META, outdated, b"")])
+            self._engine.delete_range(_DATA, start, end, size_bytes)
+        except StorageError as error:
+            self._fail([], error)
+            raise
+        self.data_writes += 1
+
     def _write_now(self) -> None:
         self.flush()
         if self.failed:

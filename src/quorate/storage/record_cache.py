@@ -39,6 +39,11 @@ class RecordCache:
         """The memory that the cached entries use."""
         self._young_generation: dict[bytes, CachedRecord] = {}
         self._old_generation: dict[bytes, CachedRecord] = {}
+        self.excluded: set[bytes] = set()
+        """The stored buckets whose records `put` ignores, because they are being deleted by ranges."""
+
+    def list_keys(self) -> list[bytes]:
+        return [*self._young_generation, *self._old_generation]
 
     def get(self, key: bytes) -> Stored | None:
         found = self._young_generation.get(key)
@@ -55,7 +60,7 @@ class RecordCache:
         cached before, if it knows one."""
         body_bytes = len(stored[2])
         size_bytes = body_bytes + len(key) + ENTRY_OVERHEAD_BYTES
-        if size_bytes > self._bytes_max >> 4:
+        if size_bytes > self._bytes_max >> 4 or (len(self.excluded) > 0 and key[3 : 3 + key[2]] in self.excluded):
             self.forget(key)
             return None
         young = self._young_generation

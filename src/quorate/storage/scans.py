@@ -5,6 +5,7 @@ A scan always reads on the event loop. Unlike a get, it cannot have its rows rea
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Final
@@ -105,6 +106,30 @@ def first_rows(engine: Engine, space: Space, start: bytes, end: bytes, rows_max:
     return found
 
 
+class BatchedScan(Iterator[tuple[bytes, bytes]]):
+    """A forward scan that can return many rows in one call, for a third of the cost of each row."""
+
+    __slots__ = ()
+
+    @abstractmethod
+    def take(self, rows_max: int, bytes_max: int, time: ScanSlice) -> tuple[list[tuple[bytes, bytes]], bool]:
+        """Return the next rows, and True if a limit has stopped the reading before the end of the range."""
+
+
+def _take_singly(
+    rows: Iterator[tuple[bytes, bytes]], rows_max: int, bytes_max: int, time: ScanSlice
+) -> tuple[list[tuple[bytes, bytes]], bool]:
+    """`BatchedScan.take` for any scan."""
+    found = []
+    size_bytes = 0
+    for row in rows:
+        found.append(row)
+        size_bytes += len(row[0]) + len(row[1])
+        if len(found) >= rows_max or size_bytes >= bytes_max or time.is_over():
+            return found, True
+    return found, False
+
+
 class Cursor:
     """Reads a long range slice by slice, with one iterator, so that the engine can read ahead.
 
@@ -126,17 +151,24 @@ class Cursor:
     def is_done(self) -> bool:
         return self.position >= self._end
 
+    def open(self) -> Iterator[tuple[bytes, bytes]]:
+        """Take the snapshot now, unless there is one. Raises `StorageError`."""
+        if self._rows is None:
+            self._rows = self._engine.bulk_scan(self._space, self.position, self._end)
+        return self._rows
+
     def read(self, rows_max: int = SCAN_CHUNK_RECORDS, bytes_max: int = SCAN_CHUNK_BYTES) -> list[tuple[bytes, bytes]]:
         """Return the next rows: at least one, unless the range has no more. Raises `StorageError`."""
-        time, found, size_bytes = ScanSlice(self._engine), [], 0
-        # Detach the iterator while reading. If it raises, it must not be reused: it would look exhausted.
-        rows, self._rows = self._rows or self._engine.bulk_scan(self._space, self.position, self._end), None
-        for row in rows:
-            found.append(row)
-            size_bytes += len(row[0]) + len(row[1])
-            if len(found) >= rows_max or size_bytes >= bytes_max or time.is_over():
-                self.position, self._rows = row[0] + b"\0", rows
-                break
+        time = ScanSlice(self._engine)
+        rows = self.open()
+        self._rows = None  # If the iterator raises, it must not be reused: it would look exhausted.
+        if isinstance(rows, BatchedScan):
+            found, has_more = rows.take(rows_max, bytes_max, time)
+        else:
+            found, has_more = _take_singly(rows, rows_max, bytes_max, time)
+        if has_more:
+            self.position = found[-1][0] + b"\0"
+            self._rows = rows
         else:
             self.position = self._end
         self.rest_ms = time.rest_ms()

@@ -94,7 +94,6 @@ class RecordingEngine:
         self.reads = engine.reads
         self.pin = engine.pin
         self.get_many = engine.get_many
-        self.delete_range = engine.delete_range  # Nodes delete ranges only in a space that is not recorded.
         self.sync = engine.sync
         self.data_bytes = engine.data_bytes
         self.free_fraction = engine.free_fraction
@@ -110,6 +109,14 @@ class RecordingEngine:
             return
         self._append_entry(Kind.BATCH, msgspec.msgpack.encode(recorded))
         self._record_outcome(lambda: self._engine.write(batch))
+
+    def delete_range(self, space: Space, start: bytes, end: bytes, size_bytes: int = 0) -> None:
+        if space not in RECORDED_SPACES:
+            self._engine.delete_range(space, start, end, size_bytes)
+            return
+        recorded = [(space, key, None) for key, _ in self.scan(space, start, end)]
+        self._append_entry(Kind.BATCH, msgspec.msgpack.encode(recorded))
+        self._record_outcome(lambda: self._engine.delete_range(space, start, end, size_bytes))
 
     def close(self) -> None:
         self._engine.close()

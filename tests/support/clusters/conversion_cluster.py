@@ -8,6 +8,7 @@ from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.transition import Stage
 from quorate.interface.store import Admin
 from quorate.net.messages import PeerMessage
+from quorate.node.common.buckets.messages import LeavesAsk
 from quorate.replica.tombstones.messages import HoldsAsk
 from quorate.values.elements.changes import ADD, Change
 from quorate.values.elements.elements import COUNTER
@@ -19,7 +20,7 @@ def stall_conversions(cluster: MembershipCluster) -> None:
     """Keep every member from finishing its conversion scan, until `resume_conversions`."""
 
     def drop_holds_asks(cluster: SmallCluster, sender: int, target: int, message: PeerMessage) -> None:
-        if not isinstance(message, HoldsAsk):
+        if not isinstance(message, HoldsAsk | LeavesAsk):
             cluster.send_on_link(sender, target, message)
 
     cluster.interceptor = drop_holds_asks

@@ -183,7 +183,7 @@ class DictEngine:
         self._data.store.write(batch)
         self.reads.on_write(batch)
 
-    def delete_range(self, space: Space, start: bytes, end: bytes) -> None:
+    def delete_range(self, space: Space, start: bytes, end: bytes, size_bytes: int = 0) -> None:
         self.write([(space, key, None) for key, _ in self._data.store.scan(space, start, end)])
 
     def sync(self, done: Callable[[StorageError | None], None]) -> None:

@@ -56,6 +56,10 @@ class GarbageSampler:
             place += self._random.randrange(1, 2 * self._stride)
         self._writes_to_skip = place - len(batch)
 
+    def count_range(self, space: Space, size_bytes: int) -> None:
+        total = self.totals[space]
+        self.totals[space] = Garbage(total.deleted_bytes + size_bytes, total.overwritten_bytes)
+
     def _count(self, space: Space, key: bytes, value: bytes | None) -> None:
         try:
             old = self._read(space, key)

@@ -86,7 +86,7 @@ class MemoryEngine:
         for space, key, value in batch:
             self._put_or_delete(space, key, value)
 
-    def delete_range(self, space: Space, start: bytes, end: bytes) -> None:
+    def delete_range(self, space: Space, start: bytes, end: bytes, size_bytes: int = 0) -> None:
         self.write([(space, key, None) for key, _ in self.scan(space, start, end)])
 
     def sync(self, done: Callable[[StorageError | None], None]) -> None:

@@ -202,11 +202,12 @@ class RocksDbEngine:
                 put(key, value, handles[space])
         self._write(joined)
 
-    def delete_range(self, space: Space, start: bytes, end: bytes) -> None:
+    def delete_range(self, space: Space, start: bytes, end: bytes, size_bytes: int = 0) -> None:
         if self._closed:
             self._raise_closed()
         if start < end:
             joined = WriteBatch(raw_mode=True)
+            self._garbage.count_range(space, size_bytes)
             joined.delete_range(start, end, self._family_handles[space])
             self._write(joined)
 

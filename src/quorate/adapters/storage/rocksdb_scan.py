@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from operator import call
 from pathlib import Path
+from typing import Final
 
 from rocksdict import Rdict, RdictIter, ReadOptions
 
@@ -17,9 +18,14 @@ from quorate.adapters.storage.failures import read_error
 from quorate.adapters.storage.rocksdb_options import bulk_read_options
 from quorate.adapters.storage.rocksdb_reads import RocksDbReads
 from quorate.base.errors import StorageError
+from quorate.base.limits import KIB
+from quorate.storage.scans import BatchedScan, ScanSlice
+
+_TIMED_BYTES: Final = 4 * KIB
+"""`take` times this many bytes of rows together: one block of a table, and so at most one wait for the disk."""
 
 
-class RocksDbScan(Iterator[tuple[bytes, bytes]]):
+class RocksDbScan(BatchedScan):
     """Iterates over the pairs with start ≤ key < end. Raises `StorageError` if a read fails or the engine was
     closed."""
 
@@ -85,6 +91,31 @@ class RocksDbScan(Iterator[tuple[bytes, bytes]]):
         if failure is not None:
             raise failure
         raise StopIteration
+
+    def take(self, rows_max: int, bytes_max: int, time: ScanSlice) -> tuple[list[tuple[bytes, bytes]], bool]:
+        found: list[tuple[bytes, bytes]] = []
+        size_bytes = 0
+
+        def read_block() -> None:
+            nonlocal size_bytes
+            iterator = self._iterator
+            assert iterator is not None and not self._reverse
+            end_bytes = min(bytes_max, size_bytes + _TIMED_BYTES)
+            for _ in range(max(1, rows_max - len(found))):
+                key = iterator.key()
+                value = iterator.value()
+                found.append((key, value))
+                iterator.next()
+                size_bytes += len(key) + len(value)
+                if size_bytes >= end_bytes or not iterator.valid():
+                    break
+
+        while self._iterator is not None and self._iterator.valid():
+            self._move(read_block)
+            if len(found) >= rows_max or size_bytes >= bytes_max or time.is_over():
+                return found, True
+        next(self, None)  # Raises if the scan has ended for any reason but the end of its range.
+        return found, False
 
     def close(self) -> None:
         """Release the iterator. Further steps raise `StorageError`, unless the scan had already ended."""

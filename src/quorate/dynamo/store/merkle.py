@@ -100,6 +100,10 @@ class Forest:
         self._leaves[start : start + self.leaf_count] = self._zero_leaves
         self.roots[partition] = 0
 
+    def subtract(self, partition: int, part: HashTree) -> None:
+        """Take the records of `part` out of a partition's tree."""
+        self.set_leaves(partition, list(map(xor, self.leaves(partition), part.leaves)))
+
     def absorb(self, other: Forest) -> None:
         """Add the records of `other` to these trees. The two forests must have no key in common."""
         for partition in range(len(self.roots)):

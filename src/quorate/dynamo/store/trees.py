@@ -91,6 +91,8 @@ class Trees:
         self.journal = Journal(ports.engine, commits, self.partitions, ports.options.journal_bytes_max)
         self.on_unknown_change: Callable[[int], None] = lambda partition: None
         """Called with a partition whose records may have changed without a write, as by damage."""
+        self.unchanged_prefix = b""
+        """A caller may set this to a partition and bucket. It is emptied if their records or their tree may change."""
         self._apply_schemes({})
 
     # --- queries ---
@@ -237,6 +239,7 @@ class Trees:
     def _apply_schemes(self, heirs: dict[Scheme, Scheme]) -> None:
         """Create one forest for each current scheme. `heirs` maps each old scheme to the new one that gets its
         trees."""
+        self.unchanged_prefix = b""
         before = self.forests
         self.forests = {}
         for scheme in [self.default_scheme, *sorted(set(self.special.values()))]:
@@ -254,6 +257,8 @@ class Trees:
         """Call this whenever a record changes. `delta` is its old digest XOR its new one, with 0 for an absent or
         damaged record."""
         self.journal.add(key, delta)
+        if len(self.unchanged_prefix) > 0 and key.startswith(self.unchanged_prefix):
+            self.unchanged_prefix = b""
         if self.special or self._partitions_to_rebuild or self._partitions_to_move or self._damaged_keys:
             self._update_during_walk(key, delta)
         else:
@@ -284,6 +289,8 @@ class Trees:
             forest.clear(partition)
         self._partitions_to_move.pop(partition, None)
         self._partitions_to_rebuild[partition] = b""
+        if self.unchanged_prefix.startswith(partition.to_bytes(2, "big")):
+            self.unchanged_prefix = b""
         self.journal.invalidate(partition)
         self.on_unknown_change(partition)
 
@@ -386,6 +393,8 @@ class Trees:
         # middle of this step.
         for key, queued in self._commits.queued_between(begin, upto):
             digests[key] = self._verified_digest(key, queued) if queued is not None else 0
+            if queued is None:
+                self._damaged_keys.pop(key, None)  # The scan may just have read the record that is being removed.
         return digests, last if upto != end else b""
 
     def _verified_digest(self, key: bytes, stored: bytes) -> int:

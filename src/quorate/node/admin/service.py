@@ -74,6 +74,7 @@ class RingService(Component):
         self.plan_bootstrap = PlanBootstrap(node, self._on_bootstrapped)
         self.conversion = Conversion(node, self.plan_bootstrap)
         self.plan_driver = driver = PlanDriver(node, decisions, gossip, self.plan_bootstrap)
+        driver.may_conversion_wait = self.conversion.may_wait_for
         self.candidates = Candidates(node)
         self._trace_survey = TraceSurvey(node, gossip.facts_of)
         self._emptied_check = EmptiedCheck(node)

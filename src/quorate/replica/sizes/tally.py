@@ -90,6 +90,12 @@ class Tally:
             permanent_bytes -= slot.size_bytes
         return self.prefix, [*numbers, NEVER, self.keys - self.expiring, permanent_bytes]
 
+    def subtract(self, part: Tally) -> None:
+        """Take out the records of `part`, whose `expired_ms` must not be later."""
+        numbers = part.saved()[1]
+        for at in range(1, len(numbers), 3):
+            self.add(numbers[at], -numbers[at + 1], -numbers[at + 2])
+
     def load(self, numbers: list[int]) -> None:
         self.expired_ms = numbers[0]
         for at in range(1, len(numbers), 3):

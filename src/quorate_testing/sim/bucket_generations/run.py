@@ -75,7 +75,11 @@ class BucketSimulation:
             trace=self.trace,
             observer=self.observer,
             options=NodeOptions(
-                anti_entropy_interval_ms=3_000, bucket_entries_kept=0, expired_kept_ms=120, expired_bytes_min=0
+                anti_entropy_interval_ms=3_000,
+                bucket_entries_kept=0,
+                expired_kept_ms=120,
+                expired_bytes_min=0,
+                small_range_records_max=0 if seed % 2 else NodeOptions().small_range_records_max,
             ),
             layout=Layout(16),
             slow_reads=has_slow_reads(streams, options),

@@ -110,6 +110,7 @@ _BY_PARTITION: Final = (
     "Bootstrap._power_failure_partitions",
     "CollectionStamps._latest_ms",
     "CollectionStamps.stamps",
+    "META converted",
     "META stamps",
     "RegisterVotes._damaged_partitions",
     "WaitingProofs._proofs_by_partition",

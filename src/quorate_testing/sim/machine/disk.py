@@ -382,7 +382,7 @@ class SimEngine:
         except StorageError as error:
             raise self._mark_broken(error) from error
 
-    def delete_range(self, space: Space, start: bytes, end: bytes) -> None:
+    def delete_range(self, space: Space, start: bytes, end: bytes, size_bytes: int = 0) -> None:
         self.write([(space, key, None) for key in self._disk.keys[space] if start <= key < end])
 
     def sync(self, done: Callable[[StorageError | None], None]) -> None:

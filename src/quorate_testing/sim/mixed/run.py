@@ -133,6 +133,7 @@ class MixedSimulation:
                     anti_entropy_interval_ms=3_000,
                     expired_kept_ms=EXPIRED_KEPT_MS,
                     expired_bytes_min=0,
+                    small_range_records_max=0 if self.seed % 2 else NodeOptions().small_range_records_max,
                     batch_requests_min=1 if has_bursts(self._streams, self.options) else 2,
                 ),
                 self.options.small_pages,

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from quorate.base.keyspace import bucket_name
 from quorate.dynamo.requests import GetRequest
+from quorate.dynamo.store.merkle import Forest
 from quorate.dynamo.versions.actor import make_actor, member_of
 from quorate.metadata.bucket_epochs import BucketEpochs
 from quorate.metadata.view import NodeView
@@ -18,6 +19,8 @@ from quorate.node.upkeep.buckets.dropped_buckets import DroppedBuckets
 from quorate.node.upkeep.buckets.vacant_buckets import VacantBuckets
 from quorate.replica.late_write_rules import LoneSpan
 from quorate.replica.lone_spans import LoneSpans
+from quorate.replica.range_removal import RangeRemoval
+from quorate_testing.sim.base.check_names import Check
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
@@ -66,6 +69,17 @@ def the_previous_bucket_generation_is_removed(patches: Patches) -> None:
 @mutant("The records of dropped bucket epochs stay on the disks.", ("heal",), WITHOUT_FAULTS, WHY_THESE_OPTIONS)
 def dropped_records_stay(patches: Patches) -> None:
     patches.replace(DroppedBuckets, "_remove", lambda self, key: None)
+    patches.replace(RangeRemoval, "_delete", lambda self, is_exact: None)
+
+
+@mutant("A deleted range stays in its hash tree.", (Check.HASH_TREES,), WITHOUT_FAULTS, WHY_THESE_OPTIONS)
+def a_deleted_range_stays_in_its_tree(patches: Patches) -> None:
+    patches.replace(Forest, "subtract", lambda self, partition, part: None)
+
+
+@mutant("A deleted range stays in the size counters.", (Check.HASH_TREES,), WITHOUT_FAULTS, WHY_THESE_OPTIONS)
+def a_deleted_range_stays_in_the_counters(patches: Patches) -> None:
+    patches.replace(RangeRemoval, "_subtract_sizes", lambda self: None)
 
 
 @mutant(

@@ -66,6 +66,8 @@ CONNECT_TIMEOUT_MS: Final = 60_000.0
 """A plan is aborted if a joining node has not connected after this long."""
 CONVERSION_WAIT_MS: Final = 5_000.0
 """A change of a bucket's `conflicts` mode is aborted if a member is unreachable for this long."""
+LONG_CONVERSION_WAIT_MS: Final = 600_000.0
+"""The same for a large bucket that stays writable without the member."""
 
 
 class PlanDriver(Component):
@@ -81,6 +83,7 @@ class PlanDriver(Component):
         self._emptied_note = node.storage.emptied
         self.undrained: Callable[[], list[tuple[int, ...]]] = list
         """Returns the replica groups that have not yet handed over the keys that the plan moves to other groups."""
+        self.may_conversion_wait: Callable[[list[int]], bool] = lambda away: False
         self._vetoing_members: tuple[int, ...] = ()
         """The members that vetoed the next stage when this node last asked for their progress."""
         self._may_advance_since_ms: float | None = None
@@ -92,7 +95,7 @@ class PlanDriver(Component):
         """When the list of reasons why the plan is blocked (`_blocking_reasons`) last changed. Set to infinity once the
         list is logged, so that it is logged only once.
         """
-        self._all_usable_ms = 0.0
+        self._all_usable_ms = node.ports.clock.monotonic_ms()
         """When a check last found no unreachable member during a change of a bucket's `conflicts` mode. The change is
         aborted if this is more than `CONVERSION_WAIT_MS` ago.
         """
@@ -220,7 +223,7 @@ class PlanDriver(Component):
             if waiting.what == "connection" and age_ms >= CONNECT_TIMEOUT_MS + rank * DELAY_PER_VOTER_RANK_MS:
                 why = f"did not connect within {CONNECT_TIMEOUT_MS / 1000:.0f} s. Start it and run `quorate join` again"
                 await self._abort_plan(Stage.CONNECT, list(waiting.members), why)
-            elif away and now_ms - self._all_usable_ms >= CONVERSION_WAIT_MS + rank * DELAY_PER_VOTER_RANK_MS:
+            elif away and self._is_away_too_long(away, now_ms - self._all_usable_ms - rank * DELAY_PER_VOTER_RANK_MS):
                 await self._abort_plan(Stage.READ_OLD, away, "did not answer. Start it and change conflicts again")
             return
         if self._may_advance_since_ms is None:
@@ -232,6 +235,9 @@ class PlanDriver(Component):
         if waited_ms >= rank * DELAY_PER_VOTER_RANK_MS:
             await self._advance_stage()
             self._may_advance_since_ms = None
+
+    def _is_away_too_long(self, away: list[int], away_ms: float) -> bool:
+        return away_ms >= (LONG_CONVERSION_WAIT_MS if self.may_conversion_wait(away) else CONVERSION_WAIT_MS)
 
     def _log_obstacles(self) -> None:
         """Log the unreachable members that block the plan, once that list has been unchanged for a while."""

@@ -1,4 +1,4 @@
-"""The messages about deleted buckets, and about writes that may have missed a deletion."""
+"""The messages about deleted and converted buckets, and about writes that may have missed a deletion."""
 
 from __future__ import annotations
 
@@ -10,9 +10,14 @@ from quorate.base.ranges import (
     Bucket,
     BucketOrAll,
     Count,
+    Hash,
+    Partition,
+    Partitions,
 )
+from quorate.dynamo.store.merkle import LEAVES_MAX
 from quorate.metadata.bucket_epochs import FREED_TOGETHER_MAX
-from quorate.net.messages import PeerMessage
+from quorate.net.checks import Checks
+from quorate.net.messages import PeerMessage, PeerReply, PeerRequest
 
 
 class DroppedReply(PeerMessage, frozen=True, tag=111):
@@ -67,3 +72,37 @@ class ContactAsk(PeerMessage, frozen=True, tag=120):
     bucket: BucketOrAll
 
     replies = (ContactReply,)
+
+
+class LeavesReply(PeerReply, frozen=True, tag=250):
+    """Lists the leaves of a `LeavesAsk` that differ. The records of the others are on the sender's disk."""
+
+    differing: Partitions
+    lacks_tree: bool = False
+    """True if the tree is being rebuilt. All leaves then count as differing."""
+
+
+class LeavesAsk(PeerRequest, frozen=True, tag=249):
+    """Asks a replica to compare all leaves of a hash tree, during a change of `conflicts`. Needs feature level 12."""
+
+    partition: Partition
+    scheme: Count
+    sums: Annotated[list[Hash], Meta(max_length=LEAVES_MAX)]
+    is_first: bool
+    """True if the sender is just beginning to convert the partition."""
+
+    replies = (LeavesReply,)
+
+    def check(self, checks: Checks) -> None:
+        checks.partitions([self.partition])
+
+
+class PartitionConverted(PeerMessage, frozen=True, tag=251):
+    """Reports that the sender has converted a partition, in which every `LeavesAsk` found the receiver equal."""
+
+    ring_version: Count
+    partition: Partition
+    fingerprint: Hash
+
+    def check(self, checks: Checks) -> None:
+        checks.partitions([self.partition])

@@ -2,38 +2,63 @@
 
 A *walk* sends the member's hints and records of the bucket to all their replicas, and *settles* each record: rewrites
 it so that every mode reads the same value. If all replicas already hold the same settled record, only its digest is
-sent. Each step is repeated until it succeeds or the conversion ends. A restart begins the walk again.
+sent. Each step is repeated until it succeeds or the conversion ends.
+
+Where the bucket has many records in a partition, the hash trees replace most of that work, and a restart continues with
+the next partition (`converted_partitions`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Iterator
+from collections import Counter
+from collections.abc import Callable, Coroutine, Iterable, Iterator
+from dataclasses import dataclass, field
 from functools import partial, reduce
 from itertools import chain
+from math import inf
 from typing import Any, Final
 
 import msgspec
 
-from quorate.base.errors import StorageError
+from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.failure import Failure
+from quorate.base.feature_level import LEVEL_0_13
 from quorate.base.keyspace import ALL_BUCKETS, bucket_prefixes, is_storage_key
 from quorate.base.limits import (
     BYTES_PER_MS_MIN,
+    EXCHANGE_RECORDS_HELD_MAX_MS,
     REQUEST_TIMEOUT_MAX_MS,
+    SCAN_PARTITIONS_MAX,
     SCAN_RECORDS_PER_OPERATION,
 )
 from quorate.dynamo.gossip.gossip import RingRank
 from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.dynamo.store.merkle import leaf_of
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, admission, pause, run, together
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
+from quorate.node.upkeep.buckets.converted_partitions import REPLICA_TIMEOUT_MS, Comparison, ConvertedPartitions
 from quorate.node.upkeep.repair.bootstrap import PlanBootstrap
 from quorate.replica.pages.store import PageStore
+from quorate.replica.range_sizes import has_more_records
 from quorate.replica.retries.deduplication import attempts_in_doubt
-from quorate.replica.streamer import Chunk, Copy, Pace, Range, RangeStreamer, range_of
+from quorate.replica.sizes.meter import Meter
+from quorate.replica.streamer import (
+    CHUNK_RECORDS,
+    Chunk,
+    Copy,
+    Pace,
+    Range,
+    RangeStreamer,
+    Rows,
+    partition_range,
+    range_of,
+)
 from quorate.replica.tombstones.messages import HoldsReply
+from quorate.storage.encoded import FIXARRAY, skip_values
+from quorate.storage.envelope import unpack
 from quorate.values.collections.puts import without_older
 from quorate.values.conversion_rules import (
     converted_record,
@@ -44,15 +69,39 @@ from quorate.values.conversion_rules import (
 from quorate.values.intent_types import Pending
 from quorate.values.pages.layout import may_be_paged, roots_of
 from quorate.values.pages.selections import LongSelection
-from quorate.values.registers.registers import pending_in
+from quorate.values.registers.registers import may_have_pending, pending_in
 
 RETRY_MS: Final = 100.0
-REPLICA_TIMEOUT_MS: Final = 2_000
+TASK_NAME: Final = "bucket-conversion"
+SNAPSHOT_MS_MAX: Final = 5_000
+POSTPONEMENTS_MAX: Final = 8
+"""How often a partition is put back, because a peer is reading it or a tree is being rebuilt."""
+_PLAIN_RECORD: Final = FIXARRAY + 3
+"""The first byte of a record without a ballot."""
 COPIES_IN_FLIGHT_MAX: Final = 32
 
 
 class _PlanEnded(Exception):
     """Ends the pass over a bucket's records, because the conversion is over or the node has stopped."""
+
+
+class _CopiesOutdated(Exception):
+    """Copies have waited so long for a replica that their keys may have been deleted, and the tombstones removed."""
+
+
+@dataclass
+class _PartitionWalk:
+    """The state of the walk over one large partition."""
+
+    partition: int
+    equal_members: set[int]
+    may_postpone: bool
+    comparison: Comparison | None = None
+    is_plain: bool = True
+    """True while the partition has not changed, and has shown no record that could ever need a rewrite."""
+    records_read: int = 0
+    suspects: Chunk = field(default_factory=Chunk)
+    """The records of the current snapshot that need a rewrite, or that a replica may lack."""
 
 
 class Conversion(Component):
@@ -69,8 +118,11 @@ class Conversion(Component):
         self.finish_transactions: Callable[[bytes, Pending], Coroutine[Any, Any, bool]]
         """Finishes the open transactions on a key. The node sets this to `TransactionRecovery.finish`."""
         self._records_read = 0
+        self._partitions = ConvertedPartitions(node)
+        self._large_count = 0
+        self._reported_done = 0.0
         self._task = node.ports.tasks.add(
-            "bucket-conversion", self._run_conversion, progress=lambda: f"records read: {self._records_read:,}"
+            TASK_NAME, self._run_conversion, progress=lambda: f"records read: {self._records_read:,}"
         )
 
     def on_ring(self) -> None:
@@ -80,21 +132,40 @@ class Conversion(Component):
         bucket, transition = self._view.converting, self._view.ring.transition
         if bucket is None or transition is None:
             self._conversion_rank = None
+            self._large_count = 0
             return
         rank = (self._rings.chain.confirmed.forced, transition.began)
         if rank not in (self._conversion_rank, self._plan_bootstrap.bootstrapped):
             self._conversion_rank = rank
             self._task.wake()
 
+    def may_wait_for(self, away: list[int]) -> bool:
+        """True if the conversion is worth keeping while these members are away: it is long, and blocks no write."""
+        view = self._view
+        # After a restart, a node that has finished its part no longer knows how long that was.
+        if not self._large_count and self._conversion_rank is not None:
+            return False
+        buckets = [one for one in self._partitions.buckets().values() if one.converting]
+        return not any(one.serialised for one in buckets) and all(
+            len(set(placement.read_replicas).difference(away)) >= w
+            for scheme, w in {(one.scheme, one.w) for one in buckets}
+            for placement in view.placements_of(scheme)
+        )
+
     async def _run_conversion(self) -> None:
         bucket, rank, self._records_read = self._view.converting, self._conversion_rank, 0
         if bucket is None or rank is None:
             return
         try:
-            await self._wait_to_continue(rank, 0)
             await self._spread_store(bucket, rank)
         except _PlanEnded:
             return
+        except _CopiesOutdated:
+            self._task.wake()
+            return
+        finally:
+            self._partitions.reset(None)
+            self._ports.tasks.jobs.end(TASK_NAME)
         self._plan_bootstrap.on_converted(rank)
 
     async def _spread_store(self, bucket: bytes, rank: RingRank) -> None:
@@ -105,11 +176,140 @@ class Conversion(Component):
             await admission(self._ports, self._load.background, chunk.count // SCAN_RECORDS_PER_OPERATION)
             await self._wait_to_continue(rank, 0)
 
+        large = await self._find_large_partitions(bucket)
+        await self._wait_to_continue(rank, 0)
         while not await self._storage.tails.applied(bucket if bucket != DEFAULTS else ALL_BUCKETS):
             await self._wait_to_continue(rank, RETRY_MS)
+        self._partitions.reset(rank)
+        self._partitions.left = dict.fromkeys(one for one in large if self._partitions.saved(one)[0] != rank)
+        self._reported_done = 0.0
+        self._report_progress(0)
         await self._spread_hints(rank, pace)
-        async for chunk in self._streamer.records(self._key_ranges_of(bucket), pace):
-            await self._spread_all(await self._unconverted_copies(self._copies_to_convert(chunk), rank), rank)
+        small = sorted(set(range(self._view.ring.partitions)).difference(large))
+        async for chunk in self._streamer.records(_key_ranges_of(bucket, small), pace):
+            await self._spread_records(self._copies_to_convert(chunk), rank, self._ports.clock.monotonic_ms())
+            if chunk.copies and not large:
+                self._report_progress(int.from_bytes(chunk.copies[-1].key[:2], "big"))
+        await self._spread_large_partitions(bucket, rank)
+
+    def _report_progress(self, more: float) -> None:
+        """Report the finished large partitions plus `more`. If none is large, all partitions count."""
+        self._reported_done = max(self._reported_done, self._large_count - len(self._partitions.left) + more)
+        total = self._large_count or self._view.ring.partitions
+        subject = (self._view.converting or b"").decode(errors="backslashreplace")
+        self._ports.tasks.jobs.update(TASK_NAME, self._reported_done, total, "partitions", subject)
+
+    # --- large partitions ---
+
+    async def _find_large_partitions(self, bucket: bytes) -> list[int]:
+        """The partitions with many of the bucket's records, shuffled so that replicas begin with different ones."""
+        small_max = self._ports.options.small_range_records_max
+        large: dict[int, float] = {}
+        self._large_count = 0
+        for partition in range(self._view.ring.partitions if self._view.level >= LEVEL_0_13 else 0):
+            if partition % SCAN_PARTITIONS_MAX == 0:
+                await self._streamer.step()
+            for keys in _key_ranges_of(bucket, [partition]):
+                if await has_more_records(self._storage.sizes, self._streamer, keys, small_max):
+                    large[partition] = self._ports.rng.random()
+                    self._large_count = len(large)
+        return sorted(large, key=large.__getitem__)
+
+    async def _spread_large_partitions(self, bucket: bytes, rank: RingRank) -> None:
+        left = self._partitions.left
+        postponed: Counter[int] = Counter()
+        while left:
+            partition = next(iter(left))
+            walk = _PartitionWalk(partition, set(self._view.other_numbers), postponed[partition] < POSTPONEMENTS_MAX)
+            is_left_to_peer = walk.may_postpone and partition in self._partitions.readers
+            if is_left_to_peer or not await self._spread_partition(bucket, walk, rank):
+                if partition in left:
+                    left[partition] = left.pop(partition)
+                await self._wait_to_continue(rank, RETRY_MS if postponed[partition] else 0)
+                postponed[partition] += 1
+            self._report_progress(0)
+
+    async def _spread_partition(self, bucket: bytes, walk: _PartitionWalk, rank: RingRank) -> bool:
+        """Convert a large partition. False if it should be tried again later."""
+        for start, end in _key_ranges_of(bucket, [walk.partition]):
+            position: bytes | None = start
+            while position is not None and position < end:
+                await self._wait_to_continue(rank, 0)
+                read_ms = self._ports.clock.monotonic_ms()
+                position = await self._find_suspects(walk, position, end, rank)
+                copies = self._copies_to_convert(walk.suspects)
+                walk.suspects = Chunk()
+                for first in range(0, len(copies), CHUNK_RECORDS):
+                    await self._spread_records(copies[first : first + CHUNK_RECORDS], rank, read_ms)
+            if position is None:
+                return False
+        await self._wait_to_continue(rank, 0)
+        assert walk.comparison is not None
+        self._partitions.finish(walk.partition, walk.comparison.fingerprint if walk.is_plain else 0, walk.equal_members)
+        return True
+
+    async def _find_suspects(self, walk: _PartitionWalk, start: bytes, end: bytes, rank: RingRank) -> bytes | None:
+        """Fill `walk.suspects` from one snapshot. Returns where to continue, or None to postpone the partition."""
+        # The snapshot and the compared leaves must be from the same instant.
+        self._storage.commits.write_range(*partition_range(walk.partition, walk.partition + 1))
+        blocks = self._streamer.blocks((start, end), self._is_being_converted)
+        ends_ms = self._ports.clock.monotonic_ms() + SNAPSHOT_MS_MAX
+        found = walk.comparison
+        if found is None or found.fingerprint != self._partitions.fingerprint(walk.partition):
+            walk.is_plain = found is None
+            found = await self._partitions.compare(walk.partition, is_first=found is None)
+            await self._wait_to_continue(rank, RETRY_MS if found is None else 0)
+            if found is None:
+                return start
+            if found.lacks_tree and walk.may_postpone:
+                return None
+            walk.comparison = found
+            walk.equal_members &= found.equal_members
+        if not any(found.differing.values()) and 0 != found.fingerprint == self._partitions.saved(walk.partition)[1]:
+            return end
+        tallies = self._storage.sizes.partitions[walk.partition].tallies
+        expected = sum(one.keys for prefix, one in tallies.items() if self._is_being_converted(prefix))
+        async for rows in blocks:
+            if self._conversion_rank != rank:
+                raise _PlanEnded
+            self._examine_rows(walk, found, rows)
+            self._records_read += len(rows)
+            walk.records_read += len(rows)
+            self._report_progress(walk.records_read / (max(expected, walk.records_read) + 1))
+            if rows and (walk.suspects.is_full or self._ports.clock.monotonic_ms() >= ends_ms):
+                return rows[-1][0] + b"\0"
+        return end
+
+    def _examine_rows(self, walk: _PartitionWalk, found: Comparison, rows: Rows) -> None:
+        leaf_count = self._storage.trees.leaf_count
+        meter = Meter()
+        prefix = b"\xff"
+        for key, stored in rows:
+            if not key.startswith(prefix):
+                prefix = key[: 3 + key[2]]
+                bucket = self._view.bucket_of(key)
+                differing = found.differing.get(bucket.scheme, range(leaf_count))
+            try:
+                digest, _, body = unpack(key, stored)
+            except DamagedRecord:
+                # The other replicas must convert their intact copies themselves.
+                walk.equal_members.clear()
+                walk.is_plain = False
+                if self._storage.commits.get(key) == stored:
+                    self._storage.records.on_damaged(key)
+                continue
+            if not _is_always_final(meter, body, bucket.serialised):
+                walk.is_plain = False
+                if _is_decodable(body) and self._needs_rewrite(Copy(key, digest, body)):
+                    walk.suspects.add(key, stored)
+                    continue
+            if differing and leaf_of(key, leaf_count) in differing:
+                walk.suspects.add(key, stored)
+
+    # --- single copies ---
+
+    async def _spread_records(self, copies: list[Copy], rank: RingRank, read_ms: float) -> None:
+        await self._spread_all(await self._unconverted_copies(copies, rank), rank, read_ms)
 
     async def _wait_to_continue(self, rank: RingRank, delay_ms: float) -> None:
         """Wait at least `delay_ms`, and until this node may send its copies. Raises `_PlanEnded`."""
@@ -138,11 +338,6 @@ class Conversion(Component):
                 await self._wait_to_continue(rank, 0)
                 for copy in copies:
                     self._streamer.remove(copy)
-
-    def _key_ranges_of(self, bucket: bytes) -> Iterator[Range]:
-        for partition in range(self._view.ring.partitions):
-            prefixes = [partition.to_bytes(2, "big")] if bucket == DEFAULTS else bucket_prefixes(partition, bucket)
-            yield from map(range_of, prefixes)
 
     def _copies_to_convert(self, chunk: Chunk) -> list[Copy]:
         return [copy for copy in chunk.copies if self._is_being_converted(copy.key) and _is_decodable(copy.body)]
@@ -202,11 +397,14 @@ class Conversion(Component):
             return False
         return self._conversion_rank == rank and await self._write_to_replicas(key, body, version)
 
-    async def _spread_all(self, copies: list[Copy], rank: RingRank) -> None:
+    async def _spread_all(self, copies: list[Copy], rank: RingRank, read_ms: float = inf) -> None:
+        """`read_ms` is when the records were read. Hints need none: no tombstone is removed while they are stored."""
         while copies:
             batch, copies = copies[:COPIES_IN_FLIGHT_MAX], copies[COPIES_IN_FLIGHT_MAX:]
             await admission(self._ports, self._load.background, len(batch))
             await self._wait_to_continue(rank, 0)
+            if self._ports.clock.monotonic_ms() - read_ms > EXCHANGE_RECORDS_HELD_MAX_MS:
+                raise _CopiesOutdated
             done: list[bool] = await together(Wait(partial(run, self._spread_copy(copy, rank))) for copy in batch)
             if not all(done):
                 copies += [copy for copy, spread in zip(batch, done, strict=True) if not spread]
@@ -303,6 +501,22 @@ class Conversion(Component):
             return None if stored is None else stored[2]
         replies = await self._streamer.fetch(all_replicas[:1], key, version, REPLICA_TIMEOUT_MS)
         return next((reply.body for reply in replies.values() if reply.body), None)
+
+
+def _key_ranges_of(bucket: bytes, partitions: Iterable[int]) -> Iterator[Range]:
+    for partition in partitions:
+        if bucket == DEFAULTS:
+            yield partition_range(partition, partition + 1)
+        else:
+            yield from map(range_of, bucket_prefixes(partition, bucket))
+
+
+def _is_always_final(meter: Meter, body: bytes, serialised: bool) -> bool:
+    """True if an encoded record needs no rewrite at any time. It is one string or one collection, and has no open
+    transaction, nor a ballot from an earlier mode."""
+    if body[0] != _PLAIN_RECORD and (not serialised or may_have_pending(body)):
+        return False
+    return meter.read_encoded(b"", body) and (meter.is_string or body[skip_values(body, 1, 1)] == FIXARRAY)
 
 
 async def without_revived(store: PageStore, key: bytes, record: Record, now_ms: int) -> Record | None:

@@ -3,10 +3,10 @@
 An *epoch* is one generation of a bucket's contents (`metadata.bucket_epochs`). Clients use the *live* epoch. The
 records to remove belong to *dropped* epochs.
 
-Those records need no tombstones, because no request reaches them again. They are removed one by one, which keeps the
-hash trees exact. A pass runs after each deletion or replacement, and periodically for records that arrived late. If
-this node was cut off, it may have acknowledged writes after a deletion. Those writes are first copied to the live epoch
-(`late_writes`).
+Those records need no tombstones, because no request reaches them again. A large bucket without indexes is
+removed by ranges (`replica.range_removal`), and any other record by record. A pass runs after each deletion or
+replacement, and periodically for records that arrived late. If this node was cut off, it may have acknowledged writes
+after a deletion. Those writes are first copied to the live epoch (`late_writes`).
 
 A dropped `conflicts=none` record may be the only evidence that a transaction has committed, while its provisional
 writes (*intents*) still wait in other buckets. So each node first finishes those transactions, and such records are
@@ -15,12 +15,13 @@ removed when every member has done so.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 import msgspec
 
 from quorate.base.errors import DamagedRecord
-from quorate.base.keyspace import ALL_BUCKETS
+from quorate.base.keyspace import ALL_BUCKETS, bucket_name
 from quorate.dynamo.gossip.answers import answers, serve_questions
 from quorate.metadata.bucket_epochs import BucketEpochs
 from quorate.node.common.buckets.lone_writes import LoneWrites
@@ -29,10 +30,16 @@ from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.consistent.transactions.recovery import TransactionRecovery
 from quorate.node.upkeep.buckets.late_writes import LateWrites
-from quorate.replica.streamer import Copy, RangeStreamer, range_of
+from quorate.replica.range_removal import RangeRemoval
+from quorate.replica.range_sizes import has_more_records
+from quorate.replica.streamer import CHUNK_BUCKETS, Chunk, Copy, RangeStreamer, partition_range, range_of
 from quorate.storage.commit_queue import no_waiter
-from quorate.values.registers.registers import pending_in
+from quorate.storage.envelope import HEADER_BYTES
+from quorate.values.registers.registers import may_have_pending, pending_in
 
+TASK_NAME: Final = "deleted-buckets"
+RANGE_DELETION_FACTOR: Final = 8
+"""Every read pays for the range deletions that the engine still holds, so each must replace many single ones."""
 RETRY_MS: Final = 1_000
 PASS_INTERVAL_MS: Final = 600_000
 FINISHED_EPOCHS_MAX: Final = 4
@@ -59,7 +66,8 @@ class DroppedBuckets(Component):
         the second, all members had finished the transactions in deleted buckets. A new pass begins when either
         changes."""
         self._due_ms = 0.0
-        self._task = node.ports.tasks.add("deleted-buckets", self._remove_if_due, 0, self._describe_progress)
+        self._partitions_done = 0.0
+        self._task = node.ports.tasks.add(TASK_NAME, self._remove_if_due, 0, self._describe_progress)
         serve_questions(self._peers, DroppedAsk, self._answer_dropped_ask)
 
     def on_ring(self) -> None:
@@ -112,7 +120,29 @@ class DroppedBuckets(Component):
     async def _remove_dropped_records(self) -> bool:
         """Remove the records of all deleted or replaced buckets. False if the pass must be repeated."""
         complete = await self._storage.tails.applied(ALL_BUCKETS)
-        async for prefix in self._streamer.buckets():
+        self._partitions_done = 0.0
+        try:
+            for partition in range(self._view.ring.partitions):
+                if partition % CHUNK_BUCKETS == 0:
+                    await self._streamer.step()
+                    inexact = set(self._storage.trees.inexact_partitions())
+                complete &= await self._clear_partition(partition, partition in inexact)
+        finally:
+            self._storage.cache.excluded.clear()
+            self._ports.tasks.jobs.end(TASK_NAME)
+        return complete
+
+    async def _clear_partition(self, partition: int, may_have_damage: bool) -> bool:
+        complete = True
+        sizes = self._storage.sizes.partitions[partition]
+        # Buckets that share a counter, and damaged records, can only be found in the store.
+        if may_have_damage or sizes.shared or sizes.recount_from is not None:
+            await self._streamer.throttle(0)
+            async for prefix in self._streamer.buckets(partition_range(partition, partition + 1)):
+                if self._view.bucket_epochs.is_dropped(prefix[3:]):
+                    complete &= await self._clear_prefix(prefix)
+            return complete
+        for prefix in sorted(sizes.tallies):
             if self._view.bucket_epochs.is_dropped(prefix[3:]):
                 complete &= await self._clear_prefix(prefix)
         return complete
@@ -120,17 +150,62 @@ class DroppedBuckets(Component):
     async def _clear_prefix(self, prefix: bytes) -> bool:
         """Remove the records under `prefix`. If transactions may still need them, finish those transactions instead,
         and leave the records for a later pass. False if the caller must try again."""
-        complete = True
+        partition = prefix[0] << 8 | prefix[1]
+        tally = self._storage.sizes.partitions[partition].tallies.get(prefix)
+        expected = max(1, 0 if tally is None else tally.keys)
+
+        def on_read(count: int) -> None:
+            self._partitions_done = min(max(self._partitions_done, partition) + count / expected, partition + 1)
+            self._ports.tasks.jobs.update(TASK_NAME, self._partitions_done, self._view.ring.partitions, "partitions")
+
+        def is_allowed() -> bool:
+            return self._view.discards(prefix) and not self._storage.lone_spans.holds(prefix)
+
+        def may_delete_range() -> bool:
+            return is_allowed() and not self._view.metadata.indexes.get(bucket_name(prefix[3:]))
+
+        if self._storage.lone_spans.holds(prefix):
+            return False
+        on_read(0)
+        if not self._view.discards(prefix):
+            await self._streamer.step()
+            return await self._finish_transactions_under(prefix, on_read)
+        small_max = RANGE_DELETION_FACTOR * self._ports.options.small_range_records_max
+        if may_delete_range() and await has_more_records(
+            self._storage.sizes, self._streamer, range_of(prefix), small_max
+        ):
+            await self._streamer.step()
+            removal = RangeRemoval(self._storage, self._streamer, prefix)
+            if await removal.run(may_delete_range, on_read):
+                self._ports.count("dropped_records_removed", removal.removed.keys)
+                return True
         async for chunk in self._streamer.records([range_of(prefix)]):
-            if chunk.count and self._storage.lone_spans.holds(prefix):
+            if chunk.count and not is_allowed():
                 return False
-            if self._view.discards(prefix):
-                for key in [*(copy.key for copy in chunk.copies), *chunk.damaged]:
-                    self._remove(key)
-            else:
-                for copy in chunk.copies:
-                    complete &= await self._finish_transactions(copy)
+            on_read(chunk.count)
+            for key in [*(copy.key for copy in chunk.copies), *chunk.damaged]:
+                self._remove(key)
+        return True
+
+    async def _finish_transactions_under(self, prefix: bytes, on_read: Callable[[int], None]) -> bool:
+        complete = True
+        if self._view.bucket_epochs.changed <= self._finished_version:
+            # A whole pass has finished. Any record that has arrived since with a transaction is listed as open.
+            late = [key for key in self._storage.registers.open if key.startswith(prefix)]
+            async for chunk in self._streamer.read_keys(late):
+                complete &= await self._finish_transactions_in(chunk)
+            return complete
+        async for rows in self._streamer.blocks(range_of(prefix)):
+            on_read(len(rows))
+            chunk = Chunk()
+            for key, stored in rows:
+                if may_have_pending(stored[HEADER_BYTES:]):
+                    chunk.add(key, stored)
+            complete &= await self._finish_transactions_in(chunk)
         return complete
+
+    async def _finish_transactions_in(self, chunk: Chunk) -> bool:
+        return all([await self._finish_transactions(copy) for copy in chunk.copies])
 
     def _remove(self, key: bytes) -> None:
         """Remove the record of `key`, even if it is damaged."""

@@ -12,6 +12,7 @@ import pytest
 
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
+from quorate.base.options import NodeOptions
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties
 from quorate.dynamo.ring.transition import Stage
@@ -291,7 +292,8 @@ class Writer:
 def test_repeated_conversions_lose_no_data_under_writes_and_faults(seed: int) -> None:
     rng = random.Random(seed)
     size, regions = rng.choice([(3, ("",)), (5, ("",)), (6, ("eu", "us"))])
-    cluster = MembershipCluster(size, partitions=8, anti_entropy=rng.random() < 0.5, regions=regions)
+    options = NodeOptions(small_range_records_max=0) if seed % 2 else None
+    cluster = MembershipCluster(size, partitions=8, anti_entropy=rng.random() < 0.5, regions=regions, options=options)
     cluster.world.run(3_000)
     bucket = rng.choice([b"b", DEFAULTS])
     put_value_beside_tombstone(cluster, b"quiet")

@@ -1,0 +1,29 @@
+"""Finds the large ranges of a store, from the size counters where they suffice."""
+
+from __future__ import annotations
+
+from quorate.base.keyspace import bucket_name
+from quorate.replica.sizes.counters import OTHERS, SizeCounters
+from quorate.replica.streamer import Range, RangeStreamer
+from quorate.storage.envelope import HEADER_BYTES
+
+
+async def has_more_records(counters: SizeCounters, streamer: RangeStreamer, keys: Range, count: int) -> bool:
+    """True if `keys`, which covers whole buckets of one partition, has more than `count` records."""
+    start, end = keys
+    sizes = counters.partitions[start[0] << 8 | start[1]]
+    tallies = [one for prefix, one in sizes.tallies.items() if start <= prefix < end]
+    if sum(one.keys for one in tallies) > count:
+        return True
+    if sizes.shared:
+        tallies += [one for one in sizes.tallies.values() if bucket_name(one.bucket) == OTHERS]
+    # Dead records are counted only in bytes.
+    records_max = sum(one.keys + one.dead_bytes // HEADER_BYTES for one in tallies)
+    if records_max <= count and sizes.recount_from is None:
+        return False
+    async for chunk in streamer.records([keys]):
+        count -= chunk.count
+        if count < 0:
+            await streamer.admit(chunk)
+            return True
+    return False
