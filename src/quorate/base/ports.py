@@ -9,6 +9,7 @@ not be replayed from its seed.
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from collections.abc import Callable, Iterator, Sequence
 from enum import IntEnum
 from typing import Any, Protocol
@@ -212,6 +213,18 @@ class DiskReads(Protocol):
         The value and any error are discarded, because a write may change the row during the read. The caller must limit
         the number of concurrent calls.
         """
+
+
+class BatchedScan(Iterator[tuple[bytes, bytes]]):
+    """A forward scan that can return many rows in one call, for a third of the cost of each row."""
+
+    __slots__ = ()
+
+    @abstractmethod
+    def take(
+        self, rows_max: int, bytes_max: int, is_over: Callable[[], bool]
+    ) -> tuple[list[tuple[bytes, bytes]], bool]:
+        """Return the next rows, and True if a limit has stopped the reading before the end of the range."""
 
 
 class Engine(Protocol):

@@ -101,6 +101,11 @@ class NodeStorage(Storage):
             if self._member_number in placement.read_replicas or self._member_number in placement.copies:
                 self.on_merged(key)
 
+    def _admit_new(self, key: bytes, body: bytes, bucket: BucketView) -> bool:
+        if not bucket.serialised:
+            return super()._admit_new(key, body, bucket)
+        return self.on_merged is None and self.registers.admit_new(key, body)
+
     def withholds_records(self) -> bool:
         return self.withheld.may_withhold_any()
 

@@ -5,14 +5,13 @@ A scan always reads on the event loop. Unlike a get, it cannot have its rows rea
 
 from __future__ import annotations
 
-from abc import abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Final
 
 from quorate.base.limits import COLD_REQUESTS_MAX, SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS, SCAN_WAIT_MS_MAX
 from quorate.base.node_ports import Ports
-from quorate.base.ports import Engine, Space
+from quorate.base.ports import BatchedScan, Engine, Space
 
 _PAUSE_PER_WAIT: Final = 3
 """After a slice, a background scan pauses for this many times as long as it has waited for the disk."""
@@ -106,16 +105,6 @@ def first_rows(engine: Engine, space: Space, start: bytes, end: bytes, rows_max:
     return found
 
 
-class BatchedScan(Iterator[tuple[bytes, bytes]]):
-    """A forward scan that can return many rows in one call, for a third of the cost of each row."""
-
-    __slots__ = ()
-
-    @abstractmethod
-    def take(self, rows_max: int, bytes_max: int, time: ScanSlice) -> tuple[list[tuple[bytes, bytes]], bool]:
-        """Return the next rows, and True if a limit has stopped the reading before the end of the range."""
-
-
 def _take_singly(
     rows: Iterator[tuple[bytes, bytes]], rows_max: int, bytes_max: int, time: ScanSlice
 ) -> tuple[list[tuple[bytes, bytes]], bool]:
@@ -163,7 +152,7 @@ class Cursor:
         rows = self.open()
         self._rows = None  # If the iterator raises, it must not be reused: it would look exhausted.
         if isinstance(rows, BatchedScan):
-            found, has_more = rows.take(rows_max, bytes_max, time)
+            found, has_more = rows.take(rows_max, bytes_max, time.is_over)
         else:
             found, has_more = _take_singly(rows, rows_max, bytes_max, time)
         if has_more:

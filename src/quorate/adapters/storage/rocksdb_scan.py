@@ -19,7 +19,7 @@ from quorate.adapters.storage.rocksdb_options import bulk_read_options
 from quorate.adapters.storage.rocksdb_reads import RocksDbReads
 from quorate.base.errors import StorageError
 from quorate.base.limits import KIB
-from quorate.storage.scans import BatchedScan, ScanSlice
+from quorate.base.ports import BatchedScan
 
 _TIMED_BYTES: Final = 4 * KIB
 """`take` times this many bytes of rows together: one block of a table, and so at most one wait for the disk."""
@@ -92,7 +92,9 @@ class RocksDbScan(BatchedScan):
             raise failure
         raise StopIteration
 
-    def take(self, rows_max: int, bytes_max: int, time: ScanSlice) -> tuple[list[tuple[bytes, bytes]], bool]:
+    def take(
+        self, rows_max: int, bytes_max: int, is_over: Callable[[], bool]
+    ) -> tuple[list[tuple[bytes, bytes]], bool]:
         found: list[tuple[bytes, bytes]] = []
         size_bytes = 0
 
@@ -112,7 +114,7 @@ class RocksDbScan(BatchedScan):
 
         while self._iterator is not None and self._iterator.valid():
             self._move(read_block)
-            if len(found) >= rows_max or size_bytes >= bytes_max or time.is_over():
+            if len(found) >= rows_max or size_bytes >= bytes_max or is_over():
                 return found, True
         next(self, None)  # Raises if the scan has ended for any reason but the end of its range.
         return found, False

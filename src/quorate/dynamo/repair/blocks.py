@@ -1,7 +1,7 @@
 """Stores a block of records from another node, with one look-up, one batch and one fsync.
 
-A record is stored unchanged if its key is absent here, and it is neither a collection nor a counter. The cache needs no
-update, because it never records that a key is absent. All other records go through `Storage.merge`, a few in each step.
+A record is stored unchanged if its key is absent here, and `Storage.queue_new` accepts it.
+All other records go through `Storage.merge`, a few in each step.
 If any bucket has a secondary index, every record takes that slower path.
 
 Invariant: nothing else runs between the look-up and the writes that rely on it, so no client's write is overwritten.
@@ -13,14 +13,12 @@ import logging
 from collections.abc import Awaitable, Callable, Sequence
 
 from quorate.base.errors import PeerError, StorageError
-from quorate.base.limits import EXCHANGE_RECORDS_MAX
-from quorate.base.ports import Space
+from quorate.base.limits import BLOCK_BYTES_MAX, EXCHANGE_RECORDS_MAX
+from quorate.base.ports import Engine, Space
 from quorate.base.steps import Wait
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.store.storage import Storage
-from quorate.dynamo.versions.record import record_of_peer
 from quorate.storage.commit_queue import no_waiter
-from quorate.storage.envelope import digest_of, pack
 
 log = logging.getLogger(__name__)
 
@@ -28,10 +26,18 @@ Block = Sequence[tuple[bytes, bytes]]
 """Pairs of a storage key and its encoded record."""
 
 
+def may_have_pages(storage: Storage, block: Block) -> bool:
+    """False if no record of `block` refers to pages. One search of all bodies is cheaper than one for each."""
+    return storage.values.may_have_pages(b"".join([body for _, body in block]))
+
+
 class BlockMerge:
     """Merges one block of a peer's records into the local store."""
 
-    def __init__(self, view: ClusterView, storage: Storage, block: Block) -> None:
+    def __init__(self, view: ClusterView, storage: Storage, block: Block, scanned: Engine | None = None) -> None:
+        """Pass the engine as `scanned` if the keys are neighbours, of which this node probably has few. One short scan
+        then replaces a look-up of each key."""
+        self._scanned = scanned
         self._view = view
         self._storage = storage
         self._block = block
@@ -47,9 +53,14 @@ class BlockMerge:
         """Store the block. `step()` is awaited before each piece of work, and can abort the merge by raising."""
         cold_reads = self._storage.cold_reads
         keys = [key for key, _ in self._block]
-        await cold_reads.rows(Space.DATA, keys)
-        await step()
-        others = self._store_new_records()
+        existing = None
+        if self._scanned is not None and len(keys) > EXCHANGE_RECORDS_MAX:
+            await step()
+            existing = self._few_keys_between(self._scanned, min(keys), max(keys) + b"\0")
+        if existing is None:
+            await cold_reads.rows(Space.DATA, keys)
+            await step()
+        others = self._store_new_records(keys, existing)
         count = len(self._block) - len(others)
         for first in range(0, len(others), EXCHANGE_RECORDS_MAX):
             places = others[first : first + EXCHANGE_RECORDS_MAX]
@@ -61,49 +72,48 @@ class BlockMerge:
         if await Wait(self._commit):
             self.stored = count
 
-    def _store_new_records(self) -> list[int]:
-        """Queue the records that need no merge, and return the indexes of the others."""
-        commits = self._storage.commits
-        trees = self._storage.trees
-        note = self._storage.values.note_new
-        keys = [key for key, _ in self._block]
+    def _few_keys_between(self, engine: Engine, start: bytes, end: bytes) -> set[bytes] | None:
+        """All stored or queued keys in a range. None if there are many, or the range cannot be read."""
+        found = {key for key, _ in self._storage.commits.queued_between(start, end)}
+        size_bytes = 0
         try:
-            held = self._stored_bodies(keys)
+            for key, stored in engine.scan(Space.DATA, start, end):
+                found.add(key)
+                size_bytes += len(stored)
+                if len(found) > EXCHANGE_RECORDS_MAX or size_bytes > BLOCK_BYTES_MAX:
+                    return None
+        except StorageError:
+            return None
+        return found
+
+    def _store_new_records(self, keys: list[bytes], existing: set[bytes] | None) -> list[int]:
+        """Queue the records that need no merge, and return the indexes of the others."""
+        storage = self._storage
+        try:
+            existing = self._existing_keys(keys) if existing is None else existing
         except StorageError:  # Merge the records one by one, so that an unreadable key does not block the others.
             self.not_new = list(range(len(keys)))
             return self.not_new
-        may_skip_merge = commits.derive is None and len(set(keys)) == len(keys)
+        may_skip_merge = storage.commits.derive is None and len(set(keys)) == len(keys)
+        queue_new = storage.queue_new
         others: list[int] = []
-        prefix = b""
-        is_plain = False
-        is_dropped = False
+        prefix = b"\xff"
         for place, (key, body) in enumerate(self._block):
-            if not (prefix and key.startswith(prefix)):
+            if not key.startswith(prefix):
                 prefix = key[: 3 + key[2]]
                 bucket = self._view.bucket_of(key)
                 is_dropped = self._view.discards(key)
-                is_plain = may_skip_merge and not bucket.serialised
                 self._needs_fsync = self._needs_fsync or bucket.synced
-            if held[place] is not None or is_dropped:
+            if key in existing or is_dropped:
                 self.not_new.append(place)
                 others.append(place)
-                continue
-            try:
-                record = record_of_peer(body) if is_plain else None
-            except PeerError:
-                record = None  # Leave the invalid record to `_merge_record`, which logs and counts it.
-            if record is None or record.elements:
+            elif not (may_skip_merge and queue_new(key, body, bucket)):
                 others.append(place)
-                continue
-            note(key, record)
-            digest = digest_of(key, body)
-            trees.update(key, digest)
-            self._storage.values.note_write(key, b"", body)
-            commits.put(key, pack(digest, 0, body), False, no_waiter, None)
         return others
 
-    def _stored_bodies(self, keys: list[bytes]) -> list[bytes | None]:
-        return self._storage.commits.get_many(keys)
+    def _existing_keys(self, keys: list[bytes]) -> set[bytes]:
+        found = zip(keys, self._storage.commits.get_many(keys), strict=True)
+        return {key for key, stored in found if stored is not None}
 
     def _merge_record(self, key: bytes, body: bytes) -> bool:
         bucket = self._view.bucket_of(key)

@@ -31,6 +31,7 @@ import msgspec
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.keyspace import storage_key
 from quorate.base.limits import (
+    BLOCK_RECORDS_MAX,
     EXCHANGE_BYTES_MAX,
     EXCHANGE_KEYS_MAX,
     EXCHANGE_LEAVES_MAX,
@@ -42,8 +43,8 @@ from quorate.base.limits import (
 from quorate.dynamo.gossip.answers import answer
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.messages import Write, WriteReply
-from quorate.dynamo.repair.blocks import BlockMerge
-from quorate.dynamo.repair.leaf_scan import LeafScan
+from quorate.dynamo.repair.blocks import BlockMerge, may_have_pages
+from quorate.dynamo.repair.leaf_scan import LeafScan, Records
 from quorate.dynamo.repair.messages import (
     ChosenKeys,
     FillKeys,
@@ -84,6 +85,8 @@ REMOTE_RECHECKS: Final = 4
 EXCHANGE_TIMEOUT_MS: Final = 10_000
 """The timeout of one request. It is long because the peer may be throttling its background work."""
 
+_MERGED_RECORDS_MAX: Final = 512
+"""A longer reply is stored in several steps, between which clients are served."""
 _STALE_RETRIES_MAX: Final = 8
 _STALE_PAUSE_MS: Final = 50.0
 """The wait for the newer ring that a peer sends with its refusal."""
@@ -393,11 +396,12 @@ class Exchange:
         """
         entries: list[Entry] = []
 
-        def see(key: bytes, digest: int, body: bytes) -> bool:
-            entries.append((key, digest))
-            return len(entries) < keys_max
+        def see(records: Records) -> bytes:
+            entries.extend([(key, stored[0]) for key, stored in records[: keys_max - len(entries)]])
+            return entries[-1][0] if len(entries) == keys_max else b""
 
-        scan = LeafScan(self._parts, found.n, found.partition, leaves, found.is_transfer)
+        block_records = BLOCK_RECORDS_MAX if leaves else keys_max
+        scan = LeafScan(self._parts, found.n, found.partition, leaves, found.is_transfer, block_records)
         if keys is not None:
             keys = [key for key in keys if after < key and (not limit or key <= limit)]
             if len(keys) > keys_max:
@@ -415,16 +419,17 @@ class Exchange:
         self._count_bytes(size_bytes + sum(map(len, reply.wanted)))
         if found.is_transfer:
             self._load.transfers.count_bytes(size_bytes)
-        await self._merge_peer_records(found, reply.records, version)
+        came_ms = self._ports.clock.monotonic_ms()
+        for first in range(0, len(reply.records), _MERGED_RECORDS_MAX):
+            await self._merge_peer_records(found, reply.records[first : first + _MERGED_RECORDS_MAX], version, came_ms)
         if reply.wanted:
             await self._send_wanted_records(found, reply.wanted, dict(entries), dict(reply.records))
         return reply.covered or upto, sum(not reply.covered or key <= reply.covered for key, _ in entries)
 
     async def _merge_peer_records(
-        self, found: PartitionProgress, records: list[tuple[bytes, bytes]], version: int
+        self, found: PartitionProgress, records: list[tuple[bytes, bytes]], version: int, came_ms: float
     ) -> None:
         """Merge the records that were requested under the ring `version`, and wait until they are durable."""
-        came_ms = self._ports.clock.monotonic_ms()
 
         async def step() -> None:
             if found.is_transfer:
@@ -434,19 +439,20 @@ class Exchange:
             if self._ports.clock.monotonic_ms() - came_ms > EXCHANGE_RECORDS_HELD_MAX_MS:
                 raise _PartitionGivenUp("timed out while storing the peer's records")
             self._check_still_valid()
-            if not all(self._view.is_unchanged_since(version, key) for key, _ in block):
+            is_same_ring = version == self._view.version
+            if not is_same_ring and not all(self._view.is_unchanged_since(version, key) for key, _ in block):
                 raise _PartitionGivenUp("a bucket has changed")
 
         prefix = found.partition.to_bytes(2, "big")
         block = [record for record in records if record[0].startswith(prefix)]
         if len(block) < len(records):
             log.error("a peer sent records from outside partition %d, which was being compared", found.partition)
-        for key, body in block:
+        for key, body in block if may_have_pages(self._storage, block) else ():
             # A large value's pages are stored outside its record, so fetch them first. If that fails, the merge below
             # fails too.
             if self._storage.values.may_have_pages(body):
                 await self._storage.values.fetch_pages(self.peer, key, body)
-        merge = BlockMerge(self._view, self._storage, block)
+        merge = BlockMerge(self._view, self._storage, block, self._ports.engine if found.is_transfer else None)
         if block:
             await merge.run(step)
         if merge.stored < len(block):

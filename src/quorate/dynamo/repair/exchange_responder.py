@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import struct
 from collections.abc import Callable, Coroutine
+from itertools import chain
 from typing import Any
 
 from quorate.base.errors import PeerError, StorageError
@@ -23,7 +24,8 @@ from quorate.base.limits import (
     EXCHANGE_RECORDS_PER_OPERATION,
 )
 from quorate.dynamo.parts import Parts
-from quorate.dynamo.repair.leaf_scan import LeafScan
+from quorate.dynamo.repair.blocks import may_have_pages
+from quorate.dynamo.repair.leaf_scan import LeafScan, Records
 from quorate.dynamo.repair.messages import (
     ChosenKeys,
     FillKeys,
@@ -66,6 +68,8 @@ class ExchangeResponder:
         self._is_delivering_hints_to = delivers_to
         self._is_incomplete = is_incomplete
         self._answers_in_progress = 0
+        self.block_records_max = BLOCK_RECORDS_MAX
+        """The most records in a reply to a bootstrap. Quorate 0.12 accepts no more than this default."""
         dispatch = parts.peers.dispatch
         dispatch.register({TreeRoots: self.on_tree_roots, TreeSums: self.on_tree_sums, RecentKeys: self.on_recent_keys})
         dispatch.register(dict.fromkeys((LeafKeys, FillKeys, ChosenKeys), self.on_leaf_keys))
@@ -175,26 +179,34 @@ class ExchangeResponder:
         size_bytes = 0
         is_transfer = isinstance(message, FillKeys)
         bytes_max = BLOCK_BYTES_MAX if is_transfer else EXCHANGE_BYTES_MAX
-        count_max = BLOCK_RECORDS_MAX if is_transfer else EXCHANGE_RECORDS_MAX
+        count_max = self.block_records_max if is_transfer else EXCHANGE_RECORDS_MAX
 
-        def see(key: bytes, digest: int, body: bytes) -> bool:
+        def see(found: Records) -> bytes:
             nonlocal size_bytes
-            if comparison.lacks(key, digest):
+            lacking = comparison.lacking(found)
+            total_bytes = size_bytes + sum(map(len, chain.from_iterable(lacking)))
+            fits = total_bytes <= bytes_max and len(records) + len(lacking) <= count_max
+            if is_transfer and fits and not may_have_pages(self._storage, lacking):
+                records.extend(lacking)
+                size_bytes = total_bytes
+                # Another whole slice would not fit, so most of it would be read in vain.
+                return found[-1][0] if 2 * size_bytes > bytes_max or 2 * len(records) > count_max else b""
+            for key, body in lacking:
                 if len(body) > EXCHANGE_RECORD_BYTES_MAX:
                     self._ports.count("records_too_large_to_send")
                     log.error(
                         "a record of %d bytes is too large to send, so it cannot be repaired (key %r)", len(body), key
                     )
-                    return True
+                    continue
                 records.append((key, body))
                 size_bytes += len(key) + len(body)
-                if len(records) >= EXCHANGE_RECORDS_MAX and self._storage.values.may_have_pages(body):
-                    # End the reply early, because the peer must fetch each large collection's contents separately, and
-                    # has limited time for that.
-                    return False
-            return size_bytes < bytes_max and len(records) < count_max
+                # The peer must fetch each large collection's contents separately, and has limited time for that.
+                ends_early = len(records) >= EXCHANGE_RECORDS_MAX and self._storage.values.may_have_pages(body)
+                if ends_early or size_bytes >= bytes_max or len(records) >= count_max:
+                    return key
+            return b""
 
-        scan = LeafScan(self._parts, message.n, message.partition, message.leaves, is_transfer)
+        scan = LeafScan(self._parts, message.n, message.partition, message.leaves, is_transfer, count_max)
         keys = message.keys if isinstance(message, ChosenKeys) else None
         try:
             covered = await scan.visit_records(message.after, message.upto, see, keys)
@@ -205,7 +217,8 @@ class ExchangeResponder:
         else:
             operations = -(-len(records) // EXCHANGE_RECORDS_PER_OPERATION)
             await admission(self._ports, self._parts.load.background, operations)
-        if not all(self._view.is_unchanged_since(message.ring_version, key) for key, _ in records):
+        is_same_ring = message.ring_version == self._view.version
+        if not is_same_ring and not all(self._view.is_unchanged_since(message.ring_version, key) for key, _ in records):
             return LeafKeysReply(message.id, Status.NOT_READY, [], [], b"")
         if covered == message.upto:
             covered = b""

@@ -9,7 +9,7 @@ from typing import Annotated, Final
 from msgspec import Meta
 
 from quorate.base.errors import PeerError
-from quorate.base.limits import BLOCK_RECORDS_MAX, EXCHANGE_KEYS_MAX, EXCHANGE_LEAVES_MAX, JOURNAL_SEGMENTS_MAX
+from quorate.base.limits import BULK_RECORDS_MAX, EXCHANGE_KEYS_MAX, EXCHANGE_LEAVES_MAX, JOURNAL_SEGMENTS_MAX
 from quorate.base.ranges import Body, Bound, Count, Hash, Partition, Partitions, Small, StorageKey, Sums
 from quorate.net.checks import Checks
 from quorate.net.messages import LIGHT_BYTES, PeerReply, PeerRequest
@@ -73,7 +73,7 @@ class LeafKeysReply(PeerReply, frozen=True, tag=23):
     A full reply stops early, at the storage key `covered`. If `covered` is empty, the reply covers the whole range.
     """
 
-    records: Annotated[list[tuple[StorageKey, Body]], Meta(max_length=BLOCK_RECORDS_MAX)]
+    records: Annotated[list[tuple[StorageKey, Body]], Meta(max_length=BULK_RECORDS_MAX)]
     """There are at most `EXCHANGE_RECORDS_MAX` records, unless the request was a `FillKeys`."""
     wanted: Annotated[list[StorageKey], Meta(max_length=EXCHANGE_KEYS_MAX)]
     """The keys whose records the replying node needs from the asker."""

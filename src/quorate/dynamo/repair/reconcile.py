@@ -10,6 +10,7 @@ from collections.abc import Sequence
 
 from quorate.base.errors import PeerError
 from quorate.base.keyspace import prefix_end, storage_key
+from quorate.storage.record_cache import Stored
 
 Entry = tuple[bytes, int]
 """A storage key and the digest of its record."""
@@ -28,6 +29,11 @@ class KeyListComparison:
             del self._peer_digests_by_key[key]
             return False
         return True
+
+    def lacking(self, records: Sequence[tuple[bytes, Stored]]) -> list[tuple[bytes, bytes]]:
+        """The keys and bodies of those `records` that the asker `lacks`."""
+        listed = self._peer_digests_by_key
+        return [(key, stored[2]) for key, stored in records if key not in listed or self.lacks(key, stored[0])]
 
     def wanted_keys(self, covered: bytes) -> list[bytes]:
         """The asker's keys that are missing or different here, up to the key `covered` (empty: no limit).

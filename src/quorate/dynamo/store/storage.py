@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from quorate.base.admission.background import BackgroundAdmission
-from quorate.base.errors import StorageError
+from quorate.base.errors import PeerError, StorageError
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
 from quorate.base.read_only import ReadOnlyMode
@@ -17,9 +17,11 @@ from quorate.dynamo.store.records import CommitCallback, RecordStore
 from quorate.dynamo.store.trees import Trees
 from quorate.dynamo.versions.epochs import Epochs
 from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
+from quorate.dynamo.versions.record import record_of_peer
 from quorate.dynamo.versions.values import Values
 from quorate.storage.cold_reads import ColdReads
 from quorate.storage.commit_queue import CommitQueue
+from quorate.storage.envelope import digest_of, pack
 from quorate.storage.record_cache import RecordCache
 
 
@@ -67,6 +69,30 @@ class Storage:
         Raises `StorageError`, `PeerError`.
         """
         self.records.merge(key, body, bucket.last_write_wins, bucket.synced, callback, argument)
+
+    def queue_new(self, key: bytes, body: bytes, bucket: BucketView) -> bool:
+        """The fast path of `merge` for a key that is absent here. Returns False if `merge` must handle the record.
+
+        The cache needs no update, because it never records that a key is absent.
+        """
+        try:
+            if not self._admit_new(key, body, bucket):
+                return False
+        except PeerError:
+            return False
+        digest = digest_of(key, body)
+        self.trees.update(key, digest)
+        self.values.note_write(key, b"", body)
+        self.commits.queue(key, pack(digest, 0, body))
+        return True
+
+    def _admit_new(self, key: bytes, body: bytes, bucket: BucketView) -> bool:
+        """Take note of a new record, unless it is a collection or counter. Raises `PeerError`."""
+        record = record_of_peer(body)
+        if record.elements:
+            return False
+        self.values.note_new(key, record)
+        return True
 
     def discards(self, key: bytes) -> bool:
         """True if the record under `key` belongs to a dropped bucket, and is no longer repaired."""

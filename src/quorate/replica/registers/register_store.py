@@ -316,6 +316,19 @@ class RegisterStore:
                 del self.syncing[key]
         callback(argument, durable)
 
+    def admit_new(self, key: bytes, body: bytes) -> bool:
+        """Take note of a copy whose key is absent here. False if it needs `learn`. Raises `PeerError`."""
+        if may_have_pending(body) or trace_in(body) or key in self.watched:
+            return False
+        theirs = decode_peer_register(body)
+        if theirs.elements:
+            return False
+        if theirs.ballot == NO_BALLOT:
+            self._recent_operations.note_merged(key, {}, theirs)
+        else:
+            self.note_operations(key, _ABSENT_REGISTER, theirs)
+        return True
+
     def learn(self, key: bytes, body: bytes, synced: bool, callback: CommitCallback, argument: Any) -> None:
         """Store a copy from repair or transfer if it is newer, and then call `callback(argument, durable)`.
 

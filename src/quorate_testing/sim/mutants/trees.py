@@ -50,7 +50,8 @@ def an_exchange_moves_nothing(patches: Patches) -> None:
     "blocks meet clients' writes while a new member is filled",
 )
 def a_block_overwrites_what_is_there(patches: Patches) -> None:
-    patches.replace(BlockMerge, "_stored_bodies", lambda self, keys: [None] * len(keys))
+    patches.replace(BlockMerge, "_existing_keys", lambda self, keys: set())
+    patches.replace(BlockMerge, "_few_keys_between", lambda self, *bounds: set())
 
 
 @mutant(

@@ -70,8 +70,8 @@ def wait_for_block_reply(cluster: SmallCluster) -> Any:
 
 
 @pytest.mark.extended
-def test_a_new_member_is_filled_with_blocks_of_records() -> None:
-    cluster = cluster_during_replacement()
+def test_a_new_member_is_filled_with_blocks_that_an_older_release_accepts() -> None:
+    cluster = cluster_during_replacement(level=11)
     cluster.until_steady()
     assert stored_bodies(cluster, 3) == stored_bodies(cluster, 1) and len(stored_bodies(cluster, 3)) == len(KEYS)
     assert trees_are_exact(cluster, 3)
@@ -96,7 +96,7 @@ def test_a_new_region_is_filled_with_blocks_of_records() -> None:
     cluster.begin(1, Join("n2"))
     cluster.until_steady()
     assert stored_bodies(cluster, 2) == stored_bodies(cluster, 1)
-    assert max(len(reply.records) for reply in sent_messages(cluster, LeafKeysReply)) == BLOCK_RECORDS_MAX
+    assert max(len(reply.records) for reply in sent_messages(cluster, LeafKeysReply)) > BLOCK_RECORDS_MAX
 
 
 @pytest.mark.extended

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable, Iterator
-from dataclasses import dataclass, field
 from functools import partial, reduce
 from itertools import chain
 from math import inf
@@ -20,7 +19,7 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.feature_level import LEVEL_0_13
 from quorate.base.keyspace import ALL_BUCKETS, bucket_prefixes, is_storage_key
@@ -33,18 +32,17 @@ from quorate.base.limits import (
 )
 from quorate.dynamo.gossip.gossip import RingRank
 from quorate.dynamo.ring.buckets import DEFAULTS
-from quorate.dynamo.store.merkle import leaf_of
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, admission, pause, run, together
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.node.upkeep.buckets.converted_partitions import REPLICA_TIMEOUT_MS, Comparison, ConvertedPartitions
+from quorate.node.upkeep.buckets.converted_partitions import REPLICA_TIMEOUT_MS, ConvertedPartitions
+from quorate.node.upkeep.buckets.partition_walk import PartitionWalk
 from quorate.node.upkeep.repair.bootstrap import PlanBootstrap
 from quorate.replica.pages.store import PageStore
 from quorate.replica.range_sizes import has_more_records
 from quorate.replica.retries.deduplication import attempts_in_doubt
-from quorate.replica.sizes.meter import Meter
 from quorate.replica.streamer import (
     CHUNK_RECORDS,
     Chunk,
@@ -52,13 +50,10 @@ from quorate.replica.streamer import (
     Pace,
     Range,
     RangeStreamer,
-    Rows,
     partition_range,
     range_of,
 )
 from quorate.replica.tombstones.messages import HoldsReply
-from quorate.storage.encoded import FIXARRAY, skip_values
-from quorate.storage.envelope import unpack
 from quorate.values.collections.puts import without_older
 from quorate.values.conversion_rules import (
     converted_record,
@@ -69,15 +64,13 @@ from quorate.values.conversion_rules import (
 from quorate.values.intent_types import Pending
 from quorate.values.pages.layout import may_be_paged, roots_of
 from quorate.values.pages.selections import LongSelection
-from quorate.values.registers.registers import may_have_pending, pending_in
+from quorate.values.registers.registers import pending_in
 
 RETRY_MS: Final = 100.0
 TASK_NAME: Final = "bucket-conversion"
 SNAPSHOT_MS_MAX: Final = 5_000
 POSTPONEMENTS_MAX: Final = 8
 """How often a partition is put back, because a peer is reading it or a tree is being rebuilt."""
-_PLAIN_RECORD: Final = FIXARRAY + 3
-"""The first byte of a record without a ballot."""
 COPIES_IN_FLIGHT_MAX: Final = 32
 
 
@@ -87,21 +80,6 @@ class _PlanEnded(Exception):
 
 class _CopiesOutdated(Exception):
     """Copies have waited so long for a replica that their keys may have been deleted, and the tombstones removed."""
-
-
-@dataclass
-class _PartitionWalk:
-    """The state of the walk over one large partition."""
-
-    partition: int
-    equal_members: set[int]
-    may_postpone: bool
-    comparison: Comparison | None = None
-    is_plain: bool = True
-    """True while the partition has not changed, and has shown no record that could ever need a rewrite."""
-    records_read: int = 0
-    suspects: Chunk = field(default_factory=Chunk)
-    """The records of the current snapshot that need a rewrite, or that a replica may lack."""
 
 
 class Conversion(Component):
@@ -220,7 +198,7 @@ class Conversion(Component):
         postponed: Counter[int] = Counter()
         while left:
             partition = next(iter(left))
-            walk = _PartitionWalk(partition, set(self._view.other_numbers), postponed[partition] < POSTPONEMENTS_MAX)
+            walk = PartitionWalk(self._node, partition, self._needs_rewrite, postponed[partition] < POSTPONEMENTS_MAX)
             is_left_to_peer = walk.may_postpone and partition in self._partitions.readers
             if is_left_to_peer or not await self._spread_partition(bucket, walk, rank):
                 if partition in left:
@@ -229,7 +207,7 @@ class Conversion(Component):
                 postponed[partition] += 1
             self._report_progress(0)
 
-    async def _spread_partition(self, bucket: bytes, walk: _PartitionWalk, rank: RingRank) -> bool:
+    async def _spread_partition(self, bucket: bytes, walk: PartitionWalk, rank: RingRank) -> bool:
         """Convert a large partition. False if it should be tried again later."""
         for start, end in _key_ranges_of(bucket, [walk.partition]):
             position: bytes | None = start
@@ -248,7 +226,7 @@ class Conversion(Component):
         self._partitions.finish(walk.partition, walk.comparison.fingerprint if walk.is_plain else 0, walk.equal_members)
         return True
 
-    async def _find_suspects(self, walk: _PartitionWalk, start: bytes, end: bytes, rank: RingRank) -> bytes | None:
+    async def _find_suspects(self, walk: PartitionWalk, start: bytes, end: bytes, rank: RingRank) -> bytes | None:
         """Fill `walk.suspects` from one snapshot. Returns where to continue, or None to postpone the partition."""
         # The snapshot and the compared leaves must be from the same instant.
         self._storage.commits.write_range(*partition_range(walk.partition, walk.partition + 1))
@@ -272,39 +250,13 @@ class Conversion(Component):
         async for rows in blocks:
             if self._conversion_rank != rank:
                 raise _PlanEnded
-            self._examine_rows(walk, found, rows)
+            walk.examine_rows(found, rows)
             self._records_read += len(rows)
             walk.records_read += len(rows)
             self._report_progress(walk.records_read / (max(expected, walk.records_read) + 1))
             if rows and (walk.suspects.is_full or self._ports.clock.monotonic_ms() >= ends_ms):
                 return rows[-1][0] + b"\0"
         return end
-
-    def _examine_rows(self, walk: _PartitionWalk, found: Comparison, rows: Rows) -> None:
-        leaf_count = self._storage.trees.leaf_count
-        meter = Meter()
-        prefix = b"\xff"
-        for key, stored in rows:
-            if not key.startswith(prefix):
-                prefix = key[: 3 + key[2]]
-                bucket = self._view.bucket_of(key)
-                differing = found.differing.get(bucket.scheme, range(leaf_count))
-            try:
-                digest, _, body = unpack(key, stored)
-            except DamagedRecord:
-                # The other replicas must convert their intact copies themselves.
-                walk.equal_members.clear()
-                walk.is_plain = False
-                if self._storage.commits.get(key) == stored:
-                    self._storage.records.on_damaged(key)
-                continue
-            if not _is_always_final(meter, body, bucket.serialised):
-                walk.is_plain = False
-                if _is_decodable(body) and self._needs_rewrite(Copy(key, digest, body)):
-                    walk.suspects.add(key, stored)
-                    continue
-            if differing and leaf_of(key, leaf_count) in differing:
-                walk.suspects.add(key, stored)
 
     # --- single copies ---
 
@@ -361,7 +313,10 @@ class Conversion(Component):
         return list(found.values())
 
     def _needs_rewrite(self, copy: Copy) -> bool:
-        return pending_in(copy.body) is not None or not self._is_in_final_form(copy.key, copy.body)
+        try:
+            return pending_in(copy.body) is not None or not self._is_in_final_form(copy.key, copy.body)
+        except msgspec.DecodeError:
+            return False
 
     def _ask_which_held(self, member: int, copies: list[Copy]) -> Wait[dict[int, HoldsReply]]:
         entries = [(copy.key, copy.digest) for copy in copies]
@@ -509,14 +464,6 @@ def _key_ranges_of(bucket: bytes, partitions: Iterable[int]) -> Iterator[Range]:
             yield partition_range(partition, partition + 1)
         else:
             yield from map(range_of, bucket_prefixes(partition, bucket))
-
-
-def _is_always_final(meter: Meter, body: bytes, serialised: bool) -> bool:
-    """True if an encoded record needs no rewrite at any time. It is one string or one collection, and has no open
-    transaction, nor a ballot from an earlier mode."""
-    if body[0] != _PLAIN_RECORD and (not serialised or may_have_pending(body)):
-        return False
-    return meter.read_encoded(b"", body) and (meter.is_string or body[skip_values(body, 1, 1)] == FIXARRAY)
 
 
 async def without_revived(store: PageStore, key: bytes, record: Record, now_ms: int) -> Record | None:

@@ -10,7 +10,7 @@ from quorate.dynamo.quorum.messages import Write
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.node.admin.plans import driver
 from quorate.node.common.buckets.messages import LeavesAsk, PartitionConverted
-from quorate.node.upkeep.buckets.conversion import Conversion
+from quorate.node.upkeep.buckets.partition_walk import PartitionWalk
 from quorate.replica.tombstones.messages import HoldsAsk
 from tests.support.clusters.conversion_cluster import (
     begin_conversion,
@@ -30,13 +30,13 @@ KEYS = 96
 def read_keys(monkeypatch):
     """The keys that the conversions of all nodes read."""
     found = []
-    genuine = Conversion._examine_rows
+    genuine = PartitionWalk.examine_rows
 
-    def examine(self, walk, comparison, rows):
+    def examine(walk, comparison, rows):
         found.extend(key for key, _ in rows)
-        genuine(self, walk, comparison, rows)
+        genuine(walk, comparison, rows)
 
-    monkeypatch.setattr(Conversion, "_examine_rows", examine)
+    monkeypatch.setattr(PartitionWalk, "examine_rows", examine)
     return found
 
 
