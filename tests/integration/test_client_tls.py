@@ -162,7 +162,8 @@ def test_the_command_line_connects_with_tls(cluster: Cluster, authority: Authori
     for command in (["status"], ["repair"], ["bench", "--seconds", "0.2", "--warm-up", "0", "--keys", "100"]):
         done = cluster.cli(*command, *ca)
         assert done.returncode == 0, done.stderr
-    assert b"Use --tls" in cluster.cli("status").stderr
+    for command in ["status"], ["export", "carts"]:
+        assert b"Use --tls" in cluster.cli(*command).stderr
     assert b"the certificate of the node was refused" in cluster.cli("status", "--tls").stderr
 
 

@@ -12,12 +12,13 @@ from quorate.base.errors import CallerError, OutcomeUnknown, QuorateError, Unava
 from quorate.base.keyspace import canonical_name, slot_of_name
 from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.base.reply_codes import ReplyCode, code_of
+from quorate.cli.connections.link import reply_error
 from quorate.cli.connections.tls import tls_context
 from quorate.cli.import_export.export_format import Value, read_value
 from quorate.client.asynchronous import Bucket
 from quorate.client.calls.asynchronous import AsyncCalls
 from quorate.client.wire import commands
-from quorate.client.wire.protocol import Command, Safety, encode
+from quorate.client.wire.protocol import PASSWORD_ADVICE, TLS_ADVICE, Command, Safety, encode
 
 _LENGTH_COMMANDS_BY_TYPE = {
     "hash": b"HLEN",
@@ -68,7 +69,14 @@ class ClusterAccess:
         self.calls = AsyncCalls(commands.seed_addresses(node), password, timeout_ms, tls_context())
 
     async def __aenter__(self) -> ClusterAccess:
-        await self.calls.start()
+        try:
+            await self.calls.start()
+        except CallerError as error:
+            # The client's advice names Python's arguments, and not the command's options.
+            for advice, reply in (PASSWORD_ADVICE, "NOAUTH "), (TLS_ADVICE, "NOTLS "):
+                if advice in str(error):
+                    raise CallerError(str(reply_error(reply))) from None
+            raise
         return self
 
     async def __aexit__(self, *_: object) -> None:

@@ -238,6 +238,8 @@ def time_limit(attempt_ms: float) -> bytes:
 
 
 _RETRY_AFTER_PATTERN: Final = re.compile(r"retry-after-ms=(\d{1,9})\s*")
+PASSWORD_ADVICE: Final = "pass password=… to connect"
+TLS_ADVICE: Final = "connect to quorates://…, or pass ssl=…"
 FULL: Final = "ERR max number of clients reached"
 """The error with which a node at its connection limit refuses a new connection, without reading from it."""
 _FAILURE_KINDS_BY_PREFIX: Final = {
@@ -286,11 +288,11 @@ def failure_of_error(text: str) -> AttemptFailure:
     if kind is None:
         return AttemptFailure(FailureKind.MALFORMED, f"unexpected error '{text}'")
     if prefix == "NOAUTH":
-        message = f"{message} (pass password=… to connect)"
+        message = f"{message} ({PASSWORD_ADVICE})"
     if prefix == "WRONGPASS":
         message = "wrong password, or no such user"
     if prefix == "NOTLS":
-        message = f"{message} (connect to quorates://…, or pass ssl=…)"
+        message = f"{message} ({TLS_ADVICE})"
     if kind is FailureKind.OVERLOADED:
         found = _RETRY_AFTER_PATTERN.search(message)
         retry_after_ms = int(found[1]) if found else 100

@@ -37,7 +37,7 @@ HEARTBEAT_WAIT_S_MIN = 15.0
 Address = tuple[str, int]
 _FIELD_TTL_INFO_NAMES = ("subexpiry", "keys_with_volatile_items")
 """The INFO fields in which Redis and Valkey count the hashes whose fields expire."""
-_LOGIN_ADVICE = "Put the password in REDISCLI_AUTH, or in the URL: redis://:PASSWORD@HOST"
+_LOGIN_ADVICE = "Put the password in REDISCLI_AUTH, or write :PASSWORD@ before the URL's host"
 _TLS_ADVICE = "If this port needs TLS, use rediss://"
 _CERTIFICATE_ADVICE = "If Redis asks for a client certificate, give one with --redis-certificate and --redis-key"
 
