@@ -47,6 +47,8 @@ version, and so wrongly abort a WATCH on it. The DEL runs as an ordinary transac
 keys."""
 _REREADS_MAX: Final = 3
 """How many times a large read may read all its keys again, to check for concurrent changes."""
+_SCATTERED_KEYS_MIN: Final = 16
+"""If a large read keeps finding this many new changed keys, its next check would hardly find none."""
 _LARGE_DELETE_MS: Final = limits.ISOLATED_MS_MAX // 2
 """If a DEL of very many keys is still losing races after this time, it deletes the keys one by one instead."""
 _LARGE_RETRY_MS: Final = 200
@@ -91,7 +93,8 @@ async def _read_in_transaction(session: Session, keys: Sequence[Key], take: OnKe
 
 async def _read_many_keys(session: Session, keys: Sequence[Key], take: OnKeyRead) -> None:
     """Read many keys consistently. The keys that keep changing are read in one transaction. The others are read before
-    and after that transaction, and must be unchanged."""
+    and after that transaction, and must be unchanged. If writes keep moving to other keys, the read does not chase
+    them, and counts as key by key."""
     seen: dict[Key, Context] = {}
     await _find_changed_keys(session, keys, seen, take)
     busy: dict[Key, None] = {}
@@ -99,7 +102,8 @@ async def _read_many_keys(session: Session, keys: Sequence[Key], take: OnKeyRead
         if busy:
             await _read_in_transaction(session, list(busy), take)
         changed = await _find_changed_keys(session, [key for key in keys if key not in busy], seen, take)
-        if not changed:
+        is_scattered = bool(busy) and len(changed) >= max(_SCATTERED_KEYS_MIN, len(busy) // 2)
+        if not changed or (is_scattered and not _is_large(changed)):
             return
         busy.update(changed)
         if _is_large(busy):

@@ -57,6 +57,26 @@ def test_an_mget_across_groups_sends_each_node_one_message_to_read_and_one_to_va
 
 
 @pytest.mark.extended
+def test_a_large_mget_across_groups_does_not_chase_scattered_writes():
+    cluster = filled_cluster(5)
+    keys = [f"b:{number}" for number in range(2_000)]
+    unwritten = iter(keys[100:])
+    reader = cluster.client(2)
+    keys_asked = []
+    for writers in [], [cluster.client(1) for _ in range(8)]:
+        cluster.sent.clear()
+        reader.send(["MGET", *keys])
+        while not reader.has_reply():
+            for writer in writers:
+                if not writer.connection.pipeline.pending:
+                    writer.send(["SET", next(unwritten), 1])
+            cluster.world.run(1)
+        assert reader.reply()[:100] == VALUES
+        keys_asked.append(sum(len(one.keys) for _, _, one in cluster.sent if type(one) is BulkRead))
+    assert keys_asked[1] < 1.7 * keys_asked[0]  # Three passes instead of two.
+
+
+@pytest.mark.extended
 @pytest.mark.parametrize("level", [11, 12])
 def test_an_mget_across_groups_sees_recent_writes_missed_writes_and_expiry(level):
     cluster = filled_cluster(5, level=level)
