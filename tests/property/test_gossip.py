@@ -30,6 +30,7 @@ from tests.support.clusters.gossip_cluster import (
     make_gossip,
     member_id,
     members,
+    states_in,
 )
 from tests.support.project.sampling import examples
 
@@ -70,7 +71,7 @@ def table_of(said: list[MemberState]) -> StateTable:
 
 
 def merge(into: StateTable, other: StateTable) -> None:
-    for state in other.states().values():
+    for state in states_in(other).values():
         into.take(encode_state(state), state)
 
 
@@ -88,7 +89,7 @@ def test_merging_gossip_states_keeps_the_newest_state_of_each_member(
     merge(other, one)
     merge(one, one)
     for table in (one, other, mixed):
-        assert table.states() == expected
+        assert states_in(table) == expected
         assert table.sums == one.sums
     for group in range(STATE_GROUPS):
         hashes = [
@@ -105,7 +106,7 @@ def test_a_gossip_comparison_finds_what_each_side_lacks_and_little_else(
     left: list[MemberState], right: list[MemberState]
 ) -> None:
     here, there = table_of(left), table_of(right)
-    ours, theirs = here.states(), there.states()
+    ours, theirs = states_in(here), states_in(there)
     groups = here.differing_groups(there.sums)
     assert groups == sum(
         1 << group
@@ -146,7 +147,7 @@ def test_gossip_converges_on_all_nodes_and_versions_never_decrease(
 
     def no_table_went_back() -> None:
         for owner, gossip in cluster.nodes.items():
-            for number, state in gossip.table.states().items():
+            for number, state in states_in(gossip.table).items():
                 before, incarnation = seen.get((owner, number), (key_of(state), gossip))
                 assert incarnation is not gossip or key_of(state) >= before
                 seen[owner, number] = key_of(state), gossip
@@ -214,13 +215,13 @@ def test_invalid_gossip_is_not_stored_and_nodes_still_converge_afterwards(
         except PeerError:
             continue
         assert heard.answer is None or len(msgspec.msgpack.encode(heard.answer)) < 2_000
-    assert set(gossip.table.states()) <= set(ALL_MEMBERS)
+    assert set(states_in(gossip.table)) <= set(ALL_MEMBERS)
     assert gossip.ring == INITIAL_RING_RANK and gossip.own.facts == facts(1)
     cluster = GossipCluster(2)
     cluster.nodes = {1: gossip, 2: peer}
     for _ in range(2):
         cluster.converse(2, 1, GossipSyn(INITIAL_RING_RANK, peer.table.sums))
-    assert gossip.table.states() == peer.table.states()
+    assert states_in(gossip.table) == states_in(peer.table)
 
 
 @examples(50)
@@ -231,4 +232,4 @@ def test_a_damaged_gossip_state_decodes_to_a_valid_state_or_is_refused(junk: byt
     gossip = make_gossip(1, ALL_MEMBERS)
     heard = gossip.receive(GossipStates(INITIAL_RING_RANK, [junk, bytes(damaged)], []))
     assert len(heard.changed) + heard.ignored + heard.refuted >= 1
-    assert set(gossip.table.states()) <= set(ALL_MEMBERS)
+    assert set(states_in(gossip.table)) <= set(ALL_MEMBERS)

@@ -1,6 +1,7 @@
 """A reader who learns Dynamo from `dynamo/` learns code that the server runs.
 
-The simulator must reach each function there, unless its body is empty or a constant, or this file lists it.
+The server's nodes must reach each function there, in the simulator or in one of the `rare_events`, unless its body is
+empty or a constant, or this file lists it.
 """
 
 import ast
@@ -13,34 +14,21 @@ import pytest
 
 from quorate import dynamo
 from quorate_testing.sim.run import SimOptions, run
+from tests.simulation.rare_events import EVENTS
 
 FOLDER = Path(dynamo.__file__).parent
 
 NOT_IN_THE_SERVER = {
     "they assemble the smallest node": "node.py:* coordinator.py:* Storage._open_* ForwardPlainPut.*",
     "the server's ring changes": """fixed_view ClusterView._build_placements ClusterView._on_read_side
-        LocalRing.position LocalRing.when_newer""",
+        ClusterView.*_as_in ClusterView.is_unchanged_since LocalRing.position LocalRing.when_newer""",
     "the server's admission knows retries and types": "Routing._admit Routing._count_write Routing._repeat_policy",
     "the server's puts may need a second round": """Operations.new_put PutOperation._new_attempt
         PutOperation._on_quorum Replica._merge""",
     "the server's reads and merges hide retries, and know collections": """Values.* Operations.new_get
         Operations.batched_result GetOperation._conclude live_result live_siblings context_of resolve_last_write_wins
         _greater_sibling""",
-}
-NOT_SIMULATED = {
-    "the TCP transport calls them": "*.weigh",
-    "they read data of the first release": "restore_actors _with_real_actor",
-    "they serve reports": "FailureDetector.distance_ms StateTable.states Trees._describe_progress epoch_of",
-    "they serve operators' commands": """AntiEntropy.is_exchanging ExchangeStats.complete bounds_of_bucket
-        Trees.rebuild_all Epochs.reserved Epochs.skip_epochs_past memberless_actor default_properties
-        _normalise_region_list Journal.begin_sizes""",
-    "it needs a record that is too large for the cache": "RecordStore._uncached_body",
-    "they refuse a request": """needs_consensus_message read_only_message GetOperation._reject_as_overloaded
-        ForwardTarget.refuse* PutOperation.refuse failure_of Replica._on_write_error""",
-    "they need rare damage to a record": """_UnreadableRecord.* GetOperation._discard_unreadable_record
-        GetTally.discard_record RecordStore.remove_damaged Trees.on_record_intact""",
-    "they need rare timing": """Gossip._refute_own_state ForwardOperation._restart PutTally.allow_borrowed_copy
-        BatchedGet.as_reply Bootstrap.finish Bootstrap.release HintStore.holds""",
+    "only clients call it": "default_properties",
 }
 
 STRINGS_AND_HASHES = ("string", "hash", "siblings", "none", "expire", "range", "context", "race", "conversion")
@@ -51,7 +39,7 @@ SCENARIOS = (
     SimOptions(seconds=15, nodes=5, faults=("membership", "properties", "kill", "partition", "pause", "days")),
     *[SimOptions(seconds=12, clients=3, faults=(one,)) for one in ("bit flip", "set back", "pause")],
 )
-RUNS_MAX = 140
+RUNS_MAX = 42
 """Each change of the code gives the seeds new schedules. So the test runs more seeds until it has seen enough."""
 
 
@@ -85,9 +73,9 @@ def listed_in(table, functions):
     return listed
 
 
-def reached_by(seed, options):
+def reached_by(function, *arguments):
     profile = cProfile.Profile(subcalls=False, builtins=False)
-    profile.runcall(run, seed, options)
+    profile.runcall(function, *arguments)
     calls = [(Path(entry.code.co_filename), entry.code.co_qualname) for entry in profile.getstats()]
     return {f"{path.relative_to(FOLDER)}:{name}" for path, name in calls if path.is_relative_to(FOLDER)}
 
@@ -96,9 +84,15 @@ def reached_by(seed, options):
 @pytest.mark.extended
 def test_the_server_takes_the_steps_of_the_papers_put():
     steps = {"Routing.put", "QuorumPut.plan", "QuorumPut.local_record", "NewVersions.put", "QuorumPut.replicate"}
-    reached = reached_by(1, SimOptions(nodes=3, seconds=1, faults=()))
+    reached = reached_by(run, 1, SimOptions(nodes=3, seconds=1, faults=()))
     assert steps <= {name.partition(":")[2] for name in reached}
     assert not reached & listed_in(NOT_IN_THE_SERVER, all_functions())
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("script", EVENTS)
+def test_the_server_copes_with_each_rare_event(script):
+    script()
 
 
 @pytest.mark.sources
@@ -106,9 +100,10 @@ def test_the_server_takes_the_steps_of_the_papers_put():
 @pytest.mark.timeout(1_200)
 def test_the_server_runs_every_function_that_is_not_listed():
     functions = all_functions()
-    missing = functions - listed_in(NOT_IN_THE_SERVER | NOT_SIMULATED, functions)
+    missing = functions - listed_in(NOT_IN_THE_SERVER, functions)
+    missing = missing.difference(*map(reached_by, EVENTS))
     for seed, options in zip(range(1, RUNS_MAX + 1), cycle(SCENARIOS)):
-        missing -= reached_by(seed, options)
+        missing -= reached_by(run, seed, options)
         if not missing:
             break
-    assert sorted(missing) == []
+    assert not missing, f"delete these, reach them in rare_events.py, or list them: {sorted(missing)}"

@@ -11,10 +11,15 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
-from quorate.dynamo.gossip.gossip import Gossip, GossipMessage, MemberFacts, RingRank
+from quorate.dynamo.gossip.gossip import Gossip, GossipMessage, MemberFacts, MemberState, RingRank, StateTable
 from quorate_testing.sim.base.random_streams import SeededRng
 
 INITIAL_RING_RANK = (0, 1)
+
+
+def states_in(table: StateTable) -> dict[int, MemberState]:
+    """Return the known states by member number, in ascending order."""
+    return {number: entry.state for number, entry in sorted(table._entries_by_member.items())}
 
 
 def member_id(number: int) -> str:
@@ -96,7 +101,7 @@ class GossipCluster:
         """Return whether every node knows the current state of every member."""
         present = {number: gossip.own for number, gossip in self.nodes.items()}
         return all(
-            gossip.table.states() == {number: present[number] for number in sorted(self.rings[gossip.ring])}
+            states_in(gossip.table) == {number: present[number] for number in sorted(self.rings[gossip.ring])}
             for gossip in self.nodes.values()
         )
 

@@ -225,14 +225,6 @@ class StateTable:
         entry = self._entries_by_member.get(number)
         return entry.state if entry is not None else None
 
-    def states(self) -> dict[int, MemberState]:
-        """Return the known states by member number, in ascending order."""
-        return {
-            number: self._entries_by_member[number].state
-            for number in self._uuids_by_member
-            if number in self._entries_by_member
-        }
-
     def encoded(self, numbers: Iterable[int]) -> list[tuple[int, bytes]]:
         """Return (member number, encoded state) for each of `numbers` whose state is known."""
         return [

@@ -34,6 +34,7 @@ from tests.support.clusters.gossip_cluster import (
     make_gossip,
     member_id,
     members,
+    states_in,
 )
 
 TWO_MEMBERS = members(1, 2)
@@ -56,8 +57,8 @@ def test_both_sides_of_a_gossip_exchange_learn_new_member_states() -> None:
     syn = GossipSyn(INITIAL_RING_RANK, cluster.nodes[1].table.sums)
     assert cluster.converse(1, 2, syn) == 4
     assert (
-        cluster.nodes[1].table.states()
-        == cluster.nodes[2].table.states()
+        states_in(cluster.nodes[1].table)
+        == states_in(cluster.nodes[2].table)
         == {1: cluster.nodes[1].own, 2: cluster.nodes[2].own}
     )
 
@@ -151,7 +152,7 @@ def test_gossip_states_too_large_for_one_message_arrive_page_by_page() -> None:
     cluster = GossipCluster(2)
     cluster.nodes = {1: full, 2: empty}
     conversations = 0
-    while empty.table.states() != full.table.states():
+    while states_in(empty.table) != states_in(full.table):
         conversations += 1
         cluster.converse(2, 1, GossipSyn(INITIAL_RING_RANK, empty.table.sums))
         assert conversations < 10
@@ -278,12 +279,12 @@ def test_gossip_forgets_the_state_of_a_removed_member_and_never_accepts_it_again
     cluster.rings[0, 2] = members(1, 2, 3)
     cluster.nodes[1].set_ring((0, 2), cluster.rings[0, 2])
     del cluster.nodes[4]
-    assert 4 not in cluster.nodes[1].table.states()
+    assert 4 not in states_in(cluster.nodes[1].table)
     heard = cluster.nodes[1].receive(GossipStates(INITIAL_RING_RANK, [encode_state(make_member_state(4, 99_999))], []))
     assert (heard.changed, heard.ignored) == ((), 1)
     cluster.rounds_until(lambda gossip: gossip.ring == (0, 2))
     cluster.rounds_until_agreed()
-    assert all(list(gossip.table.states()) == [1, 2, 3] for gossip in cluster.nodes.values())
+    assert all(list(states_in(gossip.table)) == [1, 2, 3] for gossip in cluster.nodes.values())
     late = GossipCluster(3)
     late.rings, late.nodes[1] = cluster.rings, cluster.nodes[1]
     for gossip in (late.nodes[2], late.nodes[3]):
@@ -299,7 +300,7 @@ def test_gossip_states_of_non_members_are_ignored() -> None:
         GossipStates(INITIAL_RING_RANK, [encode_state(make_member_state(3, 5)), encode_state(impostor)], [])
     )
     assert (heard.changed, heard.ignored) == ((), 2)
-    assert list(gossip.table.states()) == [1]
+    assert list(states_in(gossip.table)) == [1]
     digest = GossipDigest(INITIAL_RING_RANK, 1 << 3, DIGEST_ENTRY.pack(3, 5, 0, 0))
     assert gossip.receive(digest).answer is None, "and nobody is asked for them"
 
