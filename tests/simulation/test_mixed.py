@@ -43,7 +43,6 @@ SEEDS_BY_MUTANT = {
     "an-expiry-uncovers-an-older-value": 1,
     "an-old-repeat-is-applied-again": 7,
     "a-repeat-resets-later-increments": 1,
-    "a-partial-command-is-not-done": 11,
 }
 """A seed that finds each bug. If a change of the code shifts the schedule, the search goes on from there."""
 

@@ -22,7 +22,7 @@ from quorate_testing.sim.base.history import Violation
 from quorate_testing.sim.base.options import Outcome, SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import ALIASES, Mutant, find_mutant, mutants, planted, searchable_mutants
-from quorate_testing.sim.run import run
+from quorate_testing.sim.run import quiet_logs, run, simulation_of
 from quorate_testing.sim.runner.mutant_search import (
     SEEDS_MAX,
     SearchResult,
@@ -82,25 +82,15 @@ def test_the_simulator_finds_each_planted_bug(name: str) -> None:
     assert found.caught_at is not None, f"no check of {mutant.checks} saw it within {SEEDS_MAX} seeds: {mutant.bug}"
     assert found.check in mutant.checks and found.options.mutant == name
     assert found.seed == first + found.caught_at - 1
+    # Only `run` plants the bug. The options keep its name, on which the seed's regions and bursts depend.
+    with quiet_logs():
+        assert simulation_of(found.seed, found.options).run().violations == [], "the same run passes without the bug"
 
 
 def test_every_bug_without_a_seed_search_is_caught_by_a_scenario() -> None:
     sources = [path.read_text() for path in Path(__file__).parents[1].rglob("test_*.py")]
     in_scenarios = {name for source in sources for name in re.findall(r'with caught\("([a-z-]+)"\)', source)}
     assert mutants().keys() - searchable_mutants().keys() - in_scenarios == set()
-
-
-MUTANT_NAMES_BY_OPTIONS = {
-    one.options: name
-    for name, one in searchable_mutants().items()
-    if one.options.workload == "transactions" or one.options.register_clients
-}
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("options", MUTANT_NAMES_BY_OPTIONS, ids=MUTANT_NAMES_BY_OPTIONS.values())
-def test_the_workload_of_a_bug_search_passes_without_the_bug(options: SimOptions) -> None:
-    assert run(FIRST_SEED, options).violations == []
 
 
 def test_old_names_of_planted_bugs_still_work_as_aliases() -> None:

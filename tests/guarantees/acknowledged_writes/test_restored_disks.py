@@ -33,6 +33,7 @@ from tests.property.pure_replicas import (
 )
 from tests.support.clusters.small_cluster import SmallCluster
 from tests.support.processes.cluster import Cluster as RealCluster
+from tests.support.scenarios.planted_bugs import caught
 from tests.support.scenarios.steps import add_sibling, record_at
 
 # --- A store that has lost writes begins a new epoch. Compare riak_kv#679.
@@ -527,3 +528,9 @@ def test_restoring_all_nodes_keeps_both_the_snapshot_data_and_later_writes(order
     cluster.world.run(60_000)
     for number in order:
         assert set(cluster.values(number, KEY, r=3)) == held | {b"new"}
+
+
+@pytest.mark.sources
+def test_the_tests_catch_a_store_that_ignores_what_its_peers_remember() -> None:
+    with caught("the-members-memory-counts-for-nothing"):
+        test_a_machine_resumed_from_a_snapshot_loses_no_write([b"2"])

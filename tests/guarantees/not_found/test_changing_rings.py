@@ -9,6 +9,7 @@ import pytest
 
 from quorate.base.failure import Failure
 from quorate.dynamo.quorum.messages import Write
+from quorate.dynamo.repair.messages import TreeRoots
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.preference import PreferenceLists
 from quorate.dynamo.ring.transition import Stage
@@ -20,6 +21,7 @@ from quorate.values.requests import PutRequest
 from tests.support.clusters.membership_cluster import KEYS as ALL_KEYS
 from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.clusters.small_cluster import no_messages
+from tests.support.scenarios.collecting import lose_hints
 from tests.support.scenarios.commands import each_always_writable_kind
 from tests.support.scenarios.links import ring_messages_of, strict_cluster
 from tests.support.scenarios.planted_bugs import caught
@@ -323,3 +325,23 @@ def test_changing_a_large_bucket_replies_quickly_with_the_pending_properties() -
     aborted = cluster.abort(1)
     assert isinstance(aborted, Admin)
     assert cluster.nodes[2].bucket_properties(b"b").n == 1
+
+
+def test_a_replica_that_has_missed_a_write_gets_it_before_r_is_lowered() -> None:
+    cluster = MembershipCluster()
+    cluster.kill(3)
+    assert isinstance(cluster.put(1, b"k", b"v"), PutResult)
+    cluster.world.run(100)
+    lose_hints(cluster, 1)
+    cluster.come_back(3)
+    cluster.world.run(5_000)
+    cluster.postpones = lambda sender, target, message: 200 * isinstance(message, TreeRoots)
+    cluster.nodes[1].admin.set_bucket(b"b", {"r": "1", "w": "3"}, lambda reply: None)
+    cluster.run_until(lambda: cluster.nodes[3].view.bucket(b"b").r == 1)
+    assert cluster.values(3, b"k") == [b"v"]
+
+
+@pytest.mark.sources
+def test_the_tests_catch_a_change_of_quorums_that_fills_only_new_replicas() -> None:
+    with caught("replicas-that-stay-are-not-filled"):
+        test_a_replica_that_has_missed_a_write_gets_it_before_r_is_lowered()

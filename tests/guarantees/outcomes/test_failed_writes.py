@@ -14,7 +14,7 @@ from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.interface.store import ExpiryRequest
 from quorate.node.consistent.groups.path import change_register_expiry
 from quorate.values.requests import ForwardPut, PutRequest
-from tests.support.clusters.redis_cluster import tagged_cluster
+from tests.support.clusters.redis_cluster import RedisCluster, tagged_cluster
 from tests.support.clusters.small_cluster import SmallCluster
 from tests.support.protocols.resp_session import Session, command
 from tests.support.scenarios.planted_bugs import caught
@@ -291,3 +291,17 @@ def test_a_wall_clock_jump_does_not_change_when_timeouts_fire(jump_ms: int) -> N
     cluster.world.run(100)
     kinds = [reply.kind for reply in replies if isinstance(reply, Failure)]
     assert sorted(kinds) == ["unavailable", "unknown"]
+
+
+def test_a_command_that_has_written_only_some_of_its_keys_ends_as_unknown() -> None:
+    cluster = RedisCluster("strict=true", "w=3", size=3)
+    cluster.part(3)
+    reply = cluster.call(1, "MSET other:k v b:k v")
+    assert cluster.call(1, "MGET other:k b:k") == [b"v", None]
+    assert str(reply).startswith("UNKNOWN")
+
+
+@pytest.mark.sources
+def test_the_tests_catch_a_partial_command_that_reports_not_done() -> None:
+    with caught("a-partial-command-is-not-done"):
+        test_a_command_that_has_written_only_some_of_its_keys_ends_as_unknown()

@@ -157,16 +157,24 @@ def the_earlier_lifetime_counts(patches: Patches) -> None:
     patches.replace(algebra, "_choose_copy", lambda one, twin: min(one, twin, key=lambda copy: copy.kind))
 
 
-@mutant("In lww buckets, the earliest write wins.", (Check.LOST_WRITE,))
+@mutant(
+    "In lww buckets, the earliest write wins.",
+    (Check.LOST_WRITE,),
+    SimOptions(nodes=4, seconds=8, clients=8, keys=10, cold_keys=0, faults=("partition",)),
+    "the last writes of a key must be concurrent",
+)
 def the_earliest_write_wins(patches: Patches) -> None:
     def resolve(record: Record, keeps_losers: bool) -> Record:
-        return Record(record.clock, [min(record.siblings, key=lambda sibling: sibling.time)])
+        return Record(record.clock, sorted(record.siblings, key=lambda sibling: sibling.time)[:1], record.elements)
 
     patches.replace(values, "resolve_last_write_wins", resolve)
 
 
 @mutant(
-    "In lww buckets, the clock also decides between a value and its successor.", (Check.LOST_WRITE, Check.RESURRECTION)
+    "In lww buckets, the clock also decides between a value and its successor.",
+    (Check.LOST_WRITE, Check.RESURRECTION),
+    SimOptions(nodes=3, seconds=8, clients=8, keys=10, cold_keys=0, faults=("clock jump",)),
+    "the last write of a key must come from a clock that is behind",
 )
 def the_wall_clock_overrules_causality(patches: Patches) -> None:
     def coordinate(
@@ -180,6 +188,8 @@ def the_wall_clock_overrules_causality(patches: Patches) -> None:
         latest = max(before.siblings, key=lambda sibling: sibling.time)
         if latest.time <= self._clock.wall_ms() << LOGICAL_BITS:
             return made
+        if after.clock[latest.actor] != latest.counter:
+            return made  # A sibling must be its actor's latest write, or the record is invalid.
         record = Record(after.clock, [latest])
         return made.with_body(encode_record(record))
 

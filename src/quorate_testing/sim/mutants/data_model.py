@@ -311,11 +311,14 @@ def a_repeat_resets_later_increments(patches: Patches) -> None:
     patches.replace(second_round, "has_operation", lambda *arguments: None)
 
 
-@_mixed_workload_mutant(
+@mutant(
     'A command that has done a part of its work reports "not done".',
-    *("string", "none", "rename", "flush", "fault"),
-    nodes=5,
-    faults=("homes", "loss"),
+    ("model",),
+    SimOptions(
+        workload="mixed", features=("string", "none", "rename", "flush", "fault"), nodes=5, faults=("homes", "loss")
+    ),
+    "few seeds enable all the features that it needs",
+    unseen_because="a fault must begin between two writes of one command; a scenario covers it",
 )
 def a_partial_command_is_not_done(patches: Patches) -> None:
     async def outcome(self: Session, operation: Any) -> Any:

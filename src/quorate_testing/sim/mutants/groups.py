@@ -34,7 +34,7 @@ _transaction_options: Final = partial(
 )
 ONE_GROUP: Final = _transaction_options(nodes=3, faults=())
 WITH_STALE_COPIES: Final = _transaction_options(seconds=3, nodes=3, clients=12, faults=(FAILOVER,))
-WITH_BLACKOUTS: Final = _transaction_options(nodes=3, durability="os", faults=(BLACKOUT,))
+WITH_BLACKOUTS: Final = _transaction_options(nodes=7, clients=3, durability="os", faults=(BLACKOUT,))
 PIPELINED: Final = replace(ONE_GROUP, features=(PIPELINES, CONTENTION))
 WITH_BACKUPS: Final = replace(ONE_GROUP, seconds=0.5, features=(APPENDS, CONTENTION, BACKUP))
 WHY_ONLY_A_SCENARIO_FINDS_IT: Final = "it needs faults within milliseconds of a write; a scenario covers it"
@@ -141,7 +141,7 @@ def a_leader_replies_alone(patches: Patches) -> None:
     "A transaction is acknowledged before a majority has synced it.",
     DETECTING_CHECKS,
     WITH_BLACKOUTS,
-    WHY_THESE_OPTIONS,
+    "with `durability=os`, only transactions across groups are synced",
 )
 def a_commit_is_not_synced(patches: Patches) -> None:
     def hold(self: Any, reply: Any, synced: bool, origin: int) -> None:

@@ -39,6 +39,7 @@ def a_failed_delivery_counts_as_success(patches: Patches) -> None:
     ("hint", Check.LOST_WRITE),
     SimOptions(seconds=20, clients=12, keys=3, cold_keys=0, faults=("isolate", "kill", "partition", ONE_DOWN)),
     "the key must be written again during the delivery",
+    unseen_because="new writes rarely go to a fallback once the replica is back; a scenario covers it",
 )
 def a_hint_is_removed_although_it_has_changed(patches: Patches) -> None:
     def remove(self: Any, stored_key: bytes, stored: bytes) -> bool:

@@ -53,6 +53,7 @@ def stores_that_were_all_set_back_trust_their_markers(patches: Patches) -> None:
     ("dot", Check.LOST_WRITE),
     SimOptions(seconds=20, faults=(SET_BACK,)),
     _WHY_THESE_OPTIONS,
+    unseen_because="a store notices most restores by itself; a scenario covers it",
 )
 def the_members_memory_counts_for_nothing(patches: Patches) -> None:
     patches.replace(

@@ -23,6 +23,9 @@ from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 
+_WITH_SLOW_LINKS = SimOptions(nodes=3, seconds=10, clients=10, keys=1, cold_keys=0, faults=("slow link",))
+_WHY_SLOW_LINKS = "a replica must coordinate a read while a write of that key is still on its way to it"
+
 
 @mutant("A read is answered after R-1 replicas.", (Check.STALE_READ, Check.HANDOVER))
 def read_stops_one_replica_early(patches: Patches) -> None:
@@ -50,17 +53,20 @@ def fallbacks_answer_although_the_bucket_is_strict(patches: Patches) -> None:
 
 
 @mutant(
-    "A replica that replaces another one in a read counts twice.",
+    "The replica that a hedged read asks counts towards r when it is asked, and again when it answers.",
     (Check.STALE_READ, Check.HANDOVER),
-    SimOptions(seconds=40, faults=("slow link", "pause", "slow disk", "partition", "isolate")),
-    "reads are hedged only if a replica is slow",
+    _WITH_SLOW_LINKS,
+    _WHY_SLOW_LINKS,
 )
 def a_hedge_counts_twice(patches: Patches) -> None:
-    def take_unasked(self: Any) -> Any:
-        self.needed = max(1, self.needed - 1)
-        return genuine(self)
+    def on_slow(self: Any, *times: float) -> None:
+        unasked = len(self.tally.unasked)
+        genuine(self, *times)
+        if len(self.tally.unasked) < unasked:
+            self.tally.needed = max(1, self.tally.needed - 1)
+            self._apply_verdict(self.tally.verdict())
 
-    genuine = patches.replace(GetTally, "take_unasked", take_unasked)
+    genuine = patches.replace(GetOperation, "_on_slow", on_slow)
 
 
 @mutant("A read returns the first full record, even if the digests differ.", (Check.STALE_READ, Check.HANDOVER))
@@ -74,7 +80,12 @@ def digests_that_differ_are_not_looked_into(patches: Patches) -> None:
     genuine = patches.replace(GetTally, "verdict", verdict)
 
 
-@mutant("A replica confirms every digest in a batch of reads.", (Check.STALE_READ, Check.HANDOVER))
+@mutant(
+    "A replica confirms every digest in a batch of reads.",
+    (Check.STALE_READ, Check.HANDOVER),
+    _WITH_SLOW_LINKS,
+    _WHY_SLOW_LINKS,
+)
 def a_batch_of_reads_is_confirmed_unseen(patches: Patches) -> None:
     patches.replace(BatchReplica, "_has_digest", lambda self, key, digest: True)
 
@@ -87,7 +98,12 @@ def expired_values_are_answered(patches: Patches) -> None:
     genuine = patches.replace(results, "live_siblings", live)
 
 
-@mutant("Listings contain deleted and expired keys.", (Check.LISTING,))
+@mutant(
+    "Listings contain deleted and expired keys.",
+    (Check.LISTING,),
+    SimOptions(nodes=3, seconds=12, clients=10, faults=()),
+    "few requests are listings, and a loss of data excuses them",
+)
 def what_is_dead_is_listed(patches: Patches) -> None:
     patches.replace(scanner, "has_live_value", lambda record, now_ms: bool(record.siblings))
 

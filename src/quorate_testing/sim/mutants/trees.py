@@ -12,10 +12,13 @@ from quorate.dynamo.store.records import RecordStore
 from quorate.dynamo.store.trees import Trees
 from quorate.replica.saved_trees import SavedTrees
 from quorate_testing.sim.base.check_names import Check
-from quorate_testing.sim.base.fault_kinds import DAYS, MEMBERSHIP
+from quorate_testing.sim.base.fault_kinds import BIT_FLIP, DAYS, MEMBERSHIP, SET_BACK
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
+
+_WITH_BIT_FLIPS = SimOptions(nodes=3, seconds=8, faults=(BIT_FLIP,))
+_WHY_BIT_FLIPS = "after most other faults, hints make the replicas equal"
 
 
 def disable_anti_entropy(patches: Patches) -> None:
@@ -24,7 +27,7 @@ def disable_anti_entropy(patches: Patches) -> None:
     patches.replace(AntiEntropy, "wake", lambda self, peer: None)
 
 
-@mutant("Replicas are never compared in the background.", (Check.CONVERGENCE,))
+@mutant("Replicas are never compared in the background.", (Check.CONVERGENCE,), _WITH_BIT_FLIPS, _WHY_BIT_FLIPS)
 def replicas_never_compare(patches: Patches) -> None:
     disable_anti_entropy(patches)
 
@@ -46,8 +49,8 @@ def an_exchange_moves_nothing(patches: Patches) -> None:
 @mutant(
     "A block of records is stored as if none of its keys existed.",
     (Check.HASH_TREES, Check.LOST_WRITE, Check.STALE_READ),
-    SimOptions(seconds=20, faults=(MEMBERSHIP,)),
-    "blocks meet clients' writes while a new member is filled",
+    SimOptions(nodes=3, seconds=8, clients=8, faults=(SET_BACK,)),
+    "a restored disk is filled again, and already has most keys",
 )
 def a_block_overwrites_what_is_there(patches: Patches) -> None:
     patches.replace(BlockMerge, "_existing_keys", lambda self, keys: set())
@@ -57,6 +60,8 @@ def a_block_overwrites_what_is_there(patches: Patches) -> None:
 @mutant(
     "Exchanges transfer records in one direction only.",
     (Check.CONVERGENCE, Check.TOMBSTONES),
+    _WITH_BIT_FLIPS,
+    _WHY_BIT_FLIPS,
 )
 def exchanges_go_one_way(patches: Patches) -> None:
     async def give(self: Any, *rest: Any) -> None:

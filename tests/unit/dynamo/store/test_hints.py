@@ -15,6 +15,7 @@ from quorate.dynamo.versions.record import Record, Sibling, decode_record, encod
 from quorate.dynamo.versions.values import Values
 from quorate.storage.commit_queue import CommitQueue
 from tests.support.clusters.small_cluster import DictEngine, Ports, World
+from tests.support.scenarios.planted_bugs import caught
 from tests.unit.dynamo.store.node_ports import node_ports
 
 KEY = b"\x00\x01\x01bkey"
@@ -200,3 +201,9 @@ def test_a_page_of_hints_can_be_limited_to_one_partition() -> None:
     first = bench.store.page(3, b"", 1, b"\x00\x01")
     rest = bench.store.page(3, first[-1][0], 10, b"\x00\x01")
     assert [split_hint_key(stored_key) for stored_key, _ in first + rest] == [(3, key) for key in keys[:2]]
+
+
+@pytest.mark.sources
+def test_the_tests_catch_the_removal_of_an_updated_hint() -> None:
+    with caught("a-hint-is-removed-although-it-has-changed"):
+        test_a_hint_that_was_updated_during_its_delivery_is_not_removed()
