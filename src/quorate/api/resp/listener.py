@@ -13,7 +13,6 @@ from typing import Any, Final, cast
 from quorate.api.key_counts import KeyCounts
 from quorate.api.logins import Logins, logins_for_password
 from quorate.api.resp.command import BLOCKING, Command, CommandTable
-from quorate.api.resp.connection_limit import ConnectionLimit
 from quorate.api.resp.peers.sentinel import Sentinel
 from quorate.api.resp.peers.subscriber_counts import SubscriberCounts
 from quorate.api.resp.peers.topology import Topology
@@ -24,6 +23,7 @@ from quorate.api.resp.scripting.scripts import SCRIPT_CHANNEL, Script, Scripts
 from quorate.api.resp.subscriptions import Subscriptions
 from quorate.api.resp.tracking import Tracking
 from quorate.api.resp.traffic.client import Client
+from quorate.api.resp.traffic.connection_limit import ConnectionLimit
 from quorate.api.shared_reads import SharedReads
 from quorate.api.sockets import Timeouts
 from quorate.base import limits
