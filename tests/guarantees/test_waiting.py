@@ -77,7 +77,7 @@ def test_commands_in_flight_outlast_a_stall(conflicts, size, after_ms, stalled):
     assert_applied(clients[0], conflicts, 2 * size)
 
 
-def freeze(cluster, node):
+def freeze(cluster, node, on_waking=lambda: None):
     """Stop a node for three seconds. Its peers close their connections, which it notices when it continues."""
     others = sorted(cluster.nodes.keys() - {node})
     cluster.ports[node].pause(cluster.world.loop.now_us + 3_000_000)
@@ -87,6 +87,7 @@ def freeze(cluster, node):
         cluster.cut_links |= {(node, other), (other, node)}
         cluster.nodes[other].on_disconnected(node)
     cluster.world.run(3_000 - PEER_SILENCE_TIMEOUT_MS)
+    on_waking()
     for other in others:
         cluster.nodes[node].on_disconnected(other)
     cluster.world.run(200)
@@ -107,6 +108,24 @@ def test_commands_in_flight_outlast_a_stall_that_ends_connections(conflicts, siz
     cluster.heal()
     assert_served(clients)
     assert_applied(clients[0], conflicts, 2 * size)
+
+
+@pytest.mark.parametrize("command", ["INCR b:count", "SET b:count 1", "HINCRBY b:count f 1"])
+@pytest.mark.parametrize("notices_after_ms", [None, 1])
+def test_a_write_that_begins_before_a_stalled_node_notices_its_lost_connections_is_served(command, notices_after_ms):
+    cluster, servers = start("siblings")
+    node = cluster.preference_list(b"count")[0][0]
+    client = ClusterClient(cluster, servers[node - 1])
+    client.call(*command.split())
+
+    def write():
+        client.send(command)
+        if notices_after_ms:
+            cluster.world.run(notices_after_ms)
+
+    freeze(cluster, node, write)
+    cluster.heal()
+    assert client.reply() in (2, b"OK")
 
 
 @pytest.mark.parametrize(

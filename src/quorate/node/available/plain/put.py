@@ -117,9 +117,13 @@ class ExtendedPut(PutOperation):
         if not self._is_resend_due:
             super().on_time()
 
+    def _apply_verdict(self, verdict: int, timed_out: list[int] | None = None) -> None:
+        if not self._is_resend_due:  # The end of the local write must not close a put that will be resent.
+            super()._apply_verdict(verdict, timed_out)
+
     def _will_resend(self, is_deadline: bool) -> bool:
         pressure = self.node.pressure
-        if not (self.is_patient and self.sent and (is_deadline or pressure.is_reconnecting())):
+        if not (self.is_patient and ((is_deadline and self.sent) or pressure.is_reconnecting())):
             return False
         if len(self.body) > RESENT_BYTES_MAX or not pressure.may_keep_waiting(self._waited_ms()):
             return False
@@ -131,7 +135,7 @@ class ExtendedPut(PutOperation):
 
     def _resend(self) -> None:
         self._is_resend_due = False
-        if self.is_patient and self.body:
+        if self.is_patient and self.sent and self.body:
             self.timeout_ms += self.node.ports.options.request_timeout_ms - self._left_ms()
             self._send_again()
         else:
