@@ -192,7 +192,7 @@ class SavedTrees:
         journal, next_row, shape_hash = self._journal, self._journal.end_row(), self._shape_hash()
         inexact = set(self._trees.inexact_partitions())
         for partition in partitions:
-            journal.store_keys(partition)
+            journal.store_keys(partition, self._record_bytes(partition))
             leaves = None if partition in inexact else self._leaves_by_scheme(partition)
             saved = _Checkpoint(
                 next_row,
@@ -204,6 +204,12 @@ class SavedTrees:
             )
             self._write_document(checkpoint_key(partition), saved)
             journal.is_unsaved[partition] = False
+
+    def _record_bytes(self, partition: int) -> int | None:
+        sizes = self._sizes.partitions[partition]
+        if sizes.recount_from is not None:
+            return None
+        return sum(tally.live_bytes + tally.dead_bytes for tally in sizes.tallies.values())
 
     def _leaves_by_scheme(self, partition: int) -> dict[Scheme, list[int]]:
         forests = self._trees.forests.items()

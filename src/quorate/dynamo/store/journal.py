@@ -28,6 +28,8 @@ from quorate.storage.documents import add_checksum, strip_checksum
 PREFIX: Final = b"tree:"
 """The prefix of the keys of all journal rows, segments and checkpoints."""
 JOURNAL_ROW_PREFIX: Final = b"tree:j"
+_SMALL_STORE_JOURNALS: Final = 8
+"""A partition is small if a store of such partitions is smaller than this many full journals: 64 MiB by default."""
 _ROW_OVERHEAD_BYTES: Final = 128
 """Each journal row counts as this much larger than it is, so that the limit on the journal's size also covers the fixed
 cost of replaying a row."""
@@ -152,12 +154,17 @@ class Journal:
 
     # --- Recently changed keys ---
 
-    def store_keys(self, partition: int) -> None:
-        """If a partition has many changed keys, store them as a new list (a *segment*) in place of its oldest list."""
+    def store_keys(self, partition: int, record_bytes: int | None) -> None:
+        """If a partition has many changed keys, store them as a new list (a *segment*) in place of its oldest list.
+
+        `record_bytes` is the partition's size, if known. A small partition drops the keys instead: it is quickly
+        scanned, and in a cache its segments would outgrow its records.
+        """
         segment = _encode(self.keys[partition])
         if self.keys[partition] and 8 * len(segment) * len(self.keys) >= self.bytes_max:
-            self._commits.put_meta(_segment_key(partition, self.segments[partition]), add_checksum(segment))
-            self.segments[partition] += 1
+            if record_bytes is None or record_bytes * len(self.keys) >= _SMALL_STORE_JOURNALS * self.bytes_max:
+                self._commits.put_meta(_segment_key(partition, self.segments[partition]), add_checksum(segment))
+                self.segments[partition] += 1
             self.keys[partition] = []
 
     def segment_rows(self, partition: int, count: int) -> list[bytes]:

@@ -181,7 +181,7 @@ def test_repair_reads_only_a_few_records_per_missed_write_at_any_store_size(keys
 
 
 def test_repair_of_recent_writes_never_waits_for_a_slow_disk():
-    cluster = cluster_with_keys(300)
+    cluster = cluster_with_keys(1_000)
     plant_records(cluster, [1], numbered_keys(40), counter=2)
     plant_records(cluster, [2], numbered_keys(80)[40:], counter=2)
     plant_records(cluster, [1, 2], numbered_keys(300, b"later"))
@@ -199,3 +199,13 @@ def test_a_difference_that_is_older_than_the_journal_is_found_by_a_scan():
     plant_records(cluster, [2], numbered_keys(5, b"new"))
     assert run_exchange(cluster, 1, 2).complete and stored_bodies(cluster, 1) == stored_bodies(cluster, 2)
     assert sent_messages(cluster, LeafKeys)
+
+
+@pytest.mark.parametrize(("value_bytes", "has_segments"), [(10, False), (40_000, True)])
+def test_only_large_partitions_store_their_changed_keys(value_bytes, has_segments):
+    cluster = SmallCluster(1, 4, NodeOptions(journal_bytes_max=1_024))
+    for number in range(40):
+        cluster.put(1, b"a rather long key %d" % number, bytes(value_bytes))
+    journal = cluster.nodes[1].storage.trees.journal
+    assert sum(map(len, journal.keys)) < 40
+    assert any(journal.segments) == has_segments
