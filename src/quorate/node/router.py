@@ -48,7 +48,7 @@ from quorate.node.common.buckets.lone_writes import LoneWrites
 from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.key_queues import KeyQueues, WaitingRequest
 from quorate.node.common.parts.peers import NodePeers
-from quorate.node.common.requests.admission import Admission
+from quorate.node.common.requests.admission import Admission, came_from_peer
 from quorate.node.consistent.groups.path import GroupPath, change_register_expiry
 from quorate.replica.storage import NodeStorage
 from quorate.values.requests import PutRequest
@@ -113,7 +113,8 @@ class Router(NodeContext):
             if traffic.countdown <= 0:
                 traffic.sample(request.bucket, request.key, True)
         if self.view.has_bucket_epochs:
-            live = self.live_buckets.direct_put_to_live_epoch(request, reply, remaining_ms)
+            is_forwarded = came_from_peer(reply, remaining_ms)
+            live = self.live_buckets.direct_put_to_live_epoch(request, reply, remaining_ms, is_forwarded)
             if live is None:
                 return
             request, reply = live

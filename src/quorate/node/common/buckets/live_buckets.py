@@ -80,7 +80,7 @@ class LiveBuckets(Component):
         return request if stored is request.bucket else replace(request, bucket=stored)
 
     def direct_put_to_live_epoch(
-        self, request: PutRequest, reply: Reply, remaining_ms: int
+        self, request: PutRequest, reply: Reply, remaining_ms: int, is_forwarded: bool
     ) -> tuple[PutRequest, Reply] | None:
         """Direct a put to its bucket's live epoch, and return the put and the callback to use. None if the put has been
         refused, or will start again later."""
@@ -94,11 +94,11 @@ class LiveBuckets(Component):
             return self.without_outdated_context(request), reply
         may_be_done = request.delivery is not None and request.delivery.attempt > 0
         is_table = request.bucket.startswith(BUCKET_PREFIX)
-        stays = may_be_done or (is_table and (remaining_ms > 0 or request.delivery is not None))
+        stays = may_be_done or (is_table and (is_forwarded or request.delivery is not None))
         if stays or not is_ordinary(request.step) or request.bucket != bucket_name(request.bucket):
             reply(BUCKET_REPLACED)
             return None
-        if self._sender_may_have_repeated(request, remaining_ms > 0):
+        if self._sender_may_have_repeated(request, is_forwarded):
             reply(_SENDER_MUST_RESTART)
             return None
         live = replace(request, bucket=table.live(request.bucket))

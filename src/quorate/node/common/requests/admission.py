@@ -15,6 +15,7 @@ from quorate.dynamo.ring.buckets import needs_consensus_message
 from quorate.node.common.buckets.live_buckets import LiveBuckets
 from quorate.node.common.buckets.lone_writes import LoneWrites
 from quorate.node.common.context import NodeContext
+from quorate.node.common.requests.forward import Forwarder
 from quorate.values.elements.changes import IF_KEY_PRESENT
 from quorate.values.elements.elements import EXPIRY
 from quorate.values.requests import PutRequest, may_grow
@@ -34,6 +35,11 @@ def is_for_register(request: PutRequest) -> bool:
     # was made for a `conflicts=none` bucket.
     changes = request.changes
     return len(changes) == 1 and changes[0].name == EXPIRY and not changes[0].conditions & IF_KEY_PRESENT
+
+
+def came_from_peer(reply: object, remaining_ms: int) -> bool:
+    """True for a forwarded put. One that has waited on this node is routed again without its `remaining_ms`."""
+    return remaining_ms > 0 or isinstance(reply, Forwarder)
 
 
 class Admission:

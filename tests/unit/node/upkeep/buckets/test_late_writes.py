@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from quorate.base.failure import Failure
-from quorate.base.keyspace import ALL_BUCKETS, stored_bucket
+from quorate.base.keyspace import ALL_BUCKETS, storage_key, stored_bucket
 from quorate.base.ports import Space
 from quorate.dynamo.requests import PutResult
 from quorate.interface.membership import Leave
@@ -265,3 +265,20 @@ def test_a_forward_that_arrives_after_a_flush_counts_only_if_its_client_still_wa
     cluster.world.run(500)
     assert isinstance(results[0], PutResult), results
     assert cluster.values(1, b"k", 3) == ([] if is_acknowledged else [b"v"])
+
+
+@pytest.mark.parametrize("change", [Change(ADD, COUNTER, 1), Change(ASSIGN, SET + b"m")])
+def test_a_queued_forward_that_was_acknowledged_elsewhere_does_not_survive_a_flush(change: Change) -> None:
+    cluster = MembershipCluster(4)
+    (first, *_), (outsider,) = cluster.preference_list(b"k")
+    node = cluster.nodes[first]
+    key = storage_key(node.router.place(node.view.bucket(b"b"), b"b", b"k")[0], b"b", b"k")
+    node.router.queues.waiting[key] = []  # As if a slow write of the key were running.
+    cluster.holds = lambda sender, target, message: sender == first
+    assert isinstance(write(cluster, b"b", b"k", b"", outsider, changes=(change,), operation=7), PutResult)
+    cluster.release_held()
+    delete_buckets(cluster, b"b", node=first)
+    assert not node.router.queues.waiting[key][0].answered
+    node.router.queues._start_next_operation(key)
+    cluster.world.run(500)
+    assert not cluster.get(first, b"k").found
