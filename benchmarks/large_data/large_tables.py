@@ -24,6 +24,7 @@ from quorate.adapters.storage.rocksdb_options import (
     FAMILY_NAMES,
     STRICT_RECOVERY,
     TABLE_FILE_BYTES,
+    WRITE_BUFFER_BYTES_DEFAULT,
     bulk_read_options,
     options_for,
 )
@@ -85,7 +86,9 @@ def ingest_tables(directory: Path, tables: Path, partitions: int) -> None:
     moving = IngestExternalFileOptions()
     moving.set_move_files(True)
     checkpoints = tables.with_name("checkpoints")
-    with closing(Rdict(str(directory / "store" / "rocksdb"), *options_for(MIB, MIB, STRICT_RECOVERY))) as database:
+    # The checkpoints must fit into one memtable: closing can wait forever if flushes are behind.
+    options = options_for(MIB, WRITE_BUFFER_BYTES_DEFAULT, STRICT_RECOVERY)
+    with closing(Rdict(str(directory / "store" / "rocksdb"), *options)) as database:
         database.ingest_external_file([str(file) for file in links.iterdir()], moving)
         if not checkpoints.exists():
             checkpoints.write_bytes(msgspec.msgpack.encode(_compute_checkpoints(database, partitions)))
