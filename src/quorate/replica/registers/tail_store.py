@@ -86,6 +86,7 @@ class TailStore:
         """Called when this node's storage may lack decided writes, for example because a log has skipped entries."""
         self.on_applied: Callable[[Tail, bytes, bytes], None] = lambda tail, key, body: None
         """Called with each record that is applied, if the cluster has several regions."""
+        self.before_append: Callable[[Tail, Entry], None] | None = None
         self.on_forgot: Callable[[], None] = lambda: None
         self.may_vote_despite_loss: Callable[[tuple[int, ...]], bool] = lambda voters: False
         """Returns True if this node may vote in the group of these voters although it may have lost log entries. That
@@ -156,6 +157,8 @@ class TailStore:
         self._save_state(tail)
 
     def append(self, tail: Tail, entry: Entry) -> None:
+        if self.before_append is not None:
+            self.before_append(tail, entry)
         tail.append(entry)
         self.busy[tail] = None
         self._commits.put_meta(_entry_row_key(tail, entry.ballot.step), add_checksum(_encode(entry)))

@@ -102,6 +102,44 @@ def test_expiries_are_published_once_although_replicas_store_the_values_late(is_
     assert sorted(listener.events(3_000)) == sorted(f"expired k{number}" for number in range(150))
 
 
+@pytest.mark.extended
+@BOTH_KINDS
+@pytest.mark.parametrize("write", ["SET {} 1", "INCR {}", "SADD {} m"])
+def test_an_expiry_is_published_although_the_key_is_written_again_at_once(conflicts, write):
+    cluster = RedisServers(conflicts)
+    listener = subscribe_to_events(cluster, "Ex")
+    writer = cluster.client(1)
+    for number in range(6):
+        due_ms = cluster.ports[1].wall_ms() + 317
+        for key in (f"k{number}", f"extended{number}"):
+            writer.call(write.format(key))
+            writer.call(f"PEXPIREAT {key} {due_ms}")
+        cluster.world.run(due_ms - 10 - cluster.ports[1].wall_ms())
+        writer.send(f"PEXPIRE extended{number} 60000")
+        cluster.world.run(12)
+        writer.send(write.format(f"k{number}"), write.format(f"extended{number}"))
+        assert listener.events(300) == [f"expired k{number}"]
+
+
+@pytest.mark.extended
+@BOTH_KINDS
+@pytest.mark.parametrize("slow_node", [2, 3])
+def test_a_replica_that_gets_each_renewal_late_publishes_only_real_expiries(conflicts, slow_node):
+    cluster = RedisServers(conflicts)
+    listener = subscribe_to_events(cluster, "Ex")
+    writers = [cluster.client(1, f"SET k{number} 1") for number in range(6)]
+    for step in range(40):
+        cluster.delay_ms[slow_node] = 1 if step < 5 else 900
+        for number, writer in enumerate(writers):
+            writer.send(f"SET k{number} 1 XX PX {800 if step < 39 else 60_000}")
+        cluster.world.run(100)
+    cluster.world.run(1_000)
+    cluster.delay_ms.clear()
+    events = listener.events(4_000)
+    reader = cluster.client(1)
+    assert sorted(events) == [f"expired k{number}" for number in range(6) if not reader.call(f"EXISTS k{number}")]
+
+
 def test_hash_fields_publish_their_own_keyspace_events() -> None:
     cluster = RedisServers()
     listener = subscribe_to_events(cluster)

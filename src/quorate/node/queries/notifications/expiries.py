@@ -5,11 +5,12 @@ the rows, and one scan adds those of the keys that were already stored. Each per
 rows of earlier runs are deleted unread.
 
 When a row is due, the key's first usable replica reads the key from a quorum, because that replica may have missed a
-change of the TTL.
+change of the TTL. If the key has just been written again, `replaced_expiries` knows whether it had expired.
 """
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Final
@@ -27,6 +28,7 @@ from quorate.interface.notifications.protocol import Event
 from quorate.net.waits import Wait, admission, run, together
 from quorate.node.common.context import NodeContext
 from quorate.node.common.expired_fields import drop_expired_fields, hides_expired_fields
+from quorate.node.queries.notifications.replaced_expiries import ReplacedExpiries
 from quorate.storage.commit_queue import no_waiter
 from quorate.storage.envelope import unpack
 from quorate.storage.scans import ScanSlice, first_rows
@@ -36,12 +38,14 @@ from quorate.values.versions.delete_causes import was_deleted_as_expired
 
 ROW_KEY_PREFIX: Final = b"expiries "
 """The prefix of the expiry rows' keys. It is followed by the run's id, the expiry time and the storage key."""
+_KEY_AT: Final = len(ROW_KEY_PREFIX) + 16
 CHECK_INTERVAL_MS: Final = 100
 _RETRY_MS: Final = 1_000
 _ARRIVAL_DELAY_MS_MAX: Final = 10_000
 """No expiry is announced for a record that arrives more than this long after it has expired."""
 _FIRED_ROWS_MAX: Final = 100_000
 """The most rows that are remembered as already announced while the first scan runs."""
+_ANNOUNCED_VERSIONS_MAX: Final = 4_096
 _END_OF_KEYS: Final = b"\xff\xff\xff"
 _KEY_EXPIRES: Final = b"k"
 _FIELD_EXPIRES: Final = b"f"
@@ -53,6 +57,10 @@ _WAITS_MAX: Final = 10
 
 def _expiries_in(found: GetResult) -> set[int]:
     return {value.expiry_ms for value in ([found.collection] if found.collection else found.siblings)} - {0}
+
+
+def _due_ms_of(row: bytes) -> int:
+    return int.from_bytes(row[_KEY_AT - 8 : _KEY_AT], "big")
 
 
 class ExpiryTimers:
@@ -75,6 +83,9 @@ class ExpiryTimers:
         """
         self._removed_up_to = ROW_KEY_PREFIX
         """The key up to which the expiry rows from earlier periods of listening have been deleted."""
+        self._replaced = ReplacedExpiries(node)
+        self._announced_versions: OrderedDict[bytes, int] = OrderedDict()
+        """The timestamps of the records that were last found expired, by storage key."""
         self._scan_task = node.ports.tasks.add("expiry-scan", self._scan_stored_keys)
         self._fire_task = node.ports.tasks.add("expiry-events", self._fire_due)
         node.storage.cold_reads.write_rows.append(lambda key: [(Space.DATA, key)] if self._run_prefix else [])
@@ -87,6 +98,9 @@ class ExpiryTimers:
         self._since_ms = self._next_due_ms = self._ports.clock.wall_ms()
         self._scan_position, self._commits.observe = (b"", self._on_writes) if on else (_END_OF_KEYS, None)
         self._removed_up_to = ROW_KEY_PREFIX
+        self._replaced = ReplacedExpiries(self._node)
+        self._node.storage.tails.before_append = self._replaced.before_append if on else None
+        self._announced_versions.clear()
         self._fire_task.wake(CHECK_INTERVAL_MS)
         self._scan_task.wake()
 
@@ -126,6 +140,8 @@ class ExpiryTimers:
             before = [None] * len(written)
         for (key, stored), replaced in zip(written.items(), before, strict=True):
             old, new = self._expiry_times(key, replaced, since_ms), self._expiry_times(key, stored, since_ms)
+            if replaced and stored and old and min(old) <= now_ms:
+                self._replaced.before_store(key, replaced, stored)
             for due_ms in new.keys() - old:
                 self._add_row(due_ms, key, new[due_ms])
             for due_ms in old.keys() - new:
@@ -171,21 +187,33 @@ class ExpiryTimers:
             return None
         self._commits.flush()  # Queued records may add rows before `_next_due_ms`.
         now_ms = self._ports.clock.wall_ms()
-        at = len(self._run_prefix)
+        self._replaced.on_tick(self._next_due_ms)
         due = dict(self._read_chunk(Space.META, self._row_key(self._next_due_ms, b""), self._row_key(now_ms, b"")))
-        self._next_due_ms = int.from_bytes(max(due)[at : at + 8], "big") if due else now_ms
+        self._next_due_ms = _due_ms_of(max(due)) if due else now_ms
         self._remove_rows(due)
         if self._scan_position != _END_OF_KEYS and len(self._fired_rows) < _FIRED_ROWS_MAX:
             self._fired_rows.update(due)
-        await together([Wait(partial(self._announce_expiry, row[at + 8 :], what, now_ms)) for row, what in due.items()])
+        await together([Wait(partial(self._announce_expiry, row, what, now_ms)) for row, what in due.items()])
         return 0 if due and not self._commits.failed else CHECK_INTERVAL_MS
 
-    def _announce_expiry(self, key: bytes, what: bytes, now_ms: int, done: Callable[[None], None]) -> None:
+    def _is_repeat(self, key: bytes, found: GetResult) -> bool:
+        """Note an expiry, and return True if it is known. A replica that lags has rows for several TTLs of a key."""
+        is_known = self._announced_versions.pop(key, None) == found.context.time
+        self._announced_versions[key] = found.context.time
+        if len(self._announced_versions) > _ANNOUNCED_VERSIONS_MAX:
+            self._announced_versions.popitem(last=False)
+        return is_known
+
+    def _announce_expiry(self, row: bytes, what: bytes, now_ms: int, done: Callable[[None], None]) -> None:
+        key = row[_KEY_AT:]
         node, (_, stored_bucket, name) = self._node, split_storage_key(key)
         bucket, replicas = bucket_name(stored_bucket), node.view.placement_of(key).read_replicas
 
         def on_result(found: GetResult | Failure) -> None:
-            if isinstance(found, Failure) or min(_expiries_in(found), default=now_ms) < now_ms:
+            has_expired = self._replaced.has_expired.get((_due_ms_of(row), key))
+            if has_expired is not None and what.startswith(_KEY_EXPIRES):
+                self._announce(bucket, name, [("x", b"expired")] if has_expired else ())
+            elif isinstance(found, Failure) or min(_expiries_in(found), default=now_ms) < now_ms:
                 # Try again later: the key cannot be read, or still looks live because its coordinator's clock is
                 # behind.
                 if self._run_prefix:
@@ -197,7 +225,7 @@ class ExpiryTimers:
                     run(drop_expired_fields(node, key), lambda is_dropped: done(None))
                     return
             else:
-                self._announce(bucket, name, () if found.found else [("x", b"expired")])
+                self._announce(bucket, name, () if found.found or self._is_repeat(key, found) else [("x", b"expired")])
             done(None)
 
         is_live = node.view.bucket_epochs.live(bucket) == stored_bucket
