@@ -347,6 +347,16 @@ def test_the_console_describes_a_membership_change_and_offers_abort_only_while_t
         assert text.startswith("n4 joins. ") and "undefined" not in text and has_button == may_abort
 
 
+def test_the_overview_shows_a_long_job_while_it_runs(page: Page, client: Any) -> None:
+    def shows_restore() -> bool:
+        client.execute_command("KV.RESTORE", "PROGRESS", "20261223T161500Z", 2_500, 10_000)
+        return "2,500 of 10,000" in page.text("jobs")
+
+    page.open()
+    page.until(shows_restore, "the job is listed")
+    page.until(lambda: not page["jobs-card"].is_displayed(), "the job is gone")
+
+
 def write_item(page: Page, *buttons: str) -> None:
     """Click these buttons, and wait until the editor has closed."""
     for button in buttons:

@@ -66,6 +66,33 @@ class Job:
         return JobReport(self._name, self._subject, self.unit, self._done, self._total, round(rate, 3), left_s)
 
 
+class Walk:
+    """Estimates the number of records that a walk over partitions will read, from the partitions that it has finished.
+
+    If 3 partitions had 300 records and 7 are left, the total is 1,000.
+    """
+
+    def __init__(self, known_records: int = 0) -> None:
+        """`known_records` replaces the estimate until the walk has read that many."""
+        self._known_records = known_records
+        self.records = 0
+        """The number of records read so far. The walk raises it."""
+        self._partitions_left = 0
+        self._finished_partitions = 0
+        self._finished_records = 0
+
+    def estimate_total(self, partitions_left: int) -> int | None:
+        """The total, or None if the finished partitions say nothing about the rest."""
+        if partitions_left < self._partitions_left:
+            self._finished_partitions += self._partitions_left - partitions_left
+            self._finished_records = self.records
+        self._partitions_left = partitions_left
+        if self.records < self._known_records:
+            return self._known_records
+        total = self._finished_records + self._finished_records * partitions_left // max(1, self._finished_partitions)
+        return total if total > self.records else None
+
+
 class Jobs:
     """The jobs that are running on a node. A job that a background task runs has that task's name."""
 
@@ -80,11 +107,21 @@ class Jobs:
             job = self._running[name, subject] = Job(name, unit, subject)
         job.update(done, total, self._clock.monotonic_ms())
 
+    def update_walk(self, name: str, walk: Walk, partitions_left: int, subject: str = "") -> None:
+        """Call this after each step of a walk. It becomes a job when it finds its first record."""
+        total = walk.estimate_total(partitions_left)
+        if walk.records:
+            self.update(name, walk.records, total, subject=subject)
+
     def end(self, name: str, subject: str | None = None) -> None:
         """Remove the job of `subject`, or else all jobs of this name."""
         for key in list(self._running):
             if key[0] == name and subject in (None, key[1]):
                 del self._running[key]
+
+    def find(self, name: str) -> JobReport | None:
+        job = self._running.get((name, ""))
+        return None if job is None else job.report(self._clock.monotonic_ms())
 
     def report(self) -> list[JobReport]:
         now_ms = self._clock.monotonic_ms()

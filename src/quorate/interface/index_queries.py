@@ -105,3 +105,8 @@ class IndexesDocument(msgspec.Struct, frozen=True):
     """The nodes that did not answer."""
     feed: Literal["off", "building", "ready"] = "off"
     """The state of the bucket's change feed."""
+
+
+def build_subject(bucket: bytes, index: str) -> str:
+    """The subject of the job that builds an index (`base.jobs`)."""
+    return f"{bucket.decode(errors='backslashreplace')}:{index}"

@@ -276,6 +276,11 @@ class ClusterAdmin(Protocol):
         that already hold keys (`interface.merged_backups`).
         """
 
+    def note_restore_progress(
+        self, backup_id: str, done: int, total: int | None, reply: Callable[[Admin | Failure], None]
+    ) -> None:
+        """List a restore among this node's jobs for a few seconds. Only the command that runs it knows its total."""
+
     def hold_writes(self, bucket: bytes, duration_ms: int, reply: Callable[[Admin | Failure], None]) -> None:
         """Refuse writes to `bucket` for `duration_ms`; 0 allows them again. An empty name selects all buckets."""
 

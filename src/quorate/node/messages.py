@@ -24,6 +24,7 @@ from quorate.node.consistent import messages as consensus
 from quorate.node.consistent.transactions import messages as transactions
 from quorate.node.queries.indexes import messages as indexes
 from quorate.node.queries.listing import messages as listing
+from quorate.node.upkeep.repair import messages as transfers
 from quorate.node.upkeep.restore import messages as restore
 from quorate.replica.pages import messages as pages
 from quorate.replica.registers import messages as groups
@@ -37,6 +38,7 @@ CODEC: Final = Codec(
     quorum,
     repair,
     restore,
+    transfers,
     requests,
     batches,
     buckets,

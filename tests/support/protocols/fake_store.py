@@ -520,6 +520,11 @@ class FakeStore:
     ) -> None:
         self._answer(records if source is None else (source, records), reply, lambda: Admin({"restored": len(records)}))
 
+    def note_restore_progress(
+        self, backup_id: str, done: int, total: int | None, reply: Callable[[Admin | Failure], None]
+    ) -> None:
+        reply(Admin({}))
+
     def hold_writes(self, bucket: bytes, duration_ms: int, reply: Callable[[Admin | Failure], None]) -> None:
         self._answer((bucket, duration_ms), reply, lambda: Admin({"held_ms": duration_ms}))
 

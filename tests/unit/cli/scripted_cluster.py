@@ -74,6 +74,7 @@ class ScriptedCluster:
             return b""
         replies = {b"KV.PLAN": self.plan, b"KV.COMMIT": self.commit, b"KV.TRANSFERS": self.tell, b"KV.ABORT": self.tell}
         replies |= {b"KV.MEMBERS": self.members, b"KV.FORCE": self.force, b"KV.RING": self.ring}
+        replies[b"KV.STATUS"] = lambda _: encode_json_reply({"members": []})
         return replies[command[0]](command)
 
     def plan(self, command: list[bytes]) -> bytes:

@@ -1,6 +1,7 @@
 """`quorate tasks` and `quorate status`, on the reports of a cluster in which a task fails."""
 
 import json
+from contextlib import closing
 
 import pytest
 
@@ -8,6 +9,7 @@ from quorate.base.errors import StorageError
 from quorate.cli.inspection.problems import problems_of
 from quorate.cli.main import run
 from tests.support.clusters.small_cluster import SmallCluster
+from tests.unit.cli.scripted_cluster import encode_json_reply, report_without_plan
 from tests.unit.cli.scripted_node import ScriptedNode
 
 
@@ -23,7 +25,10 @@ def status():
     cluster.kill(4)
     cluster.nodes[2].ports.engine.scan = scan
     cluster.nodes[2].storage.trees.rebuild(0)
+    jobs = cluster.nodes[2].ports.tasks.jobs
+    jobs.update("restore", 0, 9_100, subject="\x1b[2J")
     cluster.world.run(100)
+    jobs.update("restore", 100, 9_100, subject="\x1b[2J")
     document = cluster.call(cluster.nodes[1].admin.status).document
     older = document["members"][2]["report"]
     del older["tasks"]
@@ -57,3 +62,15 @@ def test_text_output_escapes_errors_and_shows_idle_tasks_on_request(address, cap
 
 def test_status_lists_a_failing_task_as_a_problem(status):
     assert any("merkle-trees" in line and "n2" in line for line in problems_of(status))
+
+
+@pytest.mark.parametrize("command", ["tasks", "transfers", "status"])
+def test_commands_list_long_jobs(status, capfd, command):
+    replies = {
+        b"KV.TRANSFERS": report_without_plan(1),
+        b"KV.STALENESS": {"n": 3, "r": 2, "w": 2, "ready": False, "reason": "too early"},
+    }
+    with closing(ScriptedNode(lambda sent: encode_json_reply(replies.get(sent[0], status)))) as node:
+        run([command, "--node", node.address])
+    (row,) = [line for line in capfd.readouterr().out.splitlines() if "100 of 9,100" in line]
+    assert "n2" in row and "/s" in row and "9 s" in row and "\x1b" not in row

@@ -6,6 +6,7 @@ same way, for `bucket load` and `restore --replace`.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final
@@ -16,7 +17,9 @@ from quorate.base.errors import QuorateError
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.cli.common.options import bucket_bytes, check_can_confirm, confirm, yes_option
 from quorate.cli.connections.bucket_names import warn_if_unknown
+from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, node_options
+from quorate.cli.connections.running_jobs import watch_jobs
 from quorate.cli.output.tables import show_document
 
 _COMMIT_TIMEOUT_MS: Final = 300_000
@@ -61,18 +64,26 @@ def warn_of_unreached(decision: dict[str, Any]) -> None:
 
 @click.command("delete", epilog="\b\nExample:\n  quorate bucket delete carts --yes")
 @click.argument("bucket")
+@click.option(
+    "--wait/--no-wait", default=None, help="Show progress until the records are removed.  [default: on a terminal]"
+)
 @force_option
 @yes_option
 @node_options
-def delete_command(bucket: str, force: bool, yes: bool, cluster: Cluster, as_json: bool) -> None:
+def delete_command(bucket: str, wait: bool | None, force: bool, yes: bool, cluster: Cluster, as_json: bool) -> None:
     """Delete all keys of BUCKET.
 
-    This takes the same time for any size, needs a majority of the members, and cannot be rolled back. The bucket keeps
+    The keys disappear immediately. This needs a majority of the members, and cannot be rolled back. The bucket keeps
     its properties. Nodes free the disk space in the background. An empty bucket gives a warning, and exit code 0.
     """
     name = bucket_bytes(bucket)
     _confirm_for_bucket(f"Delete all keys of bucket '{bucket}'?", name, cluster, yes, as_json)
     _send_and_report(["KV.DROP", name, *["FORCE"] * force], f"deleted all keys of {bucket}", cluster, as_json)
+    if wait or (wait is None and sys.stderr.isatty() and not as_json):
+        click.echo("The nodes are removing the records. They continue if you press Ctrl-C.", err=True)
+        # The deletion has succeeded, so a wait that the user did not ask for must not fail the command.
+        with suppress(*(() if wait else (QuorateError, KeyboardInterrupt))), ClusterLink(*cluster) as link:
+            watch_jobs(link, "deleted-buckets")
 
 
 @click.command("rollback", epilog="\b\nExamples:\n  quorate bucket rollback prices\n  quorate bucket rollback --all")

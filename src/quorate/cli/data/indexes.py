@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
+import math
 import time
 from typing import Any
 
 import click
 
-from quorate.base.errors import CallerError, Unavailable
+from quorate.base.errors import CallerError, QuorateError, Unavailable
 from quorate.cli.common.options import bucket_bytes, partial_option, warn_of_partial_result, write_bytes
 from quorate.cli.connections.bucket_names import warn_if_unknown
 from quorate.cli.connections.link import Cluster, Link, node_options
+from quorate.cli.connections.running_jobs import fetch_jobs
+from quorate.cli.output.jobs import job_bar, slowest_progress
 from quorate.cli.output.json_values import entry_fields, json_line, key_line
-from quorate.cli.output.tables import progress_bar, show_document, show_line, show_table
+from quorate.cli.output.tables import show_document, show_line, show_table
+from quorate.interface.index_queries import build_subject
 
 POLL_INTERVAL_S = 0.2
+JOBS_INTERVAL_S = 1.0
 COUNTED_MAX = 10_000
 """`index list` stops counting at this many entries, because counting reads every entry's key with a quorum."""
 
@@ -59,12 +64,29 @@ def create_command(
         warn_if_unknown(link, stored)
         document = link.document("KV.INDEX", "CREATE", stored, name, name if field is None else field, kind, write=True)
         if not no_wait:
-            with progress_bar(1, time_left=True) as show:
-                while (index := _find_index(document, name))["state"] != "ready":
-                    show(index["progress"], f"building {name}")
-                    time.sleep(POLL_INTERVAL_S)
-                    document = link.document("KV.INDEX", "LIST", stored)
+            document = _wait_until_built(link, stored, name, document)
     show_document(document, as_json, _print_indexes)
+
+
+def _wait_until_built(link: Link, bucket: bytes, name: str, document: dict[str, Any]) -> dict[str, Any]:
+    """Show the progress of the index `name`, and return the bucket's indexes once it is ready."""
+    wanted = ("index-build", build_subject(bucket, name))
+    jobs: list[dict[str, Any]] = []
+    due_s = time.monotonic() + JOBS_INTERVAL_S
+    with job_bar() as show:
+        while (index := _find_index(document, name))["state"] != "ready":
+            if time.monotonic() >= due_s:
+                due_s = time.monotonic() + JOBS_INTERVAL_S
+                try:
+                    jobs = [job for job in fetch_jobs(link) if (job["name"], job["subject"]) == wanted]
+                except QuorateError:  # Only an admin may see the jobs, and each refusal goes to the audit log.
+                    jobs = []
+                    due_s = math.inf
+            show(*(slowest_progress(jobs) if jobs else (index["progress"], f"building {name}")))
+            time.sleep(POLL_INTERVAL_S)
+            document = link.document("KV.INDEX", "LIST", bucket)
+        show(1.0, f"built {name}")
+    return document
 
 
 @index_command.command("drop", epilog="\b\nExample:\n  quorate index drop users by_city")

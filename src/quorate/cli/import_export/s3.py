@@ -17,7 +17,7 @@ from quorate.base.errors import CallerError
 from quorate.cli.common.options import LocalPath
 from quorate.cli.exit_codes import NotFound
 from quorate.cli.import_export.dynamodb_export import FILES_MANIFEST, SUMMARY_MANIFEST
-from quorate.cli.output.tables import progress_bar, size_text
+from quorate.cli.output.jobs import local_job
 from quorate.server.backups.object_store import SCHEME, ObjectStore
 from quorate.server.backups.parts import read_pieces
 from quorate.server.directory.json_files import raise_os_errors_as
@@ -50,12 +50,12 @@ def temporary_folder() -> Iterator[Path]:
 def transfer_bar(total_bytes: int, verb: str) -> Iterator[Callable[[int], None]]:
     """Show a progress bar, and yield the function to call with the size of each transferred piece."""
     done = 0
-    with progress_bar(max(1, total_bytes), time_left=True) as show_bar:
+    with local_job(verb, "bytes") as show:
 
         def on_bytes(count: int) -> None:
             nonlocal done
             done += count
-            show_bar(done, f"{verb} {size_text(done)}")
+            show(done, total_bytes)
 
         yield on_bytes
 

@@ -131,7 +131,7 @@ def _tombstone_delay_lines(document: Document) -> list[str]:
 
 def _bootstrap_text(name: str, report: Document) -> str:
     """Describe the progress of a node that is bootstrapping, and the nodes that it is waiting for."""
-    text = f"{name} is being filled from the other replicas: {report['partitions_being_filled']} partitions left"
+    text = f"{name} is being filled from the other replicas: {report['partitions_being_filled']} partitions not ready"
     awaited = report.get("filling_waits_for")
     if not awaited:
         return text

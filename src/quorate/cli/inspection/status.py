@@ -17,6 +17,7 @@ from quorate.cli.inspection.problems import backup_age_s, is_refused, problems_o
 from quorate.cli.inspection.staleness import staleness_text
 from quorate.cli.membership.transfers import plan_text
 from quorate.cli.output.hosts import addresses_text
+from quorate.cli.output.jobs import print_jobs
 from quorate.cli.output.json_values import iso_time
 from quorate.cli.output.regions import column, print_regions, region_cell
 from quorate.cli.output.tables import (
@@ -28,7 +29,7 @@ from quorate.cli.output.tables import (
     show_table,
     size_text,
 )
-from quorate.interface.reports.documents import hints_document
+from quorate.interface.reports.documents import hints_document, jobs_in_status
 from quorate.metadata.plans.risks import balance_warnings
 from quorate.metadata.workers import by_host
 
@@ -123,6 +124,7 @@ def _print_status(document: dict[str, Any], each: bool) -> None:
     opinions = reports[seen_by].get("peers", {})
     hosts = sorted(group_by_host(members, each), key=lambda host: is_healthy(host[1], opinions))
     show_table(COLUMNS, [status_row(*host, opinions, document["partitions"]) for host in hosts], by_importance=True)
+    print_jobs(jobs_in_status(document))
     if led := {
         name: len(one["groups"]["leading"]) for name, one in reports.items() if one.get("groups", {}).get("leading")
     }:

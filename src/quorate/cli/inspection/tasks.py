@@ -8,6 +8,7 @@ import click
 
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.exit_codes import ERROR, OK
+from quorate.cli.output.jobs import print_jobs
 from quorate.cli.output.tables import coloured_state, duration_text, names_text, show_document, show_line, show_table
 from quorate.interface.reports.documents import tasks_document
 
@@ -16,7 +17,7 @@ from quorate.interface.reports.documents import tasks_document
 @click.option("--all", "with_idle", is_flag=True, help="Show idle tasks too.")
 @node_options
 def tasks_command(cluster: Cluster, as_json: bool, with_idle: bool) -> int:
-    """Show each node's background tasks, with their progress and last error.
+    """Show each node's background tasks, with their last error, and the progress of long jobs.
 
     A task is running, scheduled, idle (it has no work), failing (it is retried automatically) or stopped. Exits with 1
     if a task is failing.
@@ -43,5 +44,6 @@ def _print_tasks(document: dict[str, Any], with_idle: bool) -> None:
     ]
     if rows:
         show_table(("task", "nodes", "state", "progress"), rows)
+    print_jobs(document["jobs"])
     for note in notes:
         show_line(note)

@@ -1,26 +1,31 @@
 """`transfers`: the change of members or buckets in progress, and what it is waiting for.
 
-`watch_plan` shows the progress bar for all commands that follow a change: on stderr, and only on a terminal. Ctrl-C
-ends the command, and the nodes continue with the plan.
+`watch_plan` shows the progress for all commands that follow a change, on stderr. Ctrl-C ends the command, and the
+nodes continue with the plan.
 """
 
 from __future__ import annotations
 
 import sys
-import time
+from contextlib import suppress
 from typing import Any
 
 import click
 
+from quorate.base.errors import Unavailable
 from quorate.base.plain_text import printable_line
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, node_options
-from quorate.cli.output.tables import duration_text, progress_bar, show_document, show_line, show_table, size_text
+from quorate.cli.connections.running_jobs import fetch_jobs, watch_jobs
+from quorate.cli.output.jobs import job_bar, print_jobs, slowest_progress
+from quorate.cli.output.tables import duration_text, show_document, show_line, show_table, size_text
 from quorate.metadata.workers import split_worker_name
 
 WAITS_SHOWN_MAX = 20
 RANGES_LENGTH_MAX = 40
 BUCKETS_SHOWN_MAX = 3
+_PLAN_JOBS = ("rebalance", "bucket-conversion", "merkle-trees")
+"""The jobs that a plan waits for. It cannot compare a partition whose trees are being rebuilt."""
 _STAGE_DESCRIPTIONS = {
     "connect": "new members connect; reads and writes still use the old replicas",
     "read old": "stage 1 of 2: writes go to the old and new replicas, reads to the old; new replicas are filled",
@@ -36,12 +41,19 @@ _STAGE_DESCRIPTIONS = {
 def transfers_command(watch: bool, cluster: Cluster, as_json: bool) -> None:
     """Show the change of members or buckets that is in progress: its stage, and what it waits for.
 
-    With --watch, --json prints one result, when the change has ended.
+    It also lists long jobs, such as the refill of a lost disk. If no change is in progress, --watch follows those on a
+    terminal. With --watch, --json prints one result, when the change has ended.
     """
     with ClusterLink(*cluster) as link:
         document = link.document("KV.TRANSFERS")
         if watch and document["plan"] is not None:
             document = watch_plan(link, document)
+        elif watch and sys.stderr.isatty() and not as_json and fetch_jobs(link):
+            watch_jobs(link)
+        if document["plan"] is None:
+            document["jobs"] = []
+            with suppress(Unavailable):  # The node may just have left the cluster.
+                document["jobs"] = fetch_jobs(link)
     show_document(document, as_json, print_transfers)
 
 
@@ -50,7 +62,7 @@ def watch_plan(link: ClusterLink, document: dict[str, Any]) -> dict[str, Any]:
 
     On Ctrl-C it reports that the plan continues, and raises `KeyboardInterrupt`.
     """
-    plan, progress = document["plan"], PlanProgress()
+    plan = document["plan"]
     reported: set[str] = set()
 
     def warn_of_obstacles(found: dict[str, Any]) -> None:
@@ -64,12 +76,14 @@ def watch_plan(link: ClusterLink, document: dict[str, Any]) -> dict[str, Any]:
         link.learn_members()
         if sys.stderr.isatty():
             click.echo(plan_text(document), err=True)
-        with progress_bar(1.0, width=20) as show_bar:
+        with job_bar() as show_bar:
 
             def ended(found: dict[str, Any]) -> bool:
                 if found["plan"] == plan:
                     warn_of_obstacles(found)
-                    show_bar(*progress.update(found, time.monotonic()))
+                    show_bar(*plan_progress(found))
+                else:
+                    show_bar(1.0, "the change has ended")
                 return bool(found["plan"] != plan)
 
             return link.until(ended, "KV.TRANSFERS", document["ring_version"])
@@ -84,8 +98,12 @@ def watch_plan(link: ClusterLink, document: dict[str, Any]) -> dict[str, Any]:
 
 def print_transfers(document: dict[str, Any]) -> None:
     show_line(plan_text(document))
-    if document["plan"] is None:
-        return
+    if document["plan"] is not None:
+        _print_plan(document)
+    print_jobs(document.get("jobs", []))
+
+
+def _print_plan(document: dict[str, Any]) -> None:
     show_line(stage_text(document))
     for obstacle in document.get("blocked", []):
         show_line(obstacle)
@@ -146,49 +164,16 @@ def stage_text(document: dict[str, Any]) -> str:
     return _STAGE_DESCRIPTIONS.get(document["stage"], f"stage: {document['stage']}")
 
 
-class PlanProgress:
-    """Tracks the progress of a plan over successive KV.TRANSFERS documents.
-
-    The number of partitions that a member reports can fall, so this class keeps the highest number that each member has
-    reported. If the nodes report no remaining time, it is estimated from the rate of completed partitions.
-    """
-
-    def __init__(self) -> None:
-        self._partitions_by_member: dict[str, int] = {}
-        self._first_sample: tuple[float, int] | None = None
-
-    def update(self, document: dict[str, Any], now_s: float) -> tuple[float, str]:
-        """Record a new document. Return the fraction of partitions that have been copied, and a line that describes the
-        progress."""
-        members = document["members"]
-        if document["stage"] != "read old":
-            return 1.0, _stage_and_wait_text(document)
-        for member in members:
-            name = member["name"]
-            self._partitions_by_member[name] = max(
-                self._partitions_by_member.get(name, 0), member.get("partitions") or 0
-            )
-        wanted = sum(self._partitions_by_member.values())
-        bootstrap = [member for member in members if member.get("filled") is False]
-        left = sum(member.get("partitions_left") or 0 for member in bootstrap)
-        if self._first_sample is None:
-            self._first_sample = (now_s, left)
-        fraction = max(0.0, (wanted - left) / wanted) if wanted else 1.0
-        if left == 0:
-            return fraction, _stage_and_wait_text(document)
-        names = ", ".join(member["name"] for member in bootstrap if member.get("partitions_left"))
-        rate = rate_text(sum(member.get("bytes_per_s") or 0 for member in bootstrap))
-        return fraction, f"{names}: {left} partitions left, {rate}, {self._estimate_time_left(bootstrap, left, now_s)}"
-
-    def _estimate_time_left(self, bootstrap: list[dict[str, Any]], left: int, now_s: float) -> str:
-        """Estimate the remaining time. Members bootstrap in parallel, so the slowest one decides."""
-        told = [member.get("seconds_left") for member in bootstrap]
-        known = [seconds for seconds in told if seconds is not None]
-        if len(known) < len(told):
-            assert self._first_sample is not None, "there is a first document"
-            since_s, gone = now_s - self._first_sample[0], self._first_sample[1] - left
-            known = [left * since_s / gone] if gone > 0 and since_s > 0 else []
-        return f"about {duration_text(max(known))} left" if known else "time left unknown"
+def plan_progress(document: dict[str, Any]) -> tuple[float, str]:
+    """The finished fraction and a description of a plan, from a KV.TRANSFERS reply."""
+    if document["stage"] != "read old":
+        return float(document["stage"] == "read new"), _stage_and_wait_text(document)
+    if jobs := [job for job in document.get("jobs", []) if job["name"] in _PLAN_JOBS]:
+        return slowest_progress(jobs)
+    # There are no jobs in a plan's first second, or on nodes of 0.12.0.
+    total = sum(member["partitions"] for member in document["members"])
+    left = sum(member["partitions_left"] for member in document["members"])
+    return 1 - left / total if total else 0.0, _stage_and_wait_text(document)
 
 
 def _stage_and_wait_text(document: dict[str, Any]) -> str:

@@ -30,7 +30,8 @@ from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.connections.member_routes import routed_members
 from quorate.cli.exit_codes import ERROR, NOT_PRUNED, OK, UNAVAILABLE, NotFound
 from quorate.cli.import_export.s3 import PathOrS3, temporary_folder, transfer_bar
-from quorate.cli.output.tables import progress_bar, show_document, show_table, size_text
+from quorate.cli.output.jobs import local_job
+from quorate.cli.output.tables import show_document, show_table, size_text
 from quorate.interface.backups.backups import ID_FORMAT, KEPT_BACKUPS_MAX
 from quorate.interface.backups.coverage import straddles_conversion, uncovered_partitions
 from quorate.metadata.plans.region_changes import buckets_not_in_region
@@ -184,17 +185,19 @@ def _write_parts(
         name: {"state": "failed", "reason": "the node did not answer"} for name in silent
     }
     names = [member["name"] for member in members]
-    with progress_bar(1) as show_bar, ThreadPoolExecutor(min(len(members), CONCURRENT_NODES_MAX)) as pool:
+    showing = threading.Lock()
+    with local_job("backup", "bytes") as show, ThreadPoolExecutor(min(len(members), CONCURRENT_NODES_MAX)) as pool:
 
         def on_progress(name: str, document: dict[str, Any]) -> None:
             found[name] = document
             all_answered = all(name in found for name in names)
-            known = list(found.values())
-            done, total = (sum(each.get(field, 0) for each in known) for field in ("done_bytes", "total_bytes"))
+            with showing:
+                known = list(found.values())
+                done, total = (sum(each.get(field, 0) for each in known) for field in ("done_bytes", "total_bytes"))
+                show(done, total or None)
             writing = [each for each in known if each["state"] == "writing"]
             if all_answered and all(each.get("pinned") for each in writing):
                 copied.set()
-            show_bar(done / max(1, total), f"{size_text(done)}, {len(writing)} nodes are writing")
 
         def follow(member: dict[str, Any]) -> None:
             try:
@@ -390,9 +393,8 @@ def _verify_files_and_records(backup: Backup) -> None:
 
     with transfer_bar(backup.size_bytes, "verified") as on_bytes:
         verify(backup, on_bytes)
-    partitions = backup.newest.cluster().ring.partitions if backup.readable else 1
-    with progress_bar(partitions, time_left=True) as show_bar:
-        read_records(backup, lambda partition: show_bar(partition, "reading records"))
+    with local_job("checked", "records") as show:
+        read_records(backup, show)
 
 
 def _describe_backup(backup: Backup) -> dict[str, Any]:

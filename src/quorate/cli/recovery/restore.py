@@ -23,7 +23,6 @@ from typing import Any, Final
 import click
 
 from quorate.base.errors import CallerError, Unavailable
-from quorate.base.feature_level import FIRST_LEVEL, MIGRATING_LEVEL
 from quorate.base.keyspace import canonical_name, slot_of_name, split_name, split_storage_key
 from quorate.base.limits import (
     REQUEST_TIMEOUT_MAX_MS,
@@ -42,17 +41,19 @@ from quorate.cli.exit_codes import NotFound
 from quorate.cli.import_export.bulk_client import ClusterAccess
 from quorate.cli.import_export.s3 import PathOrS3
 from quorate.cli.import_export.table_rows import renew_streams
-from quorate.cli.output.tables import progress_bar, show_document, show_line
+from quorate.cli.output.tables import show_document, show_line
 from quorate.cli.recovery.backup import verified_backup
 from quorate.cli.recovery.restore_checks import (
     NAMES_SHOWN_MAX,
     MergeSources,
     PartialTransactionChecks,
     SkippedBuckets,
+    check_feature_level,
     check_no_bucket_is_revived,
     check_tombstones_are_kept,
     mark_as_transactional,
 )
+from quorate.cli.recovery.restore_progress import restore_progress
 from quorate.cli.recovery.restored_properties import (
     restore_indexes,
     restore_properties,
@@ -208,17 +209,7 @@ class _Restore:
     def _read_members(self) -> list[dict[str, Any]]:
         """Return the cluster's members. Raises `CallerError` if its feature level is too low for this backup."""
         with self.cluster.link() as link:
-            level = int(link.document("KV.STATUS").get("feature_level", FIRST_LEVEL))
-            if level < MIGRATING_LEVEL:
-                raise CallerError(
-                    f"the cluster has feature level {level}, and this version restores into level {MIGRATING_LEVEL} "
-                    "or above. Upgrade the cluster, or restore with the version that its nodes run"
-                )
-            if level < self.backup.feature_level:
-                raise CallerError(
-                    f"backup {self.backup.id} needs feature level {self.backup.feature_level}, and the cluster has "
-                    f"level {level}. Upgrade all nodes, then run `quorate level raise`"
-                )
+            check_feature_level(self.backup, link.document("KV.STATUS"))
             return list(link.document("KV.RING")["members"])
 
     def _prepare_members(self, bucket: bytes) -> list[Any]:
@@ -329,8 +320,6 @@ class _RecordLoader:
         self.tables: list[bytes] = []
         """The loaded buckets that may hold a DynamoDB table."""
         self._retry_window = RetryWindow()
-        self._started_at = time.monotonic()
-        self._current_partition = 0
 
     def document(self) -> dict[str, int]:
         """Return the restore's totals for the output."""
@@ -353,7 +342,7 @@ class _RecordLoader:
     async def run(self, cluster: Cluster) -> None:
         """Send all records to the cluster. Raises `Unavailable` if the cluster stays unavailable."""
         batches = self._batches()
-        with progress_bar(self.reader.partitions, time_left=True) as show_bar:
+        with restore_progress(self._job.backup, self._job.source, cluster) as show:
 
             async def work() -> None:
                 for commands, count, must_be_whole in batches:
@@ -363,8 +352,7 @@ class _RecordLoader:
                         self.outcomes.update(outcomes)
                         self.displaced += outcomes.get("written_since", 0) if must_be_whole else 0
                     self.count += count
-                    rate = self.count / max(0.001, time.monotonic() - self._started_at)
-                    show_bar(self._current_partition, f"{self.count} keys, {rate:.0f}/s")
+                    show(self.count + self.too_large + self._job.left_out.keys)
 
             async with ClusterAccess(*cluster, self._retry_window.attempt_ms) as access:
                 await asyncio.gather(*(work() for _ in range(CONCURRENT_BATCHES)))
@@ -376,7 +364,7 @@ class _RecordLoader:
             (one, whole): _Batch(self._restore_subcommand(one)) for one in (None, *Source) for whole in (False, True)
         }
         for stored_key, stored in self.reader.records():
-            self._current_partition, bucket, key = split_storage_key(stored_key)
+            _, bucket, key = split_storage_key(stored_key)
             target = self._job.target or bucket
             if self._job.left_out.skips(bucket, target):
                 continue

@@ -17,6 +17,7 @@ from typing import Any, Final
 import click
 
 from quorate.base.errors import CallerError
+from quorate.base.feature_level import FIRST_LEVEL, MIGRATING_LEVEL
 from quorate.base.plain_text import printable
 from quorate.dynamo.versions.record import decode_record
 from quorate.interface.backups.backups import ID_FORMAT
@@ -225,3 +226,18 @@ def _half_applied_error(buckets: Sequence[bytes], reason: str, way_out: str) -> 
         f"nothing was restored: transactions could be half-applied in {format_bucket_list(buckets)}. {reason}."
         f" Either {way_out}, or add --accept-partial-transactions"
     )
+
+
+def check_feature_level(backup: Backup, status: dict[str, Any]) -> None:
+    """Raise `CallerError` if the cluster's feature level is too low for `backup`."""
+    level = int(status.get("feature_level", FIRST_LEVEL))
+    if level < MIGRATING_LEVEL:
+        raise CallerError(
+            f"the cluster has feature level {level}, and this version restores into level {MIGRATING_LEVEL} "
+            "or above. Upgrade the cluster, or restore with the version that its nodes run"
+        )
+    if level < backup.feature_level:
+        raise CallerError(
+            f"backup {backup.id} needs feature level {backup.feature_level}, and the cluster has "
+            f"level {level}. Upgrade all nodes, then run `quorate level raise`"
+        )

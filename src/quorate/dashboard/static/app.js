@@ -18,7 +18,7 @@ import { drawRegions } from "./regions.js";
 import { followRing, setUpRing } from "./ring.js";
 import { drawStaleness } from "./staleness.js";
 import { setUpTables } from "./tables.js";
-import { drawTasks } from "./tasks.js";
+import { drawJobs, drawTasks } from "./tasks.js";
 import { drawBucketUsage, recentUsage } from "./usage.js";
 import { drawUsers, setUpLogout } from "./users.js";
 
@@ -67,6 +67,7 @@ async function poll() {
   if (down) connection(level === "error" ? "outage" : "degraded", `${down} of ${cluster.members.length} down`);
   else connection(...(level === "error" ? ["outage", "needs attention"] : ["live", "live"]));
   followRing(settings.ring, cluster);
+  drawJobs(cluster.members);
   drawNodes(cluster);
   drawRegions(cluster.regions);
   drawHealing(cluster.members);

@@ -132,7 +132,7 @@ function ofNodes(cluster, down) {
       );
     const awaited = report.filling_waits_for?.length ? `It waits for ${report.filling_waits_for.join(", ")}.` : "";
     if (report.partitions_being_filled)
-      add("info", `${name} is bootstrapping: ${counted(report.partitions_being_filled, "partition")} left.`, awaited);
+      add("info", `${name} is bootstrapping ${counted(report.partitions_being_filled, "partition")}.`, awaited);
     const apart = cluster.members.filter(
       (other) =>
         other.name !== name && other.report.connected_to && report.connected_to?.includes(other.name) === false,
@@ -158,7 +158,7 @@ function ofCluster(cluster, transfers) {
   }
   for (const text of transfers.blocked ?? []) add("warning", `The change in progress is blocked: ${text}`);
   if (transfers.plan)
-    add("info", "A change of members or buckets is in progress.", "The Cluster view shows how far it is.");
+    add("info", "A change of members or buckets is in progress.", "The Cluster view shows its stage.");
   const hints = sum(reports.flatMap((report) => Object.values(report.hints?.homes ?? {}).map((one) => one.hints)));
   if (hints) add("info", `${counted(hints, "hint")} to deliver.`);
   const awaited = [...new Set(reports.flatMap((report) => report.sweep?.waits_for ?? []))];

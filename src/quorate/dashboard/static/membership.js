@@ -1,8 +1,9 @@
 // Who belongs to the cluster. Every change is planned first, shown, and done only when it is confirmed.
 
 import { get, send } from "./api.js";
-import { byId, duration, h, number, prose, say, show, size, table } from "./dom.js";
+import { byId, h, number, prose, say, show, size, table } from "./dom.js";
 import { regionCell, several } from "./regions.js";
+import { jobTable } from "./tasks.js";
 
 const PATH = "/v1/cluster/";
 const STAGES = {
@@ -208,23 +209,7 @@ export function drawTransfer(transfers) {
       {},
       `${who.join("; ") || (transfers.buckets?.length ? "The replicas or quorums of buckets change" : "Weights, hosts or zones change")}. ${STAGES[transfers.stage]}`,
     ),
-    h(
-      "ul",
-      { class: "bars" },
-      (transfers.members ?? [])
-        .filter((member) => member.partitions)
-        .map((member) => {
-          const done = member.partitions - member.partitions_left;
-          const text = `${done} of ${member.partitions} partitions, ${size(member.received_bytes)}, ${duration(member.seconds_left)} left`;
-          return h(
-            "li",
-            {},
-            h("span", {}, member.name),
-            h("progress", { max: member.partitions, value: done, "aria-label": `${member.name}: ${text}` }),
-            h("span", {}, text),
-          );
-        }),
-    ),
+    transfers.jobs?.length > 0 && h("div", { class: "scroll" }, jobTable(h("table"), transfers.jobs)),
     h(
       "ul",
       { class: "note" },

@@ -1,12 +1,43 @@
-// The background tasks of all nodes. Nodes on which a task looks the same share a row.
+// The long jobs and background tasks of all nodes. Nodes on which a task looks the same share a row.
 
-import { byId, duration, h, table } from "./dom.js";
+import { byId, duration, h, rate, size, table } from "./dom.js";
 
 const LEVELS = { failing: "error", stopped: "warning", running: "good", scheduled: "good" };
 
 /** Errors come first, then progress. Running and scheduled rank alike, or rows would jump at every refresh. */
 const rank = (task) =>
   task.state === "failing" ? 0 : task.errors ? 1 : task.progress ? 2 : task.state === "idle" ? 4 : 3;
+
+/** A job may have finished a part of a partition. */
+const count = (value) => value.toLocaleString("en", { maximumFractionDigits: 2 });
+
+function jobRow(job) {
+  const inBytes = job.unit === "bytes";
+  const amounts = [job.done, job.total].filter((one) => one !== null).map(inBytes ? size : count);
+  const bar = h("progress", { max: job.total || 1, value: job.total ? job.done : 0, "aria-hidden": "true" });
+  return h(
+    "tr",
+    {},
+    h("th", { scope: "row" }, `${job.name} ${job.subject}`),
+    h("td", {}, job.node),
+    h("td", { class: "limit" }, bar, amounts.join(" of "), !inBytes && ` ${job.unit}`),
+    h("td", {}, `${(inBytes ? size : rate)(job.rate_per_s)}/s`),
+    h("td", {}, duration(job.seconds_left)),
+  );
+}
+
+/** Fill the table `parent` with `jobs`, and return it. */
+export function jobTable(parent, jobs) {
+  table(parent, ["job", "node", "done", "rate", "time left"], jobs.map(jobRow));
+  return parent;
+}
+
+export function drawJobs(members) {
+  const jobs = members.flatMap(({ name, report }) => (report.jobs ?? []).map((job) => ({ ...job, node: name })));
+  jobs.sort((one, other) => one.name.localeCompare(other.name));
+  byId("jobs-card").hidden = !jobs.length;
+  jobTable(byId("jobs"), jobs);
+}
 
 export function drawTasks(members) {
   const alike = new Map();

@@ -21,6 +21,7 @@ from typing import Any, Final
 
 from quorate.base.admission.background import BackgroundAdmission
 from quorate.base.errors import DamagedRecord
+from quorate.base.jobs import Walk
 from quorate.base.keyspace import bucket_name, bucket_prefixes, is_storage_key, prefix_end
 from quorate.base.limits import DAMAGED_KEYS_MAX, MIB, SCAN_RECORDS_PER_OPERATION
 from quorate.base.node_ports import Ports
@@ -78,6 +79,7 @@ class Trees:
         """The keys of known damaged records, oldest first. Beyond `DAMAGED_KEYS_MAX` the oldest is dropped, which at
         worst causes another rebuild when its damage is found again."""
         self._task = ports.tasks.add("merkle-trees", self._run_rebuild_step, progress=self._describe_progress)
+        self._walk = Walk()
         self._last_step_read_records = True
         """True if the last rebuild step read any records. If not, the next step bypasses the background work budget."""
         self._partitions_to_move: dict[int, None] = {}
@@ -324,8 +326,11 @@ class Trees:
                 break
             left -= self._continue_rebuild(partition, left, time)
         self._last_step_read_records = left < limit
-        if self._partitions_to_rebuild or self._partitions_to_move:
+        if partitions_left := len(self._partitions_to_rebuild) + len(self._partitions_to_move):
+            self._ports.tasks.jobs.update_walk(self._task.name, self._walk, partitions_left)
             return time.rest_ms()
+        self._ports.tasks.jobs.end(self._task.name)
+        self._walk = Walk()
         self.journal.request_checkpoint()
         return None
 
@@ -395,6 +400,7 @@ class Trees:
             digests[key] = self._verified_digest(key, queued) if queued is not None else 0
             if queued is None:
                 self._damaged_keys.pop(key, None)  # The scan may just have read the record that is being removed.
+        self._walk.records += len(digests)
         return digests, last if upto != end else b""
 
     def _verified_digest(self, key: bytes, stored: bytes) -> int:

@@ -10,6 +10,7 @@ from typing import Any, Literal
 import msgspec
 
 from quorate.base.feature_level import FIRST_LEVEL
+from quorate.base.jobs import JobReport
 from quorate.base.members import Member
 from quorate.base.tasks import TaskReport
 from quorate.metadata.plans.losses import Loss
@@ -74,6 +75,12 @@ class MembersDocument(msgspec.Struct, frozen=True):
     departed: list[dict[str, Any]]
 
 
+class NodeJob(JobReport, frozen=True):
+    """The progress of a long job on one node. `total` may be an estimate. It and `seconds_left` are null if unknown."""
+
+    node: str
+
+
 class TransfersDocument(msgspec.Struct, frozen=True, omit_defaults=True):
     """The progress of the running change to the membership, or to buckets' n, r and w. `plan` is null if no change is
     running."""
@@ -100,6 +107,8 @@ class TransfersDocument(msgspec.Struct, frozen=True, omit_defaults=True):
     """The progress of each member: `name`, `confirmed` (its ring version), `filled` (whether it has received all its
     data; null if it needs none), `partitions`, `partitions_left`, `received_records`, `received_bytes`, `bytes_per_s`,
     `seconds_left` (null if unknown) and `waits_for`."""
+    jobs: list[NodeJob] = []
+    """The long jobs of all nodes, while a change is running."""
 
 
 class HomeHints(msgspec.Struct, frozen=True):
@@ -134,6 +143,7 @@ class TasksDocument(msgspec.Struct, frozen=True):
     nodes: dict[str, list[TaskReport]]
     missing: dict[str, str]
     """The nodes whose tasks are unknown, each with the reason."""
+    jobs: list[NodeJob] = []
 
 
 class Measurements(msgspec.Struct, frozen=True):
@@ -257,6 +267,15 @@ class PlanDocument(msgspec.Struct, frozen=True):
     """The buckets that would or might lose data, because members that store it are permanently down."""
 
 
+def jobs_in_reports(reports: dict[str, dict[str, Any]]) -> list[dict[str, Any]]:
+    """Extract each `NodeJob` from the nodes' reports, which are keyed by name."""
+    return [{**job, "node": node} for node, report in reports.items() for job in report.get("jobs", [])]
+
+
+def jobs_in_status(status: dict[str, Any]) -> list[dict[str, Any]]:
+    return jobs_in_reports({member["name"]: member["report"] for member in status["members"]})
+
+
 def tasks_document(status: dict[str, Any]) -> dict[str, Any]:
     """Extract a `TasksDocument` from the document of `ClusterAdmin.status`."""
     nodes, missing = {}, {}
@@ -268,7 +287,7 @@ def tasks_document(status: dict[str, Any]) -> dict[str, Any]:
             missing[name] = f"Quorate {report['version']} does not report tasks"
         else:
             missing[name] = report["reason"]
-    return {"nodes": nodes, "missing": missing}
+    return {"nodes": nodes, "missing": missing, "jobs": jobs_in_status(status)}
 
 
 def hints_document(status: dict[str, Any]) -> dict[str, Any]:

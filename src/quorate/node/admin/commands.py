@@ -79,6 +79,9 @@ class AdminCommands:
     def restore(self, records: Sequence[RestoredRecord], reply: Reply, source: Source | None = None) -> None:
         self._restores.restore_records(records, reply, source)
 
+    def note_restore_progress(self, backup_id: str, done: int, total: int | None, reply: Reply) -> None:
+        reply(self._restores.note_progress(backup_id, done, total))
+
     def hold_writes(self, bucket: bytes, duration_ms: int, reply: Reply) -> None:
         self._restores.hold(bucket, duration_ms, reply)
 

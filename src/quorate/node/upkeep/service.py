@@ -19,6 +19,7 @@ from quorate.node.upkeep.page_collector import PageCollector
 from quorate.node.upkeep.repair.anti_entropy import NodeAntiEntropy
 from quorate.node.upkeep.repair.bootstrap import PlanBootstrap
 from quorate.node.upkeep.repair.handoff import NodeHandoff
+from quorate.node.upkeep.repair.progress import TransferProgress
 from quorate.node.upkeep.scrub import Scrub
 from quorate.node.upkeep.tombstones.collector import TombstoneCollector
 from quorate.node.upkeep.tombstones.expired_values import ExpiredValues
@@ -47,6 +48,7 @@ class Upkeep:
         self.handoff.on_all_hints_tried = introductions.begin
         self.health = HealthMonitor(node.ports, node.peers, node.load, self.handoff.wake)
         self.anti_entropy = NodeAntiEntropy(node, plan_bootstrap, consensus.groups.loads, self.handoff.is_delivering_to)
+        self.transfer_progress = TransferProgress(node, plan_bootstrap)
 
         self.collector = TombstoneCollector(node, has_former_members)
         self.strays = Strays(node)

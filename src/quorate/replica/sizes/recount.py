@@ -8,6 +8,7 @@ from typing import Final
 from quorate.base.admission.background import BackgroundAdmission
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.feature_level import LEVEL_0_13
+from quorate.base.jobs import Walk
 from quorate.base.keyspace import bucket_prefixes, prefix_end
 from quorate.base.limits import SCAN_RECORDS_PER_OPERATION
 from quorate.base.node_ports import Ports
@@ -35,6 +36,7 @@ class Recount:
         self._storage = storage
         self._counters = counters
         self._pending: dict[int, None] = {}
+        self._walk = Walk()
         self._has_read_records = False
         """False if the last step found only empty partitions. The next then bypasses the budget for background work."""
         self._task = ports.tasks.add("recount", self._step, progress=lambda: f"partitions left: {len(self._pending):,}")
@@ -79,7 +81,10 @@ class Recount:
                 break
         self._has_read_records = work > 0
         if self._pending:
+            self._ports.tasks.jobs.update_walk(self._task.name, self._walk, len(self._pending))
             return time.rest_ms()
+        self._ports.tasks.jobs.end(self._task.name)
+        self._walk = Walk()
         if self._storage.trees.journal.has_sizes:
             self._storage.trees.journal.request_checkpoint()
         return None
@@ -95,6 +100,7 @@ class Recount:
         rows: dict[bytes, bytes | None] = dict(cursor.read(limit))
         rows.update(self._storage.commits.queued_between(begin, cursor.position))
         partition.recount_from = cursor.position
+        self._walk.records += len(rows)
         for key, stored in rows.items():
             if stored is not None and not self._storage.trees.counts_as_absent(key):
                 try:

@@ -123,6 +123,7 @@ class Backup(msgspec.Struct):
     too_large: list[bytes] = []
     """The names of the first few keys whose records are too large to be restored."""
     buckets: set[bytes] = set()
+    records_by_bucket: dict[bytes, int] = {}
     traces: dict[bytes, int] = {}
     """For each `conflicts=none` bucket that has had transactions, the combined `trace` flags of its records."""
     untraced: set[bytes] = set()

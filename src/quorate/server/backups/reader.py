@@ -23,6 +23,7 @@ import msgspec
 from quorate.adapters.storage.readable import END, Gap, readable_pairs
 from quorate.adapters.storage.snapshot import Snapshot
 from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.jobs import Walk
 from quorate.base.keyspace import (
     bucket_name,
     bucket_of_storage_key,
@@ -62,6 +63,7 @@ _COMMIT_RECORDS_CACHED: Final = 16
 GAPS_MAX: Final = 1_000
 """The most unreadable ranges that are tracked for one part. With more, the whole part counts as unreadable."""
 BUCKETS_LISTED_MAX: Final = 1_000
+_RECORDS_PER_REPORT: Final = 1_000
 _KEYS_LISTED_MAX: Final = 20
 
 
@@ -304,7 +306,7 @@ def _make_trace_lookup(backup: Backup) -> Callable[[bytes], int]:
     return lambda name: ANY if epochs.entry(name).live < all_before or epochs.live(name) in noted else 0
 
 
-def read_records(backup: Backup, on_partition: Callable[[int], None] = lambda partition: None) -> None:
+def read_records(backup: Backup, on_progress: Callable[[int, int | None], None] = lambda done, total: None) -> None:
     """Read all records, and store their statistics and unreadable ranges in `backup`. Raises `StorageError`.
 
     The checksums in `part.json` show only that the files are as the node copied them, not that they were intact then.
@@ -316,7 +318,9 @@ def read_records(backup: Backup, on_partition: Callable[[int], None] = lambda pa
             backup.exclude(node, backup.problems.get(node) or f"its store cannot be opened: {error.__cause__}")
     if not backup.readable:
         return
-    reached, table = -1, backup.newest.cluster().read_table()
+    reached = -1
+    walk = Walk()
+    table = backup.newest.cluster().read_table()
     trace_of = lru_cache(BUCKETS_LISTED_MAX)(_make_trace_lookup(backup))
     with closing(BackupReader(backup)) as reader:
         for key, body in reader.records():
@@ -330,12 +334,16 @@ def read_records(backup: Backup, on_partition: Callable[[int], None] = lambda pa
                 backup.too_large.append(bucket + b":" + name)
             if len(backup.buckets) < BUCKETS_LISTED_MAX:
                 backup.buckets.add(bucket)
+            if bucket in backup.buckets:
+                backup.records_by_bucket[bucket] = backup.records_by_bucket.get(bucket, 0) + 1
             trace = trace_in(body) | trace_of(bucket)
             if trace & ~backup.traces.get(bucket, 0) and table.properties(bucket).serialised:
                 backup.traces[bucket] = backup.traces.get(bucket, 0) | trace
-            if partition != reached:
+            if partition != reached or walk.records % _RECORDS_PER_REPORT == 0:
                 reached = partition
-                on_partition(partition)
+                on_progress(walk.records, walk.estimate_total(reader.partitions - partition))
+            walk.records += 1
+    on_progress(walk.records, walk.records)
     backup.untraced = set(filter(trace_of, backup.traces))
     backup.gaps = reader.gaps
     for node, gaps in reader.gaps.items():

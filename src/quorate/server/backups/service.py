@@ -147,9 +147,21 @@ class BackupService:
             written.unfilled = sorted({*written.unfilled, *lacking})
             written.traces = self._node.storage.registers.traced.traces()
             written.thread.start()
+            self._publish_progress(written)
             reply(Admin(self._status_document()))
 
         self._node.consensus.backup_pause.seal(on_sealed)
+
+    def _publish_progress(self, written: _PartState) -> None:
+        """Copy the backup thread's figures to the node's jobs, until the part has ended."""
+        jobs = self._node.ports.tasks.jobs
+        if written.ended:
+            jobs.end("backup", written.backup_id)
+            return
+        jobs.update(
+            "backup", written.progress.done_bytes, written.progress.total_bytes or None, "bytes", written.backup_id
+        )
+        self._scheduler.call_later(STATUS_REPLY_DELAY_MS, partial(self._publish_progress, written))
 
     def pause(self, stage: str, reply: Callable[[Admin | Failure], None]) -> None:
         """Handle one `stage` of the pause of transactions that a consistent backup needs."""

@@ -4,34 +4,24 @@ from __future__ import annotations
 
 from typing import Any
 
-from quorate.cli.membership.transfers import PlanProgress, describe_waits, has_taken_effect
+from quorate.cli.membership.transfers import describe_waits, has_taken_effect, plan_progress
 from tests.unit.cli.scripted_cluster import JOIN_CHANGE, report_with_plan
 
 
-def test_the_progress_of_a_membership_change_is_shown_as_numbers_and_text() -> None:
-    progress = PlanProgress()
-    assert progress.update(report_with_plan(2, "p", left=50), 0.0) == (
-        0.75,
-        "n4: 50 partitions left, 1.0 MiB/s, about 1.5 min left",
-    )
-    assert progress.update(report_with_plan(2, "p", left=0), 1.0) == (1.0, "stage 1 of 2, n4 to be filled")
-    assert progress.update(report_with_plan(3, "p", "read new"), 2.0)[0] == 1.0
+def test_a_plan_shows_its_slowest_job() -> None:
+    job = {"name": "rebalance", "subject": "", "unit": "bytes", "total": 120 << 20, "rate_per_s": 1 << 20}
+    jobs = [
+        {**job, "node": "n4", "done": 30 << 20, "seconds_left": 90},
+        {**job, "node": "n5", "done": 60 << 20, "seconds_left": 60},
+        {**job, "node": "n1", "done": 0, "seconds_left": 120, "name": "backup"},
+    ]
+    shown = plan_progress(report_with_plan(2, "p", jobs=jobs))
+    assert shown == (0.25, "n4: 30.0 MiB of 120.0 MiB, 1.0 MiB/s, 1.5 min left")
 
 
-def test_the_progress_estimate_counts_finished_members_and_needs_no_reported_times() -> None:
-    def two(left: int, other_left: int) -> dict[str, Any]:
-        document = report_with_plan(2, "p", left=left)
-        fields = {"filled": other_left == 0, "partitions": 100 if other_left else 0, "partitions_left": other_left}
-        document["members"].append({**document["members"][1], "name": "n5", **fields, "seconds_left": None})
-        return document
-
-    progress = PlanProgress()
-    assert progress.update(two(200, 100), 10.0) == (0.0, "n4, n5: 300 partitions left, 2.0 MiB/s, time left unknown")
-    fraction, text = progress.update(two(150, 50), 20.0)
-    assert (round(fraction, 3), text.split(", ")[-1]) == (0.333, "about 20 s left")
-    fraction, text = progress.update(two(75, 0), 30.0)
-    assert fraction == 0.75, "what n5 took in still counts"
-    assert text.startswith("n4: 75 partitions left")
+def test_a_plan_without_jobs_shows_its_partitions_and_what_it_waits_for() -> None:
+    assert plan_progress(report_with_plan(2, "p", left=50)) == (0.75, "stage 1 of 2, n4 to be filled")
+    assert plan_progress(report_with_plan(3, "p", "read new"))[0] == 1.0
 
 
 def test_long_lists_of_partitions_are_shortened() -> None:

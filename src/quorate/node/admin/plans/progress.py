@@ -9,6 +9,7 @@ import msgspec
 from quorate.base.members import Member
 from quorate.dynamo.gossip.gossiper import GossipRounds
 from quorate.dynamo.ring.transition import Stage
+from quorate.interface.reports.documents import jobs_in_reports
 from quorate.interface.store import Admin
 from quorate.metadata.placement.regions import tokens_by_member
 from quorate.net.waits import run
@@ -69,7 +70,9 @@ class ProgressReports:
             "blocked": blocked,
         }
         reports = await status_reports(self._peers, view.other_numbers, self._ports.options.request_timeout_ms // 2)
-        reports[self._ports.number] = {"transfer": self._plan_bootstrap.report()}
+        own_jobs = msgspec.to_builtins(self._ports.tasks.jobs.report())
+        reports[self._ports.number] = {"transfer": self._plan_bootstrap.report(), "jobs": own_jobs}
+        document["jobs"] = jobs_in_reports({one.name: reports.get(one.number, {}) for one in view.ring.members})
         new_replicas = self._new_replicas()
         rows = [
             self._transfer_row(member, reports.get(member.number), member.number in new_replicas)

@@ -12,9 +12,11 @@ from itertools import islice
 from typing import Final
 
 from quorate.base.errors import StorageError
-from quorate.base.keyspace import bucket_prefixes, prefix_end
+from quorate.base.jobs import Walk
+from quorate.base.keyspace import bucket_prefixes, prefix_end, storage_key
 from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
 from quorate.base.ports import Space, WriteOperation
+from quorate.interface.index_queries import build_subject
 from quorate.net.waits import admission, pause
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
@@ -37,6 +39,7 @@ class Backfill(Component):
         super().__init__(node)
         self._index_entries = entries
         self._needs_another_round = False
+        self._walks: dict[IndexBuild, Walk] = {}
         self._task = node.ports.tasks.add("index-build", self._run_task_round, progress=self._describe_progress)
         entries.on_work = self.wake
 
@@ -64,9 +67,7 @@ class Backfill(Component):
         if the caller must retry later.
         """
         failed: list[IndexBuild] = []
-        while builds := [
-            one for one in self._index_entries.builds.values() if one.position != DONE_POSITION and one not in failed
-        ]:
+        while builds := [one for one in self._unfinished_builds() if one not in failed]:
             for build in builds:
                 if not await self._wait_for_admission():
                     return False
@@ -82,6 +83,26 @@ class Backfill(Component):
                     await pause(self._ports, rest_ms)
         return await self._remove_abandoned() and not failed
 
+    def _unfinished_builds(self) -> list[IndexBuild]:
+        """Return the builds that have records left, and end the jobs of all others."""
+        builds = [one for one in self._index_entries.builds.values() if one.position != DONE_POSITION]
+        for ended in [one for one in self._walks if one not in builds]:
+            del self._walks[ended]
+            self._ports.tasks.jobs.end(self._task.name, build_subject(ended.bucket, ended.index.name))
+        return builds
+
+    def _keys_left(self, build: IndexBuild) -> int:
+        """The bucket's live keys in the partitions that `build` has not finished, or 0 if the counters do not know."""
+        partitions = self._storage.sizes.partitions
+        stored = self._view.bucket_epochs.live(build.bucket)
+        count = 0
+        for number in range(build.partitions_done(len(partitions)), len(partitions)):
+            tally = partitions[number].tallies.get(storage_key(number, stored, b""))
+            if partitions[number].recount_from is not None or (tally is None and partitions[number].shared):
+                return 0
+            count += 0 if tally is None else tally.keys
+        return count
+
     async def _wait_for_admission(self) -> bool:
         """Wait until the rate limit admits one step. Returns False if this node must not write."""
         await admission(self._ports, self._node.load.background, max(1, SCAN_CHUNK_RECORDS // RECORDS_PER_OPERATION))
@@ -89,6 +110,9 @@ class Backfill(Component):
         return not self._node.read_only_mode.reason
 
     def _index_next_records(self, build: IndexBuild) -> None:
+        if build not in self._walks:
+            self._walks[build] = Walk(self._keys_left(build))
+        walk = self._walks[build]
         batch: list[WriteOperation] = []
         position, size_bytes, time = DONE_POSITION, 0, ScanSlice(self._ports.engine)
         # Find the next key that is already indexed. Earlier keys have no entries to replace, which saves a read each.
@@ -99,9 +123,15 @@ class Backfill(Component):
                 position = key
                 break
             if stored is not None:
+                walk.records += 1
                 size_bytes += len(stored)
                 batch += self._index_entries.changes([build], key, stored, is_new=build.row_of(key) < indexed)
         self._index_entries.write([*batch, build.advance_to(position)])
+        partitions = self._view.ring.partitions
+        subject = build_subject(build.bucket, build.index.name)
+        self._ports.tasks.jobs.update_walk(
+            self._task.name, walk, partitions - build.partitions_done(partitions), subject
+        )
         if position == DONE_POSITION:
             log.info("built index '%s' of bucket '%s'", build.index.name, build.bucket.decode(errors="replace"))
 

@@ -79,7 +79,7 @@ class PlanBootstrap(Component):
             "rebalance",
             self._check_progress,
             0,
-            lambda: f"partitions left: {len(self.waiting):,}" if self.waiting else "",
+            lambda: f"partitions left: {self._partitions_left():,}" if self.waiting else "",
         )
         raw = load_if_intact(node.ports.engine, BOOTSTRAPPED_KEY)
         self.bootstrapped: RingRank = (
@@ -259,20 +259,22 @@ class PlanBootstrap(Component):
         elapsed_s = max(0.001, (self._ports.clock.monotonic_ms() - self._began_ms) / 1000)
         received = self._ports.counters.get("records_received_in_repair", 0) - self._records_at_start
         size_bytes = self._ports.counters.get("exchange_bytes", 0) - self._bytes_at_start
-        # Nearly all data arrives in a partition's first comparison. So estimate the time left from the partitions that
-        # have not had one.
-        untouched = sum(not any(compared.values()) for compared in self.waiting.values())
-        touched = self.total - untouched
-        seconds_left = round(elapsed_s * untouched / touched, 1) if touched and self.waiting else None
+        job = self._ports.tasks.jobs.find("rebalance")
         return {
             "partitions": self.total,
-            "partitions_left": len(self.waiting),
+            "partitions_left": self._partitions_left(),
             "received_records": received if self.total else 0,
             "received_bytes": size_bytes if self.total else 0,
             "bytes_per_s": round(size_bytes / elapsed_s) if self.waiting else 0,
-            "seconds_left": seconds_left,
+            "seconds_left": job.seconds_left if job is not None and self.waiting else None,
             "waits_for": self._report_rows(),
         }
+
+    def _partitions_left(self) -> int:
+        """The partitions that have not had their first comparison, in which nearly all data arrives. It is 0 only when
+        the later comparisons are over too."""
+        uncopied = sum(not any(compared.values()) for compared in self.waiting.values())
+        return max(1, uncopied) if self.waiting else 0
 
     def _report_rows(self) -> list[dict[str, Any]]:
         groups: dict[tuple[int, ...], list[int]] = {}

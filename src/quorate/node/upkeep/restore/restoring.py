@@ -31,6 +31,7 @@ from quorate.base.limits import (
     REQUEST_TIMEOUT_MAX_MS,
     RESTORE_BATCHES_MAX,
 )
+from quorate.base.ports import Cancellable
 from quorate.dynamo.requests import GetRequest, GetResult
 from quorate.dynamo.ring.buckets import read_only_message
 from quorate.dynamo.ring.view import BucketView, Placement
@@ -57,6 +58,8 @@ from quorate.values.registers.registers import decode_register, encode_register,
 from quorate.values.versions.algebra import resolve_last_write_wins
 
 WRITE_TIMEOUT_MS: Final = 5_000
+JOB_TIMEOUT_MS: Final = 3_000
+JOBS_MAX: Final = 16
 READS_AT_ONCE: Final = 32
 READ_ATTEMPTS_MAX: Final = 4
 EPOCHS_AHEAD_MAX: Final = (366 * 86_400_000) << FIRST_EPOCH_RANDOM_BITS
@@ -82,6 +85,7 @@ class RestoreService(Component):
         self._streamer = RangeStreamer(node.parts)
         self._cross_region = node.cross_region
         self._running_batches = 0
+        self._job_timers: dict[str, Cancellable] = {}
 
     def begin(self, bucket: bytes, known_epoch: int, reply: Callable[[Admin | Failure], None]) -> None:
         """Check that this node can take part in a restore, and report whether `bucket` is empty here."""
@@ -99,6 +103,22 @@ class RestoreService(Component):
         """Refuse clients' writes to `bucket` for `duration_ms`."""
         held = self._node.write_holds.hold(bucket, duration_ms)
         reply(Admin({"held_ms": duration_ms}) if held else _BUSY_FAILURE)
+
+    def note_progress(self, backup_id: str, done: int, total: int | None) -> Admin | Failure:
+        """Update the job of a restore. It ends when the updates stop, because its command may have been killed."""
+        if backup_id in self._job_timers:
+            self._job_timers[backup_id].cancel()
+        elif len(self._job_timers) >= JOBS_MAX:
+            return _BUSY_FAILURE
+        self._job_timers[backup_id] = self._ports.scheduler.call_later(
+            JOB_TIMEOUT_MS, partial(self._end_job, backup_id)
+        )
+        self._ports.tasks.jobs.update("restore", done, total, subject=backup_id)
+        return Admin({})
+
+    def _end_job(self, backup_id: str) -> None:
+        del self._job_timers[backup_id]
+        self._ports.tasks.jobs.end("restore", backup_id)
 
     async def _report_emptiness(self, bucket: bytes) -> Admin | Failure:
         """Report whether this node's copy of `bucket`, or of all buckets, is empty. Tombstones count as content."""

@@ -71,7 +71,8 @@ def kv_restore(connection: RespConnection, arguments: list[bytes]) -> None:
 
     STAGED id works like RECORDS, but writes to a staged bucket epoch (new contents that clients cannot see yet). MERGE
     source works like RECORDS, for buckets that may already hold keys. HOLD milliseconds [bucket] makes this node refuse
-    clients' writes for that long. `quorate bucket load` uses ROWS and CHECK.
+    clients' writes for that long. PROGRESS id done total lists the restore among this node's jobs. `quorate bucket
+    load` uses ROWS and CHECK.
     """
     action = arguments[1].upper()
     rest = arguments[2:]
@@ -91,6 +92,10 @@ def kv_restore(connection: RespConnection, arguments: list[bytes]) -> None:
             return
         epoch = parse_integer(rest[0], "the epoch", 0, EPOCH_MASK)
         connection.store.admin.begin_restore(bucket, epoch, connection.pending_reply().tell)
+    elif action == b"PROGRESS" and len(rest) == 3:
+        backup_id = _parse_backup_id(rest[0])
+        done, total = (parse_integer(one, "a number of records", 0, COUNT_MAX) for one in rest[1:])
+        connection.store.admin.note_restore_progress(backup_id, done, total or None, connection.pending_reply().tell)
     elif action == b"ROWS" and len(rest) == 5:
         _store_rows(connection, arguments)
     elif action == b"CHECK" and len(rest) == 3:
@@ -209,6 +214,8 @@ COMMANDS = [
         "Merge records of a backup into the cluster",
         ADMIN,
         group="kv",
-        need=by_subcommand(dict.fromkeys((b"STAGED", b"RECORDS", b"ROWS", b"CHECK"), Need.ADMIN), Need.ACTION),
+        need=by_subcommand(
+            dict.fromkeys((b"STAGED", b"RECORDS", b"ROWS", b"CHECK", b"PROGRESS"), Need.ADMIN), Need.ACTION
+        ),
     ),
 ]
