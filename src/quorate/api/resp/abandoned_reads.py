@@ -38,14 +38,13 @@ def is_abandoned_read(connection: RespConnection, pending: PendingReply) -> bool
     if not flow.hung_up():
         flow.seen_open_ms = now_ms
         return False
+    is_late = now_ms >= pending.started_ms + HALF_CLOSED_MS
+    if is_late and command.name == "keys" and flow.transport is not None and not has_peer_reset(flow.transport):
+        connection.writer.begin_array(pending)  # A nearby client's reset is in time for the check below.
     if flow.transport is None or has_peer_reset(flow.transport):
         connection.writer.is_discarding = True
         flow.has_timed_out(HALF_CLOSED_MS, False)  # Record it, so that later commands pop nothing.
         return True
-    if now_ms < pending.started_ms + HALF_CLOSED_MS:
-        return False
     keep_alive(flow.transport)
-    if command.name == "keys":
-        connection.writer.begin_array(pending)
-        return False
-    return flow.seen_open_ms >= pending.started_ms + _LONG_READ_MS and flow.is_at_last_command()
+    has_waited = flow.seen_open_ms >= pending.started_ms + _LONG_READ_MS
+    return is_late and has_waited and command.name != "keys" and flow.is_at_last_command()
