@@ -1,10 +1,10 @@
-"""Warns before an import or a restore that may not fit. It cannot refuse: the keys may replace existing ones."""
+"""Warns about limits on size: those that look mistaken, and those that an import or a restore may exceed."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
-from typing import NamedTuple
+from typing import Any, Final, NamedTuple
 
 import click
 
@@ -15,6 +15,8 @@ from quorate.cli.output.tables import size_text
 from quorate.metadata.redis_settings import NO_EVICTION
 from quorate.metadata.size_limits import is_in_database
 
+_PLAUSIBLE_LIMIT_BYTES_MIN: Final = 10_000
+
 
 class _Room(NamedTuple):
     limit: str
@@ -22,8 +24,23 @@ class _Room(NamedTuple):
     evicts: bool
 
 
+def likely_mistakes(bucket: str, changes: Mapping[str, str], properties: Mapping[str, Any]) -> Iterator[str]:
+    """Describe the `changes` that are valid, but probably do not limit the bucket as its operator expects."""
+    size_bytes = properties.get("max_size", 0)
+    if changes.get("when_full") == "evict" and not size_bytes:
+        yield "this bucket has no limit of its own yet. Set one too, such as max_size=1GB"
+    if size_bytes and "max_size" in changes:
+        if changes["max_size"].isdecimal() and size_bytes < _PLAUSIBLE_LIMIT_BYTES_MIN:
+            yield f"the limit is only {size_bytes} bytes. Add a unit, as in max_size={size_bytes}MB"
+        if bucket.endswith("*"):
+            yield "* is no wildcard here, so only the bucket with exactly this name is limited"
+
+
 def warn_about_limits(cluster: Cluster, buckets: Collection[bytes] = (), size_bytes: int = 0) -> None:
-    """Print the limits on `buckets` (default: all) that have no room for `size_bytes`, which is 0 if unknown."""
+    """Print the limits on `buckets` (default: all) that have no room for `size_bytes`, which is 0 if unknown.
+
+    It cannot refuse, because the new keys may replace existing ones.
+    """
     # The command itself reports any problem with the cluster.
     with suppress(QuorateError), cluster.link() as link:
         for room in _fetch_rooms(link, buckets):

@@ -21,6 +21,7 @@ from quorate.cli.common.options import bucket_bytes, confirm, duration_in_second
 from quorate.cli.connections.bucket_names import may_hold_keys
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, Link, node_options
+from quorate.cli.connections.size_limits import likely_mistakes
 from quorate.cli.data.bucket_epochs import delete_command, prune_command, rollback_command
 from quorate.cli.data.bucket_load import load_command
 from quorate.cli.exit_codes import ERROR, OK
@@ -191,6 +192,8 @@ def set_command(
         return ERROR
     if "becomes" not in document and (note := NOTES_BY_CONFLICTS.get(changes.get("conflicts", ""))):
         click.echo(note, err=True)
+    for mistake in likely_mistakes(bucket or "", changes, document):
+        click.echo(f"warning: {mistake}", err=True)
     return OK
 
 

@@ -108,7 +108,8 @@ class ConfigurationReloader:
         if unknown:
             exists = unknown[0] in NodeConfiguration.__struct_fields__
             why = "cannot be changed while the node runs" if exists else "is not a Quorate setting"
-            raise CallerError(f"'{unknown[0][:64]}' {why}. CONFIG SET takes notify-keyspace-events, {', '.join(known)}")
+            names = ", ".join(["maxmemory", "maxmemory-policy", "notify-keyspace-events", *known])
+            raise CallerError(f"'{unknown[0][:64]}' {why}. CONFIG SET takes {names}")
         values = {
             name: list(filter(None, text.split(","))) if name == "http_hosts" else text
             for name, text in changes.items()
