@@ -32,13 +32,14 @@ SENTINEL_CHANNELS: Final = frozenset(
 """The channels and patterns of Sentinel clients. Every user may subscribe. Only admins may publish, because a message
 can send clients, with their passwords, to any address."""
 _KEYSPACE_PREFIX: Final = b"__key"
+_EVENT_CHANNEL_PREFIXES: Final = (b"__keyspace@", b"__keyevent@", b"__keyspace*", b"__keyevent*", b"__key*")
 _MESSAGE_TYPES_BY_KIND: Final = (b"message", b"pmessage", b"smessage")
 
 
 def is_open_to_all(kind: int, name: bytes) -> bool:
     """True if a subscription needs no rights. Lettuce subscribes to `*` at its Sentinels, so that pattern is open too,
-    and delivers only the channels that its user may read."""
-    return name in SENTINEL_CHANNELS or (kind == PATTERN and name == b"*")
+    and delivers only the channels that its user may read. Keyspace events are checked by their key's bucket."""
+    return name in SENTINEL_CHANNELS or name.startswith(_EVENT_CHANNEL_PREFIXES) or (kind == PATTERN and name == b"*")
 
 
 def _may_receive(account: Account, channel: bytes) -> bool:
@@ -217,8 +218,9 @@ class Subscriptions:
         encoded = replies.array([replies.bulk(part) for part in (_MESSAGE_TYPES_BY_KIND[kind], *parts)])
         pushed = replies.push(encoded)
         allowed = [one for one in subscribers if not about or one.connection.state.account.reads(about)]
-        if kind == PATTERN and (name == b"*" or not about):
-            allowed = [one for one in allowed if _may_receive(one.connection.state.account, parts[1])]
+        may_lack_right = kind == PATTERN or name.startswith(_EVENT_CHANNEL_PREFIXES)
+        if may_lack_right and (name == b"*" or not about):
+            allowed = [one for one in allowed if _may_receive(one.connection.state.account, parts[-2])]
         return sum([one.connection.push(pushed if one.connection.state.resp3 else encoded) for one in allowed])
 
 

@@ -243,6 +243,19 @@ def test_a_pattern_without_a_bucket_delivers_only_the_channels_that_its_user_may
     assert session.replies() == [[b"pmessage", b"pay*", b"payday", b"x"]]
 
 
+@pytest.mark.parametrize("line", ["SUBSCRIBE __keyevent@0__:evicted", "PSUBSCRIBE __key*__:*"])
+def test_any_user_gets_the_keyspace_events_of_its_own_buckets_only(line: str) -> None:
+    session = Session(password="sesame")
+    session.server.logins.renew({"web": user(read=("cache",))})
+    session.call("AUTH", "web", PASSWORD)
+    send_subscription(session, *line.split())
+    for bucket in (b"payroll", b"cache"):
+        session.server.subscriptions.notify(bucket, b"a", b"evicted", b"E")
+    session.server.subscriptions.deliver(b"__keyevent@0__:evicted", b"published", False)
+    session.scheduler.run()
+    assert [message[-1] for message in session.replies()] == [b"cache:a"]
+
+
 def test_a_client_that_loses_the_right_to_a_channel_is_disconnected() -> None:
     session = Session(password="sesame")
     session.server.logins.renew({"shop": user(read=("catalog", "logs"))})
