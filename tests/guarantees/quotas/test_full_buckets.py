@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.api.resp.bucket_refusals import GROWING_COMMANDS
 from tests.support.clusters.redis_cluster import RedisCluster
 from tests.support.clusters.table_cluster import TABLE, Refused, TableCluster, item
 from tests.support.protocols.cluster_client import call, server_of, session_of
@@ -124,6 +123,6 @@ def test_bad_limits_and_limits_before_the_upgrade_are_refused():
         assert "level" in str(old.call(1, line))
 
 
-def test_the_growing_commands_exist():
+def test_only_writes_are_declared_as_growing():
     commands = server_of(RedisCluster(size=1), 1).commands.all.values()
-    assert {command.name for command in commands if "write" in command.flags} >= GROWING_COMMANDS
+    assert {"write" in command.flags for command in commands if command.traits.get("grows")} == {True}

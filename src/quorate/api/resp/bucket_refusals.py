@@ -33,14 +33,6 @@ ERROR_PREFIXES_BY_MEDIA_TYPE: Final = {
     MEDIA_TYPES[LIST].encode(): LISTS_ERROR_PREFIX,
     MEDIA_TYPES[STREAM].encode(): STREAMS_NEED,
 }
-GROWING_COMMANDS: Final = frozenset({
-    "append", "copy", "decr", "decrby", "getset", "incr", "incrby", "incrbyfloat", "mset", "msetnx", "psetex",
-    "set", "setex", "setnx", "setrange", "setbit", "bitop", "pfadd", "pfmerge", "geoadd", "geosearchstore", "xadd",
-    "hincrby", "hincrbyfloat", "hmset", "hset", "hsetnx", "linsert", "lpush", "lpushx", "rpush", "rpushx",
-    "sadd", "sdiffstore", "sinterstore", "sunionstore", "restore",
-    "zadd", "zincrby", "zdiffstore", "zinterstore", "zrangestore", "zunionstore",
-})  # fmt: skip
-"""The commands that a full bucket refuses as soon as they are queued, as Redis does."""
 
 
 def check_queued(store: KeyStore, command: Command, arguments: list[bytes], database: int, names: list[bytes]) -> None:
@@ -65,7 +57,7 @@ def check_queued(store: KeyStore, command: Command, arguments: list[bytes], data
     if _certainly_writes(command, arguments):
         del keys[command.sources]
         require_writable(store, keys)
-        if command.name in GROWING_COMMANDS:
+        if command.traits.get("grows"):
             require_room(store, keys)
 
 

@@ -84,6 +84,8 @@ class Traits(TypedDict, total=False):
     """Set if keys need a `conflicts=none` bucket. If all of them always do, it is how the error begins."""
     writes_if: ArgumentTest
     """Set if a read-only bucket accepts some forms of a write command. True for the other forms."""
+    grows: bool
+    """True if a full bucket refuses the command as soon as it is queued, as Redis does."""
     check_in_multi: Callable[[list[bytes], int], None]
     """Given the arguments and the selected database, raises `CallerError` for a form that cannot be queued."""
 

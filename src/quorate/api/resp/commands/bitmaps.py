@@ -141,6 +141,7 @@ COMMANDS = [
         consensus=BITS_ERROR_PREFIX,
         events=writes("$", b"setbit"),
         route=Route.LEADER,
+        grows=True,
     ),
     on_key("bitcount", bitcount, 2, USUAL_ARGUMENTS_MAX, "How many bits are set", READ, _GROUP),
     on_key("bitpos", bitpos, 3, USUAL_ARGUMENTS_MAX, "The first bit that is set, or clear", READ, _GROUP),
@@ -155,6 +156,7 @@ COMMANDS = [
         (2, -1, 1),
         sources=slice(1, None),
         consensus=if_in_place(BITS_ERROR_PREFIX),
+        grows=True,
     ),
     on_key(
         "bitfield",

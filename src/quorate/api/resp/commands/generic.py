@@ -175,6 +175,7 @@ _COPY: Final = on_keys(
     target_database=_database_of_copy,
     sources=slice(0, 1),
     events=writes("g", b"copy_to"),
+    grows=True,
 )
 
 
@@ -200,6 +201,7 @@ COMMANDS = [
         _GROUP,
         consensus=_consensus_for_restore,
         events=stores("g", b"restore"),
+        grows=True,
     ),
     on_keys("object", object_, 2, USUAL_ARGUMENTS_MAX, "The encoding or idle time of a key", READ, _GROUP, (2, 2, 1)),
     on_keys("rename", rename, 3, 3, "Give a value another key", WRITE, _GROUP, (1, 2, 1), events=RENAMES),

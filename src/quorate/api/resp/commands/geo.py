@@ -184,7 +184,7 @@ def _georadius_command(name: str, center: bytes, may_store: bool) -> Command:
 
 
 COMMANDS = [
-    on_key("geoadd", geoadd, 5, USUAL_ARGUMENTS_MAX, "Add members with their positions", WRITE, _GROUP),
+    on_key("geoadd", geoadd, 5, USUAL_ARGUMENTS_MAX, "Add members with their positions", WRITE, _GROUP, grows=True),
     on_key("geopos", geopos, 2, USUAL_ARGUMENTS_MAX, "The positions of members", READ, _GROUP),
     on_key("geohash", geohash, 2, USUAL_ARGUMENTS_MAX, "The geohashes of members", READ, _GROUP),
     on_key("geodist", geodist, 4, USUAL_ARGUMENTS_MAX, "The distance between two members", READ, _GROUP),
@@ -201,6 +201,7 @@ COMMANDS = [
         sources=slice(1, None),
         consensus=if_in_place(IN_PLACE_ERROR_PREFIX),
         events=stores("z", b"geosearchstore"),
+        grows=True,
     ),
     _georadius_command("georadius", b"FROMLONLAT", may_store=True),
     _georadius_command("georadius_ro", b"FROMLONLAT", may_store=False),

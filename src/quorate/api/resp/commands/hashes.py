@@ -263,6 +263,7 @@ COMMANDS = [
         order=(SETS_FIELDS, slice(2, None, 2)),
         is_short=True,
         events=writes("h", b"hset"),
+        grows=True,
     ),
     on_key(
         "hmset",
@@ -274,6 +275,7 @@ COMMANDS = [
         _GROUP,
         order=(SETS_FIELDS, slice(2, None, 2)),
         is_short=True,
+        grows=True,
     ),
     on_key(
         "hsetnx",
@@ -285,6 +287,7 @@ COMMANDS = [
         _GROUP,
         order=(SETS_FIELDS, slice(2, 3)),
         consensus=CONDITIONS_NEED,
+        grows=True,
     ),
     on_key("hget", hget, 3, 3, "The value of a field", READ, _GROUP, is_short=True),
     on_key("hmget", hmget, 3, USUAL_ARGUMENTS_MAX, "The values of several fields", READ, _GROUP, is_short=True),
@@ -317,6 +320,7 @@ COMMANDS = [
         order=(SETS_FIELDS, slice(2, 3)),
         is_short=True,
         events=writes("h", b"hincrby"),
+        grows=True,
     ),
     on_key(
         "hincrbyfloat",
@@ -328,6 +332,7 @@ COMMANDS = [
         _GROUP,
         order=(SETS_FIELDS, slice(2, 3)),
         events=writes("h", b"hincrbyfloat"),
+        grows=True,
     ),
     on_key("hrandfield", _hrandfield, 2, USUAL_ARGUMENTS_MAX, "Random fields of a hash", READ, _GROUP),
     on_key("hscan", _hscan, 3, USUAL_ARGUMENTS_MAX, "A page of a hash's fields, with their values", READ, _GROUP),

@@ -38,6 +38,7 @@ COMMANDS = [
         WRITE,
         _GROUP,
         events=writes("$", b"pfadd"),
+        grows=True,
     ),
     on_keys("pfcount", pfcount, 2, USUAL_ARGUMENTS_MAX, "Estimate the number of distinct elements", READ, _GROUP),
     on_keys(
@@ -50,5 +51,6 @@ COMMANDS = [
         _GROUP,
         sources=slice(1, None),
         route=Route.LEADER,
+        grows=True,
     ),
 ]

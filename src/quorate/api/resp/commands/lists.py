@@ -146,6 +146,7 @@ COMMANDS = [
         route=Route.LEADER,
         is_short=True,
         events=writes("l", b"lpush"),
+        grows=True,
     ),
     on_key(
         "rpush",
@@ -158,6 +159,7 @@ COMMANDS = [
         route=Route.LEADER,
         is_short=True,
         events=writes("l", b"rpush"),
+        grows=True,
     ),
     on_key(
         "lpushx",
@@ -168,6 +170,7 @@ COMMANDS = [
         WRITE,
         _GROUP,
         route=Route.LEADER,
+        grows=True,
     ),
     on_key(
         "rpushx",
@@ -179,6 +182,7 @@ COMMANDS = [
         _GROUP,
         route=Route.LEADER,
         events=writes("l", b"rpush"),
+        grows=True,
     ),
     on_key(
         "lpop",
@@ -245,6 +249,7 @@ COMMANDS = [
         _GROUP,
         route=Route.LEADER,
         events=writes("l", b"linsert"),
+        grows=True,
     ),
     on_key("llen", llen, 2, 2, "How many elements a list has", READ, _GROUP),
     on_key("lindex", lindex, 3, 3, "An element of a list", READ, _GROUP),

@@ -86,6 +86,7 @@ COMMANDS = [
         order=(ADDS_MEMBERS, slice(2, None)),
         is_short=True,
         events=writes("s", b"sadd"),
+        grows=True,
     ),
     on_key(
         "srem",
@@ -130,6 +131,7 @@ COMMANDS = [
         _GROUP,
         sources=slice(1, None),
         events=stores("s", b"sinterstore"),
+        grows=True,
     ),
     on_keys(
         "sunionstore",
@@ -141,6 +143,7 @@ COMMANDS = [
         _GROUP,
         sources=slice(1, None),
         events=stores("s", b"sunionstore"),
+        grows=True,
     ),
     on_keys(
         "sdiffstore",
@@ -152,6 +155,7 @@ COMMANDS = [
         _GROUP,
         sources=slice(1, None),
         events=stores("s", b"sdiffstore"),
+        grows=True,
     ),
     on_keys(
         "sintercard", _sintercard, 3, _ANY_COUNT, "The size of the intersection of sets", READ, _GROUP, (2, 2, 1), 1

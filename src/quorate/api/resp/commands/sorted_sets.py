@@ -342,6 +342,7 @@ def _store_command(name: str, operator: Operator, summary: str) -> Command:
         count_at=2,
         sources=slice(1, None),
         events=stores("z", name.encode()),
+        grows=True,
     )
 
 
@@ -368,6 +369,7 @@ COMMANDS = [
         order=(SETS_SCORES, slice(None, 2, -2)),
         is_short=True,
         events=_events_of_zadd,
+        grows=True,
     ),
     on_key(
         "zincrby",
@@ -379,6 +381,7 @@ COMMANDS = [
         _GROUP,
         order=(SETS_SCORES, slice(3, None)),
         events=writes("z", b"zincr"),
+        grows=True,
     ),
     on_key(
         "zrem",
@@ -462,6 +465,7 @@ COMMANDS = [
         (1, 2, 1),
         sources=slice(1, None),
         events=stores("z", b"zrangestore"),
+        grows=True,
     ),
     on_key(
         "zremrangebyrank",

@@ -196,6 +196,7 @@ def _increment_command(name: str, sign: int, arguments: int, summary: str) -> Co
         order=(INCREMENTS, slice(0)),
         fast_path=partial(plain.fast_increment_handler, sign),
         events=writes("$", b"incrby"),
+        grows=True,
         is_short=True,
     )
 
@@ -228,14 +229,26 @@ COMMANDS = [
         consensus=only_if(has_option(3, b"NX", b"XX", b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE")),
         events=_events_of_set,
         leader_if=has_option(3, b"KEEPTTL", *_COMPARISON_OPTIONS),
+        grows=True,
     ),
     on_key(
-        "setnx", setnx, 3, 3, "Set a key if it does not exist", WRITE, _GROUP, is_short=True, consensus=CONDITIONS_NEED
+        "setnx",
+        setnx,
+        3,
+        3,
+        "Set a key if it does not exist",
+        WRITE,
+        _GROUP,
+        is_short=True,
+        consensus=CONDITIONS_NEED,
+        grows=True,
     ),
-    on_key("getset", getset, 3, 3, "Set a key and return its old value", WRITE, _GROUP),
-    on_key("setex", setex, 4, 4, "Set a key with a TTL in seconds", WRITE, _GROUP, is_short=True),
-    on_key("psetex", setex, 4, 4, "Set a key with a TTL in milliseconds", WRITE, _GROUP, is_short=True),
-    on_keys("mset", mset, 3, USUAL_ARGUMENTS_MAX, "Set several keys, each separately", WRITE, _GROUP, (1, -1, 2)),
+    on_key("getset", getset, 3, 3, "Set a key and return its old value", WRITE, _GROUP, grows=True),
+    on_key("setex", setex, 4, 4, "Set a key with a TTL in seconds", WRITE, _GROUP, is_short=True, grows=True),
+    on_key("psetex", setex, 4, 4, "Set a key with a TTL in milliseconds", WRITE, _GROUP, is_short=True, grows=True),
+    on_keys(
+        "mset", mset, 3, USUAL_ARGUMENTS_MAX, "Set several keys, each separately", WRITE, _GROUP, (1, -1, 2), grows=True
+    ),
     on_keys(
         "msetnx",
         msetnx,
@@ -247,6 +260,7 @@ COMMANDS = [
         (1, -1, 2),
         consensus=CONDITIONS_NEED,
         route=Route.LEADER,
+        grows=True,
     ),
     on_key(
         "delex",
@@ -271,7 +285,16 @@ COMMANDS = [
         pops=Pops.FINAL,
     ),
     on_key(
-        "append", append, 3, 3, "Append to a value", WRITE, _GROUP, events=writes("$", b"append"), route=Route.LEADER
+        "append",
+        append,
+        3,
+        3,
+        "Append to a value",
+        WRITE,
+        _GROUP,
+        events=writes("$", b"append"),
+        route=Route.LEADER,
+        grows=True,
     ),
     on_key(
         "setrange",
@@ -283,6 +306,7 @@ COMMANDS = [
         _GROUP,
         events=writes("$", b"setrange"),
         route=Route.LEADER,
+        grows=True,
     ),
     _increment_command("incr", 1, 2, "Add 1 to a number"),
     _increment_command("decr", -1, 2, "Subtract 1 from a number"),
@@ -297,5 +321,6 @@ COMMANDS = [
         WRITE,
         "string",
         events=writes("$", b"incrbyfloat"),
+        grows=True,
     ),
 ]

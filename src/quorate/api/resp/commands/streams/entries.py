@@ -163,6 +163,7 @@ COMMANDS = [
         GROUP,
         route=Route.LEADER,
         events=writes("t", b"xadd"),
+        grows=True,
     ),
     on_key(
         "xtrim",
