@@ -12,11 +12,11 @@ from typing import Any, Final, cast
 
 from quorate.api.key_counts import KeyCounts
 from quorate.api.logins import Logins, logins_for_password
+from quorate.api.process_services import ProcessServices
 from quorate.api.resp.command import BLOCKING, Command, CommandTable
 from quorate.api.resp.peers.sentinel import Sentinel
 from quorate.api.resp.peers.subscriber_counts import SubscriberCounts
 from quorate.api.resp.peers.topology import Topology
-from quorate.api.resp.process_services import ProcessServices
 from quorate.api.resp.scan_cursors import CURSOR_CHANNEL, ScanCursors
 from quorate.api.resp.scripting.libraries import LIBRARIES_CHANGED, Libraries
 from quorate.api.resp.scripting.scripts import SCRIPT_CHANNEL, Script, Scripts
