@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from quorate.dynamo.versions.kinds import EXPIRY_CHANGED
+from quorate.dynamo.versions.kinds import EXPIRY_CHANGED, with_ttl_changes
 from quorate.dynamo.versions.record import Record, Sibling
 from quorate.dynamo.versions.version_vectors import COUNTERS_PER_PUT
 from quorate_testing.sim.base.check_names import Check
 from quorate_testing.sim.base.history import History, LifetimeEntry
 from quorate_testing.sim.checks.checkers import check_no_value_rewritten
-from quorate_testing.sim.storage.ttl_client import check_lifetimes
+from quorate_testing.sim.storage.ttl_client import check_lifetimes, least_change_counts
 from tests.tools.sim_histories import FIRST_RECORD, KEY, A, failed_checks, observer_of, record, sibling, write
 
 REWRITTEN_RECORD = record({A: 2}, sibling(A, 2, b"one"))
@@ -66,3 +66,10 @@ def test_a_value_that_was_rewritten_too_often_is_reported() -> None:
     observer = observer_of(*rewritten_records(1, 1 + COUNTERS_PER_PUT, 1 + 2 * COUNTERS_PER_PUT))
     assert failed_checks(check_no_value_rewritten(once, observer)) == [Check.RESURRECTION]
     assert check_no_value_rewritten([write(b"one", acked={A: 1}, unknown=True)], observer) == []
+
+
+def test_a_value_that_is_shown_with_the_ttl_of_a_later_one_need_not_have_its_count() -> None:
+    def shown(actor: int, changes: int) -> Sibling:
+        return Sibling(actor, 1, actor, b"v", kind=with_ttl_changes(0, changes), expiry_ms=900)
+
+    assert least_change_counts([shown(1, 3), shown(2, 5), shown(3, 5)], 700) == {(1, 1): 4, (2, 1): 1, (3, 1): 6}

@@ -12,7 +12,7 @@ from quorate.base.keyspace import split_storage_key
 from quorate.dynamo.versions.kinds import (
     ttl_changes,
 )
-from quorate.dynamo.versions.record import Record, Sibling
+from quorate.dynamo.versions.record import Dot, Record, Sibling
 from quorate.interface.store import ExpiryRequest, ExpiryResult
 from quorate_testing.sim.base.history import History, LifetimeEntry, Violation, WriteEntry
 from quorate_testing.sim.base.random_streams import SeededRng
@@ -64,14 +64,23 @@ class TtlClient:
         assert isinstance(request, ExpiryRequest)
         if isinstance(result, ExpiryResult):
             key = workload.cluster.locate(request.bucket, request.key)
-            changed = {
-                sibling.dot: ttl_changes(sibling.kind) + 1
-                for sibling in result.siblings
-                if request.expiry_ms or sibling.expiry_ms
-            }
+            changed = least_change_counts(result.siblings, request.expiry_ms)
             workload.history.lifetimes.append(LifetimeEntry(key, invoked_us, request.expiry_ms, changed))
         workload.count("lifetime ok" if isinstance(result, ExpiryResult) else "lifetime unanswered")
         self.schedule_request()
+
+
+def least_change_counts(shown: list[Sibling], expiry_ms: int) -> dict[Dot, int]:
+    """Return the least count of TTL changes that each value must have, after a change to `expiry_ms` has `shown` it."""
+    counts = {}
+    for place, sibling in enumerate(shown):
+        # A read may show a value with the TTL and the count of a later one, which it must not outlive.
+        may_be_capped = any(
+            one.kind == sibling.kind and one.expiry_ms == sibling.expiry_ms for one in shown[place + 1 :]
+        )
+        if expiry_ms or sibling.expiry_ms:
+            counts[sibling.dot] = 1 if may_be_capped else ttl_changes(sibling.kind) + 1
+    return counts
 
 
 def check_lifetimes(history: History, storage_key: bytes, final: Record) -> list[Violation]:
