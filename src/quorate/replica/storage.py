@@ -103,7 +103,7 @@ class NodeStorage(Storage):
 
     def _admit_new(self, key: bytes, body: bytes, bucket: BucketView) -> bool:
         if not bucket.serialised:
-            return super()._admit_new(key, body, bucket)
+            return self.recent.note_bare_string(key, body) or super()._admit_new(key, body, bucket)
         return self.on_merged is None and self.registers.admit_new(key, body)
 
     def withholds_records(self) -> bool:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Sequence
+from itertools import groupby
 
 from quorate.base.errors import PeerError, StorageError
 from quorate.base.limits import BLOCK_BYTES_MAX, EXCHANGE_RECORDS_MAX
@@ -29,6 +30,14 @@ Block = Sequence[tuple[bytes, bytes]]
 def may_have_pages(storage: Storage, block: Block) -> bool:
     """False if no record of `block` refers to pages. One search of all bodies is cheaper than one for each."""
     return storage.values.may_have_pages(b"".join([body for _, body in block]))
+
+
+def _runs_of_one_bucket(keys: list[bytes]) -> list[Sequence[int]]:
+    """Group the indexes of neighbouring keys that have the same partition and bucket."""
+    lowest = min(keys, default=b"")
+    if lowest and max(keys).startswith(lowest[: 3 + lowest[2]]):
+        return [range(len(keys))]
+    return [list(run) for _, run in groupby(range(len(keys)), lambda place: keys[place][: 3 + keys[place][2]])]
 
 
 class BlockMerge:
@@ -97,18 +106,17 @@ class BlockMerge:
         may_skip_merge = storage.commits.derive is None and len(set(keys)) == len(keys)
         queue_new = storage.queue_new
         others: list[int] = []
-        prefix = b"\xff"
-        for place, (key, body) in enumerate(self._block):
-            if not key.startswith(prefix):
-                prefix = key[: 3 + key[2]]
-                bucket = self._view.bucket_of(key)
-                is_dropped = self._view.discards(key)
-                self._needs_fsync = self._needs_fsync or bucket.synced
-            if key in existing or is_dropped:
-                self.not_new.append(place)
-                others.append(place)
-            elif not (may_skip_merge and queue_new(key, body, bucket)):
-                others.append(place)
+        for places in _runs_of_one_bucket(keys):
+            bucket = self._view.bucket_of(keys[places[0]])
+            is_dropped = self._view.discards(keys[places[0]])
+            self._needs_fsync = self._needs_fsync or bucket.synced
+            for place in places:
+                key, body = self._block[place]
+                if key in existing or is_dropped:
+                    self.not_new.append(place)
+                    others.append(place)
+                elif not (may_skip_merge and queue_new(key, body, bucket)):
+                    others.append(place)
         return others
 
     def _existing_keys(self, keys: list[bytes]) -> set[bytes]:

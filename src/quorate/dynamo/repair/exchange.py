@@ -58,7 +58,7 @@ from quorate.dynamo.repair.messages import (
     TreeSumsReply,
 )
 from quorate.dynamo.repair.recent_changes import SEARCH_DEPTHS, RecentChanges
-from quorate.dynamo.repair.reconcile import Entry, bounds_of_bucket
+from quorate.dynamo.repair.reconcile import Entry, bounds_of_bucket, range_of_partition
 from quorate.dynamo.store.merkle import HashTree, child_indexes, leaf_of, level_widths
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.messages import PeerRequest, Status
@@ -443,8 +443,8 @@ class Exchange:
             if not is_same_ring and not all(self._view.is_unchanged_since(version, key) for key, _ in block):
                 raise _PartitionGivenUp("a bucket has changed")
 
-        prefix = found.partition.to_bytes(2, "big")
-        block = [record for record in records if record[0].startswith(prefix)]
+        start, end = range_of_partition(found.partition)
+        block = [record for record in records if start <= record[0] < end]
         if len(block) < len(records):
             log.error("a peer sent records from outside partition %d, which was being compared", found.partition)
         for key, body in block if may_have_pages(self._storage, block) else ():

@@ -320,6 +320,8 @@ class RegisterStore:
         """Take note of a copy whose key is absent here. False if it needs `learn`. Raises `PeerError`."""
         if may_have_pending(body) or trace_in(body) or key in self.watched:
             return False
+        if self._recent_operations.note_bare_string(key, body):
+            return True
         theirs = decode_peer_register(body)
         if theirs.elements:
             return False

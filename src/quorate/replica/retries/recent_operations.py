@@ -30,6 +30,7 @@ from quorate.dynamo.versions.record import TOMBSTONE, Record, VersionVector
 from quorate.dynamo.versions.version_vectors import end_of_block, writes_after
 from quorate.metadata.grace import GracePeriods
 from quorate.metadata.view import NodeView
+from quorate.replica.retries.bare_strings import NOT_BARE, OVERWRITE, classify_record
 from quorate.values.plain.operations import AGE_ASSUMED, age_of, has_seen_operation
 from quorate.values.requests import FIRST_ATTEMPT, PutRequest
 from quorate.values.versions.attempts import has_ended
@@ -87,6 +88,13 @@ class RecentOperations:
         self.note_siblings(key, theirs)
         if _hides_writes(theirs, known):
             self._note_gap(key)
+
+    def note_bare_string(self, key: bytes, body: bytes) -> bool:
+        """Like `note_merged` for an absent key, without decoding. False unless `body` is a valid bare string."""
+        found = classify_record(body)
+        if found == OVERWRITE:
+            self._note_gap(key)
+        return found != NOT_BARE
 
     def note_register(self, key: bytes, listed: tuple[int, ...], record: Record, operations: tuple[int, ...]) -> None:
         """Remember the operation ids in the new `record` of a `conflicts=none` key. `operations` is the key's new list
