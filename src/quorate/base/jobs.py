@@ -33,7 +33,8 @@ class JobReport(msgspec.Struct, frozen=True):
 
 
 class Job:
-    """Measures the rate of one job. Work that was done before the first `update` does not count towards it."""
+    """Measures the rate of one job. Work before the first `update` does not count, nor does the time until the job
+    has a total or has done something."""
 
     def __init__(self, name: str, unit: Unit, subject: str = "") -> None:
         self._name = name
@@ -45,7 +46,8 @@ class Job:
         """(time, done), oldest first."""
 
     def update(self, done: float, total: float | None, now_ms: float) -> None:
-        if done < self._done:  # The job has begun again.
+        is_preparing = not self._done and self._total is None
+        if is_preparing or done < self._done:  # The work begins now, or begins again.
             self._samples.clear()
         self._done = done
         self._total = None if total is None else max(total, done)

@@ -32,6 +32,14 @@ def test_a_job_that_begins_again_is_measured_again():
     assert job.report(12_000).seconds_left == 9
 
 
+def test_the_time_before_a_backup_knows_its_size_does_not_lower_its_rate():
+    job = Job("backup", "bytes")
+    job.update(0, None, 0)
+    job.update(0, 100, 30_000)
+    job.update(50, 100, 35_000)
+    assert job.report(35_000).seconds_left == 5
+
+
 def test_a_walk_has_no_total_before_its_first_partition_or_beyond_its_estimate():
     walk = Walk()
     totals = []

@@ -65,7 +65,7 @@ def warn_of_unreached(decision: dict[str, Any]) -> None:
 @click.command("delete", epilog="\b\nExample:\n  quorate bucket delete carts --yes")
 @click.argument("bucket")
 @click.option(
-    "--wait/--no-wait", default=None, help="Show progress until the records are removed.  [default: on a terminal]"
+    "--wait/--no-wait", default=None, help="Show progress until the records are removed.  [default: without --yes]"
 )
 @force_option
 @yes_option
@@ -79,11 +79,13 @@ def delete_command(bucket: str, wait: bool | None, force: bool, yes: bool, clust
     name = bucket_bytes(bucket)
     _confirm_for_bucket(f"Delete all keys of bucket '{bucket}'?", name, cluster, yes, as_json)
     _send_and_report(["KV.DROP", name, *["FORCE"] * force], f"deleted all keys of {bucket}", cluster, as_json)
-    if wait or (wait is None and sys.stderr.isatty() and not as_json):
+    if wait or (wait is None and not yes and sys.stderr.isatty()):
         click.echo("The nodes are removing the records. They continue if you press Ctrl-C.", err=True)
         # The deletion has succeeded, so a wait that the user did not ask for must not fail the command.
         with suppress(*(() if wait else (QuorateError, KeyboardInterrupt))), ClusterLink(*cluster) as link:
             watch_jobs(link, "deleted-buckets")
+    elif sys.stderr.isatty() and not as_json:
+        click.echo("`quorate transfers --watch` shows the removal of the records.", err=True)
 
 
 @click.command("rollback", epilog="\b\nExamples:\n  quorate bucket rollback prices\n  quorate bucket rollback --all")

@@ -194,7 +194,8 @@ def _write_parts(
             with showing:
                 known = list(found.values())
                 done, total = (sum(each.get(field, 0) for each in known) for field in ("done_bytes", "total_bytes"))
-                show(done, total or None)
+                is_sized = all(each.get("total_bytes") or each["state"] != "writing" for each in known)
+                show(done, total if is_sized else None)
             writing = [each for each in known if each["state"] == "writing"]
             if all_answered and all(each.get("pinned") for each in writing):
                 copied.set()

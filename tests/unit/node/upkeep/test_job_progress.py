@@ -7,14 +7,17 @@ import pytest
 
 from quorate.base.failure import Failure
 from quorate.base.feature_level import LEVEL_0_13
+from quorate.base.options import NodeOptions
 from quorate.dynamo.repair.messages import LeafKeysReply
 from quorate.interface.membership import Join
 from quorate.node.upkeep.repair.messages import PartitionSizesAsk
 from quorate.node.upkeep.restore.restoring import JOBS_MAX
 from quorate.values.indexes.declarations import Index, IndexChange
 from tests.support.clusters.bootstrap_cluster import set_bucket
-from tests.support.clusters.exchange_cluster import numbered_keys, plant_record, record_of
+from tests.support.clusters.conversion_cluster import begin_conversion, convert_bucket
+from tests.support.clusters.exchange_cluster import numbered_keys, plant_record, record_of, stored_bodies
 from tests.support.clusters.membership_cluster import MembershipCluster
+from tests.support.protocols.cluster_client import session_of
 
 pytestmark = pytest.mark.extended
 
@@ -110,6 +113,32 @@ def test_a_rebuild_reports_its_progress(name):
     cluster = busy_node(EVEN_KEYS)
     cluster.nodes[1].storage.trees.rebuild_all()
     assert check_progress(cluster, 1, name).total == pytest.approx(len(EVEN_KEYS), rel=0.25)
+
+
+def with_slow_scans(conflicts):
+    """A cluster whose partitions count as large, and whose bulk work waits for the disk."""
+    cluster = stocked(EVEN_KEYS, 2, options=NodeOptions(small_range_records_max=1), partitions=64)
+    if conflicts != "siblings":
+        convert_bucket(cluster, conflicts)
+    for node in cluster.nodes.values():
+        node.load.transfers.share.rest_ms = lambda now_ms: 50.0
+    return cluster
+
+
+@pytest.mark.parametrize("conflicts", ["lww", "none"])
+def test_a_change_of_conflicts_reports_its_progress(conflicts):
+    cluster = with_slow_scans("siblings")
+    begin_conversion(cluster, 1, conflicts)
+    check_progress(cluster, 1, "bucket-conversion")
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
+def test_a_deleted_bucket_is_a_job_until_its_records_are_gone(conflicts):
+    cluster = with_slow_scans(conflicts)
+    session_of(cluster, 1).call("KV.DROP", "b")
+    assert jobs_of(cluster, 1, "deleted-buckets")
+    check_progress(cluster, 1, "deleted-buckets")
+    assert not stored_bodies(cluster, 1)
 
 
 def test_restores_are_limited_and_vanish_when_their_commands_fall_silent():

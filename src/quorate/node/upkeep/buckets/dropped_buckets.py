@@ -67,12 +67,19 @@ class DroppedBuckets(Component):
         changes."""
         self._due_ms = 0.0
         self._partitions_done = 0.0
+        self._has_deferred = False
+        """True if the running or last pass has left records for a second one, because of their transactions."""
+        self._is_second_pass = False
         self._task = node.ports.tasks.add(TASK_NAME, self._remove_if_due, 0, self._describe_progress)
         serve_questions(self._peers, DroppedAsk, self._answer_dropped_ask)
 
     def on_ring(self) -> None:
         """Start removing records once any bucket has been deleted or replaced. Call this with each new ring."""
         self._late_writes.on_ring()
+        # List the job immediately, or a command that waits for it could take it for finished.
+        is_new = self._view.has_bucket_epochs and self._view.bucket_epochs.changed > self._finished_version
+        if is_new and self._ports.tasks.jobs.find(TASK_NAME) is None:
+            self._ports.tasks.jobs.update(TASK_NAME, 0, None, "partitions")
         self._task.wake()
 
     async def _answer_dropped_ask(self, question: DroppedAsk) -> DroppedReply:
@@ -81,8 +88,19 @@ class DroppedBuckets(Component):
     def _describe_progress(self) -> str:
         return f"records removed: {self._ports.counters.get('dropped_records_removed', 0):,}"
 
+    def _report_progress(self) -> None:
+        """If the records need two passes, each is half of the job."""
+        total = self._view.ring.partitions
+        done = self._partitions_done
+        if self._has_deferred:
+            done /= 2
+        elif self._is_second_pass:
+            done = (total + done) / 2
+        self._ports.tasks.jobs.update(TASK_NAME, done, total, "partitions")
+
     async def _remove_if_due(self) -> float | None:
         if not self._view.has_bucket_epochs:
+            self._ports.tasks.jobs.end(TASK_NAME)
             return None
         if self._view.serves and not self._read_only_mode.broken:
             await self._run_due_pass()
@@ -104,6 +122,8 @@ class DroppedBuckets(Component):
                 # If the list is full, replace the newest: a slow member reaches the oldest first.
                 self._finished_epochs[FINISHED_EPOCHS_MAX - 1 :] = [epochs]
             self._finished_version = epochs.changed
+            if not self._has_deferred and epochs.changed == view.bucket_epochs.changed:
+                self._ports.tasks.jobs.end(TASK_NAME)
 
     async def _update_drained_version(self) -> None:
         """Ask all members how far they have finished the transactions in deleted buckets, and advance
@@ -121,6 +141,8 @@ class DroppedBuckets(Component):
         """Remove the records of all deleted or replaced buckets. False if the pass must be repeated."""
         complete = await self._storage.tails.applied(ALL_BUCKETS)
         self._partitions_done = 0.0
+        self._is_second_pass = self._has_deferred
+        self._has_deferred = False
         try:
             for partition in range(self._view.ring.partitions):
                 if partition % CHUNK_BUCKETS == 0:
@@ -129,7 +151,6 @@ class DroppedBuckets(Component):
                 complete &= await self._clear_partition(partition, partition in inexact)
         finally:
             self._storage.cache.excluded.clear()
-            self._ports.tasks.jobs.end(TASK_NAME)
         return complete
 
     async def _clear_partition(self, partition: int, may_have_damage: bool) -> bool:
@@ -156,7 +177,7 @@ class DroppedBuckets(Component):
 
         def on_read(count: int) -> None:
             self._partitions_done = min(max(self._partitions_done, partition) + count / expected, partition + 1)
-            self._ports.tasks.jobs.update(TASK_NAME, self._partitions_done, self._view.ring.partitions, "partitions")
+            self._report_progress()
 
         def is_allowed() -> bool:
             return self._view.discards(prefix) and not self._storage.lone_spans.holds(prefix)
@@ -166,6 +187,7 @@ class DroppedBuckets(Component):
 
         if self._storage.lone_spans.holds(prefix):
             return False
+        self._has_deferred |= not self._view.discards(prefix)
         on_read(0)
         if not self._view.discards(prefix):
             await self._streamer.step()
