@@ -11,4 +11,11 @@ Read `contents` first: it is the one value on which all nodes agree. Each module
 
 A node acts only on a ring that it has stored durably, and never returns to an older one. A replica executes a request
 only under the ring version of its sender. `node.common.ring` and `node.admin` run these rules on a node.
+
+Rejected alternatives:
+- Merge rings by gossip. One of two concurrent changes is lost.
+- A version for each partition. It takes thousands of decisions instead of three.
+- Elect a founder among the hosts that are up. Two sides of a partition would create two clusters.
+- Recognise copies by a machine fingerprint. A clone keeps it, and moving a disk changes it.
+- Several workers behind one port. Most requests would need another hop.
 """

@@ -158,6 +158,9 @@ def run_command(cluster: tuple[str, str | None], as_json: bool, output: Path | N
     --json prints one JSON object per line: with --windows one for each window, then one for each workload, and with
     --check a last one with the number of keys, and of those that were lost or unread. YCSB's workload e cannot be run:
     its line has phase, applicable (false) and reason.
+
+    --json prints one object for each workload and window, with phase, count, ops_per_s, p50_ms, p99_ms, p999_ms,
+    success and errors. --check adds keys, lost and unread.
     """
     context = click.get_current_context()
     given = {name for name in options if context.get_parameter_source(name) is not ParameterSource.DEFAULT}

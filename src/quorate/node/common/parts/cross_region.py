@@ -6,6 +6,12 @@ long link once, and no node is a fixed gateway.
 
 If that replica refuses or disconnects, the next one is asked. An unacknowledged write becomes a hint
 (`dynamo.handoff`). If the coordinator dies before it stores the hint, anti-entropy repairs the other region.
+
+Rejected alternatives:
+- Three replicas in three regions. Every write waits for a distant region.
+- A cluster for each region, with a link between them. Tombstones could not be removed safely.
+- Fail over to the copies automatically. The deciding region may only be cut off, and would grant the same lock.
+- One gateway node for each region. It is a bottleneck, and its failure needs an election.
 """
 
 from __future__ import annotations

@@ -14,4 +14,10 @@ Invariants:
 5. A leader relies on its own storage only if that is known to be complete (`loads`).
 6. When a membership change moves keys, their new group serves them only after their former group has copied its tail to
    the new replicas (`handover`).
+
+Rejected alternatives:
+- Raft with its own snapshots and membership. It would duplicate repair and plans.
+- Consensus for each key. A job of a queue took dozens of rounds.
+- Times as ballots. A clock that is ahead would lock out all other proposers.
+- Replicate commands. They would have to be deterministic.
 """

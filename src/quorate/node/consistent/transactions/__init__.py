@@ -7,4 +7,10 @@ Read `values.transactions.protocol` first, then `committer`. `recovery` finishes
 - A transaction never waits for another while it holds *intents*, its pending writes in the other keys.
 - With `sync_transactions`, a step is synced before any step on another key relies on it.
 - Locks and timeouts only save work. Correctness rests on conditional writes.
+
+Rejected alternatives:
+- Transactions only within a `{tag}`. Most queue and lock libraries use keys without one.
+- Old versions of each key, for readers. They need a common clock and garbage collection.
+- Pops that wait longer at the leader. It would give jobs to a node that has lost power.
+- Durable locks, taken before the reads. Every transaction would pay for contention that most never meet.
 """
