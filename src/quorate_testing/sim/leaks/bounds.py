@@ -14,6 +14,7 @@ from quorate.data.tables.catalog import _CACHED_TABLES_MAX
 from quorate.dynamo.quorum.forward import FORWARDS_SEEN_MAX
 from quorate.interface.reports.command_log import SLOW_LOG_LENGTH_MAX
 from quorate.interface.reports.user_counts import SAMPLED_BUCKETS_MAX
+from quorate.metadata.bucket_epochs import is_wildcard
 from quorate.metadata.contents import PAST_DIGESTS_MAX
 from quorate.metadata.ring_changes import CHANGED_BUCKETS_MAX
 from quorate.metadata.users import USERS_MAX
@@ -78,6 +79,7 @@ CACHES: Final = {
     "TrafficSampler.grown": 2 * traffic.GROWN_KEYS_MAX,
     "UserCounts._buckets": SAMPLED_BUCKETS_MAX,
     "VacantBuckets._seen_rings": SEEN_RINGS_MAX,
+    "Watches._awaited_keys": limits.WATCHES_MAX,
 }
 """Caches and histories, whose old entries stay until new ones replace them."""
 
@@ -102,6 +104,8 @@ _BY_MEMBER: Final = (
     "Proposer._refusing_voters",
     "PutBatches._batches_by_member",
     "RecoveryRound._blank_voters",
+    "SubscriberCounts._counts_by_peer",
+    "SubscriberCounts._outboxes_by_peer",
     "TombstoneCollector._unconfirming_members",
     "_StoredIncarnations.recent",
 )
@@ -113,6 +117,7 @@ _BY_PARTITION: Final = (
     "META converted",
     "META stamps",
     "RegisterVotes._damaged_partitions",
+    "Strays._partitions_with_strays",
     "WaitingProofs._proofs_by_partition",
 )
 _BY_PLACEMENT: Final = ("Groups._voters_by_placement", "Loads._ever_complete_partitions", "NodeAntiEntropy._history")
@@ -133,7 +138,7 @@ def allowances(cluster: Cluster) -> dict[str, int]:
     groups = min(2**members, partitions * members)
     journal = cluster.options.journal_bytes_max // _ENTRY_BYTES_MIN
     indexed_buckets = len(cluster.rings.newest.metadata.indexes)
-    deleted_buckets = cluster.options.bucket_entries_kept + indexed_buckets
+    deleted_buckets = indexed_buckets + sum(map(is_wildcard, cluster.rings.newest.metadata.bucket_epochs.buckets))
     return {
         **CACHES,
         **dict.fromkeys(_SINGLE_ROWS, 1),
@@ -154,7 +159,7 @@ def allowances(cluster: Cluster) -> dict[str, int]:
         # The journal, and each partition's checkpoint and lists of recently changed keys.
         "Journal.keys": journal,
         "META tree": journal + partitions * (1 + limits.JOURNAL_SEGMENTS_MAX),
-        # The latest deleted buckets, which `restore --merge` must skip. A node may hold the previous ring's too.
+        # Wildcards and buckets with indexes keep their entries. A node may hold the previous ring's too.
         "BucketEpochs.buckets": 2 * deleted_buckets,
         "LateWrites._live_since_ms": 1 + deleted_buckets,
     }
