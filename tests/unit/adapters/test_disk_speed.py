@@ -12,12 +12,13 @@ from quorate.adapters.storage.disk_speed import DiskSpeed, ReadTimer
 
 
 class Loop:
-    """An event loop in virtual time that needs a cold row every millisecond."""
+    """An event loop in virtual time that needs a cold row every millisecond. Each read computes for 0.3 ms."""
 
     def __init__(self, is_slow):
         self.now_s = 1.0
         self.queued_s = 0.0
-        self.timer = ReadTimer(lambda: self.now_s, lambda: self.queued_s)
+        self.cpu_s = 0.0
+        self.timer = ReadTimer(lambda: self.now_s, lambda: self.queued_s, lambda: self.cpu_s)
         self.speed = DiskSpeed(is_slow)
 
     def lose_core(self, ms):
@@ -32,10 +33,11 @@ class Loop:
             self.now_s += 0.001
             self.lose_core(starved_ms)
             if self.now_s >= self.speed.next_sample_s:
-                began_s = self.timer.begin()
-                self.now_s += next(times_ms) / 1000
+                began_s = self.timer.begin_cold()
+                self.cpu_s += 0.000_3
+                self.now_s += 0.000_3 + next(times_ms) / 1000
                 self.lose_core(starved_ms)
-                self.speed.on_cold_reads(1, began_s, self.timer.end(began_s))
+                self.speed.on_cold_reads(1, began_s, self.timer.wait_s(self.timer.end(began_s)))
                 own += 1
         return own / count
 
@@ -57,11 +59,12 @@ def test_threads_read_a_slow_disk_also_on_busy_cores(disk_ms, starved_ms):
     assert loop.speed.is_slow
 
 
-def test_the_loop_reads_again_seconds_after_a_long_stall():
+@pytest.mark.parametrize(("stalled_reads", "fast_reads"), [(10, 400), (30_000, 6_000)])
+def test_the_loop_reads_again_soon_after_a_stall(stalled_reads, fast_reads):
     loop = Loop(is_slow=False)
-    loop.read([2_000], count=10)
+    loop.read([2_000], count=stalled_reads)
     assert loop.speed.is_slow
-    loop.read([0.1], count=6_000)
+    loop.read([0.1], count=fast_reads)
     assert not loop.speed.is_slow
 
 

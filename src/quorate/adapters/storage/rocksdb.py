@@ -130,7 +130,7 @@ class RocksDbEngine:
         if reads.gets_to_check:
             reads.gets_to_check -= 1
             is_cold = reads.misses_cache((space, key))
-        began_s = reads.timer.begin() if is_cold else _now_s()
+        began_s = reads.timer.begin_cold() if is_cold else _now_s()
         try:
             value = self._getters_by_space[space](key)
         except StorageError:
@@ -144,7 +144,7 @@ class RocksDbEngine:
     def get_many(self, space: Space, keys: list[bytes]) -> list[bytes | None]:
         if self._closed:
             self._raise_closed()
-        began_s = self.reads.timer.begin()
+        began_s = self.reads.timer.begin_cold()
         try:
             found: list[bytes | None] = self._families[space].get(list(keys)) or []
         except Exception:

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from queue import SimpleQueue
-from time import monotonic
+from time import monotonic, thread_time
 from typing import Final
 
 from rocksdict import Rdict
@@ -42,7 +42,7 @@ class RocksDbReads:
         self._families = families
         self._deliver = deliver
         self._run_queue = RunQueueClock()
-        self.timer = ReadTimer(monotonic, self._run_queue.seconds)
+        self.timer = ReadTimer(monotonic, self._run_queue.seconds, thread_time)
         self._speed = DiskSpeed(is_slow)
         self.waited_ms = 0.0
         self.gets_to_check = 0
@@ -74,14 +74,14 @@ class RocksDbReads:
         if took_s > HANDOVER_S or not was_cold:
             self.gets_to_check = _CHECKED_GETS
         if was_cold:
-            self._speed.on_cold_reads(1, began_s, took_s)
+            self._speed.on_cold_reads(1, began_s, self.timer.wait_s(took_s))
 
     def end_get_many(self, began_s: float, count: int) -> None:
         took_s = self.timer.end(began_s)
         if count and took_s > count * HANDOVER_S:
             self.waited_ms += 1000 * took_s
             if count >= _TIMED_KEYS_MIN:
-                self._speed.on_cold_reads(count, began_s, took_s)
+                self._speed.on_cold_reads(count, began_s, self.timer.wait_s(took_s))
 
     def time_move(self, move: Callable[[], None]) -> None:
         """Call `move`, which moves an iterator."""
@@ -100,10 +100,10 @@ class RocksDbReads:
             return False
         if monotonic() < self._speed.next_sample_s:
             return True
-        began_s = self.timer.begin()
+        began_s = self.timer.begin_cold()
         with suppress(Exception):  # The caller's own read reports the failure.
             self._families[row[0]].get(row[1])
-        self._speed.on_cold_reads(1, began_s, self._end_read(began_s))
+        self._speed.on_cold_reads(1, began_s, self.timer.wait_s(self._end_read(began_s)))
         return False
 
     # --- Threads ---
