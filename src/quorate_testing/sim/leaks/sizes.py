@@ -72,8 +72,9 @@ def _parts_of(name: str, value: object) -> Iterator[tuple[str, object]]:
             yield f"{kind.__name__}.{attribute}", getattr(value, attribute, None)
 
 
-def _is_product(module: str) -> bool:
-    return module.startswith("quorate.")
+def _is_product(module: object) -> bool:
+    # The class of a compiled closure has a descriptor in place of its module's name.
+    return isinstance(module, str) and module.startswith("quorate.")
 
 
 @cache

@@ -60,7 +60,7 @@ class WaitingRequest:
     def hold(self) -> None:
         """Mark the request as not begun, and start its timer, so that it can wait outside the queue."""
         self.begun = False
-        if not self._timer_id:
+        if not self._timer_id and not self.answered:  # Only `answer` removes the timer.
             self.wait(max(1, int(self.ends_ms - self._parts.ports.clock.monotonic_ms())))
 
     def answer(self, result: Any) -> None:
