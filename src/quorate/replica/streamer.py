@@ -2,7 +2,7 @@
 
 A background *job*, such as tombstone removal, uses up to four steps. A *copy* is a local record or hint.
 
-1. Scan: `records`, `snapshot`, `read_keys`, `hints` and `buckets` read the store in bounded chunks, for `async for`.
+1. Scan: `records`, `snapshot`, `blocks`, `read_keys`, `hints` and `buckets` read bounded chunks, for `async for`.
 2. Compare: `ask_holders` sends the digests of copies to replicas, and `fetch` reads the replicas' records.
 3. Send: `send` and `store_here` merge a copy into replicas.
 4. Act: `remove` deletes a copy, unless it has changed since the scan.

@@ -15,6 +15,7 @@ from tests.support.clusters.exchange_cluster import damage_record
 from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.clusters.tree_model import digests_in, mismatched_trees
 from tests.support.scenarios.bucket_commands import delete_buckets
+from tests.support.scenarios.indexed_bucket import create_index
 
 PREFIX = b"\0\0\x01b"
 
@@ -121,3 +122,19 @@ def test_work_during_the_scan_leaves_the_trees_exact(kept, event, monkeypatch):
     monkeypatch.setattr(RangeRemoval, "_measure", measure)
     delete(cluster)
     assert_exact(cluster, kept - (event == "other write"))
+
+
+@pytest.mark.extended
+def test_a_large_indexed_bucket_loses_its_index_rows():
+    cluster = filled(doomed=0)
+    create_index(cluster)
+    for number in range(12):
+        cluster.put(1, b"indexed%d" % number, b'{"n": 1}')
+
+    def index_rows():
+        return [key for key, _ in cluster.engines[1].scan(Space.META, b"", b"\xff") if b"indexed" in key]
+
+    assert index_rows()
+    delete(cluster)
+    assert not index_rows()
+    assert_exact(cluster, 4)

@@ -88,6 +88,19 @@ def test_peers_push_no_repair_records_to_a_member_that_is_being_filled() -> None
     assert not stored_bodies(cluster, 3)
 
 
+@pytest.mark.extended
+def test_a_refill_copies_the_records_of_a_consistent_bucket_with_their_ballots() -> None:
+    cluster = SmallCluster(partitions=4, anti_entropy=True, defaults=BucketProperties(conflicts="none", strict=True))
+    for key in KEYS[:20]:
+        cluster.put(1, key, b"v")
+    cluster.world.run(3_000)
+    cluster.apply_tails()
+    restart_with_empty_disk(cluster, 3)
+    until_filled(cluster, 3)
+    assert stored_bodies(cluster, 3) == stored_bodies(cluster, 1) and len(stored_bodies(cluster, 3)) == 20
+    assert trees_are_exact(cluster, 3)
+
+
 def test_a_new_region_is_filled_with_blocks_of_records() -> None:
     cluster = MembershipCluster(1, partitions=2, regions=("eu",), defaults=BucketProperties(n=1, r=1, w=1))
     for key in KEYS:

@@ -110,11 +110,11 @@ class Conversion(Component):
         bucket, transition = self._view.converting, self._view.ring.transition
         if bucket is None or transition is None:
             self._conversion_rank = None
-            self._large_count = 0
             return
         rank = (self._rings.chain.confirmed.forced, transition.began)
         if rank not in (self._conversion_rank, self._plan_bootstrap.bootstrapped):
             self._conversion_rank = rank
+            self._large_count = 0
             self._task.wake()
 
     def may_wait_for(self, away: list[int]) -> bool:
@@ -183,14 +183,14 @@ class Conversion(Component):
         """The partitions with many of the bucket's records, shuffled so that replicas begin with different ones."""
         small_max = self._ports.options.small_range_records_max
         large: dict[int, float] = {}
-        self._large_count = 0
         for partition in range(self._view.ring.partitions if self._view.level >= LEVEL_0_13 else 0):
             if partition % SCAN_PARTITIONS_MAX == 0:
                 await self._streamer.step()
             for keys in _key_ranges_of(bucket, [partition]):
                 if await has_more_records(self._storage.sizes, self._streamer, keys, small_max):
                     large[partition] = self._ports.rng.random()
-                    self._large_count = len(large)
+                    self._large_count = len(large)  # For `may_wait_for`, as the search can take a while.
+        self._large_count = len(large)
         return sorted(large, key=large.__getitem__)
 
     async def _spread_large_partitions(self, bucket: bytes, rank: RingRank) -> None:

@@ -1,8 +1,10 @@
 """A conversion of a large bucket moves only what differs, and an interruption does not undo its work."""
 
+from functools import partial
 from itertools import permutations
 
 import pytest
+from msgspec.structs import replace
 
 from quorate.base.feature_level import LEVEL_0_13
 from quorate.base.options import NodeOptions
@@ -10,6 +12,8 @@ from quorate.dynamo.quorum.messages import Write
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.node.admin.plans import driver
 from quorate.node.common.buckets.messages import LeavesAsk, PartitionConverted
+from quorate.node.upkeep.buckets import partition_walk
+from quorate.node.upkeep.buckets.converted_partitions import ConvertedPartitions
 from quorate.node.upkeep.buckets.partition_walk import PartitionWalk
 from quorate.replica.tombstones.messages import HoldsAsk
 from tests.support.clusters.conversion_cluster import (
@@ -141,3 +145,22 @@ def test_trees_are_not_compared_while_an_older_release_may_run():
     cluster = filled(level=LEVEL_0_13 - 1)
     convert_bucket(cluster, "lww")
     assert cluster.count_sent(HoldsAsk) and not cluster.count_sent(LeavesAsk)
+
+
+@pytest.mark.parametrize("bug", ["nothing needs a rewrite", "all leaves seem equal", "changes go unnoticed"])
+def test_the_scenarios_notice_an_unsound_shortcut(bug, read_keys, monkeypatch):
+    scenario = partial(test_only_differing_and_unsettled_records_are_sent, b"b")
+    if bug == "nothing needs a rewrite":
+        monkeypatch.setattr(partition_walk, "_is_always_final", lambda *arguments: True)
+    elif bug == "all leaves seem equal":
+        genuine = ConvertedPartitions._answer
+
+        def answer(self, member, ask):
+            return genuine(self, member, replace(ask, sums=self._storage.trees.forests[3].leaves(ask.partition)))
+
+        monkeypatch.setattr(ConvertedPartitions, "_answer", answer)
+    else:
+        monkeypatch.setattr(ConvertedPartitions, "fingerprint", lambda self, partition: 1)
+        scenario = partial(test_a_repeated_conversion_reads_what_has_changed_since_the_abort, read_keys, monkeypatch)
+    with pytest.raises(AssertionError):
+        scenario()
