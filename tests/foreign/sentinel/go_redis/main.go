@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"strings"
+	"time"
 
 	"github.com/redis/go-redis/v9"
 )
@@ -20,6 +21,8 @@ func main() {
 		SentinelUsername: os.Getenv("JOBS_USER"),
 		Password:         password,
 		SentinelPassword: password,
+		// It leaves a frozen Sentinel only if its question times out within DialTimeout. Both default to 5 s.
+		ReadTimeout: time.Second,
 	})
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		if err := client.Set(ctx, "app:go-redis", lines.Text(), 0).Err(); err != nil {

@@ -59,6 +59,14 @@ def test_the_sentinel_master_is_replaced_as_soon_as_its_connection_breaks(cluste
     assert reported_masters(cluster, 2, 3) == [host_and_port_of(2)] * 2
 
 
+def test_a_dead_master_is_not_named_because_a_peer_notices_its_crash_later(cluster):
+    cluster.client(2, "SENTINEL MASTERS").wait(1_000)
+    cluster.cut(1, 2)
+    cluster.world.at(20, lambda: cluster.kill(1))
+    client = cluster.client(2)
+    assert client.call("SENTINEL get-master-addr-by-name mymaster") == host_and_port_of(2)
+
+
 def test_an_isolated_node_disconnects_its_clients_and_sends_them_to_the_other_side(cluster):
     assert reported_masters(cluster, 3) == [host_and_port_of(1)]
     client = cluster.client(1)

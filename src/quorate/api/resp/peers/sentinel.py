@@ -37,6 +37,9 @@ _WATCHED_CANDIDATES: Final = 5
 """Later candidates are probed only if none of these is ready."""
 _MINORITY_WAIT_TICKS: Final = 5
 """How long a node that reaches only a minority delays a switch. It has probably just stalled, or is being cut off."""
+_HEARSAY_WAIT_TICKS: Final = 3
+"""How long clients wait if this node has just lost the master, and a peer still confirms it. The peer may not have
+noticed the crash yet, and node-redis retries a dead address forever."""
 _RECENT_TICKS: Final = 25
 _DISCONNECT_AFTER_TICKS: Final = 10
 """After this many probe intervals without a ready node, this node disconnects its clients so that they try another."""
@@ -240,12 +243,18 @@ class Sentinel:
             return any(report.confirms == self.claim for report in self._reports.values())
         return self._is_ready(self.claim.member)
 
+    def _has_just_lost(self, number: int) -> bool:
+        ready_tick = self._last_ready_ticks.get(number)
+        return not self._is_ready(number) and ready_tick is not None and self._ticks - ready_tick < _HEARSAY_WAIT_TICKS
+
     def _choose_master(self) -> None:
         watched = {member.number: member for member in self._watched_members()}
         self._reports = {number: report for number, report in self._reports.items() if number in watched}
         for number in filter(self._lacks_report, watched):
             self._probe_member(number)
         if self.claim.member in watched and self._does_claim_hold():
+            if self._has_just_lost(self.claim.member):
+                return
             self._switch_master(watched[self.claim.member])
         elif any(map(self._lacks_report, watched)):
             return
