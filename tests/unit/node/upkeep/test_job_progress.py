@@ -115,26 +115,26 @@ def test_a_rebuild_reports_its_progress(name):
     assert check_progress(cluster, 1, name).total == pytest.approx(len(EVEN_KEYS), rel=0.25)
 
 
-def with_slow_scans(conflicts):
+def with_slow_scans(conflicts, partitions):
     """A cluster whose partitions count as large, and whose bulk work waits for the disk."""
-    cluster = stocked(EVEN_KEYS, 2, options=NodeOptions(small_range_records_max=1), partitions=64)
+    cluster = stocked(EVEN_KEYS, 2, options=NodeOptions(small_range_records_max=1), partitions=partitions)
     if conflicts != "siblings":
         convert_bucket(cluster, conflicts)
     for node in cluster.nodes.values():
-        node.load.transfers.share.rest_ms = lambda now_ms: 50.0
+        node.load.transfers.share.rest_ms = lambda now_ms: 100.0
     return cluster
 
 
 @pytest.mark.parametrize("conflicts", ["lww", "none"])
 def test_a_change_of_conflicts_reports_its_progress(conflicts):
-    cluster = with_slow_scans("siblings")
+    cluster = with_slow_scans("siblings", 64)
     begin_conversion(cluster, 1, conflicts)
     check_progress(cluster, 1, "bucket-conversion")
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
 def test_a_deleted_bucket_is_a_job_until_its_records_are_gone(conflicts):
-    cluster = with_slow_scans(conflicts)
+    cluster = with_slow_scans(conflicts, 16)
     session_of(cluster, 1).call("KV.DROP", "b")
     assert jobs_of(cluster, 1, "deleted-buckets")
     check_progress(cluster, 1, "deleted-buckets")

@@ -43,6 +43,8 @@ RANGE_DELETION_FACTOR: Final = 8
 RETRY_MS: Final = 1_000
 PASS_INTERVAL_MS: Final = 600_000
 FINISHED_EPOCHS_MAX: Final = 4
+FIRST_PASS_SHARE: Final = 0.7
+"""The assumed share of the first of two passes in a job's time. It reads every record, and the second often none."""
 LATE_RECORDS_MS: Final = 15_000
 """The delay before a second pass after a bucket's deletion. That pass removes records that were still in flight."""
 
@@ -89,13 +91,12 @@ class DroppedBuckets(Component):
         return f"records removed: {self._ports.counters.get('dropped_records_removed', 0):,}"
 
     def _report_progress(self) -> None:
-        """If the records need two passes, each is half of the job."""
         total = self._view.ring.partitions
         done = self._partitions_done
         if self._has_deferred:
-            done /= 2
+            done *= FIRST_PASS_SHARE
         elif self._is_second_pass:
-            done = (total + done) / 2
+            done = total * FIRST_PASS_SHARE + done * (1 - FIRST_PASS_SHARE)
         self._ports.tasks.jobs.update(TASK_NAME, done, total, "partitions")
 
     async def _remove_if_due(self) -> float | None:
