@@ -142,6 +142,13 @@ class LargeCluster:
             for one in self.member_reports()
         )
 
+    def has_opened_tables(self) -> bool:
+        """True once the nodes have opened nearly all their table files, which they do in the background."""
+        return all(
+            len(list(Path(f"/proc/{process.pid}/fd").iterdir())) >= len(list(self.directories[number].rglob("*.sst")))
+            for number, process in self.nodes.items()
+        )
+
     def sum_counter(self, event: str) -> int:
         return sum(one.get("counters", {}).get(event, 0) for one in self.member_reports())
 
@@ -172,6 +179,7 @@ def large_cluster(
         copy_directory(kept, Path(path))
         with closing(LargeCluster(python, Path(path), cache_bytes, delays_reads)) as cluster:
             cluster.start(*FOUNDERS)
+            cluster.wait(cluster.has_opened_tables, 120)
             yield cluster
 
 

@@ -11,8 +11,8 @@ share their table files, and therefore the operating system's cache of them.
     requests   The same. Then they get at half of the rate that they reached.
     ranges     16 clients list five keys each from random places.
     sizes      `DBSIZE` and `INFO`.
-    start      A node starts after an orderly stop. The scenario lasts until it has its hash trees.
-    crash      The same after `kill -9`.
+    start      A node starts after an orderly stop. "tables" is the further time to open its table files.
+    crash      A node starts after `kill -9`. Both starts last until it is ready, and has its hash trees.
     repair     A node returns without its last 100 writes. The scenario lasts until it has them.
     refill     A node returns with an empty disk.
     join       A fourth node joins. The clean-up lasts until the others have removed what they handed over.
@@ -63,7 +63,7 @@ HUNDRED_MILLION = {
     "value_bytes": 100,
     "cache_mib": 0,
     "read_ms": "0",
-    "warm_up_seconds": 20,
+    "warm_up_seconds": 5,
     "seconds": 15,
     "limit": 3_600,
     "only": "start,crash,sizes,peak,conflicts,delete,backup,refill@500",
@@ -168,6 +168,7 @@ class Scenarios:
         self._cluster.stop(3)
         self._cluster.launch(3)
         self._measure("start", self._cluster.is_ready)
+        self._measure("tables", self._cluster.has_opened_tables)
 
     def crash(self) -> None:
         self._write_missed_keys()
