@@ -17,7 +17,7 @@ from typing import Final
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.traffic.flow_control import HALF_CLOSED_MS
 from quorate.api.resp.traffic.pipeline import PendingReply
-from quorate.api.sockets import has_peer_reset, keep_alive
+from quorate.api.sockets import has_peer_reset
 
 _LONG_READ_MS: Final = 100
 """Shorter reads cause no system call."""
@@ -45,6 +45,6 @@ def is_abandoned_read(connection: RespConnection, pending: PendingReply) -> bool
         connection.writer.is_discarding = True
         flow.has_timed_out(HALF_CLOSED_MS, False)  # Record it, so that later commands pop nothing.
         return True
-    keep_alive(flow.transport)
+    flow.keep_alive()
     has_waited = flow.seen_open_ms >= pending.started_ms + _LONG_READ_MS
     return is_late and has_waited and command.name != "keys" and flow.is_at_last_command()

@@ -103,6 +103,16 @@ def test_a_script_stops_only_if_it_cannot_write(monkeypatch):
     assert node.client().call("GET", "n") == b"%d" % KEYS
 
 
+def test_a_script_that_is_abandoned_while_it_is_queued_stops_and_spares_its_batch(monkeypatch):
+    node = SlowListings(monkeypatch)
+    script = "return #redis.call('KEYS', ARGV[1])"
+    _, leaving, patient = [node.start(("EVAL_RO", script, 1, "k", pattern)) for pattern in ("*", "b:*", "*9")]
+    node.run(1_500)
+    node.leave(leaving)
+    assert patient.replies(3 * PASS_MS) == [2]
+    assert sum(page.bucket == b"b" for page in node.pages) < KEYS // 2
+
+
 def test_equal_reads_share_a_pass_that_begins_after_they_arrive(monkeypatch):
     node = SlowListings(monkeypatch)
     node.start("KEYS *")

@@ -16,7 +16,7 @@ from typing import Final
 from quorate.api.resp.options import TimeLimit, time_left
 from quorate.api.resp.parser import RequestParser, held_bytes_of
 from quorate.api.resp.traffic.pipeline import Blocked, PendingReply, Pipeline
-from quorate.api.sockets import Timeouts, has_peer_closed
+from quorate.api.sockets import Timeouts, has_peer_closed, keep_alive
 from quorate.base import limits
 from quorate.base.admission.client_memory import ClientMemory, MemoryHolder
 from quorate.base.ports import Clock
@@ -48,7 +48,8 @@ class FlowControl:
         self.counted_bytes = 0  # The bytes that this connection has registered in `memory`.
         self.connected_ms = now_ms
         self.received_ms = now_ms
-        self.seen_open_ms = 0.0  # When a long read last found that the client had not hung up.
+        self.seen_open_ms = 0.0  # When the client was last seen waiting for a slow command (`abandoned_reads`).
+        self._has_keepalive = False
         self._command_age = FrameAge()  # Estimates the age of commands that carry the client's clock.
         self._input_ended = False  # The client has half-closed the connection, or this node has aborted it.
         self._timed_out = False  # True once the client is known to have given up waiting.
@@ -236,6 +237,8 @@ class FlowControl:
         if not self.authenticated and now_ms - self.connected_ms > timeouts.authentication_ms:
             return True
         if self._pipeline.pending or self.waiting_command is not None:
+            if len(self._pipeline.pending) == 1 and not self._pipeline.blocked and not self.hung_up():
+                self.seen_open_ms = now_ms  # A read that is queued behind other clients' cannot look for itself.
             return False
         if self._partial_command_since_ms is not None and now_ms - self._partial_command_since_ms > timeouts.request_ms:
             if self._recently_received_bytes < limits.COMMAND_PROGRESS_BYTES_MIN:
@@ -271,6 +274,11 @@ class FlowControl:
     def hung_up(self) -> bool:
         """True if the client has closed at least its side of the connection. Costs a system call."""
         return self.transport is None or self._input_ended or has_peer_closed(self.transport)
+
+    def keep_alive(self) -> None:
+        if not self._has_keepalive:
+            self._has_keepalive = True
+            keep_alive(self.transport)
 
     def is_at_last_command(self) -> bool:
         """True if the client's input has ended, and only one command is unanswered."""
