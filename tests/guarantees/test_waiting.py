@@ -9,6 +9,8 @@ from quorate.base.options import NodeOptions
 from quorate.dynamo.quorum.forward import FORWARDS_SEEN_MAX
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.interface.store import ExpiryRequest
+from quorate.node.available.expiry.messages import ForwardExpiry
 from quorate.values.requests import ForwardPut, PutRequest
 from tests.support.clusters.small_cluster import SmallCluster, messages_of, no_messages
 from tests.support.protocols.cluster_client import ClusterClient, server_of
@@ -75,6 +77,13 @@ def test_commands_in_flight_outlast_a_stall(conflicts, size, after_ms, stalled):
         cluster.ports[node].pause(cluster.world.loop.now_us + 3_000_000)
     assert_served(clients)
     assert_applied(clients[0], conflicts, 2 * size)
+
+
+def test_a_forwarded_change_of_a_ttl_that_has_expired_is_dropped():
+    cluster, _ = start("siblings")
+    message = ForwardExpiry(1, 0, cluster.nodes[1].view.version, ExpiryRequest(b"b", b"k"))
+    cluster.nodes[2].ports.transport.send(1, message)
+    cluster.run_until(lambda: cluster.counter("expired_requests_dropped") == 1)
 
 
 def freeze(cluster, node, on_waking=lambda: None):

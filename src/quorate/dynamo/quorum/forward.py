@@ -22,6 +22,7 @@ from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.jobs import Get, Put, partition_of
 from quorate.dynamo.quorum.messages import ForwardGet, ForwardReply
 from quorate.dynamo.quorum.repeat_policy import GIVE_UP, HANDLE_AS_USUAL, RESTART, RepeatPolicy
+from quorate.dynamo.requests import PlainPutRequest
 
 FORWARDS_SEEN_MAX: Final = 32_768
 """How many forwarded writes each of two generations remembers, to detect duplicates. It exceeds the number that can
@@ -301,7 +302,7 @@ class ForwardTarget:
         remaining_ms = int(message.remaining_ms - age_ms)
         if remaining_ms <= 0:
             parts.ports.count("expired_requests_dropped")
-            if type(message) is not ForwardGet and not (request.timeout_ms or request.operation):
+            if isinstance(request, PlainPutRequest) and not (request.timeout_ms or request.operation):
                 self.refuse(member, message, _EXPIRED)  # The sender may still be waiting for the outcome.
             return
         if message.ring_version != parts.view.version:
