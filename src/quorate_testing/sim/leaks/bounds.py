@@ -83,8 +83,16 @@ CACHES: Final = {
 }
 """Caches and histories, whose old entries stay until new ones replace them."""
 
+_EARLIER_RINGS: Final = ("NodeView.drained_epochs", "Quotas._epochs")
+"""Each holds a part of one earlier ring, to compare the next one with."""
 OPAQUE: Final = frozenset(
-    {*CACHES, "OneWayLatencies._current_window", "OneWayLatencies._previous_window", "PutBatches._batches_by_member"}
+    {
+        *CACHES,
+        *_EARLIER_RINGS,
+        "OneWayLatencies._current_window",
+        "OneWayLatencies._previous_window",
+        "PutBatches._batches_by_member",
+    }
 )
 """The tables whose entries count as one each, whatever they contain."""
 
