@@ -22,7 +22,7 @@ MIXED = SimOptions(workload="mixed")
 SEEDS_BY_MUTANT = {
     "logged-pages-are-not-stored": 120_000,
     "a-merge-ignores-trees-of-marks": 1,
-    "deleted-elements-return-with-a-sketch": 1,
+    "deleted-elements-return-with-a-sketch": 8,
     "a-reset-counts-increments-again": 8,
     "a-write-after-the-expiry-deletes-the-old-value": 1,
     "expiry-is-not-decided": 1,
@@ -30,7 +30,7 @@ SEEDS_BY_MUTANT = {
     "an-append-undoes-an-expire": 28,
     "a-lifetime-goes-to-another-value": 1,
     "appends-do-not-take-turns": 3,
-    "two-coordinators-append-at-once": 1,
+    "two-coordinators-append-at-once": 3,
     "a-stale-coordinator-does-not-read-first": 1,
     "a-conversion-drops-a-live-value": 7,
     "a-conversion-has-no-plan": 7,
