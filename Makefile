@@ -160,8 +160,8 @@ format: $(TOOLS)
 	  else echo "make: skipped the dashboard's JavaScript. To install Biome: .ci/install-programs build/bin" >&2; fi
 
 docs: $(INSTALLED)
-	$(BIN)/python -m tools.reference
-	$(BIN)/python -m tests.transcripts
+	QUORATE_PURE=1 $(BIN)/python -m tools.reference
+	QUORATE_PURE=1 $(BIN)/python -m tests.transcripts
 
 PIP_WHEEL = $(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-build-isolation --no-deps --wheel-dir dist
 

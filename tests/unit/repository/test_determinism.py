@@ -18,6 +18,7 @@ PURE_MODULES = frozenset(
     {
         *(
             "__future__",
+            "abc",
             "array",
             "base64",
             "binascii",
@@ -39,6 +40,7 @@ PURE_MODULES = frozenset(
             "operator",
             "re",
             "shlex",
+            "statistics",
             "string",
             "struct",
             "types",

@@ -22,6 +22,7 @@ ALERTS_FILE: Final = ROOT / "deploy" / "alerts.yaml"
 RUNBOOK_FILE: Final = OPERATE_DOCS / "runbook.md"
 
 
+@pytest.mark.sources
 @pytest.mark.parametrize("name", FILES)
 def test_generated_documentation_files_are_up_to_date(name: str) -> None:
     assert (ROOT / name).read_text(encoding="utf-8") == FILES[name](), f"{name} is out of date: run `make docs`"

@@ -13,6 +13,7 @@ from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.interface.store import Admin
 from quorate.node.available.plain.replacing import begin_second_round
 from quorate.node.queries.listing.messages import ScanReply
+from quorate.replica.new_versions import FirstRound
 from quorate.values.elements.changes import ADD, IF_ABSENT, Change
 from quorate.values.elements.elements import COUNTER
 from quorate.values.registers.registers import decode_register, merge_encoded
@@ -108,7 +109,7 @@ def test_the_second_replication_round_of_a_put_writes_nothing_after_its_bucket_w
     assert body is not None
     result = cluster.call(
         lambda reply: begin_second_round(
-            coordinator, stored_key(cluster, b"k"), (body, seen, None), 2, 1_000, False, reply
+            coordinator, stored_key(cluster, b"k"), FirstRound(body, seen, None), 2, 1_000, False, reply
         )
     )
     assert read_values(cluster, first) == [b"1"]

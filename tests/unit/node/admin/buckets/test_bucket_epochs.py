@@ -325,7 +325,9 @@ def test_bucket_listings_and_their_cursors_reveal_only_buckets_that_the_user_may
     found, cursor = [], ""
     while True:
         page = cluster.call(
-            partial(permitted_bucket_sizes, cluster.nodes[1], account, SizesRequest(cursor=cursor, limit=2))
+            partial(
+                permitted_bucket_sizes, cluster.nodes[1], account, SizesRequest(cursor=cursor, limit=2), lambda: False
+            )
         )
         found, cursor = found + [one.name for one in page.buckets], page.cursor
         if not cursor:
