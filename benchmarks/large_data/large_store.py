@@ -210,9 +210,10 @@ class Scenarios:
     def delete(self) -> None:
         cluster = self._cluster
         self._rate = 0  # There are no keys to get.
-        before_bytes = cluster.table_bytes()
+        # A node does not compact for less than 16 MiB of garbage.
+        remaining_bytes = cluster.table_bytes() / 10 + len(FOUNDERS) * 16 * MIB
         self._measure("delete", cluster.command("bucket", "delete", BUCKET.decode(), "--yes", "--wait"))
-        self._measure("space", lambda: cluster.table_bytes() < before_bytes / 10)
+        self._measure("space", lambda: cluster.table_bytes() < remaining_bytes)
 
     def backup(self) -> None:
         self._warm_up_for_rate()
