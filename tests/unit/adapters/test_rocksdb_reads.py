@@ -64,3 +64,15 @@ def test_a_disk_counts_as_fast_again_after_its_sampled_reads_are_fast(engine, tm
         larger_than_its_cache.reads.watch(speeds.append)
         assert not any(map(larger_than_its_cache.reads.is_cold, ROW_KEYS))
     assert speeds == [True, False]
+
+
+@pytest.mark.sources
+def test_gets_are_not_checked_while_the_disk_has_just_proved_fast(engine, monkeypatch):
+    monkeypatch.setattr(rocksdb, "HANDOVER_S", -1)
+    monkeypatch.setattr(disk_speed, "HANDOVER_S", 60)
+    monkeypatch.setattr(disk_speed, "_TRUST_S", 600)
+    engine.get(*ROW_KEYS[0])
+    assert engine.reads.gets_to_check
+    for row in ROW_KEYS[1:]:
+        engine.get(*row)
+    assert not engine.reads.gets_to_check

@@ -22,6 +22,7 @@ _PAUSE_FACTOR_MIN: Final = 16
 _PAUSE_FACTOR_MAX: Final = 1_024
 """After a sample that finds the disk slow, the next one follows after this many times its wait. The factor doubles
 from its minimum, so that a short stall of a fast disk is soon forgotten."""
+_TRUST_S: Final = 0.25
 _WATCH_S: Final = 10.0
 _BASELINE_AGE_MAX_S: Final = 0.000_5
 
@@ -83,11 +84,14 @@ class DiskSpeed:
         """Called with True whenever the excess reaches its limit, and with False when a slow disk has become fast."""
         self.next_sample_s = 0.0
         """From this time on, the loop makes cold reads itself although the disk is slow, until the next verdict."""
+        self.trusted_until_s = 0.0
+        """Until this time, reads need not be measured, because the disk has just proved fast."""
         self._excess_s = _EXCESS_MAX_S / 2 if is_slow else 0.0
         self._pause_factor = _PAUSE_FACTOR_MIN
 
     def on_cold_reads(self, count: int, began_s: float, wait_s: float) -> None:
         self._excess_s += min(wait_s - count * HANDOVER_S, _STEP_MAX_S)
+        self.trusted_until_s = began_s + _TRUST_S if self._excess_s <= 0 else 0.0
         if self._excess_s >= _EXCESS_MAX_S:
             self._excess_s = _EXCESS_MAX_S
             self.next_sample_s = began_s + wait_s + min(wait_s, _STEP_MAX_S) * self._pause_factor

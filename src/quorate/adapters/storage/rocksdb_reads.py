@@ -46,7 +46,7 @@ class RocksDbReads:
         self._speed = DiskSpeed(is_slow)
         self.waited_ms = 0.0
         self.gets_to_check = 0
-        """How many of the next gets the engine checks with `misses_cache`. Each slow get restarts this countdown."""
+        """How many of the next gets the engine checks with `misses_cache`. A slow get starts this countdown."""
         self._threads: list[threading.Thread] = []
         self._tasks: SimpleQueue[Callable[[], None]] = SimpleQueue()
         self._prefetches_in_flight = 0
@@ -71,10 +71,10 @@ class RocksDbReads:
     def end_get(self, began_s: float, was_cold: bool) -> None:
         """Account for a get that was slow, or is known to have been cold."""
         took_s = self._end_read(began_s)
-        if took_s > HANDOVER_S or not was_cold:
-            self.gets_to_check = _CHECKED_GETS
         if was_cold:
             self._speed.on_cold_reads(1, began_s, self.timer.wait_s(took_s))
+        elif began_s >= self._speed.trusted_until_s:
+            self.gets_to_check = _CHECKED_GETS
 
     def end_get_many(self, began_s: float, count: int) -> None:
         took_s = self.timer.end(began_s)
