@@ -8,6 +8,7 @@ import msgspec
 from quorate.base.errors import StorageError
 from quorate.base.feature_level import LEVEL_0_13
 from quorate.base.keyspace import storage_key
+from quorate.base.limits import EXCHANGE_RECORDS_MAX
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.dynamo.gossip.gossip import GossipStates, decode_state
@@ -315,3 +316,13 @@ def a_hint_waits_during_a_collection_of_tombstones():
     cluster.run_until(cluster.hints)
     collecting.collect_tombstones(cluster)
     assert collecting.is_gone_everywhere(cluster)
+
+
+@event
+def a_new_disk_is_filled_with_a_large_partition():
+    cluster = SmallCluster(anti_entropy=True)
+    for key in range(2 * EXCHANGE_RECORDS_MAX):
+        assert cluster.put(1, b"{k}%d" % key, b"v").done
+    cluster.wipe(3)
+    cluster.come_back(3)
+    cluster.run_until(lambda: len(set(cluster.bodies(b"{k}0"))) == 1, step_ms=500)
