@@ -97,6 +97,7 @@ SEEDS_BY_MUTANT = {
     "updates-leave-no-receipts": 120_005,
     "what-a-put-has-not-replaced-is-not-reported": 120_014,
     "what-is-dead-is-listed": 120_001,
+    "writes-go-by-the-w-before": 120_017,
     "writes-of-other-regions-are-not-passed-on": 120_001,
 }
 """Seeds that shorten the longest searches. If a code change shifts the schedule, the search continues from there."""
