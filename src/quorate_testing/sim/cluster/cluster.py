@@ -512,7 +512,9 @@ class Cluster:
     def locate(self, bucket: bytes, key: bytes) -> bytes:
         """Return the storage key under which nodes store `key` of `bucket`."""
         slot = slot_of_name(canonical_name(bucket, key))
-        return storage_key(self.ring.partition_of_slot(slot), bucket, key)
+        return storage_key(
+            self.ring.partition_of_slot(slot), self.rings.newest.metadata.bucket_epochs.live(bucket), key
+        )
 
     def replicas(self, stored_key: bytes, region: str = "") -> tuple[int, ...]:
         """Return the key's read replicas for clients of `region`, in the newest ring that any node uses."""
