@@ -111,7 +111,10 @@ def cache(folder: Path, options: argparse.Namespace) -> None:
         outage.result()
     shown = rows[:: max(1, len(rows) // REPORT_ROWS)]
     say_table(["s", "live MB", *[f"disk of {name}" for name in names]], [[f"{x:.0f}" for x in row] for row in shown])
-    check_target("replies", dict(writer.result()), "all ok", set(writer.result()) == {"ok"})
+    replies = writer.result()
+    in_doubt = sum(count for kind, count in replies.items() if kind.startswith("UNKNOWN"))
+    is_met = replies["ok"] + in_doubt == replies.total() and in_doubt <= PIPELINE
+    check_target("replies", dict(replies), "all ok, apart from those in flight at the kill", is_met)
     share = max(row[1] for row in rows) / options.size_mb
     check_target("largest live size", f"{share:.0%}", "at most 120%", share <= 1.2)
     split = 2 * len(rows) // 3
