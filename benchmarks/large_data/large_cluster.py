@@ -6,6 +6,7 @@ import ctypes
 import mmap
 import os
 import shutil
+import signal
 import socket
 import subprocess
 import tempfile
@@ -55,6 +56,12 @@ class LargeCluster:
         (path / "disk").write_bytes(bytes(Disk()))
         with (path / "disk").open("r+b") as file:
             self.disk = Disk.from_buffer(mmap.mmap(file.fileno(), 0))
+
+    def set_transfer_percent(self, percent: int) -> None:
+        with (self.path / "node.toml").open("a") as file:
+            file.write(f"transfer_percent = {percent}\n")
+        for process in self.nodes.values():
+            process.send_signal(signal.SIGHUP)
 
     def launch(self, number: int) -> None:
         peers = ",".join(node_address(one, 200) for one in FOUNDERS)

@@ -343,6 +343,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--seconds", type=float, default=5, help="duration of each kind of request")
     parser.add_argument("--idle-seconds", type=float, default=600, help="duration of the scenario idle")
     parser.add_argument("--limit", type=float, default=900, help="seconds after which a scenario is cut short")
+    parser.add_argument("--transfer-percent", type=int, help="the nodes' setting of that name")
     parser.add_argument("--rate", type=float, default=0, help="gets a second during background work")
     parser.add_argument(
         "--folder",
@@ -368,6 +369,8 @@ def main() -> None:
         name, _, rate = scenario.partition("@")
         try:
             with large_cluster(sides[side], *store, delays_reads=read_ms > 0) as cluster:
+                if options.transfer_percent:
+                    cluster.set_transfer_percent(options.transfer_percent)
                 getattr(Scenarios(side, cluster, options, read_ms, float(rate or options.rate)), name)()
         except (SystemExit, QuorateError, OSError) as error:
             say(f"{name:10} {side:5} failed: {error}")
