@@ -7,7 +7,7 @@ from quorate.base.failure import Failure
 from quorate.base.limits import PEER_SILENCE_TIMEOUT_MS
 from quorate.base.options import NodeOptions
 from quorate.dynamo.quorum.forward import FORWARDS_SEEN_MAX
-from quorate.dynamo.quorum.messages import ForwardReply
+from quorate.dynamo.quorum.messages import ForwardReply, WriteReply
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.interface.store import ExpiryRequest
 from quorate.node.available.expiry.messages import ForwardExpiry
@@ -29,10 +29,9 @@ def start(conflicts, size=3, **options):
 def send_work(cluster, servers, conflicts):
     """Send each kind of command through each node, and return the clients."""
     work = [["INCR b:count"], ["SET b:s{} 1"], ["GET b:s0"], ["HINCRBY b:hash f 1"], ["MSET b:x{0} 1 b:y{0} 1"]]
-    work += [["MGET b:x0 b:y0"], ["DEL b:y{}"], ["SPOP b:set"]]
+    work += [["MGET b:x0 b:y0"], ["DEL b:y{}"], ["SPOP b:set"], ["APPEND b:text x"], ["EXPIRE b:s{} 1000"]]
     if conflicts == "none":
         work += [["MULTI", "INCR b:left", "INCR b:right", "EXEC"], ["RPUSH b:list x"]]
-        work += [["APPEND b:text x"], ["EXPIRE b:s{} 1000"]]  # Other buckets need leases, which expire in a stall.
     clients = []
     for number, server in enumerate(servers):
         for commands in work:
@@ -48,8 +47,8 @@ def assert_served(clients):
 
 def assert_applied(client, conflicts, times):
     client.cluster.world.run(500)
-    counts = ["GET b:count", "HGET b:hash f"]
-    counts += ["GET b:left", "GET b:right", "LLEN b:list", "STRLEN b:text"] if conflicts == "none" else []
+    counts = ["GET b:count", "HGET b:hash f", "STRLEN b:text"]
+    counts += ["GET b:left", "GET b:right", "LLEN b:list"] if conflicts == "none" else []
     assert [int(count) for count in client.pipeline(*counts)] == [times] * len(counts)
 
 
@@ -135,6 +134,52 @@ def test_a_write_that_begins_before_a_stalled_node_notices_its_lost_connections_
     freeze(cluster, node, write)
     cluster.heal()
     assert client.reply() in (2, b"OK")
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize(
+    ("command", "reply", "value"),
+    [("APPEND b:k y", 2, b"xy"), ("GETSET b:k y", b"x", b"y"), ("EXPIRE b:k 99", 1, b"x")],
+)
+def test_a_stalled_node_confirms_its_lease_once_it_has_reconnected(conflicts, command, reply, value):
+    cluster, servers = start(conflicts)
+    node = cluster.preference_list(b"k")[0][0]
+    client = ClusterClient(cluster, servers[node - 1])
+    client.call("SET", "b:k", "x")
+    cluster.holds = messages_of(WriteReply)
+    client.send(command)
+    cluster.run_until(lambda: len(cluster.held_back) == 2)
+    cluster.holds = no_messages
+
+    def read_buffered_replies():
+        for sender, _, message in cluster.held_back:
+            cluster.nodes[node].on_message(sender, message, 3_000.0)
+
+    cluster.world.at(2_999.9, read_buffered_replies)  # A node reads its sockets before its timers fire.
+    freeze(cluster, node)
+    cluster.heal()
+    assert (client.reply(), client.call("GET", "b:k")) == (reply, value)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("lost", [ForwardExpiry, ForwardReply, None])
+def test_a_change_of_a_ttl_from_another_region_outlasts_a_stall(lost):
+    cluster = SmallCluster(6, defaults=BucketProperties(regions="eu"), regions=("eu", "us"))
+    cluster.talking = set(cluster.nodes)
+    client = ClusterClient(cluster, server_of(cluster, 2))
+    client.call("SET", "b:k", "x", "EX", 100)
+    cluster.holds = messages_of(lost or ForwardExpiry)
+    client.send("PERSIST b:k")
+    cluster.run_until(lambda: bool(cluster.held_back))
+    cluster.holds = no_messages
+    (target,) = set(cluster.held_back[0][:2]) - {2}
+    if lost:
+        freeze(cluster, target)
+        cluster.heal()
+    else:
+        cluster.ports[target].pause(cluster.world.loop.now_us + 3_000_000)
+        cluster.release_held()
+    assert (client.reply(), client.call("TTL", "b:k")) == (1, -1)  # A second PERSIST would return 0.
 
 
 @pytest.mark.parametrize(

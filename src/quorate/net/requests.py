@@ -2,7 +2,8 @@
 
 Each operation gets a request id, which its messages carry and its replies repeat. Each slot of the wheel lists the ids
 that are due at that tick. Finishing an operation only removes it from the table, and its id in the wheel is skipped
-later. So a request needs no timer of its own, which saves 0.8 µs. A reminder can be one tick late, but never early.
+later. So a request needs no timer of its own, which saves 0.8 µs. A reminder can be one tick late. It is early only if
+it is set while a tick is overdue, as after a stall.
 
 If an operation raises an exception, the others still run, and the exception is raised afterwards.
 """

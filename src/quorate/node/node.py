@@ -459,4 +459,5 @@ def _serve_forwarded(
             reply.results = results
         router.put(request, reply, remaining_ms)
     else:
+        reply.results = results
         serve_forwarded_expiry(router, request, remaining_ms, reply)

@@ -302,7 +302,8 @@ class ForwardTarget:
         remaining_ms = int(message.remaining_ms - age_ms)
         if remaining_ms <= 0:
             parts.ports.count("expired_requests_dropped")
-            if isinstance(request, PlainPutRequest) and not (request.timeout_ms or request.operation):
+            has_id = isinstance(request, PlainPutRequest) and request.operation != 0
+            if type(message) is not ForwardGet and not (request.timeout_ms or has_id):
                 self.refuse(member, message, _EXPIRED)  # The sender may still be waiting for the outcome.
             return
         if message.ring_version != parts.view.version:

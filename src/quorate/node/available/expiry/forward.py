@@ -14,25 +14,26 @@ from msgspec.structs import replace
 from quorate.base.failure import Failure
 from quorate.dynamo.quorum.forward import ForwardOperation, reachable_replicas
 from quorate.dynamo.quorum.jobs import Put
-from quorate.dynamo.quorum.repeat_policy import RepeatPolicy
 from quorate.dynamo.requests import GetResult, PlainPutRequest, PutReply
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
 from quorate.interface.store import ExpiryRequest, ExpiryResult
 from quorate.net.messages import PeerMessage
 from quorate.node.available.expiry.messages import ForwardExpiry
 from quorate.node.common.context import NodeContext
+from quorate.node.common.requests.forward import RepeatById
+from quorate.values.requests import PutRequest
 
 
-class _ExpiryRepeatPolicy(RepeatPolicy):
-    """The forwarding policy for a TTL change: never send it twice. The replica answers with the key's value."""
+class _ExpiryRepeatPolicy(RepeatById):
+    """Treats a TTL change as a put without an id, which is never sent twice. The answer has the key's value."""
 
-    def __init__(self, request: ExpiryRequest) -> None:
-        super().__init__(True)
+    def __init__(self, put: Put, as_put: PutRequest, request: ExpiryRequest) -> None:
+        super().__init__(put, as_put)
         self.result_kind = GetResult
-        self._request = replace(request, timeout_ms=0)
+        self._expiry_request = replace(request, timeout_ms=0)
 
     def message(self, number: int, remaining_ms: int, ring_version: int, request: Any) -> PeerMessage:
-        return ForwardExpiry(number, remaining_ms, ring_version, self._request)
+        return ForwardExpiry(number, remaining_ms, ring_version, self._expiry_request)
 
 
 def forward_expiry(
@@ -51,9 +52,10 @@ def forward_expiry(
     def restart(again: PlainPutRequest, _: PutReply) -> None:
         node.change_expiry(replace(request, timeout_ms=again.timeout_ms), reply)
 
-    put = Put(node.view.bucket(request.bucket), PlainPutRequest(request.bucket, request.key), done, timeout_ms)
+    as_put = PutRequest(request.bucket, request.key, timeout_ms=request.timeout_ms)
+    put = Put(node.view.bucket(request.bucket), as_put, done, timeout_ms)
     targets = reachable_replicas(peers, peers.in_order(put.placement.read_replicas), False)
-    ForwardOperation(node.parts, put, targets, _ExpiryRepeatPolicy(request)).start(fail, restart)
+    ForwardOperation(node.parts, put, targets, _ExpiryRepeatPolicy(put, as_put, request)).start(fail, restart)
 
 
 def serve_forwarded_expiry(

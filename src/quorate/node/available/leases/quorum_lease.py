@@ -27,6 +27,7 @@ from quorate.dynamo.versions.record import Record
 from quorate.net.messages import ABSENT_DIGEST, NO_PREVIOUS, Status
 from quorate.node.available.leases.messages import LeaseAsk, LeaseEnd, LeaseReply
 from quorate.node.common.context import NodeContext
+from quorate.node.common.parts.pressure import RECHECK_MS
 from quorate.replica.lease_table import FIRST_REGION_ROUND_TRIPS, HOLD_MS, TAKE, Grant, LeaseTable
 from quorate.replica.retries.deduplication import attempts_in_doubt, siblings_in
 
@@ -356,7 +357,7 @@ class QuorumLease:
         return are_majorities(self._replica_sets, [*self._granted_digests, *self._refusing_members])
 
     def on_disconnected(self, member: int) -> None:
-        if member in self._awaited_members:
+        if member in self._awaited_members and not self._will_resend_end(member):
             self._awaited_members.remove(member)
             self._check_majority()
 
@@ -369,6 +370,10 @@ class QuorumLease:
 
     def on_time(self) -> None:
         node, waited_ms = self._node, self._age_ms()
+        left_ms = self._ends_ms - node.ports.clock.monotonic_ms()
+        if self._is_ending and left_ms > 0:  # The timer was set after a stall, before the wheel had caught up.
+            node.peers.requests.remind(self._request_id, left_ms)
+            return
         for member in self._awaited_members:
             if waited_ms >= node.ports.options.retry_ms + node.peers.patience_ms((member,)):
                 node.peers.detector.on_timeout(member, waited_ms, self._asked_ms + waited_ms)
@@ -482,10 +487,27 @@ class QuorumLease:
 
         self._begin_wait(timeout_ms, on_answered)
         message = self._end_message(self._open_request(granted, timeout_ms))
-        self._awaited_members = [member for member in granted if member == own or node.peers.send(member, message)]
+        self._awaited_members = [
+            member
+            for member in granted
+            if member == own or node.peers.send(member, message) or self._will_resend_end(member)
+        ]
         if own in granted:
             self._record_reply(own, self._grantor.end(own, message))
         self._check_majority()
+
+    def _will_resend_end(self, member: int) -> bool:
+        """Ask `member` again soon, if this node's stall has ended their connection. A duplicate is safe: a replica that
+        has already ended the lease reports it as lost."""
+        if not (self._is_ending and self._node.pressure.is_reconnecting()):
+            return False
+        self._node.ports.scheduler.call_later(RECHECK_MS, partial(self._resend_end, member))
+        return True
+
+    def _resend_end(self, member: int) -> None:
+        is_awaited = self._done is not None and member in self._awaited_members
+        if is_awaited and not self._node.peers.send(member, self._end_message(self._request_id)):
+            self.on_disconnected(member)
 
     def wait_end(self, timeout_ms: int) -> Wait[bool]:
         """The form of `end` that a coroutine can await."""

@@ -15,8 +15,9 @@ from quorate.base.limits import KIB, PEER_SILENCE_TIMEOUT_MS
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.forward import ForwardTarget
 from quorate.dynamo.quorum.messages import ForwardReply
-from quorate.dynamo.requests import PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.metadata.view import NodeView
+from quorate.net.codec import weigh_elements
 from quorate.node.common.parts.messages import ForwardInquiry
 from quorate.node.common.parts.peers import NodePeers
 from quorate.node.common.parts.pressure import RECHECK_MS, NodePressure
@@ -69,6 +70,10 @@ class ForwardResults:
         if type(result) is PutResult:
             for outcome in result.outcomes:
                 size_bytes += _OUTCOME_BYTES + (len(outcome) if isinstance(outcome, bytes) else 0)
+        elif type(result) is GetResult:  # A change of a TTL returns the key's value.
+            size_bytes = sum([_OUTCOME_BYTES + len(sibling.value) for sibling in result.siblings])
+            if result.collection is not None:
+                size_bytes += weigh_elements(result.collection.elements)
         if size_bytes <= _RESULT_BYTES_MAX:
             self._recent.append((member, reply))
 
