@@ -68,7 +68,8 @@ def skip_values(encoded: bytes, at: i64, count: i64) -> i64:
         elif first < _NIL:
             at += first - _FIXSTR
         elif first in (_BIN_8, _STR_8):
-            at += 1 + _read_uint(encoded, at, 1)
+            length: i64 = encoded[at]
+            at += 1 + length
         elif _UINT_8 <= first < _UINT_64:
             at += 1 << (first - _UINT_8)
         elif _BIN_8 < first <= _BIN_32:

@@ -49,7 +49,9 @@ class DueKeys:
 
     def note_write(self, key: bytes, body: bytes, measured: Meter) -> None:
         """Call this with each written record, unless it is one plain value without a TTL."""
-        expiry_ms = measured.expiry_ms if measured.has_one_expiry else earliest_expiry_ms(body)
+        expiry_ms: int = measured.expiry_ms
+        if not measured.has_one_expiry:
+            expiry_ms = earliest_expiry_ms(body)
         self.expiries.note_write(key, body, expiry_ms, measured.is_string)
         if key not in self._recently_listed:
             self.add(key)

@@ -15,6 +15,8 @@ from collections.abc import Callable
 from typing import Final
 from zlib import crc32
 
+from msgspec import UNSET
+
 from quorate.base.keyspace import bucket_name, bucket_of_storage_key, prefix_end
 from quorate.base.limits import SWEEP_CHUNK_RECORDS
 from quorate.base.node_ports import Ports
@@ -62,8 +64,8 @@ class ExpiryQueue:
         """False for a record that has neither pages nor index rows, and is hardly larger than its tombstone."""
         if len(body) >= self._bytes_min or (not is_string and may_be_paged(body)):
             return True
-        indexes = self._view.metadata.indexes
-        return bool(indexes) and bucket_name(bucket_of_storage_key(key)) in indexes
+        indexes = self._view.metadata.used_indexes  # The property `indexes` would cost a small `SET EX` 2% more.
+        return indexes is not UNSET and bucket_name(bucket_of_storage_key(key)) in indexes
 
     def set_timer(self, key: bytes, time_ms: int, now_ms: int) -> None:
         """Set a timer for `time_ms`, and in any case later than `now_ms`."""
