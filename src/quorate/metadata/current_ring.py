@@ -170,7 +170,10 @@ class CurrentRing(LocalRing):
 
     def _notify_votes_lost(self) -> None:
         for callback in self.on_votes_lost:
-            callback()
+            try:
+                callback()
+            except StorageError as error:
+                self._on_failure(error)
 
     # --- durability ---
 

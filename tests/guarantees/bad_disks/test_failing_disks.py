@@ -285,3 +285,15 @@ def test_a_real_node_with_a_failed_disk_stops_accepting_writes_within_seconds(cl
     refused = cluster.cli("put", "b", "k", "v", "--w", "3", "--strict", node=2)
     assert refused.returncode != 0, "one of the three replicas stores nothing"
     assert cluster.cli("put", "b", "k", "v", node=2).returncode == 0, "the other two take its writes"
+
+
+def test_a_disk_that_fails_while_a_restored_node_gives_up_its_votes_makes_it_read_only() -> None:
+    cluster = SmallCluster(3)
+    router = cluster.nodes[1].router
+
+    def save_abstention() -> None:
+        raise StorageError("EIO")
+
+    router.rings.on_votes_lost.append(save_abstention)
+    router.rings.forget()
+    cluster.run_until(lambda: router.read_only_mode.broken)
