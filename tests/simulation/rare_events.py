@@ -22,6 +22,7 @@ from quorate.interface.membership import Leave
 from quorate.node.messages import CODEC
 from quorate.storage.envelope import digest_of, pack
 from quorate.values.requests import ForwardPut, PutRequest
+from tests.support.clusters.exchange_cluster import run_exchange, stored_bodies
 from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.clusters.redis_cluster import RedisCluster
 from tests.support.clusters.small_cluster import SmallCluster, messages_of, no_messages
@@ -326,3 +327,13 @@ def a_new_disk_is_filled_with_a_large_partition():
     cluster.wipe(3)
     cluster.come_back(3)
     cluster.run_until(lambda: len(set(cluster.bodies(b"{k}0"))) == 1, step_ms=500)
+
+
+@event
+def a_write_to_a_large_partition_is_repaired_from_the_journal():
+    cluster = SmallCluster(2, 4, NodeOptions(journal_bytes_max=1_024))
+    for number in range(600):
+        cluster.drops = messages_of(Write) if number == 590 else no_messages
+        assert cluster.put(1, b"{k}%d" % number, bytes(1_000), w=1).done
+    assert run_exchange(cluster, 1, 2).complete
+    assert stored_bodies(cluster, 1) == stored_bodies(cluster, 2)
