@@ -17,6 +17,7 @@ context`. If the condition fails, the reply is that of KV.GET, so the client can
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -54,6 +55,8 @@ from quorate.values.versions.context_tokens import context_token, decode_context
 class PendingKvGet(PendingRead):
     """The pending reply of a KV.GET."""
 
+    special_encoder: Callable[[GetResult], bytes] | None = None
+
     def on_result(self, result: GetResult | Failure) -> None:
         if isinstance(result, GetResult) and result.collection is not None and result.collection.is_paged:
             session = FastPathSession(self)
@@ -64,32 +67,24 @@ class PendingKvGet(PendingRead):
             self.on_whole(result)
 
     def on_whole(self, result: GetResult | Failure) -> None:
-        self.fill(encode_get_reply(result) if isinstance(result, GetResult) else replies.failure(result))
-
-
-class PendingGetWithLifetimes(PendingKvGet):
-    """The pending reply of a KV.GET with the option LIFETIMES."""
-
-    def on_whole(self, result: GetResult | Failure) -> None:
-        if isinstance(result, Failure):
+        if not isinstance(result, GetResult):
             self.fill(replies.failure(result))
-            return
-        rows = [
-            [one.value, one.content_type.encode(), one.time >> 16, one.expiry_ms, int(uses_bucket_ttl(one))]
-            for one in siblings_of(result)
-        ]
-        self.fill(replies.encode([context_token(result.context), rows], False))
+        else:
+            encode = self.special_encoder
+            self.fill(encode_get_reply(result) if encode is None else encode(result))
 
 
-class PendingFirstReleaseGet(PendingKvGet):
-    """The pending reply of a KV.GET from a client of the first release."""
+def _encode_with_lifetimes(result: GetResult) -> bytes:
+    rows = [
+        [one.value, one.content_type.encode(), one.time >> 16, one.expiry_ms, int(uses_bucket_ttl(one))]
+        for one in siblings_of(result)
+    ]
+    return replies.encode([context_token(result.context), rows], False)
 
-    def on_whole(self, result: GetResult | Failure) -> None:
-        if isinstance(result, Failure):
-            self.fill(replies.failure(result))
-            return
-        rows = [[sibling.value, sibling.content_type.encode(), sibling.time >> 16] for sibling in siblings_of(result)]
-        self.fill(replies.encode([context_token(result.context), rows], False))
+
+def _encode_for_first_release(result: GetResult) -> bytes:
+    rows = [[sibling.value, sibling.content_type.encode(), sibling.time >> 16] for sibling in siblings_of(result)]
+    return replies.encode([context_token(result.context), rows], False)
 
 
 class PendingKvPut(PendingWrite):
@@ -147,7 +142,7 @@ def kv_get(connection: RespConnection, arguments: list[bytes]) -> None:
             bucket = stored_bucket(bucket, options[b"STAGED"])
         request = GetRequest(bucket, key, options.get(b"R", 0), connection.flow.time_left(limit))
         if b"LIFETIMES" in options:
-            _start_get(connection, request, PendingGetWithLifetimes(connection, connection.state.resp3))
+            _start_get(connection, request, _encode_with_lifetimes)
             return
     if connection.state.client_release >= first_release.POSSIBLY_FIRST:
         limit_ms, sent_ms, _ = limit
@@ -155,12 +150,14 @@ def kv_get(connection: RespConnection, arguments: list[bytes]) -> None:
             connection.state.client_release, limit_ms, sent_ms != NOT_GIVEN
         )
         if connection.state.client_release >= first_release.FIRST_RELEASE:
-            _start_get(connection, request, PendingFirstReleaseGet(connection, False))
+            _start_get(connection, request, _encode_for_first_release)
             return
-    _start_get(connection, request, PendingKvGet(connection, connection.state.resp3))
+    _start_get(connection, request, None)
 
 
-def _start_get(connection: RespConnection, request: GetRequest, pending: PendingKvGet) -> None:
+def _start_get(connection: RespConnection, request: GetRequest, encoder: Callable[[GetResult], bytes] | None) -> None:
+    pending = PendingKvGet(connection, connection.state.resp3)
+    pending.special_encoder = encoder
     pending.request = request
     connection.pipeline.pending.append(pending)
     connection.store.get(request, pending.on_first_attempt)
