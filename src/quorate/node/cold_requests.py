@@ -282,6 +282,8 @@ class ColdRequests(Component):
                 rows += self._cold_reads.uncached_rows_for(
                     [key for one in unapplied if one.ballot.step <= last for key in one.records], True
                 )
+            if self._storage.tails.before_append is not None:  # That hook reads the records that the entries replace.
+                rows += self._cold_reads.uncached_rows_for([key for key, _ in records], False)
             return rows
 
         return [(member, message.voters), *[key for key, _ in paged]], find
