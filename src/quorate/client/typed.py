@@ -19,7 +19,14 @@ import msgspec
 
 from quorate.base.errors import CallerError, WrongType
 from quorate.client.round_trips import find_difference
-from quorate.client.unknown_fields import Field, check_agreement, refusal, unknown_fields
+from quorate.client.unknown_fields import (
+    Field,
+    check_agreement,
+    decode_document,
+    encode_document,
+    refusal,
+    unknown_fields,
+)
 from quorate.client.values import JSON_TYPE, Codec, Got, Merging, encode_value
 
 _CODECS_CACHED_MAX: Final = 256
@@ -124,12 +131,12 @@ class TypedCodec:
         if not changed:
             self._refuse_difference(difference)
             return data
-        new = json.loads(data)
+        new = decode_document(data)
         fields = [
             field
             for stored, known in changed
             if not self._uses_aliases(stored)
-            for field in unknown_fields(json.loads(stored), json.loads(known), new)
+            for field in unknown_fields(decode_document(stored), decode_document(known), new)
         ]
         by_path: dict[str, list[Field]] = {}
         for field in fields:
@@ -148,14 +155,14 @@ class TypedCodec:
                 field for same in by_path.values() if self._add_unknown_fields(same, new, value) for field in same
             ]
         check_agreement(fields)
-        return msgspec.json.encode(new)
+        return encode_document(new)
 
     def _add_unknown_fields(self, fields: list[Field], document: Any, value: Any) -> bool:
         """Add `fields` to their objects in `document`, provided that the type still decodes the result as `value`."""
         for field in fields:
             field.owner[field.name] = field.value
         with suppress(ValueError):
-            if not find_difference(value, self._load(msgspec.json.encode(document))):
+            if not find_difference(value, self._load(encode_document(document))):
                 return True
         for field in fields:
             field.owner.pop(field.name, None)

@@ -7,9 +7,12 @@ path, and in a list by their known fields, because positions shift. If a match i
 
 from __future__ import annotations
 
+import json
 from collections import defaultdict, deque
 from collections.abc import Hashable, Iterator
 from typing import Any, NamedTuple
+
+import msgspec
 
 from quorate.base.errors import WrongType
 
@@ -21,6 +24,29 @@ class Field(NamedTuple):
     name: str
     value: Any
     path: str
+
+
+class _Number(float):
+    """A JSON number that keeps its text, which may have more digits or a larger exponent than a float can hold."""
+
+    def __init__(self, text: str) -> None:
+        self.text = text
+
+
+class _Constant(str):
+    """`NaN` or an infinity, which Pydantic can write. It is no float, because NaN must equal itself here."""
+
+    def __init__(self, text: str) -> None:
+        self.text = text
+
+
+def decode_document(data: bytes) -> Any:
+    """Parse JSON in such a way that `encode_document` writes each number back unchanged."""
+    return json.loads(data, parse_float=_Number, parse_constant=_Constant)
+
+
+def encode_document(document: Any) -> bytes:
+    return msgspec.json.encode(document, enc_hook=lambda number: msgspec.Raw(number.text))
 
 
 def refusal(path: str, reason: str) -> WrongType:

@@ -111,3 +111,13 @@ def test_the_type_of_a_nested_field_chooses_the_type_of_its_index(model):
     codec = TypedCodec(make_dataclass("Outer", [("inner", model | None)]))
     found = [codec.index_type(f"inner.{name}") for name in ("at", "ratio", "notes.a", "absent")]
     assert found == ["time", "number", "text", "text"]
+
+
+class Limit(pydantic.BaseModel, ser_json_inf_nan="constants"):
+    x: float
+
+
+@pytest.mark.parametrize("number", [b"0.12345678901234567890123", b"1e400", b"-Infinity", b"NaN"])
+def test_an_update_that_keeps_an_unknown_field_changes_no_number(number):
+    written = TypedCodec(Limit).encode_over(Limit(x=math.inf), [b'{"x":1,"newer":%b}' % number])
+    assert written == b'{"x":Infinity,"newer":%b}' % number
