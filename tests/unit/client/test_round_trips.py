@@ -3,9 +3,9 @@
 import json
 import math
 from dataclasses import dataclass, make_dataclass
-from datetime import UTC, datetime
+from datetime import UTC, datetime, time
 from decimal import Decimal
-from typing import Any
+from typing import Any, Generic, NamedTuple, TypeVar
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -65,6 +65,18 @@ class NamedPoint(Point):
     name: str
 
 
+class Pair(NamedTuple):
+    left: int
+    right: int
+
+
+T = TypeVar("T")
+
+
+class Box(pydantic.BaseModel, Generic[T]):
+    item: T
+
+
 @pytest.mark.parametrize(
     ("kind", "value"),
     [
@@ -75,6 +87,11 @@ class NamedPoint(Point):
         (list[Point], [{"x": 1, "y": 2}]),
         (Point, Point(2**60 + 1)),
         (set[int], [1, 1]),
+        (Admin | User, User()),
+        (Box[Decimal | str], Box[Decimal | str](item="007")),
+        (Box[list[UUID | str]], Box[list[UUID | str]](item=["0" * 32])),
+        (dict[str, Any], {"a": Pair(1, 2)}),
+        (time, time(9, tzinfo=ZoneInfo("Europe/Rome"))),
         (dict[Any, int], {1: 1}),
     ],
 )
@@ -89,6 +106,10 @@ def test_a_lossy_write_is_refused_without_quoting_the_value(kind, value):
     [
         (list[Point], (Point(1), {"x": 2}), [{"x": 1}, {"x": 2}]),
         (set[UUID], [str(UUID(int=1))], [str(UUID(int=1))]),
+        (list[Box[int]], [Box(item=1)], [{"item": 1}]),
+        (Box[Decimal], Box[Decimal].model_construct(item="1.5"), {"item": "1.5"}),
+        (Box[Decimal | str], Box[Decimal | str](item="free"), {"item": "free"}),
+        (list[Pair], [Pair(1, 2), (3, 4)], [[1, 2], [3, 4]]),
         (Decimal, Decimal("NaN"), "NaN"),
         (datetime, datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Rome")), "2026-10-25T02:30:00+01:00"),
     ],
