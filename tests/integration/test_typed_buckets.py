@@ -260,6 +260,8 @@ def test_an_index_orders_datetimes_by_time_and_a_query_takes_the_fields_type(wit
         assert await find("placed") == await find("placed", None, start="2026-01") == "cba"
         assert await find("placed", start=ten) == "ba"
         assert await find("placed", ten.replace(hour=9)) == "c"
+        await orders.index("total").create()
+        assert await find("total", start=Decimal("9e-9"), stop=Decimal(100_000)) == "abc"
         await orders.index("id").create()
         assert await find("id", UUID(int=7)) == await find("id", Enum("Id", {"A": str(UUID(int=7))}).A) == "abc"
         with pytest.raises(CallerError, match="None"):

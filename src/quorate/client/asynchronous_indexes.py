@@ -54,8 +54,8 @@ class Index:
         """Index `field`, by default the one with the index's name. Only admins may create an index, but the bucket's
         users may repeat the call.
 
-        `type` is "text", "number" or "time". In a typed bucket, a new index on an `int` or `float` defaults to
-        "number", and one on a `datetime` to "time".
+        `type` is "text", "number" or "time". In a typed bucket, a new index on an `int`, `float` or `Decimal`
+        defaults to "number", and one on a `datetime` to "time".
 
         Waits up to `wait` seconds until the existing keys are indexed, and returns the `status` at that time.
         """

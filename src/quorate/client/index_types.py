@@ -10,6 +10,7 @@ _INDEX_TYPES: Final = {
     inspect.DateTimeType: "time",
     inspect.IntType: "number",
     inspect.FloatType: "number",
+    inspect.DecimalType: "number",
     "date-time": "time",
     "integer": "number",
     "number": "number",
@@ -22,11 +23,23 @@ def choose_index_type(kind: Any, adapter: Any, field: str) -> str:
         found = _types_in_msgspec(inspect.type_info(kind), field.split("."))
     else:
         try:
-            schema = adapter.json_schema(mode="serialization", by_alias=False)
+            schema = _build_schema(adapter)
         except (TypeError, RuntimeError):  # Some models have no schema.
             return "text"
         found = _types_in_schema(schema, field.split("."), schema.get("$defs", {}))
     return found.pop() if len(found) == 1 else "text"
+
+
+def _build_schema(adapter: Any) -> Any:
+    from pydantic.json_schema import GenerateJsonSchema  # noqa: PLC0415 - only the application depends on it
+
+    class DecimalsAsNumbers(GenerateJsonSchema):
+        """A decimal is stored as a JSON string, which a number index parses exactly."""
+
+        def decimal_schema(self, schema: Any) -> dict[str, Any]:
+            return {"type": "number"}
+
+    return adapter.json_schema(mode="serialization", by_alias=False, schema_generator=DecimalsAsNumbers)
 
 
 def _types_in_msgspec(info: Any, path: list[str]) -> set[str]:
@@ -34,6 +47,9 @@ def _types_in_msgspec(info: Any, path: list[str]) -> set[str]:
         return _types_in_msgspec(info.type, path)
     if isinstance(info, inspect.UnionType):
         return {found for one in info.types for found in _types_in_msgspec(one, path)}
+    if not path and isinstance(info, inspect.EnumType | inspect.LiteralType):
+        values = [member.value for member in info.cls] if isinstance(info, inspect.EnumType) else info.values
+        return {"number" if type(value) is int else "text" for value in values if value is not None}
     if not path:
         return set() if isinstance(info, inspect.NoneType) else {_INDEX_TYPES.get(type(info), "text")}
     fields = {field.encode_name: field.type for field in getattr(info, "fields", ())}

@@ -5,7 +5,8 @@ import math
 from dataclasses import dataclass, make_dataclass
 from datetime import UTC, datetime, time
 from decimal import Decimal
-from typing import Any, Generic, NamedTuple, TypeVar
+from enum import Enum, IntEnum
+from typing import Any, Generic, Literal, NamedTuple, TypeVar
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -142,3 +143,18 @@ class Limit(pydantic.BaseModel, ser_json_inf_nan="constants"):
 def test_an_update_that_keeps_an_unknown_field_changes_no_number(number):
     written = TypedCodec(Limit).encode_over(Limit(x=math.inf), [b'{"x":1,"newer":%b}' % number])
     assert written == b'{"x":Infinity,"newer":%b}' % number
+
+
+@pytest.mark.parametrize(
+    ("kind", "expected"),
+    [
+        (Decimal | None, "number"),
+        (IntEnum("Priority", {"LOW": 9, "HIGH": 10}), "number"),
+        (Literal[9, 10], "number"),
+        (Literal[9, "many"], "text"),
+        (Enum("Colour", {"RED": "red"}), "text"),
+    ],
+)
+def test_every_kind_of_number_gets_a_number_index(kind, expected):
+    for model in (make_dataclass("Data", [("item", kind)]), Box[kind]):
+        assert TypedCodec(model).index_type("item") == expected
