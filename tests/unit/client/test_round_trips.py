@@ -11,13 +11,14 @@ from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import msgspec
-import pydantic
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from quorate import CallerError
 from quorate.client.typed import TypedCodec
+
+pydantic = pytest.importorskip("pydantic")  # `make lowest` runs without it.
 
 FIELDS = {"ratio": float | None, "at": datetime, "total": Decimal, "ids": set[UUID], "notes": dict[str, Any]}
 MODELS = [
