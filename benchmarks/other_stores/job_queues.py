@@ -131,12 +131,13 @@ def measure(title: str, servers: dict[str, Server], options: argparse.Namespace)
                 f"{title}, one job", ours.addresses, ours.pids, partial(run_and_count_jobs, queues["Quorate"], jobs)
             )
     rates = {name: statistics.median(one[name][0] for one in rounds) for name in servers}
-    job_ms = statistics.median(one["Quorate"][1] for one in rounds)
+    job_ms = {name: statistics.median(one[name][1] for one in rounds) for name in servers}
     for name, rate in rates.items():
         each = ", ".join(f"{one[name][0]:.0f}" for one in rounds)
         ratio = "" if name == "Quorate" else f" Quorate reaches {rates['Quorate'] / rate:.2f} of the median."
-        say(f"{title} on {name}: {each} jobs a second.{ratio}")
-    return [title, *(f"{rate:,.0f}" for rate in rates.values()), f"{job_ms:.1f}"]
+        cost = f", at {job_ms[name]:.1f} ms of processor time each" if job_ms[name] else ""
+        say(f"{title} on {name}: {each} jobs a second{cost}.{ratio}")
+    return [title, *(f"{rate:,.0f}" for rate in rates.values()), f"{job_ms['Quorate']:.1f}"]
 
 
 def main() -> None:
