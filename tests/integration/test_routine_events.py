@@ -141,9 +141,7 @@ class RoutineEventsCluster:
     async def cut_and_heal(self, number: int) -> None:
         self.victim, self.event, name = number, "", f"n{number}"
         await self.network.split([number])
-        for other in set(NODE_NUMBERS) - {number}:
-            await asyncio.to_thread(self.processes[other].wait_for, "peers", lambda seen: name not in seen["connected"])
-        await asyncio.to_thread(self.processes[number].wait_for, "peers", lambda seen: not seen["connected"])
+        await self._wait_for_sides({number}, set(NODE_NUMBERS) - {number})
         # The node returns with hints for every other, which makes them all catch up.
         for key in range(20):
             await self.client_by_node[number].execute_command("KV.PUT", f"siblings:apart{key}", "v", "W", 1)
@@ -151,11 +149,19 @@ class RoutineEventsCluster:
         await self.requests()
         self.event = f"links of {name} heal"
         await self.network.heal()
-        for other in set(NODE_NUMBERS) - {number}:
-            await asyncio.to_thread(self.processes[other].wait_for, "peers", lambda seen: name in seen["connected"])
-        await asyncio.to_thread(self.processes[number].wait_connected, {f"n{one}" for one in NODE_NUMBERS} - {name})
+        await self._wait_for_sides(set(NODE_NUMBERS))
         await self.use(number)
         await self.requests()
+
+    async def _wait_for_sides(self, *sides: set[int]) -> None:
+        """Wait until each node is connected with exactly the other nodes of its side."""
+
+        def wait(process: NodeProcess, names: set[str]) -> None:
+            process.wait_until(lambda: set(process.latest["peers"]["connected"]) == names, f"the peers {names}")
+
+        for side in sides:
+            for number in side:
+                await asyncio.to_thread(wait, self.processes[number], {f"n{one}" for one in side - {number}})
 
 
 async def wait_until(condition: Callable[[], Awaitable[Any]]) -> None:
