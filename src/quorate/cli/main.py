@@ -6,7 +6,6 @@ A `QuorateError` becomes one message on stderr and an exit code. A traceback mea
 
 from __future__ import annotations
 
-import difflib
 import importlib
 import io
 import json
@@ -112,6 +111,8 @@ class LazyGroup(click.Group):
         """As in click, but suggest similar commands for a mistyped one."""
         if args and args[0] not in COMMANDS and not args[0].startswith("-"):
             word = args[0].lower()
+            import difflib  # noqa: PLC0415 - a running node does not need it
+
             near = [SYNONYMS[word]] if word in SYNONYMS else difflib.get_close_matches(word, COMMANDS, n=2)
             meant = f" Did you mean {' or '.join(repr(name) for name in near)}?" if near else ""
             ctx.fail(f"No such command {args[0]!r}.{meant}")

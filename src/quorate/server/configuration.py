@@ -9,7 +9,6 @@ A port that other machines can reach needs authentication: a password for client
 
 from __future__ import annotations
 
-import difflib
 import re
 import tomllib
 import unicodedata
@@ -326,6 +325,8 @@ def _toml_advice(text: str, error: tomllib.TOMLDecodeError) -> str:
 def _describe_unknown_keys(unknown: list[str]) -> str:
     described = []
     for name in unknown:
+        import difflib  # noqa: PLC0415 - a running node does not need it
+
         near = difflib.get_close_matches(name, NodeConfiguration.__struct_fields__, 1)
         described.append(f"'{name}'" + (f" (did you mean '{near[0]}'?)" if near else ""))
     return ("key " if len(unknown) == 1 else "keys ") + ", ".join(described)

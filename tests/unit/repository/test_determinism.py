@@ -40,7 +40,6 @@ PURE_MODULES = frozenset(
             "operator",
             "re",
             "shlex",
-            "statistics",
             "string",
             "struct",
             "types",

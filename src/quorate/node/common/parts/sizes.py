@@ -10,7 +10,6 @@ from collections import Counter
 from collections.abc import Iterable
 from functools import partial
 from math import inf
-from statistics import median_high
 from typing import Final
 
 from quorate.base.feature_level import LEVEL_0_13
@@ -182,7 +181,7 @@ def _outliers(replies: dict[int, SizesReply]) -> list[int]:
     distances: Counter[int] = Counter()
     for replicas, by_member in counts.items():
         asked = sorted(replicas & replies.keys())
-        median = median_high([by_member[member] for member in asked])
+        median = sorted([by_member[member] for member in asked])[len(asked) // 2]
         for member in asked:
             distances[member] += abs(by_member[member] - median)
     return [member for member, distance in distances.most_common(OUTLIERS_MAX) if distance]
