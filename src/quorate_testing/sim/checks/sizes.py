@@ -15,6 +15,8 @@ from quorate.values.expiry.key_epochs import has_live_value
 
 def wrong_sizes(node: Node, bodies: dict[bytes, bytes], unclear: Collection[int] = ()) -> Iterator[str]:
     """Describe each difference. `bodies` has the node's records, and `unclear` the partitions to leave out."""
+    if node.storage.commits.failed:
+        return  # Until its restart, the node offers its counters only as an estimate.
     partitions = node.storage.sizes.partitions
     tallies = {
         prefix: tally

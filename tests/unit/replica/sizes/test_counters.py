@@ -6,6 +6,7 @@ from functools import partial
 
 import pytest
 
+from quorate.base.errors import StorageError
 from quorate.base.feature_level import LEVEL_0_13
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
@@ -13,6 +14,7 @@ from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.interface.membership import Join
 from quorate.interface.reports.bucket_sizes import Size, SizesRequest
 from quorate.interface.store import KeysRequest
+from quorate.net.waits import run
 from quorate.node.common.parts.messages import SizesAsk
 from quorate.node.queries.listing.messages import Scan
 from quorate.replica.sizes.counters import TALLIES_MAX
@@ -119,15 +121,18 @@ def test_each_key_counts_once_after_a_move_and_with_a_node_down():
     assert_equal_to_a_recount(cluster)
 
 
-def test_a_node_follows_the_clusters_sizes_once_it_uses_them():
+def test_an_idle_cluster_asks_for_no_sizes():
     cluster = MembershipCluster(3)
     cluster.world.run(3_000)
     assert not cluster.count_sent(SizesAsk)
-    latest = cluster.nodes[2].router.sizes.latest
-    assert latest() is None
-    fill(cluster)
-    cluster.world.run(3_100)
-    assert latest().others.keys == 10
+
+
+def test_a_node_whose_disk_has_failed_does_not_count_for_the_cluster():
+    cluster = MembershipCluster(3)
+    cluster.engines[3].failure = StorageError("the disk is gone")
+    fill(cluster, 30)
+    # Quotas and metrics accept an older answer, for which the replicas' counts are not compared.
+    assert cluster.call(partial(run, cluster.nodes[1].router.sizes.collect(age_ms_max=1))).others.keys == 30
 
 
 @pytest.mark.extended

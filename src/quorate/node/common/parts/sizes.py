@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 from functools import partial
-from math import inf
 from typing import Final
 
 from quorate.base.feature_level import LEVEL_0_13
@@ -28,8 +27,6 @@ from quorate.replica.sizes.sums import Sums, counting_member
 from quorate.replica.storage import NodeStorage
 
 REFRESH_MS: Final = 2_000
-WANTED_MS: Final = 60_000
-"""How long after a call of `Sizes.latest` its result is kept up to date."""
 TIMEOUT_MS: Final = 1_000
 TALLIES_PER_STEP: Final = 2_048
 ROUNDS_MAX: Final = 4
@@ -48,10 +45,6 @@ class Sizes:
         self._storage = storage
         self._bootstrap = bootstrap
         self._sums: Sums | None = None
-        self._latest: ClusterSizes | None = None
-        self._is_used = False
-        """True if `latest` was called since the last refresh."""
-        self._wanted_until_ms = -inf
         ports.tasks.add("sizes", self._refresh, 0)
         serve_questions(peers, SizesAsk, self._answer)
 
@@ -60,12 +53,6 @@ class Sizes:
         if self._sums is None or not self._sums.is_complete:
             return {}
         return {"live_bytes": self._sums.local.live_bytes, "dead_bytes": self._sums.local.dead_bytes}
-
-    def latest(self) -> ClusterSizes | None:
-        """The last known sizes, cheaply enough for every request. While the calls continue, the sizes are a few
-        seconds old. The first calls get None, and those after a long pause get older sizes."""
-        self._is_used = True
-        return self._latest
 
     async def collect(
         self, age_ms_max: int = 0, among: tuple[bytes, ...] = EVERY_BUCKET, may_estimate: bool = False
@@ -125,12 +112,6 @@ class Sizes:
         )
 
     async def _refresh(self) -> float:
-        now_ms = self._ports.clock.monotonic_ms()
-        if self._is_used:
-            self._is_used = False
-            self._wanted_until_ms = now_ms + WANTED_MS
-        if now_ms < self._wanted_until_ms:
-            self._latest = await self.collect(REFRESH_MS // 2) or self._latest
         await self._sum([] if self._sums is None else self._sums.members, REFRESH_MS // 2)
         return REFRESH_MS
 
@@ -161,6 +142,7 @@ class Sizes:
             or sums.is_ambiguous
             or not (is_applied and self._view.serves)
             or self._bootstrap.lacks_writes()
+            or (self._storage.commits.failed and not ask.may_estimate)  # Its counters include the batch that failed.
         ):
             return SizesReply(ask.id, Status.NOT_READY, [])
         rows = [(name, *one.figures(scale)) for name, one in sums.share.items()]
