@@ -149,7 +149,8 @@ def answers_until(
     """Send `question(id)` to `members`, and wait until the replies satisfy `is_enough` or no more can arrive.
 
     With `hedge_ms`, each member is asked only after the previous one has failed or has been silent for that long. With
-    `ask_self`, `members` may include this node.
+    `ask_self`, `members` may include this node. Unlike `ask`, this adds no round trip to `timeout_ms`, which may be all
+    that is left of a client's time limit.
     """
 
     def start(resume: Callable[[Answers], None]) -> None:
@@ -172,7 +173,8 @@ def answers_until(
                     ask_self(question(0), lambda reply: on_end(member, {member: reply}))
                 else:
                     left_ms = max(1, ends_ms - ports.clock.monotonic_ms())
-                    ask(peers, [member], question, left_ms, partial(on_end, member))
+                    gather = GatherOperation(peers, left_ms, partial(on_end, member))
+                    gather.send({member: question(gather.id)})
                 if not hedge_ms:
                     go_on()
                 elif unasked:
