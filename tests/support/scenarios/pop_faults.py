@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any
 from urllib.parse import unquote_to_bytes
 
+from quorate.base.limits import COMMAND_WAIT_MS_MAX
 from quorate.dynamo.quorum.messages import Write
 from quorate.node.available.leases.messages import TakePrepare
 from quorate.values.crdt.messages import PartialWrite
@@ -70,7 +71,7 @@ def work_through_faults(cluster: RedisCluster, seed: int, take: str) -> list[Any
     idle = rng.sample(cluster.preference_list(b"{k}")[0], rng.choice((0, 1, 1, 2)))
     nodes = [node for node in cluster.nodes if node not in idle] * 2
     workers, replies, ends = [send(cluster, node, on_key(take)) for node in nodes], [], []
-    for step in range(8_000):
+    for step in range(8_000 + COMMAND_WAIT_MS_MAX):  # A write whose forward was lost waits that long.
         cluster.world.run(rng.choice((1, 5, 40)) if ends else 1 + 9 * rng.random() * isinstance(cluster, Regions))
         writers = [sender for sender, _, message in cluster.sent[-6:] if isinstance(message, (Write, PartialWrite))]
         cluster.sent.clear()

@@ -19,7 +19,10 @@ def cluster() -> TransactionCluster:
 
 
 @pytest.mark.slow
-def test_contending_transfers_all_succeed_and_no_reader_sees_a_partial_one(cluster: TransactionCluster) -> None:
+@pytest.mark.parametrize("at_leader", [True, False])
+def test_contending_transfers_all_succeed_and_no_reader_sees_a_partial_one(cluster, at_leader) -> None:
+    if not at_leader:
+        cluster.run_here(1, 2, 3)
     transfer = [["MULTI"], *TRANSFER, ["EXEC"]]
     read, read_in_multi = [["MGET", "b:x", "c:y"]], [["MULTI"], ["GET", "c:y"], ["GET", "b:x"], ["EXEC"]]
     replies = rounds(cluster, 20, *[transfer] * 6, read, read_in_multi)
@@ -27,7 +30,8 @@ def test_contending_transfers_all_succeed_and_no_reader_sees_a_partial_one(clust
     assert sorted(pair[1] for found in replies[:6] for pair in found) == list(range(3, 363, 3))
     cluster.world.run(FORGET_AFTER_MS + 1_000)
     assert not cluster.pending()
-    assert cluster.counter("transaction_commits") == 160 and cluster.counter("transaction_retries")
+    assert cluster.counter("transaction_commits") == 160
+    assert bool(cluster.counter("transaction_retries")) != at_leader
 
 
 @pytest.mark.slow
@@ -57,7 +61,9 @@ def test_blocking_pops_on_several_keys_take_each_element_once(cluster: Transacti
 
 
 @pytest.mark.slow
-def test_no_client_sees_a_partly_applied_multi_key_command(cluster: TransactionCluster) -> None:
+@pytest.mark.parametrize("run_here", [(1,), (1, 2, 3)])
+def test_no_client_sees_a_partly_applied_multi_key_command(cluster, run_here) -> None:
+    cluster.run_here(*run_here)  # If all ran at the leader, they would keep one order, and never find the keys absent.
     keys = ["b:1", "b:2", "c:3"]
     writers = [[["MSET", *[word for key in keys for word in (key, value)]]] for value in "pq"]
     taken = [["MSETNX", *[word for key in keys for word in (key, "r")]]]

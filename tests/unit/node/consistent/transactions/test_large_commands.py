@@ -202,5 +202,6 @@ def test_a_pop_from_many_keys_is_atomic_or_refused(
     cluster.world.run(10)
     other.multi([(add[0], key, *add[1:], "job") for key in (keys[0], keys[-1])])
     assert (client.reply() or [b"b:0"])[0] == b"b:0"
+    cluster.run_here(1)  # A leader would read only as far as the first key with elements.
     cluster.server(1).database.transaction_keys_max = len(keys) - 1
     assert "at most" in str(client.call(pop, len(keys), *keys, end)) and client.call("EXISTS", keys[-1]) == 1
