@@ -18,6 +18,7 @@ share their table files, and therefore the operating system's cache of them.
     join       A fourth node joins. The clean-up lasts until the others have removed what they handed over.
     conflicts  The bucket changes to `conflicts=none`.
     delete     The bucket is deleted. "space" then lasts until nine tenths of the table files' bytes are gone.
+    index      An index is built. It reads every value, although none has the field.
     backup, export, idle
 
 With `--rate`, clients get that many random keys a second during the other scenarios. `refill@500` sets it for one.
@@ -218,6 +219,10 @@ class Scenarios:
     def backup(self) -> None:
         self._warm_up_for_rate()
         self._measure("backup", self._cluster.command("backup", str(self._cluster.path / "backup")))
+
+    def index(self) -> None:
+        self._warm_up_for_rate()
+        self._measure("index", self._cluster.command("index", "create", BUCKET.decode(), "age"))
 
     def export(self) -> None:
         self._warm_up()
