@@ -472,7 +472,8 @@ def test_the_stores_high_water_mark_advances_only_after_the_data_is_written(fold
     assert seen == [0, 0, 2, 2]
     found = read_high_water_mark(folder / "n1")
     assert found is not None and found.sequence == 3
-    (manifest,) = (folder / "n1" / "rocksdb").glob("MANIFEST-*")
+    store = folder / "n1" / "rocksdb"
+    manifest = store / (store / "CURRENT").read_text().strip()  # The previous one may not be deleted yet.
     assert (f"MANIFEST-{found.manifest:06}", found.manifest_bytes) == (manifest.name, manifest.stat().st_size)
     engine.close()
 
