@@ -10,6 +10,7 @@ from quorate.base.errors import StorageError
 from quorate.base.feature_level import LEVEL_0_13
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
+from quorate.base.read_only import Cause
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.interface.membership import Join
 from quorate.interface.reports.bucket_sizes import Size, SizesRequest
@@ -133,6 +134,27 @@ def test_a_node_whose_disk_has_failed_does_not_count_for_the_cluster():
     fill(cluster, 30)
     # Quotas and metrics accept an older answer, for which the replicas' counts are not compared.
     assert cluster.call(partial(run, cluster.nodes[1].router.sizes.collect(age_ms_max=1))).others.keys == 30
+
+
+@pytest.mark.parametrize("cause", [Cause.DISK_FULL, Cause.NEARLY_FULL])
+def test_full_nodes_count_for_the_cluster_only_if_no_others_can(cause):
+    cluster = MembershipCluster(3)
+
+    def counts():
+        return [
+            cluster.call(partial(run, node.router.sizes.collect(age_ms_max=1))).others.keys
+            for node in cluster.nodes.values()
+        ]
+
+    fill(cluster, 10, b"early")
+    cluster.world.run(100)
+    for node in cluster.nodes.values():
+        node.read_only_mode.enter(cause, "the disk is full")
+    assert counts() == [10, 10, 10]
+    for number in (1, 2):
+        cluster.nodes[number].read_only_mode.remove_cause(cause)
+    fill(cluster, 30)
+    assert counts() == [40, 40, 40]
 
 
 @pytest.mark.extended

@@ -93,7 +93,7 @@ class Sizes:
             )
             others = [member for member in members if member != self._ports.number]
             found = await answers_with_own(self._peers, others, ask, TIMEOUT_MS, self._answer)
-            able = [member for member in members if member in found and found[member].status == Status.OK]
+            able = self._able_to_count(found, among)
             if able == members and should_compare:
                 should_compare = False
                 for outlier in _outliers(found):
@@ -103,6 +103,14 @@ class Sizes:
                 return {member: found[member] for member in members}
             members = able
         return {}
+
+    def _able_to_count(self, replies: dict[int, SizesReply], among: tuple[bytes, ...]) -> list[int]:
+        """A read-only member misses writes, so it counts only if the others lack some partition."""
+        writable = sorted(member for member, reply in replies.items() if reply.status == Status.OK)
+        read_only = [member for member, reply in replies.items() if reply.status == Status.FENCED]
+        if read_only and not (writable and self._have_all_partitions(writable, among)):
+            return sorted(writable + read_only)
+        return writable
 
     def _have_all_partitions(self, members: list[int], among: tuple[bytes, ...]) -> bool:
         return set(members) >= set(self._view.names) or all(
@@ -147,7 +155,8 @@ class Sizes:
             return SizesReply(ask.id, Status.NOT_READY, [])
         rows = [(name, *one.figures(scale)) for name, one in sums.share.items()]
         held = [(list(replicas), keys) for replicas, keys in sums.keys_by_replicas.items()] if ask.compares else []
-        return SizesReply(ask.id, Status.OK, rows, held)
+        is_writable = self._peers.usable(self._ports.number)
+        return SizesReply(ask.id, Status.OK if is_writable else Status.FENCED, rows, held)
 
 
 def _outliers(replies: dict[int, SizesReply]) -> list[int]:
