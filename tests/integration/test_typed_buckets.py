@@ -305,3 +305,26 @@ def test_a_transactions_update_keeps_unknown_fields_and_the_expiry(shared_node):
         [after] = plain.get("k").siblings
         assert (sorted(after.value["items"]), after.value["coupon"]) == (["0", "1"], "SALE")
         assert after.expires_ms == before.expires_ms
+
+
+@dataclass
+class Token:
+    digest: bytes
+    owner: str
+
+
+class TokenModel(pydantic.BaseModel, ser_json_bytes="base64", val_json_bytes="base64"):
+    digest: bytes
+    owner: str
+
+
+@pytest.mark.parametrize("kind", [Token, TokenModel])
+def test_a_query_for_raw_bytes_in_a_base64_field_is_refused(shared_node, kind):
+    with quorate.connect(shared_node.address(1), timeout_ms=PATIENT_TIMEOUT_MS) as db:
+        tokens = db.bucket(kind.__name__, type=kind)
+        tokens.put("t", kind(digest=b"ab", owner="ann"))
+        for name, value in (("digest", b"YWI="), ("owner", b"ann")):
+            assert tokens.index(name).create()["type"] == "text"
+            assert [key for key, _ in tokens.index(name).query(value)] == ["t"]
+        with pytest.raises(CallerError, match="base64"):
+            list(tokens.index("digest").query(b"ab"))

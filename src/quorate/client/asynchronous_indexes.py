@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import re
 from collections.abc import AsyncIterator, Callable, Coroutine
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -17,7 +18,7 @@ import msgspec
 from quorate.base.errors import CallerError, Forbidden, PeerError, QuorateError
 from quorate.client.calls import Calls, document, execute_cluster_wide
 from quorate.client.options import NotGiven
-from quorate.client.typed import index_type_of
+from quorate.client.typed import index_type_of, typed_codec_in
 from quorate.client.values import Codec, Got, got_of_reply
 from quorate.client.wire.commands import entry_of, key_text, listing_command, page_size, read_command
 from quorate.client.wire.protocol import Command
@@ -29,6 +30,7 @@ Page = tuple[list[T], str]
 Value = str | bytes | int | float | Decimal | datetime | date | time | UUID | Enum
 """The types of value with which a query can compare an indexed field."""
 _TYPE_DEFAULT: Final = NotGiven("text")
+_BASE64: Final = re.compile(rb"([\w+/-]{2}[\w+/=-]{2})*")
 _POLL_S: Final = 0.1
 _LONG_POLL_MS: Final = 2_000
 _CHANGES_PER_PAGE: Final = 500
@@ -128,6 +130,8 @@ class Index:
             raise CallerError("cannot query for None, because nulls are not indexed. For all keys, pass no value")
         if not cursor and any(isinstance(bound, datetime) for bound in (value, start, stop)):
             await self._require_time_index()
+        if not cursor and isinstance(value, bytes) and not _BASE64.fullmatch(value):
+            await self._refuse_base64_field()
         size = page_size(limit)
         arguments = [self._bucket, _encode_query_value(self._name), b"VALUES"]
         arguments += [b"REV"] * bool(reverse) + [b"PARTIAL"] * bool(partial)
@@ -148,6 +152,14 @@ class Index:
             raise CallerError(
                 f"index '{self._name}' is a {kind} index, which does not order datetimes by time. Drop it, and create "
                 'it with type="time"'
+            )
+
+    async def _refuse_base64_field(self) -> None:
+        # Encoding the value here would break the programs that already pass the result of `b64encode`.
+        typed = typed_codec_in(self._codec)
+        if typed is not None and typed.stored_form((await self.status())["field"]) == "base64":
+            raise CallerError(
+                f"the field of index '{self._name}' is stored as base64, so query for the value in base64"
             )
 
     async def _run_index_command(self, action: str, *arguments: str) -> list[dict[str, Any]]:

@@ -1,4 +1,4 @@
-"""Chooses the type of an index from the way in which a typed bucket writes the indexed field."""
+"""Finds the form in which a typed bucket writes a field, which decides the type of its index."""
 
 from __future__ import annotations
 
@@ -6,19 +6,26 @@ from typing import Any, Final
 
 from msgspec import inspect
 
-_INDEX_TYPES: Final = {
+_FORMS: Final = {
+    inspect.BytesType: "base64",
+    inspect.ByteArrayType: "base64",
     inspect.DateTimeType: "time",
     inspect.IntType: "number",
     inspect.FloatType: "number",
     inspect.DecimalType: "number",
+    "base64": "base64",
+    "base64url": "base64",
     "date-time": "time",
     "integer": "number",
     "number": "number",
 }
 
 
-def choose_index_type(kind: Any, adapter: Any, field: str) -> str:
-    """Return the index type for the dotted `field` of `kind`. `adapter` is its Pydantic `TypeAdapter`, or None."""
+def stored_form(kind: Any, adapter: Any, field: str) -> str:
+    """Return "text", "number", "time" or "base64" for the dotted `field` of `kind`.
+
+    `adapter` is its Pydantic `TypeAdapter`, or None.
+    """
     if adapter is None:
         found = _types_in_msgspec(inspect.type_info(kind), field.split("."))
     else:
@@ -51,7 +58,7 @@ def _types_in_msgspec(info: Any, path: list[str]) -> set[str]:
         values = [member.value for member in info.cls] if isinstance(info, inspect.EnumType) else info.values
         return {"number" if type(value) is int else "text" for value in values if value is not None}
     if not path:
-        return set() if isinstance(info, inspect.NoneType) else {_INDEX_TYPES.get(type(info), "text")}
+        return set() if isinstance(info, inspect.NoneType) else {_FORMS.get(type(info), "text")}
     fields = {field.encode_name: field.type for field in getattr(info, "fields", ())}
     inner = fields.get(path[0], getattr(info, "value_type", None))
     return set() if inner is None else _types_in_msgspec(inner, path[1:])
@@ -64,6 +71,6 @@ def _types_in_schema(schema: dict[str, Any], path: list[str], definitions: dict[
         return {found for one in choices for found in _types_in_schema(one, path, definitions)}
     if not path:
         name = str(schema.get("format") if schema.get("type") == "string" else schema.get("type"))
-        return set() if name == "null" else {_INDEX_TYPES.get(name, "text")}
+        return set() if name == "null" else {_FORMS.get(name, "text")}
     inner = schema.get("properties", {}).get(path[0], schema.get("additionalProperties"))
     return _types_in_schema(inner, path[1:], definitions) if isinstance(inner, dict) else set()

@@ -52,8 +52,8 @@ def encode_update(codec: Codec | None, value: Any, got: Got, key: object) -> tup
     """Return the bytes and the content type with which an update replaces `got`."""
     if value is None:
         raise CallerError("the function given to update returned None: return the new value, or delete the key")
-    typed = codec.codec if isinstance(codec, Merging) else codec
-    if not isinstance(typed, TypedCodec):
+    typed = typed_codec_in(codec)
+    if typed is None:
         return encode_value(value, None, codec)
     try:
         return typed.encode_over(value, [sibling.data for sibling in got.siblings]), JSON_TYPE
@@ -63,8 +63,13 @@ def encode_update(codec: Codec | None, value: Any, got: Got, key: object) -> tup
 
 def index_type_of(codec: Codec | None, field: str) -> str:
     """Return the type of index that orders `field` by its meaning. It is "text" if the bucket has no type."""
-    typed = codec.codec if isinstance(codec, Merging) else codec
-    return typed.index_type(field) if isinstance(typed, TypedCodec) else "text"
+    typed = typed_codec_in(codec)
+    return "text" if typed is None else typed.index_type(field)
+
+
+def typed_codec_in(codec: Codec | None) -> TypedCodec | None:
+    inner = codec.codec if isinstance(codec, Merging) else codec
+    return inner if isinstance(inner, TypedCodec) else None
 
 
 class TypedCodec:
@@ -95,9 +100,13 @@ class TypedCodec:
         return TypedCodec, (self._value_type,)
 
     def index_type(self, field: str) -> str:
-        from quorate.client.index_types import choose_index_type  # noqa: PLC0415 - few programs need it
+        form = self.stored_form(field)
+        return "text" if form == "base64" else form
 
-        return choose_index_type(self._value_type, self._adapter, field)
+    def stored_form(self, field: str) -> str:
+        from quorate.client.index_types import stored_form  # noqa: PLC0415 - few programs need it
+
+        return stored_form(self._value_type, self._adapter, field)
 
     def encode(self, value: Any) -> tuple[bytes, str]:
         data, difference = self._encode_and_compare(value)
