@@ -61,16 +61,19 @@ def test_blocking_pops_on_several_keys_take_each_element_once(cluster: Transacti
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("run_here", [(1,), (1, 2, 3)])
+@pytest.mark.parametrize("run_here", [(), (1,), (1, 2, 3)])
 def test_no_client_sees_a_partly_applied_multi_key_command(cluster, run_here) -> None:
-    cluster.run_here(*run_here)  # If all ran at the leader, they would keep one order, and never find the keys absent.
+    cluster.run_here(*run_here)
     keys = ["b:1", "b:2", "c:3"]
     writers = [[["MSET", *[word for key in keys for word in (key, value)]]] for value in "pq"]
     taken = [["MSETNX", *[word for key in keys for word in (key, "r")]]]
     *_, deleted, counted, read = rounds(
         cluster, 25, *writers, taken, [["DEL", *keys]], [["EXISTS", *keys]], [["MGET", *keys]]
     )
-    assert set(deleted) | set(counted) == {0, 3}
+    counts = set(deleted) | set(counted)
+    assert counts - {0} == {3}
+    if run_here:  # At the leader, the commands keep one order, and never find the keys absent.
+        assert 0 in counts
     assert all(len(set(values)) == 1 for values in read)
 
 
