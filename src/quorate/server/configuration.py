@@ -323,10 +323,10 @@ def _toml_advice(text: str, error: tomllib.TOMLDecodeError) -> str:
 
 
 def _describe_unknown_keys(unknown: list[str]) -> str:
+    import difflib  # noqa: PLC0415 - a running node does not need it
+
     described = []
     for name in unknown:
-        import difflib  # noqa: PLC0415 - a running node does not need it
-
         near = difflib.get_close_matches(name, NodeConfiguration.__struct_fields__, 1)
         described.append(f"'{name}'" + (f" (did you mean '{near[0]}'?)" if near else ""))
     return ("key " if len(unknown) == 1 else "keys ") + ", ".join(described)

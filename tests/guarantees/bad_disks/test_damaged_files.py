@@ -16,6 +16,7 @@ import quorate
 from quorate.adapters.storage.high_water_mark import high_water_mark_file, read_high_water_mark
 from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.adapters.storage.rocksdb_logs import complete_records_bytes, fix_blocking_records
+from quorate.adapters.storage.rocksdb_open import manifest_of
 from quorate.base.errors import StartupError
 from quorate.base.ports import OpenReport, Space
 from quorate.dynamo.versions.record import decode_record
@@ -472,8 +473,7 @@ def test_the_stores_high_water_mark_advances_only_after_the_data_is_written(fold
     assert seen == [0, 0, 2, 2]
     found = read_high_water_mark(folder / "n1")
     assert found is not None and found.sequence == 3
-    store = folder / "n1" / "rocksdb"
-    manifest = store / (store / "CURRENT").read_text().strip()  # The previous one may not be deleted yet.
+    manifest = manifest_of(folder / "n1" / "rocksdb")
     assert (f"MANIFEST-{found.manifest:06}", found.manifest_bytes) == (manifest.name, manifest.stat().st_size)
     engine.close()
 
