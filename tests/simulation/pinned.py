@@ -22,6 +22,7 @@ class Pinned(NamedTuple):
 
 
 MIXED = SimOptions(workload="mixed")
+WITH_HOSTS = SimOptions(faults=(*SimOptions().faults, *HOST_KINDS))
 PINNED = (
     Pinned(227, SimOptions(seconds=60), "a forward that arrived twice made a refusal untrue"),
     Pinned(
@@ -72,6 +73,9 @@ PINNED = (
     ),
     Pinned(1_000_008, SimOptions(seconds=12), "a conversion that never finishes may drop a tombstone beside a value"),
     Pinned(912_002, SimOptions(), "a redirected hint need not reach a region that is starting to store its bucket"),
+    Pinned(920_013, WITH_HOSTS, "a value that a put replaces while a clock runs ahead is not a collected tombstone"),
+    Pinned(920_026, WITH_HOSTS, "the operator can replace a lost member of a region that has joined later"),
+    Pinned(920_151, WITH_HOSTS, "a forced ring begins a plan that nobody has committed"),
     *(
         Pinned(
             seed,

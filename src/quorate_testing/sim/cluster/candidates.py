@@ -31,6 +31,11 @@ class Candidates:
         self._regions_by_name[f"c{number}"] = self._regions[number % len(self._regions)] if region is None else region
         return f"c{number}"
 
+    def create_replacement(self, region: str) -> str:
+        """Create a candidate for a lost member of `region`. Repeated calls try each of the cluster's first regions,
+        unless `region` has joined later."""
+        return self.create_candidate(None if region in self._regions else region)
+
     def introduce(self, node: Node, names: Iterable[str]) -> None:
         """Announce the named candidates to `node`."""
         for name in names:

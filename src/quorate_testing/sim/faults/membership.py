@@ -27,6 +27,7 @@ from quorate.dynamo.store.hint import split_hint_key
 from quorate.interface.membership import Join, Leave, Region, Remedy, Removal, Replace, SetWeight
 from quorate.interface.store import Admin
 from quorate.metadata.contents import voters_of
+from quorate.metadata.placement.stages import FORCED_VERSION_JUMP
 from quorate.net.messages import PeerMessage
 from quorate.node.node import Node
 from quorate_testing.sim.base.fault_kinds import MEMBERSHIP, PROPERTIES
@@ -115,6 +116,7 @@ class MembershipChanges:
         self._request_numbers_by_plan: dict[str, int] = {}
         """For each plan, the number of its request in `log`."""
         self._spare_bucket_ttl_s = 0
+        self._newest_version = 0
         self.removals = 0
         self.violations: list[Violation] = []
         self.counts: dict[str, int] = {}
@@ -355,7 +357,7 @@ class MembershipChanges:
             self._abort_plan(fault)  # The plan in progress may be waiting for the dead member.
         elif ring.transition is None and not self._faults.skipping:
             leave = len(names) > MEMBERS_MIN and fault.rng.chance(0.5)
-            by = "" if leave else self._candidates.create_candidate()
+            by = "" if leave else self._candidates.create_replacement(self._cluster.machines[victim].own.region)
             # `_may_leave` has already checked that no acknowledged write is lost.
             remedy = Remedy(accept_partial_transactions=True)
             change = Leave(names[victim]) if leave else Replace(names[victim], by)
@@ -456,6 +458,9 @@ class MembershipChanges:
         properties: dict[str, Value] = {
             UNUSED_BUCKET_TTL_REGISTER: cluster.rings.newest.metadata.buckets.properties(BUCKET_UNUSED).ttl
         }
+        if now is not None and ring.version >= self._newest_version + FORCED_VERSION_JUMP:
+            self.log.record_force(now.plan, cluster.loop.now_us)
+        self._newest_version = ring.version
         self.log.newest(now.plan if now is not None else None, properties, cluster.loop.now_us)
         if before is not None and now is None:
             finished = [member.number for member in ring.members] == [m.number for m in before.after.members]

@@ -135,7 +135,9 @@ class CollectedTombstones:
                     continue
                 early = f"dead since {since_ms}, the horizon is {horizon_ms}" if since_ms else "which lives"
                 self.violations.append(Violation(Check.TOMBSTONES, f"n{member} dropped {sibling} of {key!r}, {early}"))
-            if since_ms <= horizon_ms:
+            # While a clock runs ahead, a sibling that a put has just replaced can seem old enough to be collected.
+            is_replaced = bool(replaced and covers(replaced, sibling.dot)) and sibling.kind != TOMBSTONE
+            if since_ms <= horizon_ms and not is_replaced:
                 bucket = bucket_of_storage_key(key)
                 self.latest_collected_ms[bucket] = max(since_ms, self.latest_collected_ms.get(bucket, 0))
             self.collected += 1

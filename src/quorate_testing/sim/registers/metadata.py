@@ -101,6 +101,10 @@ class OperatorLog:
         """
         self._retried_requests[number] = True
 
+    def record_force(self, plan: str, now_us: int) -> None:
+        """Record the plan of a forced ring, which replaces any other, and whose id no request names."""
+        self._record_observation(PLAN_REGISTER, Operation(WRITE, plan, self._newest_ring_us, now_us, name="force"))
+
     def newest(self, plan: str | None, properties: Mapping[str, Value], now_us: int) -> None:
         """Record the first adoption of a new ring, with its current `plan` and the value of each setting."""
         since_us, self._newest_ring_us = self._newest_ring_us, now_us
