@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from quorate._process import settle_garbage_collector
 from quorate.base.errors import PeerError
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.messages import HintedRead, HintedWrite, Read, ReadReply, Write
@@ -162,6 +163,7 @@ def test_a_stored_record_that_cannot_be_read_counts_as_lost() -> None:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("port", FUZZERS_BY_NAME)
 def test_a_sample_of_fuzzed_peer_messages_does_no_harm(port: str) -> None:
+    settle_garbage_collector()  # Otherwise the time of an iteration includes collecting what earlier tests have left.
     report = fuzz(port, 1_500, seed=1)
     assert report.messages > 1_000
     assert [(fault.kind, fault.examples[:1]) for fault in report.faults] == []
