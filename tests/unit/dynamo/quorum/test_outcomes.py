@@ -508,6 +508,19 @@ def test_a_coordinator_that_stops_cleanly_leaves_no_outcome_unknown(after_ms: in
     assert cluster.nodes[second].peers.connected(first) and execute(cluster, first, "GET b:k") == b"80"
 
 
+@pytest.mark.parametrize("peer_is", ["suspected", "introducing itself"])
+def test_every_connected_peer_avoids_a_node_that_announces_its_stop(peer_is: str) -> None:
+    cluster = outcome_cluster(4, "siblings")
+    stopping, peer = cluster.nodes[1], cluster.nodes[2]
+    if peer_is == "suspected":
+        stopping.peers.detector.suspect(2, stopping.ports.clock.monotonic_ms(), "it was slow")
+    else:
+        peer.introductions.begin(1)
+    stopping.orderly_stop.announce(lambda _: None)
+    cluster.world.run(20)
+    assert not peer.peers.usable(1)
+
+
 def test_a_retry_is_applied_if_no_region_has_seen_its_first_attempt() -> None:
     cluster = outcome_cluster(6, "siblings", regions=("eu", "us"))
     assert kind_of(cluster.put(1, KEY, b"first", operation=7, repeated=True, age_ms=20_000)) == "done"

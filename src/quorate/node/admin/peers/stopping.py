@@ -43,7 +43,7 @@ class OrderlyStop(Component):
     async def _announce_and_drain(self) -> None:
         peers, clock = self._peers, self._ports.clock
         told = [
-            member for member in self._view.other_numbers if peers.usable(member) and peers.send(member, Stopping())
+            member for member in self._view.other_numbers if peers.connected(member) and peers.send(member, Stopping())
         ]
         await answers(peers, told, Probe, PROBE_WAIT_MS)
         ends_ms = clock.monotonic_ms() + PROBE_WAIT_MS + peers.patience_ms(told)
@@ -55,6 +55,7 @@ class OrderlyStop(Component):
         """Send no new requests to `member`, which is shutting down. Replies to earlier requests are still accepted."""
         if self._peers.connected(member):
             self._peers.on_disconnected(member, self._ports.clock.monotonic_ms())
+            self._introductions.on_disconnected(member)  # The answer to one would make the member usable again.
             self._ports.scheduler.call_later(STOPPING_PEER_AVOIDED_MS, lambda: self._stop_avoiding(member))
 
     def _stop_avoiding(self, member: int) -> None:
