@@ -11,6 +11,8 @@ from quorate.dynamo.quorum.messages import ForwardReply, WriteReply
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.interface.store import ExpiryRequest
 from quorate.node.available.expiry.messages import ForwardExpiry
+from quorate.node.queries.indexes.messages import FeedAsk, IndexAsk
+from quorate.node.queries.listing.messages import Scan
 from quorate.values.requests import ForwardPut, PutRequest
 from tests.support.clusters.small_cluster import SmallCluster, messages_of, no_messages
 from tests.support.protocols.cluster_client import ClusterClient, server_of
@@ -76,6 +78,22 @@ def test_commands_in_flight_outlast_a_stall(conflicts, size, after_ms, stalled):
         cluster.ports[node].pause(cluster.world.loop.now_us + 3_000_000)
     assert_served(clients)
     assert_applied(clients[0], conflicts, 2 * size)
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
+def test_listings_wait_for_slow_replicas_unless_they_have_a_deadline(conflicts):
+    cluster, servers = start(conflicts)
+    client = ClusterClient(cluster, servers[0])
+    for command in ("KV.INDEX CREATE b n n", "KV.FEED ON b", "HSET b:{t}k n 1"):
+        client.pipeline(command)
+    cluster.world.run(3_000)
+    for command in ("KV.KEYS b", "KV.RANGE b:{t}", "KV.QUERY b n", "KV.CHANGES b"):
+        cluster.drops = messages_of((Scan, IndexAsk, FeedAsk))
+        assert str(client.pipeline(f"{command} TIMEOUT 500")[0]).startswith("UNAVAILABLE")
+        client.send(command)
+        cluster.world.run(2_000)
+        cluster.drops = no_messages
+        assert "{t}k" in str(client.reply()), command
 
 
 def test_a_forwarded_change_of_a_ttl_that_has_expired_is_dropped():

@@ -500,6 +500,8 @@ def _may_resend(request: Any, failure: Failure) -> bool:
     the key again, and the id of a pop or commit is good for one attempt."""
     if request.timeout_ms or failure.code in (Code.KEEPS_CHANGING, Code.TAKEN_BY_ANOTHER):
         return False
+    if type(request) is EntriesRequest and request.members and failure.kind == "unavailable":
+        return False  # Its page ends early instead, and the next one may use other members.
     return type(request) is not PutRequest or (request.origin_node is None and request.delivery is None)
 
 

@@ -16,8 +16,9 @@ from quorate.api.resp.traffic.pipeline import PendingReply
 from quorate.base import steps
 from quorate.base.admission.pressure import retry_delay_ms
 from quorate.base.failure import Failure
-from quorate.data.session import Operation, Session
+from quorate.data.session import DEFAULTS, Operation, Options, Session
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
+from quorate.metadata.users import ADMIN_ACCOUNT, Account
 from quorate.values.requests import PutRequest
 
 
@@ -40,10 +41,10 @@ async def back_off(
 
 
 class FastPathSession(Session):
-    """A session with all rights, for a command that began without one. Its rights have been checked already."""
+    """A session for a command that began without one. It needs no `account` if its rights have been checked."""
 
-    def __init__(self, pending: PendingReply) -> None:
-        super().__init__(cast(RespConnection, pending.connection).server.database)
+    def __init__(self, pending: PendingReply, account: Account = ADMIN_ACCOUNT, options: Options = DEFAULTS) -> None:
+        super().__init__(cast(RespConnection, pending.connection).server.database, account, options)
         self._pending = pending
 
     def twin(self) -> Session:

@@ -27,6 +27,7 @@ from quorate.api.resp.commands.native.kv import encode_get_reply
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import NO_LIMIT, flag, parse_options, parse_time_limit
 from quorate.api.resp.overload_retries import FastPathSession
+from quorate.api.resp.traffic.pipeline import PendingReply
 from quorate.api.resp.traits import reads_named_bucket
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
@@ -34,7 +35,7 @@ from quorate.base.keyspace import canonical_name, check_bucket_name, check_tag
 from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.data import feeds, indexes, paged_reads
 from quorate.data.rights import Need
-from quorate.data.session import Options, Session
+from quorate.data.session import Options
 from quorate.data.typed import typed_reads
 from quorate.interface.feeds import WAIT_MS_MAX
 from quorate.interface.index_queries import IndexesDocument
@@ -73,6 +74,11 @@ def _keys_request(connection: RespConnection, bucket: bytes, begin: bytes, optio
     )
 
 
+def _list_keys(pending: PendingReply, request: KeysRequest, on_page: Callable[[KeysPage], None]) -> None:
+    session = FastPathSession(pending, options=Options(timeout_ms=request.timeout_ms))
+    session.run(session.keys(request), pending.unless_failed(on_page))
+
+
 def _encode_keys_page(page: KeysPage, names: list[bytes], values: bool = False, is_partial: bool = False) -> bytes:
     entries = list(map(replies.bulk, names))
     if values:
@@ -86,7 +92,7 @@ def kv_keys(connection: RespConnection, arguments: list[bytes]) -> None:
     options = parse_options(arguments, 2, _KEYS_OPTIONS)
     request = _keys_request(connection, arguments[1], options.get(b"PREFIX", b""), options)
     pending = connection.pending_reply()
-    connection.store.keys(request, pending.unless_failed(lambda page: pending.fill(_encode_keys_page(page, page.keys))))
+    _list_keys(pending, request, lambda page: pending.fill(_encode_keys_page(page, page.keys)))
 
 
 def kv_range(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -111,7 +117,7 @@ def kv_range(connection: RespConnection, arguments: list[bytes]) -> None:
         names = connection.state.shown([canonical_name(bucket, key) for key in page.keys], connection.state.database)
         pending.fill(_encode_keys_page(page, names, request.values))
 
-    connection.store.keys(request, pending.unless_failed(on_keys))
+    _list_keys(pending, request, on_keys)
 
 
 def kv_index(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -164,8 +170,8 @@ def kv_query(connection: RespConnection, arguments: list[bytes]) -> None:
     )
     server = connection.server
     timeout_ms = connection.flow.time_left(options.get(b"TIMEOUT", NO_LIMIT))
-    session = Session(server.database, connection.state.account, Options(timeout_ms=timeout_ms))
     pending = connection.pending_reply()
+    session = FastPathSession(pending, connection.state.account, Options(timeout_ms=timeout_ms))
 
     def on_page(page: KeysPage) -> None:
         pending.fill(_encode_keys_page(page, page.keys, request.values, request.partial))
@@ -187,8 +193,8 @@ def kv_changes(connection: RespConnection, arguments: list[bytes]) -> None:
     bucket = arguments[1]
     limit = options.get(b"LIMIT", 100)
     wait_ms = options.get(b"WAIT", 0)
-    session = Session(server.database, connection.state.account, Options(timeout_ms=timeout_ms))
     pending = connection.pending_reply()
+    session = FastPathSession(pending, connection.state.account, Options(timeout_ms=timeout_ms))
     is_partial = b"PARTIAL" in options
 
     async def read() -> feeds.ChangesPage:
@@ -196,7 +202,7 @@ def kv_changes(connection: RespConnection, arguments: list[bytes]) -> None:
         if page.changes or not wait_ms or not await feeds.wait(session, server.store, bucket, page, wait_ms):
             return page
         # Use a new session, so that it has the user's current rights, and its time limit excludes the wait.
-        renewed = Session(server.database, connection.state.account, Options(timeout_ms=timeout_ms))
+        renewed = FastPathSession(pending, connection.state.account, Options(timeout_ms=timeout_ms))
         return await feeds.changes(renewed, server.store, bucket, page.cursor, limit, True, is_partial)
 
     def on_page(page: feeds.ChangesPage) -> None:
