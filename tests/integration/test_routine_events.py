@@ -18,6 +18,7 @@ from redis.asyncio import Redis
 from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 
+from quorate._process import settle_garbage_collector
 from quorate.base.members import Member
 from quorate.server.cluster.cluster_file import found_cluster, write_cluster_file
 from quorate.server.configuration import NodeConfiguration
@@ -176,6 +177,7 @@ async def wait_until(condition: Callable[[], Awaitable[Any]]) -> None:
 @pytest.fixture
 def trial(tmp_path: Path) -> Iterator[RoutineEventsCluster]:
     require_programs("ip", "nft")
+    settle_garbage_collector()  # Collecting what earlier tests have left could stall the clients for seconds.
     with ExitStack() as stack:
         try:
             made = RoutineEventsCluster(stack.enter_context(namespaces(len(NODE_NUMBERS), delays=False)), tmp_path)
