@@ -11,6 +11,7 @@ from quorate.dynamo.quorum.messages import ForwardReply, WriteReply
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.interface.store import ExpiryRequest
 from quorate.node.available.expiry.messages import ForwardExpiry
+from quorate.node.available.leases.messages import LeaseReply
 from quorate.node.queries.indexes.messages import FeedAsk, IndexAsk
 from quorate.node.queries.listing.messages import Scan
 from quorate.values.requests import ForwardPut, PutRequest
@@ -177,6 +178,24 @@ def test_a_stalled_node_confirms_its_lease_once_it_has_reconnected(conflicts, co
     freeze(cluster, node)
     cluster.heal()
     assert (client.reply(), client.call("GET", "b:k")) == (reply, value)
+
+
+@pytest.mark.parametrize(("command", "reply"), [("APPEND b:k y", 2), ("GETSET b:k y", b"x"), ("EXPIRE b:k 99", 1)])
+def test_a_slow_write_waits_for_slow_replicas_to_confirm_its_lease(command, reply):
+    cluster, servers = start("lww")
+    node = cluster.preference_list(b"k")[0][0]
+    client = ClusterClient(cluster, servers[node - 1])
+    client.call("SET", "b:k", "x")
+    cluster.holds = messages_of(WriteReply)
+    client.send(command)
+    for delay_ms in (700, 1_200):
+        cluster.world.run(delay_ms)
+        cluster.holds = messages_of(LeaseReply)
+        assert cluster.held_back
+        while cluster.held_back:
+            sender, _, message = cluster.held_back.pop()
+            cluster.nodes[node].on_message(sender, message, delay_ms)
+    assert client.reply() == reply
 
 
 @pytest.mark.extended

@@ -31,7 +31,7 @@ from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.interface.store import ExpiryRequest, ExpiryResult
 from quorate.net.messages import NO_PREVIOUS
 from quorate.node.available.expiry.forward import forward_expiry
-from quorate.node.available.leases.quorum_lease import LEASE_LOST_FAILURE, Grantor, QuorumLease
+from quorate.node.available.leases.quorum_lease import LEASE_LOST_FAILURE, Grantor, QuorumLease, confirmation_wait_ms
 from quorate.node.available.plain.put import ExtendedPut, too_few_replicas_failure
 from quorate.node.common.context import NodeContext
 from quorate.replica.lease_table import EXPIRE
@@ -117,7 +117,7 @@ class ExpiryOperation:
         written: PutResult | Failure = await Wait(partial(self._write_record, bucket, get.placement, key, changed))
         if isinstance(written, Failure):
             return written
-        left_ms = self._left_ms() if self._request.timeout_ms else node.ports.options.request_timeout_ms
+        left_ms = self._left_ms() if self._request.timeout_ms else confirmation_wait_ms(node)
         return found if await lease.wait_end(left_ms) else LEASE_LOST_FAILURE
 
     def _new_get(self, key: bytes, bucket: BucketView, lease: QuorumLease) -> GetOperation:

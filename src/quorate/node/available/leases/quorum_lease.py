@@ -18,6 +18,7 @@ from typing import ClassVar, Final
 
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
+from quorate.base.limits import PEER_SILENCE_TIMEOUT_MS
 from quorate.base.steps import Wait
 from quorate.dynamo.quorum.replica import is_current
 from quorate.dynamo.ring.buckets import majority
@@ -81,6 +82,12 @@ def no_majority_failure(
         f"{_NOT_RESET_TEXT if is_reset else _NOT_TAKEN_TEXT}"
     )
     return node.peers.no_majority(text, replicas)
+
+
+def confirmation_wait_ms(node: NodeContext) -> int:
+    """How long a stored write without a deadline waits to learn whether its lease has lasted. A stalled replica either
+    answers in that time, or loses its connection."""
+    return node.ports.options.request_timeout_ms + PEER_SILENCE_TIMEOUT_MS
 
 
 def are_majorities(sides: Iterable[tuple[int, ...]], members: Collection[int]) -> bool:

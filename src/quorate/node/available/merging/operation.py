@@ -52,6 +52,7 @@ from quorate.node.available.leases.quorum_lease import (
     LEASE_LOST_FAILURE,
     QuorumLease,
     are_majorities,
+    confirmation_wait_ms,
     no_majority_failure,
 )
 from quorate.node.available.merging.open_puts import read_after_open_puts
@@ -494,8 +495,8 @@ class ElementOperation(PendingWrite):
         if self._handover is not None:
             await self._handover.end(self._requests, self._left_ms())
         left_ms = self._left_ms()
-        if left_ms < self._node.ports.options.retry_ms and all(one.may_await_outcome() for one in self._requests):
-            left_ms = self._node.ports.options.request_timeout_ms
+        if all(one.may_await_outcome() for one in self._requests):
+            left_ms = max(left_ms, confirmation_wait_ms(self._node))
         if self._lease is not None and not await self._lease.wait_end(left_ms):
             for one in self._requests:
                 if needs_lease(one.request.changes):
