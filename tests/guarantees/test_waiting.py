@@ -198,6 +198,22 @@ def test_a_slow_write_waits_for_slow_replicas_to_confirm_its_lease(command, repl
     assert client.reply() == reply
 
 
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize(("command", "reply", "value"), [("APPEND b:k y", 2, b"xy"), ("DEL b:k", 1, None)])
+def test_a_write_for_which_fallbacks_are_not_enough_waits_for_a_slow_replica(conflicts, command, reply, value):
+    cluster, servers = start(conflicts, 5)
+    node, slow, down = cluster.preference_list(b"k")[0]
+    client = ClusterClient(cluster, servers[node - 1])
+    client.call("SET", "b:k", "x")
+    cluster.kill(down)
+    cluster.world.run(500)
+    cluster.drops = lambda sender, target, message: sender == slow and isinstance(message, WriteReply)
+    client.send(command)
+    cluster.world.run(1_050)
+    cluster.drops = no_messages
+    assert (client.reply(), client.call("GET", "b:k")) == (reply, value)
+
+
 @pytest.mark.extended
 @pytest.mark.parametrize("lost", [ForwardExpiry, ForwardReply, None])
 def test_a_change_of_a_ttl_from_another_region_outlasts_a_stall(lost):

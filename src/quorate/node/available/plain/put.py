@@ -192,6 +192,8 @@ class ExtendedPut(PutOperation):
         self.waits = (lacks_witnesses or self.uncertain_copies > 0) and self._awaits_replica(lacks_witnesses)
         if self.element_coordinator and self.element_coordinator in self.tally.awaited:
             self.waits = True
+        if lacks_witnesses and is_deadline and not self._is_paused:
+            self.waits = self._will_resend(is_deadline)  # Fallbacks have made up the quorum, and a replica is slow.
         if self.waits:
             return
         is_unknown = lacks_witnesses or (bool(self.conflicts) and not self._may_repeat())
