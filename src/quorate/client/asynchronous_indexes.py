@@ -130,8 +130,6 @@ class Index:
             raise CallerError("cannot query for None, because nulls are not indexed. For all keys, pass no value")
         if not cursor and any(isinstance(bound, datetime) for bound in (value, start, stop)):
             await self._require_time_index()
-        if not cursor and isinstance(value, bytes) and not _BASE64.fullmatch(value):
-            await self._refuse_base64_field()
         size = page_size(limit)
         arguments = [self._bucket, _encode_query_value(self._name), b"VALUES"]
         arguments += [b"REV"] * bool(reverse) + [b"PARTIAL"] * bool(partial)
@@ -140,6 +138,8 @@ class Index:
         reply = await execute_cluster_wide(
             self._calls, listing_command("KV.QUERY", arguments, size, cursor), self._bucket
         )
+        if reply[1:2] == [[]] and not cursor and isinstance(value, bytes) and not _BASE64.fullmatch(value):
+            await self._refuse_base64_field()
         self.incomplete = reply[2:3] == [1] or (self.incomplete and bool(cursor))
         try:
             after, entries, *_ = reply
