@@ -13,6 +13,7 @@ from quorate.base.limits import GRACE_DEFAULT_MS, REGISTER_OPERATIONS_MAX
 from quorate.client.wire.protocol import Command, Safety
 from quorate.dynamo.quorum.messages import HintedWrite, Write
 from quorate.dynamo.requests import PutResult
+from quorate.node.admin.peers.stopping import STOPPING_PEER_AVOIDED_MS
 from quorate.node.common.parts.messages import FarWrite
 from quorate.replica.retries.recent_operations import GENERATION_ENTRIES_MAX
 from quorate.values.elements.changes import ADD, IF_ABSENT, IF_PRESENT, Change
@@ -519,6 +520,11 @@ def test_every_connected_peer_avoids_a_node_that_announces_its_stop(peer_is: str
     stopping.orderly_stop.announce(lambda _: None)
     cluster.world.run(20)
     assert not peer.peers.usable(1)
+    peer.introductions.reintroduce()
+    cluster.world.run(20)
+    assert not peer.peers.usable(1)
+    cluster.world.run(STOPPING_PEER_AVOIDED_MS)
+    assert peer.peers.connected(1)
 
 
 def test_a_retry_is_applied_if_no_region_has_seen_its_first_attempt() -> None:

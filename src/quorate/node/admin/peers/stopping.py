@@ -55,9 +55,5 @@ class OrderlyStop(Component):
         """Send no new requests to `member`, which is shutting down. Replies to earlier requests are still accepted."""
         if self._peers.connected(member):
             self._peers.on_disconnected(member, self._ports.clock.monotonic_ms())
-            self._introductions.on_disconnected(member)  # The answer to one would make the member usable again.
-            self._ports.scheduler.call_later(STOPPING_PEER_AVOIDED_MS, lambda: self._stop_avoiding(member))
-
-    def _stop_avoiding(self, member: int) -> None:
-        if self._ports.transport.connected(member) and not self._peers.connected(member):
-            self._introductions.begin(member)
+            self._introductions.suspend(member)
+            self._ports.scheduler.call_later(STOPPING_PEER_AVOIDED_MS, lambda: self._introductions.resume(member))

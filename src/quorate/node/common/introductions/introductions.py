@@ -42,11 +42,14 @@ class Introductions(Component):
         """For each peer, the serial number of the `Introduction` exchange in progress. Replies to earlier exchanges are
         ignored.
         """
+        self._suspended_peers: set[int] = set()
         self.on_state: list[Callable[[int, StoreState], None]] = []
         """Callbacks that receive a peer's number and the state of its store, before that peer counts as connected."""
 
     def begin(self, member: int) -> None:
         """Introduce this node to `member`, which has just connected or joined."""
+        if member in self._suspended_peers:
+            return
         self._exchange_count += 1
         self._exchange_by_peer[member] = self._exchange_count
         run(self._introduce(member, self._exchange_count))
@@ -57,8 +60,19 @@ class Introductions(Component):
             if self._ports.transport.connected(member):
                 self.begin(member)
 
+    def suspend(self, member: int) -> None:
+        """Send `member` no introduction, whose answer would make it usable, until it disconnects or until `resume`."""
+        self._exchange_by_peer.pop(member, None)
+        self._suspended_peers.add(member)
+
+    def resume(self, member: int) -> None:
+        if member in self._suspended_peers:
+            self._suspended_peers.remove(member)
+            self.begin(member)
+
     def on_disconnected(self, member: int) -> None:
         self._exchange_by_peer.pop(member, None)
+        self._suspended_peers.discard(member)
 
     def on_introduction(self, member: int, message: Introduction) -> None:
         self._notify_state(member, message.state)
