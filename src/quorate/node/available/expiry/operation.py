@@ -117,7 +117,7 @@ class ExpiryOperation:
         written: PutResult | Failure = await Wait(partial(self._write_record, bucket, get.placement, key, changed))
         if isinstance(written, Failure):
             return written
-        left_ms = self._left_ms() if self._request.timeout_ms else confirmation_wait_ms(node)
+        left_ms = confirmation_wait_ms(node, self._left_ms(), is_patient=not self._request.timeout_ms)
         return found if await lease.wait_end(left_ms) else LEASE_LOST_FAILURE
 
     def _new_get(self, key: bytes, bucket: BucketView, lease: QuorumLease) -> GetOperation:

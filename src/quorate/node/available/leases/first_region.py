@@ -33,10 +33,11 @@ from quorate.node.available.leases.quorum_lease import (
     Grantor,
     QuorumLease,
     are_majorities,
+    confirmation_wait_ms,
     first_region_replicas,
     no_majority_failure,
 )
-from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.node.common.parts.key_queues import WaitingRequest, are_patient
 from quorate.node.common.parts.messages import FarWrite
 from quorate.replica.lease_table import HOLD_MS, TAKE
 from quorate.storage.commit_queue import no_waiter
@@ -264,7 +265,9 @@ class FirstRegion:
             if not self._waiting_by_key[key] or ports.clock.monotonic_ms() >= closes_ms:
                 break
         served = [one for one in written if not one.answered]
-        lasted = bool(served) and await session.end(self._left_ms(served))
+        lasted = bool(served) and await session.end(
+            confirmation_wait_ms(self._node, self._left_ms(served), are_patient(served))
+        )
         session.release(any(isinstance(one.outcome, PutResult) and _has_removed_data(one.outcome) for one in written))
         for one in served:
             one.answer(one.outcome if lasted else LEASE_LOST_FAILURE)

@@ -84,10 +84,10 @@ def no_majority_failure(
     return node.peers.no_majority(text, replicas)
 
 
-def confirmation_wait_ms(node: NodeContext) -> int:
-    """How long a stored write without a deadline waits to learn whether its lease has lasted. A stalled replica either
-    answers in that time, or loses its connection."""
-    return node.ports.options.request_timeout_ms + PEER_SILENCE_TIMEOUT_MS
+def confirmation_wait_ms(node: NodeContext, left_ms: int, is_patient: bool) -> int:
+    """How long a stored write waits to learn whether its lease has lasted. A patient one outlasts its `left_ms`, until
+    a stalled replica has either answered or lost its connection."""
+    return node.ports.options.request_timeout_ms + PEER_SILENCE_TIMEOUT_MS if is_patient else left_ms
 
 
 def are_majorities(sides: Iterable[tuple[int, ...]], members: Collection[int]) -> bool:

@@ -66,7 +66,7 @@ from quorate.node.available.plain.put import (
 )
 from quorate.node.common.buckets.live_buckets import BUCKET_REPLACED
 from quorate.node.common.pages.incremental_writes import precompute_write, select_in_background
-from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.node.common.parts.key_queues import WaitingRequest, are_patient
 from quorate.node.common.requests.rules import rules_of
 from quorate.storage.commit_queue import no_waiter
 from quorate.values.crdt.missed_writes import can_skip_read, put_writers
@@ -493,15 +493,15 @@ class ElementOperation(PendingWrite):
         that needed it get an unknown outcome.
         """
         if self._handover is not None:
-            await self._handover.end(self._requests, self._left_ms())
-        left_ms = self._left_ms()
-        if all(one.may_await_outcome() for one in self._requests):
-            left_ms = max(left_ms, confirmation_wait_ms(self._node))
-        if self._lease is not None and not await self._lease.wait_end(left_ms):
+            await self._handover.end(self._requests, self._confirmation_wait_ms())
+        if self._lease is not None and not await self._lease.wait_end(self._confirmation_wait_ms()):
             for one in self._requests:
                 if needs_lease(one.request.changes):
                     one.outcome = LEASE_LOST_FAILURE
         self._end_operation(result)
+
+    def _confirmation_wait_ms(self) -> int:
+        return confirmation_wait_ms(self._node, self._left_ms(), are_patient(self._requests))
 
     def _fail_requests(self, failure: Failure) -> None:
         if self._peer_records and failure.kind != "unknown":

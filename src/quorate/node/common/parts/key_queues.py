@@ -102,6 +102,11 @@ class WaitingRequest:
         pass
 
 
+def are_patient(requests: list[WaitingRequest]) -> bool:
+    """True if all these writes may outlast their time limit."""
+    return all(is_patient(one.request) for one in requests)
+
+
 class KeyQueues:
     """Runs one operation at a time for each key, and queues the requests that arrive during it."""
 
