@@ -1,11 +1,14 @@
 """A busy or stalled node makes Redis clients wait, the heaviest first. No write is applied twice."""
 
+import random
+
 import pytest
 
 from quorate.base.admission.concurrency import LIMIT_MIN
 from quorate.base.failure import Failure
-from quorate.base.limits import PEER_SILENCE_TIMEOUT_MS
+from quorate.base.limits import COMMAND_WAIT_MS_MAX, PEER_SILENCE_TIMEOUT_MS
 from quorate.base.options import NodeOptions
+from quorate.dynamo.gossip.messages import ProbeReply
 from quorate.dynamo.quorum.forward import FORWARDS_SEEN_MAX
 from quorate.dynamo.quorum.messages import ForwardReply, WriteReply
 from quorate.dynamo.ring.buckets import BucketProperties
@@ -95,6 +98,20 @@ def test_listings_wait_for_slow_replicas_unless_they_have_a_deadline(conflicts):
         cluster.world.run(2_000)
         cluster.drops = no_messages
         assert "{t}k" in str(client.reply()), command
+
+
+def test_a_page_of_a_query_ends_early_if_a_later_listing_is_not_answered():
+    cluster, servers = start("siblings")
+    client = ClusterClient(cluster, servers[0])
+    client.pipeline("KV.INDEX CREATE b n n")
+    cluster.world.run(3_000)
+    for number in range(18):  # Three siblings give each key three entries, so one listing does not fill the page.
+        client.call("KV.PUT", f"b:k{number // 3}", f'{{"n":"{number:02}"}}')
+    cluster.drops = lambda sender, target, message: isinstance(message, IndexAsk) and message.removed_ms > 0
+    began_us = cluster.world.loop.now_us
+    cursor, keys = client.pipeline("KV.QUERY b n LIMIT 5")[0]
+    assert cursor and 0 < len(keys) < 5
+    assert cluster.world.loop.now_us - began_us < 1_000_000
 
 
 def test_a_forwarded_change_of_a_ttl_that_has_expired_is_dropped():
@@ -212,6 +229,48 @@ def test_a_write_for_which_fallbacks_are_not_enough_waits_for_a_slow_replica(con
     cluster.world.run(1_050)
     cluster.drops = no_messages
     assert (client.reply(), client.call("GET", "b:k")) == (reply, value)
+
+
+def test_a_write_ends_if_the_suspected_replica_that_it_needs_never_answers():
+    cluster, servers = start("lww", 5)
+    (_, slow, down), (entry, _) = cluster.preference_list(b"k")
+    client = ClusterClient(cluster, servers[entry - 1])
+    client.call("SET", "b:k", "x")
+    cluster.kill(down)
+    cluster.talking.discard(down)
+    cluster.world.run(500)
+    cluster.drops = lambda sender, target, message: sender == slow and isinstance(message, (WriteReply, ProbeReply))
+    client.send("APPEND b:k y")
+    cluster.world.run(COMMAND_WAIT_MS_MAX)
+    assert str(client.reply()).startswith("UNKNOWN")
+    cluster.drops = no_messages
+    cluster.world.run(3_000)
+    assert client.call("APPEND", "b:k", "z") == len("xyz")
+
+
+@pytest.mark.parametrize("seed", [62, 77, 87])
+def test_appends_are_served_while_one_replica_is_down_and_the_others_keep_stalling(seed):
+    """In seed 77 the completion records are slow. In the others, the only other live replica becomes a suspect."""
+    rng = random.Random(seed)
+    cluster, servers = start("lww", 5)
+    replicas = cluster.preference_list(b"k")[0]
+    down = rng.choice(replicas)
+    cluster.kill(down)
+    cluster.talking.discard(down)
+    cluster.world.run(500)
+    live = sorted(cluster.talking)
+    for length in range(1, 13):
+        client = ClusterClient(cluster, servers[rng.choice(live) - 1])
+        client.send("APPEND b:k v")
+        for _ in range(6):
+            cluster.world.run(rng.uniform(0, 2))
+            stall_ms = rng.uniform(50, 450)
+            stalled = rng.choice([one for one in replicas if one != down])
+            cluster.ports[stalled].pause(cluster.world.loop.now_us + int(stall_ms * 1000))
+            cluster.world.run(stall_ms)
+        assert client.reply() == length
+        cluster.world.run(300)
+        assert client.call("GET", "b:k") == b"v" * length
 
 
 @pytest.mark.extended

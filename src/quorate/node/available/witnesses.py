@@ -32,6 +32,10 @@ class Witnesses:
             self._stored_count += 1
             self.is_complete = self.is_complete or complete
 
+    def lacks(self, member: int) -> bool:
+        """True if `member` is a replica that has not stored the write yet."""
+        return member in self._awaited_replicas
+
     def suffice(self) -> bool:
         """True if enough replicas have stored the write."""
         return self.is_complete and self._stored_count >= self.needed

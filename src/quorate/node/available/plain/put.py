@@ -137,6 +137,7 @@ class ExtendedPut(PutOperation):
         self._is_resend_due = False
         if self.is_patient and self.sent and self.body:
             self.timeout_ms += self.node.ports.options.request_timeout_ms - self._left_ms()
+            self.waits = False  # Only the next attempt may reply, even if another region answers this one.
             self._send_again()
         else:
             self.is_patient = False
@@ -189,6 +190,8 @@ class ExtendedPut(PutOperation):
         if self._is_paused and not is_deadline:
             return
         lacks_witnesses = self.witnesses is not None and not self.witnesses.suffice()
+        if lacks_witnesses and self._left_ms() > 0 and not self._awaits_replica(even_suspected=True):
+            self._ask_suspected_replicas()
         self.waits = (lacks_witnesses or self.uncertain_copies > 0) and self._awaits_replica(lacks_witnesses)
         if self.element_coordinator and self.element_coordinator in self.tally.awaited:
             self.waits = True
@@ -214,6 +217,20 @@ class ExtendedPut(PutOperation):
             self.node.ports.scheduler.call_later(CATCH_UP_PAUSE_MS, self._send_again)
         else:
             self._answer(self.result if is_done else self._unknown_outcome_failure(), self.tally.awaited)
+
+    def _ask_suspected_replicas(self) -> None:
+        """Send the record to the connected replicas that the plan has replaced by fallbacks. They may be merely slow,
+        and a fallback is no witness."""
+        assert self.witnesses is not None
+        peers = self.node.peers
+        for member in self.plan.unusable:
+            is_unasked = self.witnesses.lacks(member) and member not in self.tally.failed
+            if is_unasked and peers.connected(member):
+                if self.push is not None:
+                    peers.send(member, self.push)
+                if peers.send(member, self._build_write(max(1, self._left_ms()))):
+                    self.outcomes.note_asked_late(member)
+                    self.tally.await_also(member, member)
 
     def _may_repeat(self) -> bool:
         """True if the put may be written again (a *second round*), to replace versions that it has missed."""
