@@ -102,6 +102,15 @@ class JobQueue:
 
     def close(self) -> None:
         for process in (*self._workers, self._producer):
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(process.pid, signal.SIGKILL)
+            _kill_with_children(process.pid)
             process.communicate()
+
+
+def _kill_with_children(leader: int) -> None:
+    """RQ runs each job in a process group of its own, which would go on to write to the next cluster on these ports."""
+    with contextlib.suppress(ProcessLookupError):
+        os.killpg(leader, signal.SIGKILL)
+    for pid in map(int, subprocess.check_output(["ps", "-A", "-o", "pid="]).split()):
+        with contextlib.suppress(ProcessLookupError):
+            if os.getsid(pid) == leader:
+                os.kill(pid, signal.SIGKILL)
