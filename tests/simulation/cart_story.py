@@ -26,6 +26,8 @@ from quorate_testing.fuzz.sockets import Socket
 from quorate_testing.sim.run import SimOptions, Simulation
 
 HOUR_MS = 3_600_000
+STEPS_MAX = 8
+"""The nodes work for longer than `HINT_MS` in this many steps."""
 ABSENT_NODE = 3
 HINT_MS = 600_000
 """How long a hint waits for its replica before it goes to the other replicas. The default is several hours."""
@@ -54,9 +56,10 @@ class CartStory:
         self.simulation.advance(seconds * 1000)
 
     def hours(self, hours: int) -> None:
-        """Skip time one hour at a time, and let the nodes work for a few minutes after each hour."""
-        for _ in range(hours):
-            self.cluster.pass_days(HOUR_MS)
+        """Skip time in steps, and let the nodes work for two minutes after each."""
+        steps = min(hours, STEPS_MAX)
+        for _ in range(steps):
+            self.cluster.pass_days(hours * HOUR_MS // steps)
             self.seconds(120)
 
     def redis(self, *commands: tuple[int, str]) -> list[Any]:
