@@ -105,8 +105,9 @@ def test_a_page_of_a_query_ends_early_if_a_later_listing_is_not_answered():
     client = ClusterClient(cluster, servers[0])
     client.pipeline("KV.INDEX CREATE b n n")
     cluster.world.run(3_000)
-    for number in range(18):  # Three siblings give each key three entries, so one listing does not fill the page.
-        client.call("KV.PUT", f"b:k{number // 3}", f'{{"n":"{number:02}"}}')
+    for number in range(12):  # The entries of expired keys stay for a while, so one listing does not fill the page.
+        client.call("SET", f"b:k{number}", f'{{"n":"{number:02}"}}', "PX", "100" if number % 2 else "100000")
+    cluster.world.run(200)
     cluster.drops = lambda sender, target, message: isinstance(message, IndexAsk) and message.removed_ms > 0
     began_us = cluster.world.loop.now_us
     cursor, keys = client.pipeline("KV.QUERY b n LIMIT 5")[0]
