@@ -67,7 +67,7 @@ class Point(NamedTuple):
 
 
 Points = dict[tuple[Workload, int | str], Point]
-"""Results by workload and load. A load is a rate, "peak", or a key of `SHARES_OF_PEAK`."""
+"""Results by workload and load. A load is a rate, "peak", "paired", or a key of `SHARES_OF_PEAK`."""
 PURE_WORKLOADS = [Workload(bucket, writes) for bucket in BUCKETS for writes in (1, 0)]
 MIXED_WORKLOADS = [
     Workload(bucket, *mix) for bucket in BUCKETS for mix in ((0.5, SMALL_BYTES), (0.5, MEDIUM_BYTES), (0.25, 300))
@@ -122,10 +122,7 @@ def interpolate(curve: list[Point], rate: float) -> float:
 
 
 def cores_per_megabyte(points: Points, column: Workload) -> float:
-    extra_cores = (
-        points[column._replace(value_bytes=LARGE_BYTES), LARGE_VALUE_RATE].cores
-        - points[column, LARGE_VALUE_RATE].cores
-    )
+    extra_cores = points[column._replace(value_bytes=LARGE_BYTES), "paired"].cores - points[column, "paired"].cores
     return max(0, extra_cores) / (LARGE_VALUE_RATE * (LARGE_BYTES - SMALL_BYTES) / 1e6)
 
 
@@ -180,7 +177,9 @@ async def measure_all(nodes: Nodes, rounds: int, seconds: float) -> Points:
     for bucket in BUCKETS:
         await write_keys(nodes, Workload(bucket, 1, LARGE_BYTES), KEYS)
     for column in sorted(PURE_WORKLOADS * rounds, key=lambda one: one.writes):
-        await take_turn(column._replace(value_bytes=LARGE_BYTES), LARGE_VALUE_RATE, LARGE_VALUE_RATE)
+        # Measure small values again: within minutes, the machine's speed can change by more than large ones cost.
+        for workload in (column, column._replace(value_bytes=LARGE_BYTES)):
+            await take_turn(workload, "paired", LARGE_VALUE_RATE)
     return {case: Point(*map(statistics.median, zip(*found, strict=True))) for case, found in turns.items()}
 
 
