@@ -11,6 +11,7 @@ the highest.
     10   Quorate 0.11
     11   Quorate 0.12
     12   Quorate 0.13
+    13   Quorate 0.14
 
 A cluster below level 11 migrates when all its nodes are stopped and started (`server.cluster.upgrading`).
 
@@ -33,7 +34,9 @@ LEVEL_0_12: Final = 11
 """A store or backup below this level may have been written by Quorate 0.11, and has fewer guarantees."""
 LEVEL_0_13: Final = 12
 """The feature level from which nodes may use the messages and formats of Quorate 0.13."""
-FEATURE_LEVEL_MAX: Final = 12
+LEVEL_0_14: Final = 13
+"""The feature level from which nodes may use the messages and formats of Quorate 0.14."""
+FEATURE_LEVEL_MAX: Final = 13
 
 UPGRADE_ADVICE: Final = (
     "Stop all nodes, then start them with Quorate 0.13 or later. Or upgrade them to 0.12 first, and run `quorate level "
