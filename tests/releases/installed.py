@@ -46,9 +46,10 @@ RELEASES = [
     Release("273ee895"),
     Release("25663e11"),
     Release("646535b74"),
+    Release("4392c5a55"),
 ]
 """All releases, oldest first. To add a release, add its line, and its origin in `origins.py`."""
-FIRST, SECOND, THIRD, FOURTH = RELEASES[:4]
+FIRST, SECOND, THIRD, FOURTH, FIFTH = RELEASES[:5]
 PREVIOUS = RELEASES[-1]
 CURRENT = Release("")
 """The version in this checkout, as a `Release`."""

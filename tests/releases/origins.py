@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from quorate.base.feature_level import FEATURE_LEVEL_MIN
-from tests.releases.installed import FIRST, FOURTH, PREVIOUS, SECOND, THIRD, Release
+from tests.releases.installed import FIFTH, FIRST, FOURTH, PREVIOUS, SECOND, THIRD, Release
 
 
 class Origin(NamedTuple):
@@ -31,6 +31,8 @@ CLUSTER_ORIGINS = [
     Origin(THIRD, 9, THIRD),
     Origin(FOURTH, 9, THIRD),
     Origin(FOURTH, 10, FOURTH),
-    Origin(PREVIOUS, 10, FOURTH),
-    Origin(PREVIOUS, 11, PREVIOUS),
+    Origin(FIFTH, 10, FOURTH),
+    Origin(FIFTH, 11, FIFTH),
+    Origin(PREVIOUS, 11, FIFTH),
+    Origin(PREVIOUS, 12, PREVIOUS),
 ]

@@ -8,7 +8,7 @@ import shutil
 import pytest
 
 from quorate.base.feature_level import FEATURE_LEVEL_MIN, UPGRADE_ADVICE
-from tests.releases.installed import CURRENT, FIRST, FOURTH, PREVIOUS, SECOND, THIRD
+from tests.releases.installed import CURRENT, FIFTH, FIRST, FOURTH, PREVIOUS, SECOND, THIRD
 from tests.support.processes.settled import eventually
 
 pytestmark = pytest.mark.slow
@@ -26,9 +26,11 @@ def check_keys(nodes, node):
         assert [db.get(key).decode() for key in KEYS] == KEYS
 
 
-@pytest.mark.parametrize("founder", [THIRD, FOURTH], ids=["level 9", "level 10"])
-def test_overwrites_and_locks_survive_the_migration(nodes, founder):
-    nodes.found(FOURTH, 3, founder=founder)
+@pytest.mark.parametrize(
+    ("release", "founder"), [(FOURTH, THIRD), (FOURTH, FOURTH), (FIFTH, FIFTH)], ids=["level 9", "level 10", "level 11"]
+)
+def test_overwrites_and_locks_survive_the_migration(nodes, release, founder):
+    nodes.found(release, 3, founder=founder)
     write_keys(nodes)
     nodes.stop(3, kill=True)  # Other nodes now propose the writes to n3's keys, with higher ballots.
     with nodes.redis(1) as db:
@@ -74,7 +76,7 @@ def test_a_plan_that_adds_a_region_finishes_after_the_migration(nodes):
     assert nodes.level() == FEATURE_LEVEL_MIN
 
 
-@pytest.mark.parametrize("release", [FIRST, SECOND, THIRD, FOURTH, PREVIOUS], ids=str)
+@pytest.mark.parametrize("release", [FIRST, SECOND, THIRD, FOURTH, FIFTH, PREVIOUS], ids=str)
 def test_a_node_of_this_version_refuses_to_join_a_cluster_at_too_low_a_feature_level(nodes, release):
     nodes.found(release, 1, founder=THIRD if release == PREVIOUS else release)
     assert nodes.launch_candidate(CURRENT, 2).wait(60) == 1

@@ -1,4 +1,4 @@
-"""Requests whose form differs between two releases work when either release forwards them to the other."""
+"""Requests work when either of two releases forwards them to the other."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def contend(nodes, node):
             pipe = db.pipeline()
             pipe.watch("none:only-read")
             pipe.multi()
-            # The keys lie on both nodes, so they need intents. Many more would make a busy 0.12.0 refuse requests.
+            # The keys lie on both nodes, so they need intents.
             for number in range(16):
                 pipe.incr(f"none:shared{number}")
             assert len(set(pipe.execute())) == 1
@@ -96,3 +96,25 @@ def test_each_release_serves_the_guards_moves_and_transactions_of_the_other(node
         list(pool.map(lambda node: contend(nodes, node), NODES))
     with nodes.redis(1) as db:
         assert db.get("none:shared0") == b"6"
+
+
+def test_a_mixed_cluster_forwards_failures_and_completes_plans(nodes):
+    keys = [f"b:{number}" for number in range(8)]
+
+    def edit(node):
+        with closing(nodes.redis(node)) as client:
+            for key in keys:
+                client.append(key, "x")
+                with pytest.raises(redis.ResponseError, match="WRONGTYPE"):
+                    client.sadd(key, "member")
+
+    nodes.found(PREVIOUS, 3)
+    nodes.stop(1)
+    nodes.start(CURRENT, 1)
+    with ThreadPoolExecutor(2) as threads:
+        list(threads.map(edit, (1, 2)))
+    nodes.run(PREVIOUS, "weight", "n2", 2, "--yes", node=1)
+    nodes.run(CURRENT, "weight", "n3", 2, "--yes", node=2)
+    assert not nodes.ask("KV.TRANSFERS")["plan"]
+    with closing(nodes.redis(1)) as client:
+        assert client.mget(keys) == [b"xx"] * len(keys)

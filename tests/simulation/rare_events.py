@@ -6,7 +6,7 @@ from unittest.mock import patch
 import msgspec
 
 from quorate.base.errors import StorageError
-from quorate.base.feature_level import LEVEL_0_13
+from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.base.keyspace import storage_key
 from quorate.base.limits import EXCHANGE_RECORDS_MAX
 from quorate.base.options import NodeOptions
@@ -81,7 +81,7 @@ def an_operator_repairs_a_bucket():
 
 @event
 def an_operator_upgrades_and_restores():
-    cluster = MembershipCluster(1, level=LEVEL_0_13 - 1)
+    cluster = MembershipCluster(1, level=FEATURE_LEVEL_MIN)
     node = cluster.nodes[1]
     cluster.call(node.admin.raise_feature_level)
     backed_up_epoch = node.storage.epochs.reserved + 1

@@ -1,6 +1,6 @@
 """Caches the cluster-wide key counts that `INFO keyspace` shows, because some clients send INFO on every connection.
 
-They come from the nodes' counters. Where those cannot tell, as at feature level 11, the list of buckets supplies
+They come from the nodes' counters. Where those cannot tell, as during a recount, the list of buckets supplies
 estimates. That may read records, so a node spends at most 1% of its time on it.
 """
 

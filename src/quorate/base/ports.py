@@ -97,10 +97,6 @@ class PeerHandler(Protocol):
         """Called when a member reports that this node was removed from the cluster. `reason` is for the operator."""
 
 
-Translations = dict[type, Callable[[Any], Any]]
-"""Functions that convert messages between the forms of two releases, by the type that they convert from."""
-
-
 class Transport(Protocol):
     """Sends messages to other members. Messages can be lost, and can be reordered across reconnections.
 
@@ -113,9 +109,6 @@ class Transport(Protocol):
 
         Returns False, and never sends the message, if there is no connection or its buffer is full.
         """
-
-    def translate(self, writers: Translations | None) -> None:
-        """From now on, `send` converts each message that has an entry in `writers`. None ends that."""
 
     def connected(self, member: int) -> bool: ...
 

@@ -4,7 +4,6 @@ format.
     levels          the feature levels at which no node runs any more
     first_release   the key names and replies that the first release's clients expect
     format_1        records, rings and stores of the first release
-    level_11        the messages of Quorate 0.12, for a rolling upgrade
     rings           the migration of a ring from a lower level to `MIGRATING_LEVEL`
 
 `server.cluster.upgrading` converts data when a node starts. Invariant: a conversion depends only on its input, so

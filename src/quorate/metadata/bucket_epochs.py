@@ -28,7 +28,6 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
 from quorate.base.failure import Code, CodedError
-from quorate.base.feature_level import LEVEL_0_13
 from quorate.base.keyspace import ALL_BUCKETS, bucket_epoch_of, bucket_name, stored_bucket
 from quorate.base.limits import BUCKET_NAME_BYTES_MAX
 from quorate.base.ranges import Bucket, Count
@@ -239,7 +238,7 @@ class BucketEpochs(msgspec.Struct, frozen=True):
         """Close the empty buckets `names` to writes, so that their entries can be removed."""
         return replace(self, closed=names, closed_at=version)
 
-    def without(self, names: Collection[bytes], level: int) -> BucketEpochs:
+    def without(self, names: Collection[bytes]) -> BucketEpochs:
         """Remove the entries of `names`, which must be in `closed`. Also clear `closed`, so that writes resume."""
         forgotten = max([self.complete_after, *(self.entry(name).changed for name in names)])
         return replace(
@@ -248,7 +247,7 @@ class BucketEpochs(msgspec.Struct, frozen=True):
             closed=UNSET,
             closed_at=UNSET,
             freed=self.closed_at if names else self.freed,
-            forgotten=forgotten if level >= LEVEL_0_13 else UNSET,
+            forgotten=forgotten,
         )
 
     def _with_entries_changed(

@@ -39,9 +39,7 @@ class Codec:
     """Decodes messages and estimates their size. It accepts every tagged subclass of `PeerMessage` in `modules`."""
 
     def __init__(self, *modules: ModuleType) -> None:
-        found: list[Any] = [kind for module in modules for kind in vars(module).values() if _is_message_type(kind)]
-        replaced = [kind.replaces for kind in found]
-        kinds = [kind for kind in found if kind not in replaced]
+        kinds: list[Any] = [kind for module in modules for kind in vars(module).values() if _is_message_type(kind)]
         self.union: Any = reduce(or_, kinds)
         """The union of the message types."""
         self._decode_list = _list_decoder(self.union)

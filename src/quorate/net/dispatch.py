@@ -10,7 +10,6 @@ from functools import partial
 from typing import Any
 
 from quorate.base.errors import PeerError
-from quorate.base.ports import Translations
 from quorate.net.checks import Checks
 from quorate.net.messages import PeerMessage
 from quorate.net.requests import BLOCK_MASK, IdBlock, Operation
@@ -38,10 +37,6 @@ class Dispatch:
         """Called with each message from one of `newcomers`. If it returns True, the message is not handled."""
         self.parks: Callable[[int, Any, float], bool] | None = None
         """A hook that is set while the disk is slow. If it returns True, it has queued the message to deliver later."""
-        self.readers: Translations = {}
-        """Converts the previous release's messages. It applies to the types that have no handler."""
-        self.has_older_peers = False
-        """True while peers may run the previous release. `readers` then applies to all types."""
         self.replier = 0
         """The number of the member that sent the latest reply."""
         self.reply_age_ms = 0.0
@@ -82,10 +77,6 @@ class Dispatch:
         """Check and handle a message from `member` that spent `age_ms` in transit. Raises `PeerError`."""
         kind = type(message)
         handler = self._handlers_by_type.get(kind)
-        if (handler is None or self.has_older_peers) and kind in self.readers:
-            message = self.readers[kind](message)
-            kind = type(message)
-            handler = self._handlers_by_type.get(kind)
         check = self._checks_by_type.get(kind)
         if check is not None:
             check(message)

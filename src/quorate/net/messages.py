@@ -62,8 +62,6 @@ class PeerMessage(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     replies: ClassVar[tuple[type, ...]] = ()
     """The message types that may answer this one, if it is sent with `dynamo.gossip.answers`."""
-    replaces: ClassVar[type | None] = None
-    """The simpler message type that this one replaces under the same tag. A codec given both decodes only this one."""
     is_light: ClassVar[bool] = False
     """True if the message, apart from its `body` field, always fits in `LIGHT_BYTES`. `weigh` is then skipped."""
     checks_key: ClassVar[bool] = False

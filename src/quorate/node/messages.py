@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate.compat import level_11
 from quorate.dynamo.gossip import gossip as gossip_protocol
 from quorate.dynamo.gossip import messages as gossip
 from quorate.dynamo.quorum import batch_messages as batches
@@ -60,5 +59,4 @@ CODEC: Final = Codec(
     transactions,
     gossip_protocol,
     ring_paxos,
-    level_11,
 )

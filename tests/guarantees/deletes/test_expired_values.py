@@ -178,12 +178,6 @@ def test_a_write_survives_if_it_arrives_while_the_replicas_compare_the_expired_v
     assert cluster.counter("expired_values_postponed") == 1
 
 
-def test_nothing_is_deleted_while_the_previous_release_may_be_running():
-    cluster = cluster_of("lww", level=11)
-    cluster.call(1, f"SET b:k {VALUE} PX 100; wait {DELETED_MS}")
-    assert len(rows_with(cluster)) == 3
-
-
 @each_kind
 def test_a_clock_that_jumps_ahead_deletes_nothing(conflicts):
     cluster = cluster_of(conflicts)

@@ -16,7 +16,7 @@ from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.base.limits import PEER_SILENCE_TIMEOUT_MS
 from quorate.base.members import Departed, Member
 from quorate.base.options import NodeOptions
-from quorate.base.ports import Space, Translations
+from quorate.base.ports import Space
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties, BucketTable, copies_for
 from quorate.dynamo.ring.transition import StagedRing, staged
@@ -86,14 +86,8 @@ class Wire:
         """The other members, or None until the node has set them."""
         self.departed: list[int] = []
         self.lingering: list[int] = []
-        self._writers: Translations | None = None
-
-    def translate(self, writers: Translations | None) -> None:
-        self._writers = writers
 
     def send(self, member: int, message: PeerMessage) -> bool:
-        if self._writers is not None and type(message) in self._writers:
-            message = self._writers[type(message)](message)
         if not self.connected(member):
             return False
         self._cluster.transmit(self._number, member, message)

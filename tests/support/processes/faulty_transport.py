@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from quorate.base.members import Departed, Member
-from quorate.base.ports import Scheduler, Translations, Transport
+from quorate.base.ports import Scheduler, Transport
 from quorate.net.messages import PeerMessage
 
 DELAYED_MESSAGES_MAX = 65_536
@@ -48,9 +48,6 @@ class FaultyTransport:
         self._delayed_count += 1
         self._scheduler.call_later(delay_ms, arrive)
         return True
-
-    def translate(self, writers: Translations | None) -> None:
-        self._inner.translate(writers)
 
     def connected(self, member: int) -> bool:
         return self._inner.connected(member)

@@ -6,11 +6,6 @@ import pytest
 
 from quorate.base.failure import Code, Failure
 from quorate.base.limits import CATCH_UP_PAUSE_MS
-from quorate.compat.level_11 import READERS
-from quorate.dynamo.quorum.messages import ForwardReply
-from quorate.node.common.buckets.live_buckets import BUCKET_REPLACED
-from quorate.replica.registers.messages import Accept
-from quorate.values.registers.register_types import NO_BALLOT
 
 
 def test_a_caller_waits_only_for_replicas_that_are_catching_up() -> None:
@@ -27,9 +22,3 @@ def test_a_failure_after_some_progress_never_invites_a_repeat(code: Code) -> Non
     assert whole.kind == "unknown"
     assert whole.code in (None, Code.UNTRACEABLE)
     assert whole.is_final == step.is_final
-
-
-def test_a_failure_that_an_old_leader_sends_with_its_entries_gets_its_code() -> None:
-    reply = ForwardReply(1, Failure("unavailable", BUCKET_REPLACED.message))
-    accept = Accept(1, (1, 2, 3), NO_BALLOT, 1, NO_BALLOT, [], NO_BALLOT, 0, early_replies=(reply,))
-    assert READERS[Accept](accept).early_replies == (ForwardReply(1, BUCKET_REPLACED),)

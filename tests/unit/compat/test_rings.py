@@ -69,7 +69,7 @@ def test_the_migrated_ring_is_byte_for_byte_stable_across_releases(level, digest
 
 def test_a_ring_at_feature_level_1_is_encoded_without_a_level_field():
     """The ring derived from the cluster file must have the same bytes as the one that the founders stored."""
-    first = first_ring(decode_ring_value(MembershipCluster(1, level=FEATURE_LEVEL_MIN).founding), 1)
+    first = first_ring(decode_ring_value(MembershipCluster(1, level=FEATURE_LEVEL_MIN, is_upgraded=True).founding), 1)
     assert list(msgspec.msgpack.decode(first.body)) == ["ring", "buckets", "former", "past", "secrets", "users"]
 
 

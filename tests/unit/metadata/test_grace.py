@@ -7,7 +7,6 @@ from functools import partial
 import pytest
 
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_13
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.server.cluster.cluster_file import found_cluster
@@ -125,11 +124,6 @@ def test_a_raised_grace_is_trusted_gradually_and_only_affects_buckets_that_had_t
 def test_an_invalid_grace_is_refused(text):
     refused = set_bucket(MembershipCluster(1), b"b", grace=text)
     assert isinstance(refused, Failure) and "grace must be" in refused.message
-
-
-def test_grace_cannot_be_set_while_older_nodes_may_be_members():
-    refused = set_bucket(MembershipCluster(level=LEVEL_0_13 - 1), b"b", grace="60")
-    assert isinstance(refused, Failure) and "level raise" in refused.message
 
 
 @pytest.mark.parametrize(("as_redis", "chosen_s", "grace_s"), [(False, 0, 86_400), (True, 0, 1_200), (True, 60, 60)])

@@ -41,7 +41,7 @@ from quorate.base.limits import (
     PEER_SILENCE_TIMEOUT_MS,
 )
 from quorate.base.members import Departed, Member
-from quorate.base.ports import Cancellable, Clock, PeerHandler, Rng, Scheduler, Translations
+from quorate.base.ports import Cancellable, Clock, PeerHandler, Rng, Scheduler
 from quorate.net.address import split_address
 from quorate.net.codec import Codec
 from quorate.net.handshake import (
@@ -86,7 +86,6 @@ class TcpTransport:
         self._credentials = credentials
         self._tls = tls
         self._codec = codec
-        self._writers: Translations | None = None
         self._clock = clock
         self._rng = rng
         self._scheduler = scheduler
@@ -188,12 +187,7 @@ class TcpTransport:
             if member in self._ready:
                 self._ready[member].end(None)
 
-    def translate(self, writers: Translations | None) -> None:
-        self._writers = writers
-
     def send(self, member: int, message: PeerMessage) -> bool:
-        if self._writers is not None and type(message) in self._writers:
-            message = self._writers[type(message)](message)
         connection = self._ready.get(member)
         return connection is not None and connection.send(message)
 

@@ -15,7 +15,7 @@ from typing import Any
 from quorate.base.errors import PeerError, StorageError
 from quorate.base.limits import (
     BLOCK_BYTES_MAX,
-    BLOCK_RECORDS_MAX,
+    BULK_RECORDS_MAX,
     EXCHANGE_ANSWERS_MAX,
     EXCHANGE_BYTES_MAX,
     EXCHANGE_KEYS_MAX,
@@ -68,8 +68,6 @@ class ExchangeResponder:
         self._is_delivering_hints_to = delivers_to
         self._is_incomplete = is_incomplete
         self._answers_in_progress = 0
-        self.block_records_max = BLOCK_RECORDS_MAX
-        """The most records in a reply to a bootstrap. Quorate 0.12 accepts no more than this default."""
         dispatch = parts.peers.dispatch
         dispatch.register({TreeRoots: self.on_tree_roots, TreeSums: self.on_tree_sums, RecentKeys: self.on_recent_keys})
         dispatch.register(dict.fromkeys((LeafKeys, FillKeys, ChosenKeys), self.on_leaf_keys))
@@ -179,7 +177,7 @@ class ExchangeResponder:
         size_bytes = 0
         is_transfer = isinstance(message, FillKeys)
         bytes_max = BLOCK_BYTES_MAX if is_transfer else EXCHANGE_BYTES_MAX
-        count_max = self.block_records_max if is_transfer else EXCHANGE_RECORDS_MAX
+        count_max = BULK_RECORDS_MAX if is_transfer else EXCHANGE_RECORDS_MAX
 
         def see(found: Records) -> bytes:
             nonlocal size_bytes

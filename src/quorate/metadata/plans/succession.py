@@ -19,7 +19,6 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
-from quorate.base.feature_level import LEVEL_0_13
 from quorate.base.members import Member
 from quorate.dynamo.ring.buckets import DEFAULTS, USE_DEFAULT, BucketTable, copies_for
 from quorate.dynamo.ring.schemes import Quorum
@@ -66,9 +65,6 @@ def with_changes(present: ClusterMetadata, bucket: bytes, changes: Mapping[str, 
 
     Resetting the default n recomputes it from the current number of hosts, which may lower it.
     """
-    for name in ("grace", "max_size", "when_full"):
-        if changes.get(name, USE_DEFAULT) != USE_DEFAULT:
-            present.require_level(LEVEL_0_13, name)
     if changes.get("when_full") == "evict" and not is_in_database(bucket):
         raise CallerError("a bucket that holds a table or functions cannot evict. Use when_full=refuse, or a TTL")
     table = present.buckets

@@ -6,9 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from quorate.base.feature_level import LEVEL_0_13
 from quorate.base.members import Member
-from quorate.compat import level_11
 from quorate.dynamo.gossip.answers import serve_questions
 from quorate.dynamo.gossip.gossiper import GossipRounds
 from quorate.metadata.messages import ReachableAsk
@@ -88,7 +86,6 @@ class RingService(Component):
         node.rings.on_fork = RingForks(node, decisions, self.buckets).queue_merge
         self.departure = Departure(node, on_departed)
         node.rings.on_adopted, node.rings.on_connection = self._on_ring, self._emptied_check.on_connected
-        self._translate_for_level()
         register_paxos(node.peers.dispatch, node.rings, decisions, self._voter_recovery)
         serve_questions(node.peers, ReachableAsk, partial(probe_members, node.peers))
         node.peers.dispatch.register(gossip.handlers())
@@ -135,14 +132,7 @@ class RingService(Component):
         removed_lately = any(gone.owes_since_ms > since_ms for gone in self._view.ring.departed)
         return removed_lately or any(self._ports.transport.connected(number) for number in self._former_members)
 
-    def _translate_for_level(self) -> None:
-        has_older_peers = self._view.metadata.level < LEVEL_0_13
-        self._ports.transport.translate(level_11.WRITERS if has_older_peers else None)
-        self._peers.dispatch.readers = level_11.READERS
-        self._peers.dispatch.has_older_peers = has_older_peers
-
     def _on_ring(self) -> None:
-        self._translate_for_level()
         view = self._view
         now_ms = self._ports.clock.monotonic_ms()
         before = self._previous_members

@@ -90,7 +90,7 @@ class BulkReadReply(PeerMessage, frozen=True, tag=98):
 
 
 class BulkRead(PeerMessage, frozen=True, tag=97):
-    """Asks a replica for its copies of many keys (`transactions.bulk_reads`). Since level 12."""
+    """Asks a replica for its copies of many keys (`transactions.bulk_reads`)."""
 
     id: Count
     ring_version: Count

@@ -11,7 +11,7 @@ from math import inf
 from typing import Final, Protocol
 
 from quorate.base.members import Departed, Member
-from quorate.base.ports import PeerHandler, Translations
+from quorate.base.ports import PeerHandler
 from quorate.net.age import FrameAge
 from quorate.net.codec import encode_messages
 from quorate.net.messages import PeerMessage
@@ -69,7 +69,6 @@ class SimTransport:
     def __init__(self, network: Carrier, member: int, process: Process, clock: MachineClock) -> None:
         self._network = network
         self._member = member
-        self._writers: Translations | None = None
         self.process = process
         self.clock = clock
         self.handler: PeerHandler | None = None
@@ -91,15 +90,10 @@ class SimTransport:
         """Set the handler of connections and messages, before any can arrive."""
         self.handler = handler
 
-    def translate(self, writers: Translations | None) -> None:
-        self._writers = writers
-
     def send(self, member: int, message: PeerMessage) -> bool:
         if member not in self.connections:
             return False
         self._network.on_sent(self._member, message)
-        if self._writers is not None and type(message) in self._writers:
-            message = self._writers[type(message)](message)
         if not self._outbox:
             self.process.call_soon(self._flush_outbox)
         queued = self._outbox.get(member)

@@ -70,16 +70,6 @@ def wait_for_block_reply(cluster: SmallCluster) -> Any:
 
 
 @pytest.mark.extended
-def test_a_new_member_is_filled_with_blocks_that_an_older_release_accepts() -> None:
-    cluster = cluster_during_replacement(level=11)
-    cluster.until_steady()
-    assert stored_bodies(cluster, 3) == stored_bodies(cluster, 1) and len(stored_bodies(cluster, 3)) == len(KEYS)
-    assert trees_are_exact(cluster, 3)
-    assert max(len(reply.records) for reply in sent_messages(cluster, LeafKeysReply)) == BLOCK_RECORDS_MAX
-    assert sent_messages(cluster, FillKeys)
-
-
-@pytest.mark.extended
 def test_peers_push_no_repair_records_to_a_member_that_is_being_filled() -> None:
 
     cluster = cluster_during_replacement(drops=messages_of(FillKeys), anti_entropy=True)

@@ -6,11 +6,9 @@ from itertools import groupby
 import pytest
 
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_13
 from quorate.base.options import NodeOptions
 from quorate.dynamo.repair.messages import LeafKeysReply
 from quorate.interface.membership import Join
-from quorate.node.upkeep.repair.messages import PartitionSizesAsk
 from quorate.node.upkeep.restore.restoring import JOBS_MAX
 from quorate.values.indexes.declarations import Index, IndexChange
 from tests.support.clusters.bootstrap_cluster import set_bucket
@@ -79,17 +77,6 @@ def joining(keys, **options):
 @both_layouts
 def test_a_join_reports_its_progress(keys):
     assert check_progress(joining(keys), 4, "rebalance").unit == "bytes"
-
-
-def test_a_join_counts_partitions_while_older_nodes_may_run():
-    cluster = joining(EVEN_KEYS, level=LEVEL_0_13 - 1)
-    cluster.run_until(lambda: any(job.seconds_left for job in jobs_of(cluster, 4, "rebalance")))
-    document = cluster.call(cluster.nodes[1].admin.transfers).document
-    assert ("n4", "partitions") in [(job["node"], job["unit"]) for job in document["jobs"]]
-    row = document["members"][3]
-    assert 0 < row["partitions_left"] < row["partitions"]
-    assert row["received_records"] and row["bytes_per_s"] and row["seconds_left"]
-    assert not cluster.count_sent(PartitionSizesAsk)
 
 
 def busy_node(keys):

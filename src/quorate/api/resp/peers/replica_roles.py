@@ -13,7 +13,6 @@ from typing import Final
 
 from quorate.base import limits
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_13
 from quorate.base.members import Member
 from quorate.base.ports import Clock, Scheduler
 from quorate.interface.store import Store
@@ -35,7 +34,7 @@ class ReplicaRoles:
 
     def announce_reader(self, address: str, replicas: list[Member], resume: Callable[[list[Member]], None]) -> None:
         """Prepare `replicas` for the client at `address`, and call `resume` with those that have confirmed in time."""
-        if not replicas or self._store.level() < LEVEL_0_13:
+        if not replicas:
             resume([])
             return
         awaited = {member.number for member in replicas}

@@ -5,8 +5,7 @@ that it is not ready, or no node reaches it, the first ready node of `View.candi
 role with the next epoch. Answers to probes spread the highest claim. For example, n1 fails in epoch 1, and n2 claims
 epoch 2. When n1 returns, it probes the others before it names a master, and so names n2.
 
-Claims need neither a vote nor a disk. While nodes disagree, no data is at risk, because any node serves any key. Below
-`LEVEL_0_13` no node claims, so all releases name the first ready candidate.
+Claims need neither a vote nor a disk. While nodes disagree, no data is at risk, because any node serves any key.
 
 Nodes start probing each other's readiness only after a client has used one of them as a Sentinel.
 """
@@ -21,7 +20,6 @@ from quorate.api.resp.peers.replica_roles import ReplicaRoles
 from quorate.api.resp.peers.topology import Topology
 from quorate.api.resp.subscriptions import Subscriptions
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_13
 from quorate.base.members import Member
 from quorate.base.ports import Clock, Scheduler
 from quorate.base.tasks import Tasks
@@ -150,8 +148,7 @@ class Sentinel:
         """Make all nodes switch now, so that none sends this node's clients back to it."""
         if self._is_finishing:
             self._is_finishing = False
-            if self._store.level() >= LEVEL_0_13:
-                self._store.notifications.ask(_RESIGNATION, lambda answers: None)
+            self._store.notifications.ask(_RESIGNATION, lambda answers: None)
             self._choose_master()
 
     def answer(self, question: list[bytes]) -> list[bytes]:
@@ -188,8 +185,7 @@ class Sentinel:
     def _probe_member(self, number: int) -> None:
         if number not in self._probes_in_flight:
             self._probes_in_flight.add(number)
-            question = _CLAIM_QUESTION if self._store.level() >= LEVEL_0_13 else PROBE_QUESTION
-            self._store.notifications.ask(question, partial(self._on_probed, number), number)
+            self._store.notifications.ask(_CLAIM_QUESTION, partial(self._on_probed, number), number)
 
     def _on_probed(self, number: int, answer: list[bytes] | Failure) -> None:
         self._probes_in_flight.remove(number)
@@ -272,7 +268,7 @@ class Sentinel:
         chosen = next((member for member in watched if self._is_ready(member.number)), None)
         if 2 * sum(not report.has_answered for report in self._reports.values()) > len(watched):
             return chosen if self.master in (None, chosen) or self._down_ticks >= _MINORITY_WAIT_TICKS else None
-        if chosen is not None and chosen.number == self._store.self_number() and self._store.level() >= LEVEL_0_13:
+        if chosen is not None and chosen.number == self._store.self_number():
             self.claim = Claim(self.claim.epoch + 1, chosen.number)
         return chosen
 

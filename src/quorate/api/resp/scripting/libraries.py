@@ -35,7 +35,7 @@ from quorate.interface.store import Store
 from quorate.values.elements.elements import HASH
 
 LIBRARIES_CHANGED: Final = b"-- The libraries have changed."
-"""A message on `SCRIPT_CHANNEL`. To a node of 0.12 it is an empty script."""
+"""A message on `SCRIPT_CHANNEL`."""
 _LIBRARIES_KEY: Final = (FUNCTIONS_BUCKET, b"libraries")
 UNREADABLE: Final = Failure("overloaded", "not done: this node cannot read the functions now; try again")
 """The failure of an FCALL inside a MULTI, which then fails or is retried as a whole."""

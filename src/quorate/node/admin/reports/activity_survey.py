@@ -8,7 +8,6 @@ from typing import Final, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from quorate.base.feature_level import LEVEL_0_13
 from quorate.base.keyspace import bucket_name
 from quorate.dynamo.gossip.answers import answers_with_own, serve_questions
 from quorate.interface.reports.activity import (
@@ -80,8 +79,6 @@ class ActivityReports(Component):
         return replace(top, buckets=usage.buckets, users=usage.users, missing=missing)
 
     async def _gather_usage(self) -> UsageDocument:
-        if self._view.level < LEVEL_0_13:
-            return UsageDocument([], [], [])
         asked = list(filter(self._peers.usable, self._view.other_numbers))
         replies = await answers_with_own(self._peers, asked, UsageAsk, SURVEY_TIMEOUT_MS, self._answer_usage_ask)
         parts, missing = self._decode_reports(NodeUsage, replies)

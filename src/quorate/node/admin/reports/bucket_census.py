@@ -27,7 +27,7 @@ from quorate.dynamo.ring.view import Placement
 from quorate.interface.reports.bucket_sizes import BUCKETS_PER_PAGE_MAX, BucketSize, SizesPage, SizesRequest
 from quorate.net.messages import Status
 from quorate.net.waits import pause, run
-from quorate.node.admin.reports.messages import CensusAsk, CensusReply, CountAsk, CountReply
+from quorate.node.admin.reports.messages import CensusAsk, CensusReply
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.replica.bucket_ranges import bucket_prefix, first_bucket
@@ -134,10 +134,6 @@ def _bucket_sort_key(stored: bytes) -> bytes:
     return bytes([len(stored)]) + stored
 
 
-async def _refuse_count(ask: CountAsk) -> CountReply:
-    return CountReply(ask.id, Status.NOT_READY, [], b"", 0)
-
-
 class BucketCensus(Component):
     """Collects pages of bucket sizes from all members, and counts this node's share."""
 
@@ -146,7 +142,6 @@ class BucketCensus(Component):
         self._running_counts = 0
         self._records_since_yield = 0
         serve_questions(self._peers, CensusAsk, self._answer_census_ask)
-        serve_questions(self._peers, CountAsk, _refuse_count)
 
     def page(self, request: SizesRequest, reply: Callable[[SizesPage | Failure], None]) -> None:
         """Reply with one page of sizes, as described for `interface.store.ClusterAdmin.bucket_sizes`."""

@@ -15,7 +15,6 @@ from quorate.base.ranges import (
     Bucket,
     BucketOrAll,
     Count,
-    KeyBegin,
     Numbers,
     WaitMs,
 )
@@ -52,7 +51,7 @@ class CensusReply(PeerReply, frozen=True, tag=113):
     ttls: Annotated[list[tuple[Count, Count]], Meta(max_length=BUCKETS_PER_PAGE_MAX)] = []
     """For each entry of `sizes`, the number of keys with a TTL, and their mean remaining milliseconds."""
     dead_bytes: Annotated[list[Count], Meta(max_length=BUCKETS_PER_PAGE_MAX)] = []
-    """For each entry of `sizes`. Quorate 0.12 sends none, and ignores them."""
+    """For each entry of `sizes`."""
 
 
 class CensusAsk(PeerMessage, frozen=True, tag=112):
@@ -83,7 +82,7 @@ class UsageReply(PeerReply, frozen=True, tag=163):
 
 
 class UsageAsk(PeerMessage, frozen=True, tag=162):
-    """Asks a member for its `NodeUsage`. Needs feature level 12."""
+    """Asks a member for its `NodeUsage`."""
 
     id: Count
 
@@ -98,27 +97,6 @@ class ActivityAsk(PeerMessage, frozen=True, tag=140):
     since_ms: Count
 
     replies = (ActivityReply,)
-
-
-class CountReply(PeerReply, frozen=True, tag=115):
-    """Refuses a `CountAsk`. Quorate 0.12 requires the fields."""
-
-    counts: Annotated[list[tuple[Bucket, Count]], Meta(max_length=BUCKETS_PER_PAGE_MAX)]
-    next_key: KeyBegin
-    fingerprint: Count
-
-
-class CountAsk(PeerMessage, frozen=True, tag=114):
-    """Quorate 0.12 asks a member to scan its keys for DBSIZE. After a refusal, it lists them itself."""
-
-    id: Count
-    ring_version: Count
-    members: Numbers
-    bucket: BucketOrAll
-    start: KeyBegin
-    rank: Count
-
-    replies = (CountReply,)
 
 
 class RelayReply(PeerReply, frozen=True, tag=254):

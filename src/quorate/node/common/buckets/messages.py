@@ -83,7 +83,7 @@ class LeavesReply(PeerReply, frozen=True, tag=250):
 
 
 class LeavesAsk(PeerRequest, frozen=True, tag=249):
-    """Asks a replica to compare all leaves of a hash tree, during a change of `conflicts`. Needs feature level 12."""
+    """Asks a replica to compare all leaves of a hash tree, during a change of `conflicts`."""
 
     partition: Partition
     scheme: Count

@@ -10,13 +10,11 @@ from __future__ import annotations
 from collections import deque
 from typing import Final, cast
 
-from quorate.base.feature_level import LEVEL_0_13
 from quorate.base.limits import KIB, PEER_SILENCE_TIMEOUT_MS
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.forward import ForwardTarget
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.dynamo.requests import GetResult, PutResult
-from quorate.metadata.view import NodeView
 from quorate.net.codec import weigh_elements
 from quorate.node.common.parts.messages import ForwardInquiry
 from quorate.node.common.parts.peers import NodePeers
@@ -32,7 +30,7 @@ _AGE_ERROR_MS_MAX: Final = 1_000
 def may_inquire(parts: Parts, target: int) -> bool:
     """True if a stall may have ended the connection to `target`. If its process has died, waiting is useless."""
     was_silent = parts.ports.transport.final_silence_ms(target) > PEER_SILENCE_TIMEOUT_MS - RECHECK_MS
-    return cast(NodeView, parts.view).level >= LEVEL_0_13 and (was_silent or NodePressure(parts).is_reconnecting())
+    return was_silent or NodePressure(parts).is_reconnecting()
 
 
 class Inquiry:

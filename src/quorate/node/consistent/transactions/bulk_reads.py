@@ -14,7 +14,6 @@ from typing import Final
 import msgspec
 
 from quorate.base.errors import StorageError
-from quorate.base.feature_level import LEVEL_0_13
 from quorate.base.keyspace import key_hash, storage_key
 from quorate.base.limits import MIB
 from quorate.dynamo.gossip.answers import answer, serve_questions
@@ -44,7 +43,7 @@ class BulkReads:
         node = self._node
         view = node.view
         version = view.version
-        if view.level < LEVEL_0_13 or not view.serves:
+        if not view.serves:
             return {}
         keys: dict[KeyName, bytes] = {}
         asked: dict[int, dict[bytes, bool]] = {}

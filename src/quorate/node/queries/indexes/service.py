@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_13
 from quorate.dynamo.gossip.answers import answers
 from quorate.interface.feeds import FeedList, FeedRequest
 from quorate.interface.index_queries import EntriesPage, EntriesRequest, IndexDocument, IndexesDocument
@@ -90,8 +89,6 @@ class IndexService(Component):
 
     async def _apply_index_change(self, change: IndexChange) -> IndexesDocument | Failure:
         def following(present: ClusterMetadata) -> ClusterMetadata:
-            if any(index.type == "time" for index in change.create):
-                present.require_level(LEVEL_0_13, "a time index")
             ring = replace(present.ring, version=present.ring.version + 1)
             return replace(present, ring=ring, used_indexes=changed(present.indexes, change, ring.version))
 

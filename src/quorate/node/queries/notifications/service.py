@@ -16,7 +16,6 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_13
 from quorate.base.keyspace import bucket_name, split_storage_key
 from quorate.base.limits import PUBLISHED_WAITING_BYTES_MAX
 from quorate.dynamo.gossip.answers import Answers, ask, serve_questions
@@ -97,8 +96,6 @@ class NotificationService:
 
     async def _configure(self, changes: dict[str, object]) -> Failure | None:
         def changed(present: ClusterMetadata) -> ClusterMetadata:
-            if changes.get("maxmemory") or changes.get("maxmemory_policy"):
-                present.require_level(LEVEL_0_13, "maxmemory")
             return replace(present.next_version(), used_redis=replace(present.redis, **changes))
 
         if self._view.serves and replace(self.settings, **changes) == self.settings:

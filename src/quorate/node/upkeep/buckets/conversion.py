@@ -21,7 +21,6 @@ import msgspec
 
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_13
 from quorate.base.keyspace import ALL_BUCKETS, bucket_prefixes, is_storage_key
 from quorate.base.limits import (
     BYTES_PER_MS_MIN,
@@ -183,7 +182,7 @@ class Conversion(Component):
         """The partitions with many of the bucket's records, shuffled so that replicas begin with different ones."""
         small_max = self._ports.options.small_range_records_max
         large: dict[int, float] = {}
-        for partition in range(self._view.ring.partitions if self._view.level >= LEVEL_0_13 else 0):
+        for partition in range(self._view.ring.partitions):
             if partition % SCAN_PARTITIONS_MAX == 0:
                 await self._streamer.step()
             for keys in _key_ranges_of(bucket, [partition]):

@@ -32,7 +32,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError, StorageError
-from quorate.base.feature_level import LEVEL_0_13
 from quorate.base.keyspace import (
     ALL_BUCKETS,
     bucket_name,
@@ -111,7 +110,7 @@ class VacantBuckets(Component):
 
     def _sample_ring_version(self) -> float | None:
         """Find out which entries have outlived `grace`. Returns the delay until the next sample, if one is needed."""
-        if not self._view.bucket_epochs.buckets or self._view.metadata.level < LEVEL_0_13:
+        if not self._view.bucket_epochs.buckets:
             return None
         seen = self._seen_rings
         now_ms = self._ports.clock.monotonic_ms()
@@ -303,5 +302,5 @@ def _with_buckets_freed(
     names = [name for name in vacant if table.closed_at == closed_at and name in table.closed]
     names = [name for name in names if _may_be_freed(present, name)]
     after = without_settings(present, {name for name in names if has_table_settings(present, name)})
-    table = table.without(names if frees_entries else (), present.level)
+    table = table.without(names if frees_entries else ())
     return replace(after.next_version(), used_bucket_epochs=table)

@@ -12,8 +12,6 @@ from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from quorate.base.feature_level import LEVEL_0_13
-from quorate.base.limits import BLOCK_RECORDS_MAX, BULK_RECORDS_MAX
 from quorate.dynamo.repair.anti_entropy import FOLLOW_UP_DELAY_MS, TICK_MS, AntiEntropy
 from quorate.dynamo.repair.exchange import Exchange, ExchangeStats, PartitionProgress
 from quorate.net.waits import pause
@@ -51,18 +49,11 @@ class NodeAntiEntropy(AntiEntropy):
         """The history of comparisons, keyed by replica placement (`dynamo.ring.schemes`) and then by partition."""
         self._last_end_reason = ""
         self._bucket_task = node.ports.tasks.add("bucket-transfer", self._exchange_for_bucket_plan, 0)
-        self._follow_level()
-
-    def _follow_level(self) -> None:
-        self.responder.block_records_max = (
-            BULK_RECORDS_MAX if self._node_view.level >= LEVEL_0_13 else BLOCK_RECORDS_MAX
-        )
 
     def on_ring(self) -> None:
         """Forget the peers that have left, and start an exchange immediately if this node needs data. Call this with
         each new ring.
         """
-        self._follow_level()
         self._last_with = {peer: last for peer, last in self._last_with.items() if peer in self._view.names}
         if self._has_bucket_plan():
             self._bucket_task.hurry()

@@ -21,7 +21,7 @@ class PartitionSizesReply(PeerMessage, frozen=True, tag=245):
 
 
 class PartitionSizesAsk(PeerMessage, frozen=True, tag=244):
-    """Asks a member for the sizes of its partitions. It needs `LEVEL_0_13`."""
+    """Asks a member for the sizes of its partitions."""
 
     id: Count
 

@@ -12,7 +12,6 @@ from __future__ import annotations
 import logging
 from typing import Final
 
-from quorate.base.feature_level import LEVEL_0_13
 from quorate.dynamo.gossip.answers import answers, serve_questions
 from quorate.dynamo.ring.schemes import Scheme
 from quorate.net.waits import pause
@@ -107,7 +106,7 @@ class TransferProgress(Component):
 
     async def _ask_for_sizes(self, transfer: _Transfer) -> None:
         peers = [one for one in self._view.other_numbers if one not in transfer.answered and self._peers.usable(one)]
-        if not peers or self._view.level < LEVEL_0_13:
+        if not peers:
             return
         for peer, reply in (await answers(self._peers, peers, PartitionSizesAsk, SIZES_TIMEOUT_MS)).items():
             if reply.sizes is not None:

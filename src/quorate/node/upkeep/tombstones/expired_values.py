@@ -24,7 +24,6 @@ import msgspec
 
 from quorate.base.errors import Overloaded, StorageError
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_13
 from quorate.base.keyspace import bucket_name, split_storage_key
 from quorate.base.limits import HOLDS_ENTRIES_MAX, SWEEP_CHUNK_RECORDS
 from quorate.dynamo.requests import GetRequest, GetResult
@@ -73,7 +72,7 @@ class ExpiredValues(Component):
         self._queue.on_earlier_timer = partial(self._task.wake, self._queue.step_ms)
 
     async def _run_due_timers(self) -> float | None:
-        if self._read_only_mode.reason or not self._view.serves or self._view.metadata.level < LEVEL_0_13:
+        if self._read_only_mode.reason or not self._view.serves:
             return self._queue.step_ms
         horizon_ms = self._peers.clocks.slowest_wall_ms() - self._ports.options.expired_kept_ms
         rows: list[bytes] = []

@@ -12,6 +12,7 @@ from hiredis import ReplyError
 
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.base.keyspace import storage_key
 from quorate.base.options import NodeOptions
 from quorate.base.read_only import Cause
@@ -601,7 +602,7 @@ def test_each_group_scenario_catches_its_planted_bug():
 
 @pytest.mark.parametrize("after_ms", range(12))
 def test_writes_in_flight_succeed_while_the_feature_level_is_raised(after_ms):
-    cluster = group_cluster(level=11)
+    cluster = group_cluster(level=FEATURE_LEVEL_MIN)
     cluster.nodes[1].admin.raise_feature_level(lambda reply: None)
     cluster.world.run(after_ms)
     clients = [cluster.client(node) for node in GROUP]
@@ -609,7 +610,7 @@ def test_writes_in_flight_succeed_while_the_feature_level_is_raised(after_ms):
         client.send(["INCR", "b:x"])
     assert sorted(client.reply() for client in clients) == [1, 2, 3]
     cluster.world.run(100)
-    assert cluster.nodes[2].level() == 12 and read_both_keys(cluster, 2) == [b"3", b"0"]
+    assert cluster.nodes[2].level() == FEATURE_LEVEL_MAX and read_both_keys(cluster, 2) == [b"3", b"0"]
 
 
 def slow_links() -> Interceptor:

@@ -6,7 +6,6 @@ from itertools import permutations
 import pytest
 from msgspec.structs import replace
 
-from quorate.base.feature_level import LEVEL_0_13
 from quorate.base.options import NodeOptions
 from quorate.dynamo.quorum.messages import Write
 from quorate.dynamo.ring.buckets import DEFAULTS
@@ -139,12 +138,6 @@ def test_a_repeated_conversion_reads_what_has_changed_since_the_abort(read_keys,
         put_value_beside_tombstone(cluster, key)
     convert_bucket(cluster, "lww")
     assert all(cluster.values(2, key) == [b"new"] for key in keys)
-
-
-def test_trees_are_not_compared_while_an_older_release_may_run():
-    cluster = filled(level=LEVEL_0_13 - 1)
-    convert_bucket(cluster, "lww")
-    assert cluster.count_sent(HoldsAsk) and not cluster.count_sent(LeavesAsk)
 
 
 @pytest.mark.parametrize("bug", ["nothing needs a rewrite", "all leaves seem equal", "changes go unnoticed"])
