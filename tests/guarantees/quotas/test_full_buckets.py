@@ -111,16 +111,13 @@ def test_a_full_table_refuses_items_but_can_be_emptied_and_deleted():
     cluster.ask("DeleteTable")
 
 
-def test_bad_limits_and_limits_before_the_upgrade_are_refused():
+def test_bad_limits_are_refused():
     cluster = RedisCluster(size=3)
     lines = [f"KV.BUCKET b max_size={text}" for text in ("-1", "", "1XB", "0.1", "9999TB", "1e9")]
     lines += ["KV.BUCKET b when_full=x", "KV.DEFAULTS max_size=1GB", "CONFIG SET maxmemory 1mb maxmemory-policy x"]
     for line in lines:
         assert str(cluster.call(1, line)).startswith("ERR"), line
     assert cluster.nodes[1].quotas.limits == []
-    old = RedisCluster(size=3, level=11)
-    for line in ("KV.BUCKET b max_size=1GB", "CONFIG SET maxmemory 1gb", "CONFIG SET maxmemory-policy allkeys-lru"):
-        assert "level" in str(old.call(1, line))
 
 
 def test_only_writes_are_declared_as_growing():

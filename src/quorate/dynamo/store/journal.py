@@ -68,9 +68,8 @@ class Journal:
         """The number of the next row."""
         self._changes: list[object] = []
         """The content of the next row: a flat list in which each key is followed by its old digest XOR its new one."""
-        self.has_sizes = False
-        """True if each row ends with a list of the changes of `replica.sizes`, which Quorate 0.12 cannot read."""
         self._sizes: list[object] = []
+        """The changes of `replica.sizes`, with which each row ends. Rows from below feature level 12 lack them."""
         self.keys: list[list[bytes]] = [[] for _ in range(partitions)]
         """For each partition, the changed keys that `store_keys` has not stored yet, oldest first."""
         self.segments = [0] * partitions
@@ -97,18 +96,11 @@ class Journal:
             self._changes.append(delta)
 
     def add_size(self, prefix: bytes, slot_ms: int, keys: int, size_bytes: int) -> None:
-        if self.has_sizes:
-            sizes = self._sizes
-            sizes.append(prefix)
-            sizes.append(slot_ms)
-            sizes.append(keys)
-            sizes.append(size_bytes)
-
-    def begin_sizes(self) -> None:
-        self.end_row()
-        self.has_sizes = True
-        self.is_unsaved = [True] * len(self.is_unsaved)
-        self.request_checkpoint()
+        sizes = self._sizes
+        sizes.append(prefix)
+        sizes.append(slot_ms)
+        sizes.append(keys)
+        sizes.append(size_bytes)
 
     def end_row(self) -> int:
         """End the current row, and return the number of the next. The trees already include the queued writes, so a
@@ -122,9 +114,8 @@ class Journal:
         """Return a journal row with the changes since the previous row. Write it in the same batch as the records."""
         if not self._changes and not self._sizes:
             return None
-        if self.has_sizes:
-            self._changes.append(self._sizes)
-            self._sizes = []
+        self._changes.append(self._sizes)
+        self._sizes = []
         changes = _encode(self._changes)
         self._changes = []
         self.number += 1

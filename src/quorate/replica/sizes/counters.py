@@ -154,7 +154,7 @@ class SizeCounters:
 
     def saved(self, partition: int) -> list[SavedTally] | None:
         sizes = self.partitions[partition]
-        if sizes.recount_from is not None or not self._journal.has_sizes:
+        if sizes.recount_from is not None:
             return None
         return [tally.saved() for tally in sizes.tallies.values()]
 

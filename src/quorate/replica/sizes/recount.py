@@ -7,7 +7,6 @@ from typing import Final
 
 from quorate.base.admission.background import BackgroundAdmission
 from quorate.base.errors import DamagedRecord, StorageError
-from quorate.base.feature_level import LEVEL_0_13
 from quorate.base.jobs import Walk
 from quorate.base.keyspace import bucket_prefixes, prefix_end
 from quorate.base.limits import SCAN_RECORDS_PER_OPERATION
@@ -42,13 +41,9 @@ class Recount:
         self._task = ports.tasks.add("recount", self._step, progress=lambda: f"partitions left: {len(self._pending):,}")
         counters.on_invalid = self._add
         storage.trees.on_unknown_change = counters.invalidate
-        storage.trees.journal.has_sizes = view.level >= LEVEL_0_13
 
     def on_ring_changed(self) -> None:
         counters = self._counters
-        journal = self._storage.trees.journal
-        if not journal.has_sizes and self._view.level >= LEVEL_0_13:
-            journal.begin_sizes()
         named = frozenset(self._view.named())
         if named != counters.named:
             counters.named = named
@@ -85,8 +80,7 @@ class Recount:
             return time.rest_ms()
         self._ports.tasks.jobs.end(self._task.name)
         self._walk = Walk()
-        if self._storage.trees.journal.has_sizes:
-            self._storage.trees.journal.request_checkpoint()
+        self._storage.trees.journal.request_checkpoint()
         return None
 
     def _continue(self, number: int, limit: int) -> int:

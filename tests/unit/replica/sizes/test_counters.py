@@ -7,7 +7,6 @@ from functools import partial
 import pytest
 
 from quorate.base.errors import StorageError
-from quorate.base.feature_level import LEVEL_0_13
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.base.read_only import Cause
@@ -77,21 +76,6 @@ def test_counters_survive_a_crash_without_a_recount(journal_bytes):
     assert cluster.nodes[1].admin.inspection.report()["dead_bytes"] > 10_000
     fill(cluster, 5, ttl_ms=60_000)
     fill(cluster, 2)
-    cluster.kill(1)
-    cluster.boot(1)
-    assert_equal_to_a_recount(cluster)
-
-
-def test_counters_are_recounted_until_the_level_allows_storing_them():
-    cluster = MembershipCluster(1, level=LEVEL_0_13 - 1)
-    fill(cluster)
-    assert all(len(row) % 2 == 0 for row in cluster.nodes[1].storage.trees.journal.replay(0)), "0.12 reads pairs"
-    cluster.kill(1)
-    cluster.join(1)
-    cluster.run_until(lambda: is_counted(cluster) and cluster.nodes[1].view.serves)
-    assert list_bucket_sizes(cluster) == [(b"b", 10)]
-    admin_document(cluster.call(cluster.nodes[1].admin.raise_feature_level))
-    fill(cluster, 12)
     cluster.kill(1)
     cluster.boot(1)
     assert_equal_to_a_recount(cluster)

@@ -11,7 +11,6 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Final
 
-from quorate.base.feature_level import LEVEL_0_13
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.answers import answers_with_own, serve_questions
@@ -76,7 +75,7 @@ class Sizes:
     ) -> dict[int, SizesReply]:
         """The share of each member that can count. Empty if the survey has failed."""
         view = self._view
-        if view.level < LEVEL_0_13 or not view.serves:
+        if not view.serves:
             return {}
         members = sorted([self._ports.number, *filter(self._peers.usable, view.other_numbers)])
         should_compare = needs_all_partitions and not age_ms_max
