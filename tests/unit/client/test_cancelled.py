@@ -29,7 +29,8 @@ def test_a_put_follows_a_cancelled_put_to_the_same_responsive_node(silent_ms: fl
             await bucket.put("k", b"connected")
             set_latencies(db, first.address, 0.1, 1_000)
             cancelled = asyncio.create_task(bucket.put("k", b"1"))
-            await asyncio.sleep(0)
+            await asyncio.sleep(0)  # The put is queued.
+            await asyncio.sleep(0)  # It is written.
             cancelled.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await cancelled
@@ -42,3 +43,17 @@ def test_a_put_follows_a_cancelled_put_to_the_same_responsive_node(silent_ms: fl
 
     with FakeCluster() as cluster:
         asyncio.run(main(cluster))
+
+
+def test_a_put_that_is_cancelled_before_it_is_written_is_never_sent() -> None:
+    async def main(cluster: FakeCluster) -> None:
+        async with quorate.aio.connect(cluster.seeds, timeout_ms=LONG_TIMEOUT_MS) as db:
+            puts = [asyncio.create_task(db.bucket("b").put(key, b"")) for key in "abcde"]
+            await asyncio.sleep(0)
+            for put in puts[::2]:
+                put.cancel()
+            assert await asyncio.gather(*puts[1::2]) == ["c1", "c2"]
+
+    with FakeCluster(1) as cluster:
+        asyncio.run(main(cluster))
+        assert list(cluster.values) == [b"b:b", b"b:d"]

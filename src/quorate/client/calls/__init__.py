@@ -41,7 +41,7 @@ class Calls(Protocol):
 
 def execute_cluster_wide(calls: Calls, command: Command, bucket: bytes = b"") -> Awaitable[Reply]:
     """Run a command that may involve all nodes, with a longer time limit."""
-    # Double the limit for a command that cannot be retried, because its only attempt gets half of the call's time.
+    # A change of the ring needs a majority's agreement, and is not retried if that takes too long.
     least_ms = _CLUSTER_TIMEOUT_MIN_MS * (2 if command.safety is Safety.ONCE else 1)
     return calls.execute(command, bucket, max(calls.timeout_ms, least_ms))
 

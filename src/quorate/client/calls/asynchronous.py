@@ -103,21 +103,29 @@ class Session:
         if connection is None or traffic.in_flight >= CALLS_IN_FLIGHT_MAX:
             reply = await self._send(node, command, attempt_ms, total_ms)
         else:
-            payload = command.payload(attempt_ms, started_ms, node.distance_ms)
-            answer = connection.send(payload, attempt_ms, started_ms)
+            reply_ms = total_ms if command.is_sent_once() else attempt_ms
+            answer = connection.send(command.payload(reply_ms, started_ms, node.distance_ms), reply_ms, started_ms)
             if connection.is_delayed(started_ms) and len(node.connections) < CONNECTIONS_PER_NODE:
                 self._open_another_connection(node, started_ms)
             try:
                 reply = await answer
             except asyncio.CancelledError:
-                if command.safety is not Safety.READ:
-                    self._cancelled_write_nodes[command.slot] = node
+                self._on_cancelled(node, command)
                 raise
         if reply.__class__ is command.expects:
             if node.failures:
                 node.on_success()
             return reply
         return await self._run_with_retries(node, command, bucket, reply, attempt_ms, total_ms, started_ms)
+
+    def _on_cancelled(self, node: StreamNode, command: Command) -> None:
+        """Handle a call that was cancelled while it waited for a reply, as by the application's own shorter timeout."""
+        if command.safety is not Safety.READ:
+            self._cancelled_write_nodes[command.slot] = node
+        if node.silent_ms and not self.closed:
+            node.avoid(now_ms())
+            self._housekeeping_wake_up.set()
+            _withdraw(node, command)
 
     def _choose_first_node(self, command: Command, bucket: bytes) -> StreamNode | None:
         node = self.router.choose(bucket, command)
@@ -161,6 +169,8 @@ class Session:
             else:
                 if refused_as_late(reply):
                     node.renew()
+                elif isinstance(reply, AttemptFailure) and reply.kind is FailureKind.TIMED_OUT:
+                    _withdraw(node, command)
                 operation.failed(node, reply, attempt_ms, now_ms())
                 self.wake_housekeeping()
             if self.closed:
@@ -197,8 +207,15 @@ class Session:
                     self.traffic.admit()
                     return failure
             elif self.traffic.in_flight < places and (connection := node.best_connection(now)) is not None:
-                attempt_ms = max(1.0, min(attempt_ms, deadline_ms - now))
-                return await connection.send(command.payload(attempt_ms, now, node.distance_ms), attempt_ms, now)
+                left_ms = deadline_ms - now
+                if left_ms <= 0 and command.safety is not Safety.READ:
+                    return AttemptFailure(FailureKind.NO_ROOM, "the time limit ended before the write could be sent")
+                reply_ms = max(1.0, left_ms if command.is_sent_once() else min(attempt_ms, left_ms))
+                try:
+                    return await connection.send(command.payload(reply_ms, now, node.distance_ms), reply_ms, now)
+                except asyncio.CancelledError:
+                    self._on_cancelled(node, command)
+                    raise
             else:
                 reason = await self.traffic.wait_for_room(deadline_ms - now)
                 if reason:
@@ -237,6 +254,10 @@ class Session:
                 await asyncio.wait([opening], timeout=2 * node.distance_ms / 1000)
             if not opening.done() and self._first_login_ms() and node.heard_ms > began_ms:
                 await asyncio.wait([opening], timeout=self._first_login_ms() / 1000)
+        except asyncio.CancelledError:
+            if now_ms() - max(began_ms, node.heard_ms) > node.connect_ms(0.0):
+                node.avoid(now_ms())
+            raise
         finally:
             self.traffic.connecting -= 1
         if not opening.done():
@@ -340,6 +361,15 @@ class Session:
             node, command = next(steps)
             while True:
                 node, command = steps.send(await self._send_with_own_timer(node, command, timeout_ms))
+
+
+def _withdraw(node: StreamNode, command: Command) -> None:
+    """Close the connections to `node`, once no other call waits on them, if `command` is a write without a deadline.
+
+    Nothing else stops the kernel from delivering such a write, or shows the node that its caller has given up.
+    """
+    if command.safety is not Safety.READ and not command.dated:
+        node.renew()
 
 
 class AsyncCalls:

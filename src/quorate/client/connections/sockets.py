@@ -35,6 +35,7 @@ from quorate.base.limits import (
 )
 from quorate.client.connections.dns import Address, literal_address, look_up, share_ms
 from quorate.client.connections.handshake import Handshake
+from quorate.client.connections.reset import reset_on_close
 from quorate.client.policy.routing import Node
 from quorate.client.wire.commands import ping_command
 from quorate.client.wire.protocol import (
@@ -198,7 +199,7 @@ class SocketNode(Node):
         """Make one attempt at this node, and return the reply or an `AttemptFailure`.
 
         `new_handshake` is called if a new connection is needed. Connecting to a distant node may exceed `attempt_ms`,
-        up to `remaining_ms`.
+        up to `remaining_ms`. So may the wait for the reply to a command that is never retried.
         """
         taken = self.take(command, attempt_ms, new_handshake, remaining_ms)
         if isinstance(taken, AttemptFailure):
@@ -212,10 +213,11 @@ class SocketNode(Node):
         try:
             reply = connection.exchange(command.payload(remaining_ms, now, self.distance_ms), remaining_ms)
         except BaseException:
-            self._close_socket(connection.socket)
+            self._reset_socket(connection.socket)
+            self._on_interrupt(now)
             raise
         if isinstance(reply, AttemptFailure) or refused_as_late(reply):
-            self._close_socket(connection.socket)
+            self._reset_socket(connection.socket)
         else:
             self.heard_ms = now_ms()
             self.observe(self.heard_ms - started_ms)
@@ -228,6 +230,7 @@ class SocketNode(Node):
         """Return a connection for one attempt, with the attempt's start time and deadline. `exchange` describes the
         arguments."""
         asked_ms = now_ms()
+        excluded_ms = command.waited_ms
         try:
             idle = self._idle_connection(asked_ms + attempt_ms)
         except Empty:
@@ -235,11 +238,15 @@ class SocketNode(Node):
             return AttemptFailure(FailureKind.NO_ROOM, f"all {SOCKETS_PER_NODE_MAX} connections were in use")
         self._exclude_pool_wait(command, asked_ms)
         started_ms = now_ms()
-        deadline_ms = started_ms + attempt_ms
+        last_ms = asked_ms + max(attempt_ms, remaining_ms) + command.waited_ms - excluded_ms
+        deadline_ms = last_ms if command.is_sent_once() else min(last_ms, started_ms + attempt_ms)
         if idle is None:
             handshake = new_handshake()
-            last_ms = max(deadline_ms, started_ms + remaining_ms)
-            connection = self._open(started_ms + self.connect_ms(attempt_ms), last_ms, handshake)
+            try:
+                connection = self._open(started_ms + self.connect_ms(attempt_ms), last_ms, handshake)
+            except BaseException:
+                self._on_interrupt(started_ms)
+                raise
             started_ms = now_ms()
             if handshake.first_login:
                 deadline_ms = started_ms + attempt_ms
@@ -257,7 +264,13 @@ class SocketNode(Node):
         if connection.reusable:
             self._return_to_pool(connection)
         else:
-            self._close_socket(connection.socket)
+            self._reset_socket(connection.socket)
+
+    def _on_interrupt(self, since_ms: float) -> None:
+        """Avoid the node if it was silent until a call was interrupted, as by the application's own shorter timeout."""
+        now = now_ms()
+        if now - max(since_ms, self.heard_ms) - self.distance_ms >= NODE_SILENT_AFTER_MS:
+            self.avoid(now)
 
     def _exclude_pool_wait(self, command: Command, since_ms: float) -> None:
         """Exclude the wait for a free connection from the call's time limit, provided that the node is answering
@@ -289,6 +302,10 @@ class SocketNode(Node):
         else:
             self._idle_connections.put(connection)
             self._update_in_flight()
+
+    def _reset_socket(self, abandoned: socket.socket) -> None:
+        reset_on_close(abandoned)
+        self._close_socket(abandoned)
 
     def _close_socket(self, ended: socket.socket) -> None:
         ended.close()

@@ -4,7 +4,8 @@ This is the hot path. A request costs one future and one tuple, and all requests
 write. Instead of a timer for each request, a periodic *sweep* enforces time limits and notices silent nodes.
 
 Invariants:
-- A cancelled request keeps its place until its reply arrives, and counts as in flight until then.
+- A request that is cancelled before it is written is never sent. If it is cancelled later, it keeps its place until
+  its reply arrives, and counts as in flight until then.
 - Every request gets exactly one answer: a reply, or an `AttemptFailure` that says whether it was sent.
 - A connection is closed if a reply is overdue by `CONNECTION_SILENCE_MS`.
 - A connection is closed if a signal handler raises in its code, because replies could no longer be matched to requests.
@@ -34,6 +35,7 @@ from quorate.base.limits import (
     NODE_SILENT_AFTER_MS,
     REPLY_BYTES_MAX,
 )
+from quorate.client.connections.reset import reset_on_close
 from quorate.client.policy.routing import Node
 from quorate.client.wire.protocol import AttemptFailure, FailureKind, Reply, describe_invalid_reply, sent_at
 
@@ -373,6 +375,7 @@ class Connection:
     def flush(self) -> None:
         """Write all queued requests to the socket."""
         try:
+            self._drop_cancelled()
             if self._unsent_payloads and now_ms() - self._unsent_since_ms > LONG_ITERATION_MS:
                 self._restart_time_limits()
             out, self._unsent_payloads = self._unsent_payloads, []
@@ -381,6 +384,15 @@ class Connection:
         except BaseException:
             self._on_interrupt()
             raise
+
+    def _drop_cancelled(self) -> None:
+        """Remove the queued requests whose callers have given up."""
+        # Both queues end with the same requests, so one negative index finds a request in both.
+        for index in range(-min(len(self._unsent_payloads), len(self.pending)), 0):
+            if self.pending[index][0].done():
+                del self.pending[index]
+                del self._unsent_payloads[index]
+                self._count_answered(1)
 
     def _restart_time_limits(self) -> None:
         """Restart the time limits of the queued requests, because a busy event loop has delayed their sending."""
@@ -447,6 +459,8 @@ class Connection:
                 if not future.done():
                     message = f"no answer within {given_up - sent:.0f} ms"
                     future.set_result(AttemptFailure(FailureKind.TIMED_OUT, message))
+        if self.ending:
+            self.end()
 
     def note_silence(self, now: float) -> None:
         """Record how long the oldest request on this connection has waited without any data from the node.
@@ -474,12 +488,14 @@ class Connection:
     def end(self) -> None:
         """Close the connection once all pending replies have arrived, or have timed out."""
         self.ending = True
-        if not self.pending:
+        if all(future.done() for future, _, _ in self.pending):
             self.abort(FailureKind.LOST, "the node left the cluster")
 
     def abort(self, kind: FailureKind, message: str) -> None:
         """Close immediately. All requests in flight fail with `kind`."""
         if self._transport is not None:
+            if self.pending:
+                reset_on_close(self._transport.get_extra_info("socket"))
             self._transport.abort()
         self._fail_pending(kind, message)
 

@@ -14,7 +14,7 @@ The policy:
 - A call tries several nodes, pauses with exponential backoff, and repeats that until its deadline. A permanent error,
   such as wrong arguments, ends it immediately.
 - Reads are retried on any node. A retried write has the same operation id, so it takes effect only once. A write
-  without an id is retried only if it was certainly not done.
+  without an id is retried only if it was certainly not done, so it waits for its reply until the deadline.
 - After an overload reply, nothing is retried before `retry_after_ms`.
 - Each retry costs a token, which is refunded if it succeeds. Each call earns a tenth of a token. This keeps retries
   from multiplying the load on a broken cluster.

@@ -145,6 +145,11 @@ class Node:
         self.failures += 1
         self.probe_at_ms = now_ms + delay_ms
 
+    def avoid(self, now_ms: float) -> None:
+        """Suspect the node, unless it is suspected already. Calls that fail together lengthen the backoff only once."""
+        if not self.suspected:
+            self.suspect(now_ms)
+
     def on_probe_reply(self) -> None:
         """Record an answered probe, so that the node gets requests again.
 
@@ -402,6 +407,8 @@ class Router(Generic[NodeT]):
         The limit covers a healthy node's slowest replies, and grows with each attempt. It is at most half of the
         remaining time while another node could be tried, so one silent node cannot use up the deadline. `far_ms` is the
         expected wait for other regions.
+
+        For a command that `is_sent_once`, this limits only the wait for a connection.
         """
         if len(self.nodes) == 1:
             return remaining_ms
@@ -425,8 +432,7 @@ class Router(Generic[NodeT]):
     def failed(self, node: Node, failure: AttemptFailure, attempt_ms: float, now_ms: float) -> None:
         """Record a failed attempt: suspect `node` if it is to blame, or else count the wasted time as its latency."""
         if failure.kind in SUSPECTS_NODE:
-            if not node.suspected:
-                node.suspect(now_ms)
+            node.avoid(now_ms)
             self.ring_wanted = True
         if failure.kind not in (FailureKind.NOT_SENT, FailureKind.NO_ROOM, FailureKind.LOST, FailureKind.DENIED):
             node.observe(max(attempt_ms, node.latency_ms, node.distance_ms))

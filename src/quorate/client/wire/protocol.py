@@ -158,6 +158,10 @@ class Command:
         By then, another node may have applied this write and the client's next write, which a late attempt could undo.
         """
 
+    def is_sent_once(self) -> bool:
+        """True if no retry follows an unanswered attempt, which therefore waits until the call's deadline."""
+        return self.safety is Safety.ONCE or self.safety is Safety.REPEATABLE
+
     def to_any_node(self) -> Command:
         """Return a copy of this command without a slot, so that it can be routed to any node."""
         return Command(self.verb, self.head, self.expects, self.safety, NO_SLOT, self.timed, self.also, self.dated)
