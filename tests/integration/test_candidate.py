@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -11,6 +12,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from quorate.adapters.transport.candidate import Answer
 from quorate.adapters.transport.candidate_proof import public_key
 from quorate.base.errors import StartupError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX
@@ -18,7 +20,7 @@ from quorate.base.members import Member
 from quorate.dynamo.ring.buckets import BucketTable
 from quorate.dynamo.ring.transition import StagedRing
 from quorate.metadata.contents import ClusterMetadata, encode_metadata
-from quorate.metadata.messages import CandidacyReply
+from quorate.metadata.messages import Candidacy, CandidacyReply
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.metadata.secrets import ClusterSecret
 from quorate.metadata.users import User
@@ -422,3 +424,29 @@ def test_a_joining_node_ignores_its_admission_in_an_outdated_ring(run: Callable[
         wait.directory.close()
 
     run(main())
+
+
+def test_a_founder_makes_progress_although_every_second_request_times_out(
+    run: Callable[[Any], None], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    others = [f"127.0.0.2:{port}" for port in range(7601, 7624)]
+    requests: Counter[str] = Counter()
+
+    async def ask(address: str, own: Candidacy, *_: object) -> Answer:
+        requests[address] += 1
+        index = others.index(address)
+        await asyncio.sleep(0.002)
+        if (requests[address] + index) % 2:
+            raise TimeoutError
+        return Answer("", "", msgspec.structs.replace(own, id=f"{index:032x}", name=f"w{index}", peer_address=address))
+
+    async def main() -> None:
+        settings = make_configuration(make_member(1, others[0]), join=[], partitions=64)
+        wait = JoiningNode(tmp_path / "n9", msgspec.structs.replace(settings, peers=[settings.peer_listen, *others]))
+        result = await wait.result()
+        assert result is not None and len(result.cluster.ring.members) == 24
+        wait.directory.close()
+
+    monkeypatch.setattr("quorate.server.cluster.joining.ask", ask)
+    run(main())
+    assert requests.total() < 6 * len(others)

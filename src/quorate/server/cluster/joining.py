@@ -1,8 +1,8 @@
 """Runs a node with an empty directory and `--join` or `--peers` until it is a member.
 
-The node creates and stores its id. Once a second it sends a `Candidacy`: first to the configured addresses, then to all
-members of the ring in the reply. So every member can list the waiting nodes without storing them. The node becomes a
-member in one of three ways:
+The node creates and stores its id. It keeps sending a `Candidacy`: first to the configured addresses, then to all
+members of the ring in the reply (`candidacy_rounds`). So every member can list the waiting nodes without storing them.
+The node becomes a member in one of three ways:
 
 - An operator joins it. It then finds its id and number in the newest ring.
 - It has the name of a member that lost its disk, and receives that identity (`node.admin.plans.candidates`).
@@ -22,8 +22,9 @@ import logging
 import secrets
 import socket
 from collections.abc import Callable
-from contextlib import AsyncExitStack
-from typing import Any, NamedTuple
+from contextlib import AsyncExitStack, nullcontext
+from math import ceil
+from typing import Any, Final, NamedTuple
 
 import uvloop
 from msgspec.structs import replace
@@ -43,18 +44,24 @@ from quorate.metadata.plans.removal_advice import names_for_command
 from quorate.metadata.secrets import KEY_BYTES, node_id_of_key
 from quorate.net.handshake import HandshakeRefused, RefusalCode
 from quorate.node.admin.plans.candidates import as_member
+from quorate.server.cluster.candidacy_rounds import CandidacyRounds
 from quorate.server.cluster.cluster_file import ClusterFile, found_cluster, joined_cluster
 from quorate.server.cluster.founders import Founders
 from quorate.server.cluster.identity import NewMembership, addresses_of_new_node, given_cluster
 from quorate.server.cluster.waiting_health import serve_health_checks
 from quorate.server.configuration import EngineName, NodeConfiguration, decode_secret
-from quorate.server.directory.data_directory import Candidate, DataDirectory, Identity, new_id
+from quorate.server.directory.data_directory import Candidate, DataDirectory, Identity, new_id, workers_on_host
 from quorate.server.network.certificates import ClientTls, peer_tls
 from quorate.server.network.client_ports import check_addresses_free
 from quorate.server.runtime.output import EventWriter, configure_node_log
 from quorate.server.runtime.stopping import wait_unless_stopped, watch_stop
 
 log = logging.getLogger("quorate.server")
+
+SEARCH_REQUESTS_MAX: Final = 8
+"""The most concurrent requests until a member answers. On a busy core, many concurrent handshakes all time out."""
+CHECKED_FIRST_MAX: Final = 3
+"""A starting member asks this many addresses for their cluster, and the rest only if none confirms its own."""
 
 
 class JoinApplication(NamedTuple):
@@ -72,6 +79,8 @@ class JoinApplication(NamedTuple):
     settings: NodeConfiguration
     """The node's configuration, completed with the secret, password and engine of the cluster file that it names."""
     tls: PeerTls
+    workers: int
+    """The number of workers on the node's host."""
 
 
 def wait_to_be_joined(
@@ -109,7 +118,11 @@ def check_membership(
     """
     alone = len(cluster.ring.members) == 1
     secrets = tuple(dict.fromkeys(decode_secret(one) for one in (cluster.secret, secret) if one))
-    found = asyncio.run(_ask_clusters_at(addresses, identity.node_id, secrets, tls))
+    sample = addresses[:: ceil(len(addresses) / CHECKED_FIRST_MAX)]
+    found = asyncio.run(_ask_clusters_at(sample, identity.node_id, secrets, tls))
+    if (identity.cluster_id, True) not in found.values():
+        rest = [address for address in addresses if address not in sample]
+        found |= asyncio.run(_ask_clusters_at(rest, identity.node_id, secrets, tls))
     places = ", ".join(found or addresses)
     if not found:
         if alone:
@@ -197,6 +210,7 @@ def prepare_application(configuration: NodeConfiguration, directory: DataDirecto
         cluster_id=given.cluster_id if given is not None else "",
         settings=replace(configuration, secret=secret, password=password, engine=engine),
         tls=peer_tls(configuration),
+        workers=workers_on_host(directory.path),
     )
 
 
@@ -212,7 +226,6 @@ class JoinWaiter:
         self.doing = ""
         """What the node is waiting for, as the end of the sentence "This node is …"."""
         self._has_answer = False
-        self._has_asked_all = False
         self._has_announced = False
         self._is_returning_member = False
         """True if the node is a member that has lost its disk, which needs no operator's approval."""
@@ -224,12 +237,17 @@ class JoinWaiter:
         self._failure_reason = ""
         self._newest_ring: RingValue | None = None
         self._members: list[Member] = []
-        self._founders = Founders(application.candidacy) if application.candidacy.peers else None
+        self._founders = Founders(application.candidacy, application.workers) if application.candidacy.peers else None
         self._wrong_secret_addresses: set[str] = set()
         """Addresses that have refused this node for its cluster secret."""
         self._membership: NewMembership | None = None
         self._ask_tasks: dict[str, asyncio.Task[None]] = {}
-        self._next_address_index = 0
+        self._rounds = CandidacyRounds(application.candidacy.peer_address)
+        self._search_slots = asyncio.Semaphore(SEARCH_REQUESTS_MAX)
+        self._tried_addresses: set[str] = set()
+        """Addresses to which a request has ended. The first answer of a member resets this."""
+        self._closed_addresses: set[str] = set()
+        """Addresses that refused the last connection. Trying them again costs no handshake."""
         self._silent_addresses: set[str] = set()
         """Addresses that did not answer the last request."""
         self._logged_problems: set[tuple[str, str]] = set()
@@ -256,10 +274,8 @@ class JoinWaiter:
         try:
             while not stopping.is_set() and not self._finished:
                 self._next_round_event.clear()
-                self._has_asked_all = self._has_answer
                 for address in self._next_addresses():
-                    if address not in self._ask_tasks:
-                        self._ask_tasks[address] = asyncio.create_task(self._send_candidacy(address))
+                    self._ask_tasks[address] = asyncio.create_task(self._run_request(address))
                 await wait_unless_stopped(self._next_round_event, stopping, CANDIDACY_INTERVAL_MS / 1000)
                 self._report_wait_reason()
         finally:
@@ -268,25 +284,49 @@ class JoinWaiter:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
 
-    def _next_addresses(self) -> list[str]:
-        """The addresses for this round: the configured ones and all members, or in a large cluster the next few."""
+    def _known_addresses(self) -> list[str]:
+        """The configured addresses, and those of all members."""
         known = [*self._application.addresses, *(member.peer_address for member in self._members)]
         # Skip the node's own address, which is in the ring if it is a member that has lost its disk.
         own = self._application.candidacy.peer_address
-        known = [address for address in dict.fromkeys(known) if address != own]
-        count = len(known)
-        chosen = [known[(self._next_address_index + i) % count] for i in range(min(count, CANDIDACY_MEMBERS_MAX))]
-        self._next_address_index += len(chosen)
-        return chosen
+        return [address for address in dict.fromkeys(known) if address != own]
 
-    async def _send_candidacy(self, address: str) -> None:
-        asked_s = asyncio.get_running_loop().time()
-        self._silent_addresses.discard(address)
-        candidate = None
+    def _next_addresses(self) -> list[str]:
+        now_s = asyncio.get_running_loop().time()
+        known = self._known_addresses()
+        if self._founders is not None and not self._has_answer:
+            known = list(dict.fromkeys(known + self._founders.others))
+            return self._rounds.choose_founders(known, [*self._founders.awaited, *self._closed_addresses], now_s)
+        untried = [address for address in known if address not in self._tried_addresses]
+        return self._rounds.choose_members(known, [*untried, *self._closed_addresses], now_s)
+
+    def _start_next_round(self) -> None:
+        self._rounds.end_backoff()
+        self._next_round_event.set()
+
+    async def _run_request(self, address: str) -> None:
+        now_s = asyncio.get_running_loop().time
+        async with nullcontext() if self._has_answer else self._search_slots:
+            asked_s = now_s()
+            try:
+                candidate = await self._send_candidacy(address, asked_s)
+            finally:
+                del self._ask_tasks[address]
+                self._rounds.on_request_ended(address, asked_s, now_s())
+        self._tried_addresses.add(address)
+        self._note_candidate(address, candidate, asked_s)
+        needs_operator = self._has_answer and not self._finished and not self._is_returning_member
+        if needs_operator and not self._has_announced and self._tried_addresses.issuperset(self._known_addresses()):
+            self._announce_join_command()
+
+    async def _send_candidacy(self, address: str, asked_s: float) -> Candidacy | None:
+        """Ask the node at `address`, and handle a member's answer. Return the answer if it is from a candidate."""
+        self._closed_addresses.discard(address)
         try:
             application = self._application
             answer = await ask(address, application.candidacy, self._secret, self._cluster_id, application.tls)
         except HandshakeRefused as error:
+            self._silent_addresses.discard(address)
             if error.code == RefusalCode.WRONG_SECRET:
                 self._wrong_secret_addresses.add(address)
             if self._trusts_one_address or error.proven:
@@ -295,26 +335,20 @@ class JoinWaiter:
                 self._log_once(address, f"refused this node: {error}")
         except (OSError, PeerError, CallerError) as error:
             self._silent_addresses.add(address)
+            if isinstance(error, ConnectionRefusedError):
+                self._closed_addresses.add(address)
             if isinstance(error, PeerError) and self._trusts_one_address:
                 self._fail(f"{address} is not a member's peer port: {error}")
             if self._founders is None or isinstance(error, PeerError):
                 self._log_once(address, f"cannot be reached: {str(error) or type(error).__name__}; retrying")
         else:
             self._wrong_secret_addresses.discard(address)
+            self._silent_addresses.discard(address)
             if isinstance(answer.reply, Candidacy):
-                candidate = answer.reply
-            elif self._founders is None or self._founders.accepts_reply(asked_s):
+                return answer.reply
+            if self._founders is None or self._founders.accepts_reply(asked_s):
                 self._on_answer(answer.name, answer.cluster_id, answer.reply)
-        finally:
-            self._ask_tasks.pop(address, None)
-            self._note_candidate(address, candidate, asked_s)
-            if (
-                self._has_asked_all
-                and not self._ask_tasks
-                and not self._has_announced
-                and not self._is_returning_member
-            ):
-                self._announce_join_command()
+        return None
 
     @property
     def _trusts_one_address(self) -> bool:
@@ -343,7 +377,8 @@ class JoinWaiter:
             self.doing = f"waiting for {name} to accept it: {reply.waits_for}"
         if not self._has_answer:
             self._has_answer = True
-            self._next_round_event.set()
+            self._tried_addresses.clear()
+            self._start_next_round()
         self._check_own_membership(reply)
 
     def _note_candidate(self, address: str, candidate: Candidacy | None, asked_s: float) -> None:
@@ -353,7 +388,9 @@ class JoinWaiter:
                 self._log_once(address, "is not a member of a cluster yet; retrying")
             return
         if candidate is None:
-            self._founders.on_silence(address)
+            may_be_slow = address in self._silent_addresses and address not in self._closed_addresses
+            if not may_be_slow:
+                self._founders.on_silence(address)
             return
         fault = self._founders.on_answer(address, candidate, asked_s, asyncio.get_running_loop().time())
         if fault:
@@ -362,7 +399,7 @@ class JoinWaiter:
             if not self._have_founders_answered:
                 self._have_founders_answered = True
                 # Start the next round now, because founding needs a second answer from every node.
-                self._next_round_event.set()
+                self._start_next_round()
             agreed = self._founders.founding_members()
             if agreed and not self._has_answer and not self._finished:
                 self._found_cluster(agreed)
@@ -385,10 +422,11 @@ class JoinWaiter:
             )
         elif self._founders is not None:
             first = self._application.candidacy.peers[0]
-            if missing := self._founders.missing:
+            absent = self._silent_addresses | self._tried_addresses.intersection(self._founders.missing)
+            if missing := sorted(absent.intersection(self._founders.others)):
                 self._report_activity(f"waiting for {', '.join(missing)} to start. Then {first} creates the cluster")
             else:
-                self._report_activity(f"waiting for {first} to create the cluster: all nodes of --peers are running")
+                self._report_activity(f"waiting for {first} to create the cluster, once all nodes of --peers run")
 
     def _adopt_if_newer(self, value: RingValue) -> None:
         """Adopt `value` if it is a newer ring. Raises `PeerError` if it is invalid, or belongs to another cluster."""

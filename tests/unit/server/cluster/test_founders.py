@@ -104,6 +104,33 @@ def test_founders_with_mismatched_settings_report_the_mismatch_and_create_no_clu
     assert first.missing == ["h3:7601"] and first.founding_members() == []
 
 
+def make_workers(host: int, count: int, hosts: tuple[int, ...] = (1, 2, 3)) -> list[Candidacy]:
+    peers = sorted(f"h{other}:{7601 + index}" for other in hosts for index in range(count))
+    names = [f"h{host}.{index + 1}" for index in range(count)] if count > 1 else [f"h{host}"]
+    return [
+        make_candidacy(host, name=name, peer_address=f"h{host}:{7601 + index}", peers=peers)
+        for index, name in enumerate(names)
+    ]
+
+
+@pytest.mark.parametrize("counts", [(8, 8, 8), (2, 4, 3), (4, 1, 2), (1, 2, 2)])
+def test_hosts_of_any_sizes_found_one_cluster_with_two_requests_for_each_worker(counts: tuple[int, ...]) -> None:
+    own, *others = [one for host, count in enumerate(counts, 1) for one in make_workers(host, count)]
+    by_address = {one.peer_address: one for one in others}
+    first = Founders(own, counts[0])
+    for now_s in range(2 * len(others)):
+        assert first.founding_members() == []
+        address = first.awaited[0]
+        assert first.on_answer(address, by_address[address], now_s, now_s + 0.5) == ""
+    assert first.founding_members() == [own, *others]
+
+
+@pytest.mark.parametrize("hosts", [(1, 2), (1, 2, 4), (1, 2, 3, 4, 5, 6)])
+def test_workers_that_list_other_hosts_do_not_found_a_cluster_together(hosts: tuple[int, ...]) -> None:
+    first = Founders(make_workers(1, 2)[0], 2)
+    assert "another --peers list" in first.on_answer("h2:7601", make_workers(2, 3, hosts)[0], 0, 1)
+
+
 @dataclass
 class Host:
     """A machine, with the state on its disk and in its process."""
@@ -157,6 +184,9 @@ class Machines:
             if other.founders is not None:
                 other.founders.on_asked(host.candidacy, self.now_s)
             host.answers[to] = (other.cluster or other.candidacy) if other.runs else None
+        elif kind == "time out":
+            host.asked.pop(to, None)
+            host.answers.pop(to, None)
         elif kind == "hear" and to in host.answers:
             self._receive_answer(host, to, host.answers.pop(to), host.asked.pop(to))
 
@@ -240,13 +270,13 @@ def test_a_late_answer_from_a_vanished_cluster_does_not_make_the_node_a_member(m
     assert machines.hosts[2].cluster == 2
 
 
-WEIGHTED_STEPS = [*["ask", "answer", "hear"] * 25, *["start"] * 8, "crash", "lose disk"]
+WEIGHTED_STEPS = [*["ask", "answer", "hear"] * 25, *["start"] * 8, *["time out"] * 3, "crash", "lose disk"]
 
 
 @pytest.mark.slow
 def test_founding_never_creates_two_clusters() -> None:
     founded = 0
-    for seed in range(200):
+    for seed in range(300):
         machines, choices = Machines(), random.Random(seed)
         for _ in range(1_500):
             machines.step(choices.choice(WEIGHTED_STEPS), choices.randint(1, 3), choices.randint(1, 3))
