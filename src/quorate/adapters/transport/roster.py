@@ -127,7 +127,7 @@ class SeedAddresses:
         """Return the address at which to try member `number` after this many `failures`, or "" for its address in the
         ring.
 
-        `taken` are the addresses at which other members are connected.
+        `taken` are the addresses that need no search, such as those of connected members.
         """
         seen = self._last_addresses.pop(number, "")
         if seen or not failures % 2:

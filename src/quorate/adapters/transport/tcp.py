@@ -413,7 +413,8 @@ class TcpTransport:
     def _alternative_address(self, member: Member, failures: int) -> str:
         """Return another address at which to try `member` next, or "" for its address in the ring."""
         taken = {connection.remote for connection in self._ready.values() if connection.dialled is not None}
-        taken |= {peer.peer_address for number, peer in self._roster.members.items() if number in self._ready}
+        # Each address in the ring has its own dialer, which notices if another member answers there.
+        taken |= {peer.peer_address for peer in self._roster.members.values()}
         return self._seed_addresses.next(member.number, failures, taken)
 
     def _is_eager(self, member: Member) -> bool:
