@@ -77,6 +77,7 @@ CONSTANTS: Final = (
     "quorate/net/messages.py",
     "quorate/node/common/buckets/live_buckets.py",
     "quorate/node/common/pages/incremental_writes.py",
+    "quorate/node/common/parts/quotas.py",
     "quorate/node/queries/listing/messages.py",
     "quorate/replica/registers/messages.py",
     "quorate/storage/element_types.py",

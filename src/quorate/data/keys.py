@@ -9,10 +9,11 @@ from quorate.base.failure import Code, CodedError
 from quorate.base.keyspace import is_same_bucket_epoch
 from quorate.base.limits import ELEMENT_NAME_BYTES_MAX
 from quorate.data.failures import BECOMING_CONFLICTS_NONE, NOT_SERVING, Failed
-from quorate.dynamo.ring.buckets import needs_consensus_message, read_only_message
+from quorate.dynamo.ring.buckets import needs_consensus_message
 from quorate.dynamo.versions.record import Context
 from quorate.interface.store import KeyStore
 from quorate.values.elements.changes import ALWAYS, IF_UNCHANGED
+from quorate.values.requests import PutRequest
 
 Key = tuple[bytes, bytes]
 """A bucket and a key within it."""
@@ -78,11 +79,18 @@ def refuse_during_conversion(store: KeyStore, keys: Iterable[Key]) -> None:
         raise Failed(BECOMING_CONFLICTS_NONE)
 
 
+def require_accepted(store: KeyStore, writes: Iterable[PutRequest]) -> None:
+    """Raise `CallerError` or `Failed` if a bucket refuses one of `writes`, so that they do not stop halfway."""
+    gate = store.gate
+    for write in writes:
+        failure = gate.refusal_by_name(write, False)
+        if failure is not None and failure.kind != "overloaded":  # A write waits for an overloaded node.
+            raise CallerError(failure.message) if failure.kind == "caller" else Failed(failure)
+
+
 def require_writable(store: KeyStore, keys: Iterable[Key]) -> None:
-    """Raise `CallerError` if a key is in a read-only bucket, so that a write of several keys does not stop halfway."""
-    for bucket in dict.fromkeys([bucket for bucket, _ in keys]):
-        if store.bucket_properties(bucket).read_only:
-            raise CallerError(read_only_message(bucket))
+    """Like `require_accepted`, for writes that are not known yet. It raises if a bucket refuses even a delete."""
+    require_accepted(store, [PutRequest(bucket, key, delete=True) for bucket, key in dict(keys).items()])
 
 
 def is_same_version(one: Context, other: Context) -> bool:

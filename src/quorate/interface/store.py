@@ -158,6 +158,13 @@ class HistoryBounds(NamedTuple):
     """False if a region is unreachable, so that it may hold writes which the read did not see."""
 
 
+class Gate(Protocol):
+    """The rules by which buckets refuse writes (`node.common.parts.write_gate`)."""
+
+    def refusal_by_name(self, request: PutRequest, checks_quota: bool) -> Failure | None:
+        """The failure that `request` would get from its bucket now."""
+
+
 class KeyStore(Protocol):
     """Reads and writes keys. Every node answers for every key."""
 
@@ -203,6 +210,9 @@ class KeyStore(Protocol):
 
     @property
     def quotas(self) -> QuotaState: ...
+
+    @property
+    def gate(self) -> Gate: ...
 
     def count(self, event: str) -> None:
         """Increment the metric `event`. The RESP and HTTP servers use this, for example when GET resolves siblings."""

@@ -118,7 +118,7 @@ class Node:
         # Every later component gets the router as its `NodeContext`, and reaches the parts above through it.
         self.router = router = Router(ports, read_only_mode, view, peers, load, rings, storage, bootstrap)
         self.incarnations = Incarnations(router, self.on_disk_failed)
-        self.replica = ExtendedReplica(router)
+        replica = ExtendedReplica(router)
         scanner = Scanner(router)
         self.introductions = introductions = Introductions(router, partial(_store_state, self), self.on_introduced)
         self.newcomers = Newcomers(router, introductions.begin)
@@ -141,7 +141,7 @@ class Node:
         self.pressure: Pressure = router.pressure
         self._publisher = Publisher(router)
         self._saved_trees = SavedTrees(ports, storage)
-        _register_handlers(router, self.replica, introductions)
+        _register_handlers(router, replica, introductions)
         _connect_callbacks(self)
 
         # Requests use these all the time. A forwarding method would add an interpreted call between compiled modules.
@@ -151,6 +151,7 @@ class Node:
         self.count: Callable[[str], None] = ports.count
         self.notifications = self.queries.notifications
         self.quotas = router.quotas
+        self.gate = router.gate
 
     def start(self, ready: Callable[[], None]) -> None:
         """Load the stored state and start the tasks. `ready` is called when the node may take requests."""

@@ -318,6 +318,7 @@ class FakeStore:
     def __init__(self, clock: FakeClock | Any, data: FakeData | None = None, number: int = 1) -> None:
         self.clock = clock
         self.admin = self
+        self.gate = SimpleNamespace(refusal_by_name=lambda request, checks_quota: None)
         self.quotas = SimpleNamespace(full={}, evictions=Counter(), refusals=Counter(), database_bytes=None)
         self.data = data or FakeData([7401, 7402, 7403])
         self.number = number

@@ -9,6 +9,7 @@ The operations in `quorate.data` make the same checks when they run. A test veri
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final
 
 from quorate.api.resp.command import BLOCKING, NOT_IN_TRANSACTIONS, Command
@@ -16,6 +17,7 @@ from quorate.api.resp.rights import MANY_KEYS, one_per_bucket
 from quorate.api.resp.traits import ConsensusOf
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import split_name
+from quorate.data.failures import Failed
 from quorate.data.keys import STREAMS_NEED, require_no_conflicts, require_writable
 from quorate.data.transactions.quotas import require_room
 from quorate.data.typed.typed_values import MEDIA_TYPES
@@ -56,7 +58,8 @@ def check_queued(store: KeyStore, command: Command, arguments: list[bytes], data
         require_no_conflicts(store, *consensus(arguments, keys))
     if _certainly_writes(command, arguments):
         del keys[command.sources]
-        require_writable(store, keys)
+        with suppress(Failed):  # A restore may have ended by the time of EXEC.
+            require_writable(store, keys)
         if command.traits.get("grows"):
             require_room(store, keys)
 

@@ -24,7 +24,7 @@ from quorate.base import limits
 from quorate.base.failure import Failure
 from quorate.data.events import effects_of
 from quorate.data.fan_out import for_each, get_each
-from quorate.data.keys import Key, is_same_version, refuse_during_conversion, require_writable
+from quorate.data.keys import Key, is_same_version, refuse_during_conversion, require_accepted
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Operation, Session, raise_if_failure
 from quorate.data.transactions.at_leader import LeaderWorkspace
@@ -146,7 +146,7 @@ async def write_all(session: Session, writes: Sequence[PutRequest]) -> int:
         if existed.kind != "overloaded":
             raise Failed(existed)
     if len(keys) > 1 and session.workspace is None:
-        require_writable(session.store, keys)
+        require_accepted(session.store, writes)
     elif len(keys) > 1 and isinstance(session.workspace, LeaderWorkspace):
         session.workspace.expect(keys)
         return sum([(await session.put(write)).outcomes == (1,) for write in writes])

@@ -155,6 +155,7 @@ class Workspace:
         self._page_cleanup_threshold = _PAGE_CLEANUP_THRESHOLD_MIN
         self._store = store
         self.quotas = store.quotas
+        self.gate = store.gate
         self._listings = listings
         self._now_ms = now_ms
         self._hybrid_clock = HybridLogicalClock(0)

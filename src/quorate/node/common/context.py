@@ -29,6 +29,7 @@ from quorate.node.common.parts.peers import NodePeers
 from quorate.node.common.parts.pressure import NodePressure
 from quorate.node.common.parts.quotas import Quotas
 from quorate.node.common.parts.sizes import Sizes
+from quorate.node.common.parts.write_gate import WriteGate
 from quorate.node.common.parts.write_holds import WriteHolds
 from quorate.replica.sizes.recount import Recount
 from quorate.replica.storage import NodeStorage
@@ -73,6 +74,7 @@ class NodeContext:
         self.recount = Recount(ports, view, load.background, storage, storage.sizes)
         self.sizes = Sizes(ports, view, peers, storage, bootstrap)
         self.quotas = Quotas(ports, view, self.sizes)
+        self.gate = WriteGate(view, self.write_holds, self.quotas)
         self.on_second_round: Callable[[bytes, bytes, Context], None] | None = None
         """A hook for the simulator, called when a put writes again to replace versions that its coordinator missed."""
         self.on_conditional_delete: Callable[[bytes, Record], None] = lambda key, record: None

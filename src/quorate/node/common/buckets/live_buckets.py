@@ -9,7 +9,7 @@ The steps of a transaction stay in the epoch where it began, so that its provisi
 A write waits while its bucket is *closed*, that is, while its entry is being removed from the ring
 (`node.upkeep.buckets.vacant_buckets`).
 
-The coordinator uses this module only for a read-only bucket, or in a cluster that has deleted or replaced a bucket.
+The coordinator uses this module only in a cluster that has deleted or replaced a bucket.
 """
 
 from __future__ import annotations
@@ -23,15 +23,14 @@ from msgspec.structs import replace
 from quorate.base.failure import Code, Failure
 from quorate.base.keyspace import bucket_name, bucket_of_storage_key, is_same_key, key_hash, storage_key
 from quorate.dynamo.requests import GetRequest
-from quorate.dynamo.ring.buckets import read_only_message
 from quorate.dynamo.versions.record import Context
 from quorate.metadata.table_names import BUCKET_PREFIX
 from quorate.node.common.component import Component
 from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.node.common.parts.write_gate import WRITING_STEPS
 from quorate.values.elements.changes import IF_UNCHANGED
-from quorate.values.leased_writes import takes_data
 from quorate.values.requests import PutRequest
-from quorate.values.step_types import Commit, CommitAll, Guard, Prepare, Reserve, RunBatch
+from quorate.values.step_types import Guard, Reserve
 from quorate.values.transactions.protocol import NO_VERSION, is_ordinary
 
 Reply = Callable[[Any], None]
@@ -44,7 +43,6 @@ RING_DELAY_MS: Final = 50
 """How long a write waits for this node to get a newer ring, after another node has reported the bucket as deleted or
 replaced."""
 CLOSED_BUCKET_WAIT_MS: Final = 2_000
-_WRITING_STEPS: Final = (Prepare, Commit, CommitAll, RunBatch)
 
 
 def is_replaced_bucket_failure(result: object) -> bool:
@@ -57,18 +55,7 @@ def _needs_live_epoch(request: GetRequest | PutRequest) -> bool:
     a transaction.
     """
     step = request.step if isinstance(request, PutRequest) else None
-    return step is None or is_ordinary(step) or type(step) in (*_WRITING_STEPS, Guard, Reserve)
-
-
-def _begins_a_write(put: PutRequest) -> bool:
-    """True if `put` starts a new write. False if it only finishes an earlier write, or has a condition that can never
-    hold and so cannot change anything."""
-    if put.origin_node is not None and not takes_data(put.changes):
-        return False
-    if put.step is not None and not is_ordinary(put.step):
-        return type(put.step) in _WRITING_STEPS
-    is_never_met = put.condition == IF_UNCHANGED and put.context is not None and put.context.clock == NO_VERSION
-    return put.delivery is None or not is_never_met
+    return step is None or is_ordinary(step) or type(step) in (*WRITING_STEPS, Guard, Reserve)
 
 
 class LiveBuckets(Component):
@@ -136,14 +123,6 @@ class LiveBuckets(Component):
         epoch."""
         table = self._view.bucket_epochs
         return table.is_retired(stored) or table.is_closed(stored)
-
-    def read_only_refusal(self, stored: bytes, put: PutRequest | None) -> Failure | None:
-        """Return the failure for a request that starts a new write in a read-only bucket. Returns None for a read, a
-        bulk load, or a step that finishes an earlier write.
-        """
-        if (put is None or _begins_a_write(put)) and self._view.bucket_epochs.is_live(stored):
-            return Failure("caller", read_only_message(bucket_name(stored)))
-        return None
 
     def ends(self, key: bytes, waiting: Sequence[WaitingRequest]) -> bool:
         """True if the bucket of `key` was deleted or replaced. The caller must then fail the `waiting` requests with

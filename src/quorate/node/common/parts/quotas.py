@@ -37,7 +37,7 @@ _LOOKAHEAD_POLLS: Final = 20
 """Polls are fast while a size changes so quickly that it could reach its limit within this many."""
 _SMALL_LIMIT_BYTES: Final = 100_000_000
 """Polls are always fast for a smaller limit, which one second of writes could exceed many times over."""
-_EVICTION_BEHIND: Final = Failure("overloaded", "the cache is full, and eviction is catching up; try again", [], 100)
+EVICTION_BEHIND: Final = Failure("overloaded", "the cache is full, and eviction is catching up; try again", [], 100)
 
 
 class Excess(NamedTuple):
@@ -175,7 +175,7 @@ class Quotas:
             if used >= limit.size_bytes * (CACHE_SHARE_MAX if evictable else 1):
                 since_ms[limit] = self._full_since_ms.get(limit, now_ms)
                 if evictable and now_ms - since_ms[limit] < EVICTION_WAIT_MS_MAX:
-                    full[limit.name] = _EVICTION_BEHIND
+                    full[limit.name] = EVICTION_BEHIND
                 else:
                     full[limit.name] = Failure("caller", limit.full_message(), code=Code.BUCKET_FULL)
         self._full_since_ms = since_ms

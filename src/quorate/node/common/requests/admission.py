@@ -15,10 +15,11 @@ from quorate.dynamo.ring.buckets import needs_consensus_message
 from quorate.node.common.buckets.live_buckets import LiveBuckets
 from quorate.node.common.buckets.lone_writes import LoneWrites
 from quorate.node.common.context import NodeContext
+from quorate.node.common.parts.quotas import EVICTION_BEHIND
 from quorate.node.common.requests.forward import Forwarder
 from quorate.values.elements.changes import IF_KEY_PRESENT
 from quorate.values.elements.elements import EXPIRY
-from quorate.values.requests import PutRequest, may_grow
+from quorate.values.requests import PutRequest
 from quorate.values.versions.delete_causes import CAUSES
 
 
@@ -62,9 +63,10 @@ class Admission:
         if refusal is not None:
             self._refuse(put, refusal)
             return False
-        if (node.write_holds.until_ms or bucket.read_only) and self._delay_or_refuse(put, request):
-            return False
-        if bucket.is_limited and node.quotas.full and self._lacks_room(put, request):
+        checks_quota = bucket.is_limited and not put.is_forwarded and request.step is None and request.delivery is None
+        refusal = node.gate.refusal(bucket, request.bucket, request, checks_quota)
+        if refusal is not None:
+            self._delay_or_refuse(put, request, refusal)
             return False
         if bucket.converting:
             put.w = max(put.w, bucket.w)
@@ -76,33 +78,18 @@ class Admission:
             return not self._lone_writes.delays(request, put.reply, put.is_forwarded, has_caught_up, put.timeout_ms)
         return True
 
-    def _delay_or_refuse(self, put: Put, request: PutRequest) -> bool:
-        """Delay or refuse `put` during a restore, while the disk lags, or in a read-only bucket. True if it did so."""
-        holds, refusal = self.node.write_holds, None
-        if holds.until_ms:
-            if not put.is_forwarded and holds.delays(self.node.put, request, put.reply):
-                return True
-            refusal = holds.refusal(request.bucket)
-        if put.bucket.read_only:
-            refusal = refusal or self.live_buckets.read_only_refusal(request.bucket, request)
-        if refusal is not None:
-            self._refuse(put, refusal)
-        return refusal is not None
-
-    def _lacks_room(self, put: Put, request: PutRequest) -> bool:
-        """Delay or refuse a new write that would grow a full bucket. `data.transactions.quotas` checks transactions."""
+    def _delay_or_refuse(self, put: Put, request: PutRequest, refusal: Failure) -> None:
+        """Let `put` wait if eviction or the disk is only behind. Otherwise answer it with the gate's `refusal`."""
         node = self.node
-        if put.is_forwarded or request.step is not None or request.delivery is not None or not may_grow(request):
-            return False
-        failure = node.quotas.refusal(request.bucket, request.key)
-        if failure is None or not node.view.bucket_epochs.is_live(request.bucket):
-            return False
-        if failure.kind != "overloaded":
+        if refusal is EVICTION_BEHIND:
+            may_wait = not (request.timeout_ms or request.operation)
+            if may_wait and node.quotas.delay(partial(node.put, request, put.reply)):
+                return
+        elif refusal.code is Code.BUCKET_FULL:
             node.quotas.count_refusal(request.bucket)
-        elif not (request.timeout_ms or request.operation) and node.quotas.delay(partial(node.put, request, put.reply)):
-            return True
-        self._refuse(put, failure)
-        return True
+        elif not put.is_forwarded and node.write_holds.delays(node.put, request, put.reply):
+            return
+        self._refuse(put, refusal)
 
     def _refuse(self, put: Put, failure: Failure) -> None:
         put.reply(self.node.load.count_failed_put(failure))

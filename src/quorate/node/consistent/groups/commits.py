@@ -64,15 +64,17 @@ def log_position_hash(tail: Tail) -> int:
 
 
 def may_commit_together(node: NodeContext, live_buckets: LiveBuckets, key: bytes) -> bool:
-    """False if writes of `key` are restricted now, for example by a restore or a full disk. The transaction then uses
-    intents, so that each put passes the usual checks and gets its own error."""
+    """False if a leader cannot use `key` with other keys now, for example during a conversion or on a full disk."""
     bucket = node.view.bucket_of(key)
-    if not bucket.serialised or bucket.converting or bucket.read_only:
-        return False
-    if node.write_holds.until_ms and node.write_holds.refusal(bucket_of_storage_key(key)) is not None:
+    if not bucket.serialised or bucket.converting:
         return False
     has_ended = node.view.has_bucket_epochs and live_buckets.has_ended(bucket_of_storage_key(key))
     return not (has_ended or node.read_only_mode.no_growth_reason)
+
+
+def passes_gate(node: NodeContext, puts: dict[bytes, PutRequest]) -> bool:
+    """False if a bucket refuses one of a commit's other puts. With intents, that put then gets its own error."""
+    return all(node.gate.refusal(node.view.bucket(put.bucket), put.bucket, put, False) is None for put in puts.values())
 
 
 def result_without_running(

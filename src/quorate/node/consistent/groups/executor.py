@@ -26,6 +26,7 @@ from quorate.node.consistent.groups.commits import (
     decode_other_puts,
     log_position_hash,
     may_commit_together,
+    passes_gate,
     result_without_running,
 )
 from quorate.node.consistent.groups.key_writes import (
@@ -233,7 +234,7 @@ class Executor:
         others = decode_other_puts(node, self._live_buckets, request)
         keys = [job.key, *others]
         refusal = None
-        if not all(
+        if not passes_gate(node, others) or not all(
             may_commit_together(node, self._live_buckets, key) and self._serves_key(leader, key) for key in keys
         ):
             keys = keys[:1]
@@ -327,7 +328,7 @@ class Executor:
         if reads is None or not reads.is_valid_for(leader):
             reads = PlainReads(node, leader, self._usable_key, self._must_load)
         begin = partial(self._open, leader, job, request)
-        keys = GroupKeys(node.ports.clock.wall_ms(), begin, self._registers.watched, reads, node.quotas)
+        keys = GroupKeys(node.ports.clock.wall_ms(), begin, self._registers.watched, reads, node.gate)
         keys.warmed = job.warmed if self._may_await_disk else None
         keys.may_read_ahead = job.read_ahead is None and job.requests[0].waits < _WAITS_MAX
         return keys

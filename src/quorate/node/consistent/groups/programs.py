@@ -24,7 +24,7 @@ from quorate.base.limits import (
 from quorate.dynamo.requests import GetResult, Outcomes, PutResult
 from quorate.dynamo.versions.record import Dot, Record
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
-from quorate.interface.quotas import QuotaState
+from quorate.node.common.parts.write_gate import WriteGate
 from quorate.node.consistent.groups.key_writes import KeyWrite, mark_transaction
 from quorate.node.consistent.groups.plain_reads import PlainReads
 from quorate.values.collections.open_value import OpenValue, are_simple
@@ -33,7 +33,7 @@ from quorate.values.elements.elements import LIST, STREAM
 from quorate.values.intent_types import KeyName
 from quorate.values.pages.page_set import PageSet
 from quorate.values.plain.results import got
-from quorate.values.requests import PutRequest, may_grow
+from quorate.values.requests import PutRequest
 
 _DECLINED: Final = Failure("unavailable", "the transaction runs again on the client's node")
 NOT_RUN: Final = PutResult(EMPTY_CONTEXT, 0, (), False)
@@ -80,13 +80,13 @@ class GroupKeys:
         begin: Callable[[KeyName, GroupKeys], KeyWrite | None],
         watched: Container[bytes],
         reads: PlainReads,
-        quotas: QuotaState,
+        gate: WriteGate,
     ) -> None:
         """`begin` prepares a key for reads and writes, or returns None if the leader cannot use that key now. `watched`
         are the storage keys that blocked clients are watching.
         """
         self._watched_keys = watched
-        self._quotas_if_full = quotas if quotas.full else None
+        self._gate = gate
         self._now_ms = now_ms
         self.clock = _StoppedClock(now_ms)
         """The stopped clock from which the keys take the time. It is a separate object, because a reference cycle
@@ -213,8 +213,7 @@ class GroupKeys:
         return write.opened
 
     def put(self, request: PutRequest) -> GetResult | PutResult | Failure:
-        quotas = self._quotas_if_full
-        if quotas is not None and quotas.refusal(request.bucket, request.key) is not None and may_grow(request):
+        if self._gate.refusal_by_name(request, True) is not None:
             return self._decline_program()  # The client's node judges the transaction as a whole.
         write = self._open((request.bucket, request.key))
         self._values_bytes += len(request.value)

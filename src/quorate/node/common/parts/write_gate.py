@@ -1,0 +1,74 @@
+"""The rules by which a bucket refuses writes. A new rule goes into `WriteGate.refusal`, and nowhere else.
+
+| route | asks in | on a refusal |
+|---|---|---|
+| a put, or a transaction's intent | `node.common.requests.admission` | waits or fails |
+| a change of a TTL | `node.router` | fails |
+| a program at a leader | `node.consistent.groups.programs` | runs again as a transaction |
+| a commit in one round | `node.consistent.groups.commits` | runs again with intents |
+| several keys, without a transaction | `data.keys` | fails before the first put |
+
+Replication, hints and repair do not pass the gate: they copy writes that it has accepted.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.base.failure import Failure
+from quorate.base.keyspace import bucket_name
+from quorate.dynamo.ring.buckets import read_only_message
+from quorate.dynamo.ring.view import BucketView
+from quorate.metadata.view import NodeView
+from quorate.node.common.parts.quotas import Quotas
+from quorate.node.common.parts.write_holds import WriteHolds
+from quorate.values.elements.changes import IF_UNCHANGED
+from quorate.values.leased_writes import takes_data
+from quorate.values.requests import PutRequest, may_grow
+from quorate.values.step_types import Commit, CommitAll, Prepare, RunBatch
+from quorate.values.transactions.protocol import NO_VERSION, is_ordinary
+
+WRITING_STEPS: Final = (Prepare, Commit, CommitAll, RunBatch)
+
+
+class WriteGate:
+    """Judges writes, and changes nothing. Implements `interface.store.Gate`."""
+
+    def __init__(self, view: NodeView, holds: WriteHolds, quotas: Quotas) -> None:
+        self._view: Final = view
+        self._holds: Final = holds
+        self._quotas: Final = quotas
+
+    def refusal(self, bucket: BucketView, stored: bytes, request: PutRequest, checks_quota: bool) -> Failure | None:
+        """The failure for a write that must not begin. `stored` is the bucket's name with its epoch.
+
+        Quotas apply only once: at the client's node, and to a transaction as a whole (`data.transactions.quotas`).
+        Later checks pass `checks_quota=False`. A bulk load fills an epoch that is not live, so only holds apply to it.
+        """
+        if self._holds.until_ms and (held := self._holds.refusal(stored)) is not None:
+            return held
+        failure = None
+        if bucket.read_only and _begins_a_write(request):
+            failure = Failure("caller", read_only_message(bucket_name(stored)))
+        elif bucket.is_limited and checks_quota and self._quotas.full and may_grow(request):
+            failure = self._quotas.refusal(stored, request.key)
+        return failure if failure is not None and self._view.bucket_epochs.is_live(stored) else None
+
+    def refusal_by_name(self, request: PutRequest, checks_quota: bool) -> Failure | None:
+        """Like `refusal`, for a request that the router has not directed to an epoch."""
+        view = self._view
+        stored = request.bucket
+        if view.has_bucket_epochs and stored == bucket_name(stored):
+            stored = view.bucket_epochs.live(stored)
+        return self.refusal(view.bucket(stored), stored, request, checks_quota)
+
+
+def _begins_a_write(put: PutRequest) -> bool:
+    """True if `put` starts a new write. False if it only finishes an earlier write, or has a condition that can never
+    hold and so cannot change anything."""
+    if put.origin_node is not None and not takes_data(put.changes):
+        return False
+    if put.step is not None and not is_ordinary(put.step):
+        return type(put.step) in WRITING_STEPS
+    is_never_met = put.condition == IF_UNCHANGED and put.context is not None and put.context.clock == NO_VERSION
+    return put.delivery is None or not is_never_met
