@@ -328,3 +328,33 @@ def test_a_query_for_raw_bytes_in_a_base64_field_is_refused(shared_node, kind):
             assert [key for key, _ in tokens.index(name).query(value)] == ["t"]
         with pytest.raises(CallerError, match="base64"):
             list(tokens.index("digest").query(b"ab"))
+
+
+class Purchase(pydantic.BaseModel, serialize_by_alias=True):
+    item_count: int = pydantic.Field(alias="itemCount")
+
+
+@pytest.mark.parametrize(("stored", "asked"), [("itemCount", "item_count"), ("item_count", "itemCount")])
+def test_every_write_stays_in_the_index_of_a_field_with_an_alias(with_each_client, stored, asked):
+    async def scenario(db, name):
+        plain = db.bucket(name)
+        await plain.configure(conflicts="none")
+        await plain.put("old", {stored: 1})
+        typed = db.bucket(name, type=Purchase)
+        for _ in range(2):
+            status = await typed.index(asked).create()
+            assert (status["field"], status["type"]) == (stored, "number")
+        two = Purchase(itemCount=2)
+        await typed.update("old", lambda _: two)
+        await typed.update("new", lambda _: two)
+        await typed.put("put", two)
+        await typed.put_many({"many": two})
+        await db.transaction(lambda tx: tx.bucket(name, type=Purchase).put("tx put", two))
+        await db.transaction(lambda tx: tx.bucket(name, type=Purchase).update("tx update", lambda _: two))
+        found, _ = await plain.index(asked).page(2)
+        assert [got.value for _, got in found] == [{stored: 2}] * 6
+        await plain.put("other", {asked: 1})
+        with pytest.raises(CallerError, match="both"):
+            await typed.index("second").create(asked)
+
+    with_each_client(scenario)

@@ -25,7 +25,7 @@ SYNTAX: Final = {
                  "Returns `[cursor, names]` of a [range](../build/queries.md#ranges). `VALUES` pairs each name with "
                  "its `KV.GET` reply."),
     "KV.INDEX": ("CREATE bucket name field [TEXT|NUMBER|TIME]",
-                 "Creates an index. Also `DROP bucket name` and `LIST bucket`."),
+                 "Creates an index. Also `DROP bucket name`, `LIST bucket`, and `FIELDS bucket` for only the fields."),
     "KV.QUERY": ("bucket index [EQ value] [FROM value] [TO value] [REV] [VALUES] [LIMIT n] [CURSOR cursor] "
                  "[PARTIAL] [TIMEOUT ms]",
                  "Queries an index, and replies like `KV.RANGE`. `PARTIAL` appends 1 or 0: whether it is incomplete."),

@@ -25,6 +25,7 @@ from quorate.client.asynchronous_locks import Lock
 from quorate.client.asynchronous_transactions import Function, run_transaction
 from quorate.client.calls import Calls, document, execute_cluster_wide
 from quorate.client.calls.batches import read_all, write_all
+from quorate.client.indexed_writes import codec_for_write
 from quorate.client.options import SEEDS_DEFAULT, connection_options, traced
 from quorate.client.policy.pauses import CONTENDED_REQUEST_MS, UpdateTime
 from quorate.client.type_variables import Read, Written
@@ -207,6 +208,8 @@ class Bucket(Generic[Written, Read]):
         is not met, nothing is stored, and `ConditionNotMet` is raised, whose `got` is the key's current content. Other
         buckets refuse conditions with a `CallerError`.
         """
+        codec = codec or self._codec
+        writer = None if codec is None else await codec_for_write(self._calls, self._name, codec, timeout_ms)
         command = commands.put_command(
             self._name,
             key,
@@ -216,11 +219,11 @@ class Bucket(Generic[Written, Read]):
             w,
             ttl,
             content_type,
-            codec or self._codec,
+            writer,
             strict,
             commands.condition_of(context, if_absent, if_present, if_context),
         )
-        return await self._write(command, key, codec or self._codec, timeout_ms)
+        return await self._write(command, key, codec, timeout_ms)
 
     async def get(
         self, key: Key, r: int | None = None, codec: Codec | None = None, timeout_ms: float | None = None
@@ -260,10 +263,11 @@ class Bucket(Generic[Written, Read]):
         if not isinstance(values, Mapping):
             raise CallerError(f"put_many takes a dictionary of keys and values; got a {type(values).__name__}")
         writes, seen = {}, contexts or {}
+        writer = await codec_for_write(self._calls, self._name, self._codec, timeout_ms)
         for key, value in values.items():
             try:
                 writes[key] = commands.put_command(
-                    self._name, key, value, commands.operation_id(), seen.get(key), w, ttl, None, self._codec, strict
+                    self._name, key, value, commands.operation_id(), seen.get(key), w, ttl, None, writer, strict
                 )
             except CallerError as error:
                 raise CallerError(f"nothing was written, because of key {key!r:.100}: {error}") from None
@@ -430,7 +434,8 @@ class Bucket(Generic[Written, Read]):
     ) -> None:
         """Write the result of an update. If it times out behind other writes of the key, retry with more time."""
         context = got.context
-        data, content_type = encode_update(self._codec, value, got, key)
+        writer = await codec_for_write(self._calls, self._name, self._codec, time.left_ms(monotonic() * 1000))
+        data, content_type = encode_update(writer, value, got, key)
         command = commands.put_command(
             self._name, key, data, commands.operation_id(), context, None, ttl, content_type, None, False
         )

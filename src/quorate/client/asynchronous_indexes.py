@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import functools
+import json
 import re
 from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -15,12 +17,22 @@ from uuid import UUID
 
 import msgspec
 
-from quorate.base.errors import CallerError, Forbidden, PeerError, QuorateError
+from quorate.base.errors import CallerError, Forbidden, PeerError, QuorateError, Unavailable
 from quorate.client.calls import Calls, document, execute_cluster_wide
+from quorate.client.model_fields import ABSENT, value_at
 from quorate.client.options import NotGiven
-from quorate.client.typed import index_type_of, typed_codec_in
+from quorate.client.typed import TypedCodec, index_type_of, typed_codec_in
 from quorate.client.values import Codec, Got, got_of_reply
-from quorate.client.wire.commands import entry_of, key_text, listing_command, page_size, read_command
+from quorate.client.wire.commands import (
+    entry_of,
+    get_command,
+    key_text,
+    keys_command,
+    listing_command,
+    page_of_reply,
+    page_size,
+    read_command,
+)
 from quorate.client.wire.protocol import Command
 from quorate.interface.feeds import POLL_MS, DuplicateFilter
 
@@ -32,6 +44,7 @@ Value = str | bytes | int | float | Decimal | datetime | date | time | UUID | En
 _TYPE_DEFAULT: Final = NotGiven("text")
 _BASE64: Final = re.compile(rb"([\w+/-]{2}[\w+/=-]{2})*")
 _POLL_S: Final = 0.1
+_SAMPLE_KEYS: Final = 100
 _LONG_POLL_MS: Final = 2_000
 _CHANGES_PER_PAGE: Final = 500
 
@@ -57,12 +70,15 @@ class Index:
         users may repeat the call.
 
         `type` is "text", "number" or "time". In a typed bucket, a new index on an `int`, `float` or `Decimal`
-        defaults to "number", and one on a `datetime` to "time".
+        defaults to "number", and one on a `datetime` to "time". There, `field` may be the Python name or an alias:
+        the index gets the stored name. A field that is not always stored, such as a computed one, is refused.
 
         Waits up to `wait` seconds until the existing keys are indexed, and returns the `status` at that time.
         """
         ends = monotonic() + (wait.total_seconds() if isinstance(wait, timedelta) else wait)
         field = self._name if field is None else field
+        if isinstance(field, str) and (typed := typed_codec_in(self._codec)) is not None:
+            field = await self._find_stored_name(typed, field)
         if type is _TYPE_DEFAULT and (implied := index_type_of(self._codec, str(field))) != type:
             try:
                 status = await self._declare(field, implied)
@@ -70,10 +86,52 @@ class Index:
                 status = await self._declare(field, type)
         else:
             status = await self._declare(field, type)
+        self._calls.indexed_fields.pop(self._bucket, None)
         while status["state"] != "ready" and monotonic() < ends:
             await self._calls.sleep(_POLL_S)
             status = await self.status()
         return status
+
+    async def _find_stored_name(self, typed: TypedCodec, path: str) -> str:
+        """Return the spelling of the field `path` that this index has already, or else the bucket's values have."""
+        field = typed.find_field(path)
+        if len(field.spellings) == 1 and not field.obstacle:
+            return field.spellings[0]
+        indexed = {index["name"]: str(index["field"]) for index in await self._run_index_command("LIST")}
+        if indexed.get(self._name) in field.spellings:
+            return indexed[self._name]
+        obstacle = field.obstacle
+        sample = [] if obstacle else await self._sample_documents()
+        used = [
+            spelling
+            for spelling in field.spellings
+            if any(value_at(document, tuple(spelling.split("."))) is not ABSENT for document in sample)
+        ]
+        if len(used) > 1:
+            obstacle = f"it is stored both as `{used[0]}` and as `{used[1]}`"
+        if obstacle:
+            raise CallerError(
+                f"an index on `{path}` would miss values, because {obstacle}. Store the field in every value under one "
+                "name, or create the index through a bucket without a type"
+            )
+        return (used or field.spellings)[0]
+
+    async def _sample_documents(self) -> list[Any]:
+        """Return the JSON values of the bucket's first keys."""
+
+        async def read_page(limit: int, cursor: str) -> Page[str]:
+            command = keys_command(self._bucket, "", limit, cursor)
+            return page_of_reply(await execute_cluster_wide(self._calls, command, self._bucket))
+
+        reads = [get_command(self._bucket, key, None) async for key in paged(read_page, _SAMPLE_KEYS)]
+        documents = []
+        for reply in await self._calls.execute_many(reads, self._bucket, None):
+            if isinstance(reply, Unavailable):
+                raise reply
+            for sibling in got_of_reply(reply, None).siblings if isinstance(reply, list) else ():
+                with suppress(ValueError, RecursionError):
+                    documents.append(json.loads(sibling.data))
+        return documents
 
     async def _declare(self, field: str, kind: str) -> dict[str, Any]:
         try:
@@ -87,6 +145,7 @@ class Index:
     async def drop(self) -> None:
         """Remove the index, if it exists. The keys stay."""
         await self._run_index_command("DROP", self._name)
+        self._calls.indexed_fields.pop(self._bucket, None)
 
     async def status(self) -> dict[str, Any]:
         """The index's name, field, type, state ("building" or "ready") and progress (0 to 1)."""

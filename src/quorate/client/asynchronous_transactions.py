@@ -11,6 +11,7 @@ from quorate.base.errors import CallerError, PeerError, Unavailable
 from quorate.base.keyspace import slot_of_name, split_name
 from quorate.base.limits import ISOLATED_KEYS_MAX
 from quorate.client.calls import Calls
+from quorate.client.indexed_writes import codec_for_write
 from quorate.client.policy.pauses import TransactionTime
 from quorate.client.type_variables import Read, Written
 from quorate.client.typed import codec_of, encode_update
@@ -97,6 +98,9 @@ class Transaction:
             got_of_reply(entry, None)
         return dict(zip(self._replies_by_key, reply, strict=True))
 
+    async def _codec_for_write(self, bucket: bytes, codec: Codec | None) -> Codec | None:
+        return await codec_for_write(self._calls, bucket, codec, self._time_budget.request_ms(monotonic() * 1000))
+
     async def _execute(self, command: Command, bucket: bytes) -> Reply:
         return await self._calls.execute(command, bucket, self._time_budget.request_ms(monotonic() * 1000))
 
@@ -135,8 +139,9 @@ class TransactionBucket(Generic[Written, Read]):
     ) -> None:
         """Replace what the key holds. The arguments are those of `Bucket.put`."""
         name = commands.name_of(self._name, key)
+        writer = await self._transaction._codec_for_write(self._name, codec or self._codec)
         self._transaction._check_open()
-        data, content_type = encode_value(value, content_type, codec or self._codec)
+        data, content_type = encode_value(value, content_type, writer)
         self._transaction._clauses_by_key[name] = (b"PUT", name, data, content_type.encode(), _encode_ttl(ttl))
 
     async def update(
@@ -147,12 +152,13 @@ class TransactionBucket(Generic[Written, Read]):
         Unlike `put`, this keeps the stored fields that the bucket's type lacks.
         """
         name = commands.name_of(self._name, key)
+        writer = await self._transaction._codec_for_write(self._name, self._codec)
         clauses = self._transaction._clauses_by_key
         got = await self.get(key)
         if name in clauses:  # Another task of this transaction may have written the key during the read.
             got = await self.get(key)
         value = change(got.value)
-        data, content_type = encode_update(self._codec, value, got, key)
+        data, content_type = encode_update(writer, value, got, key)
         if keep_ttl and got:
             expiry = clauses[name][-1] if name in clauses else _encode_ttl(commands.kept_ttl(got))
         else:

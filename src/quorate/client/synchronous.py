@@ -19,6 +19,7 @@ from quorate.client import asynchronous_indexes as indexes
 from quorate.client import asynchronous_transactions as transactions
 from quorate.client.blocking import Blocking, blocking, finish, iterating
 from quorate.client.calls.synchronous import SyncCalls
+from quorate.client.indexed_writes import codec_for_write
 from quorate.client.options import SEEDS_DEFAULT, connection_options, traced
 from quorate.client.synchronous_collections import Counter, Map, Set, SortedSet
 from quorate.client.synchronous_collections import Lifetime as Lifetime  # noqa: PLC0414 - releases have had it here
@@ -216,6 +217,8 @@ class Bucket(Blocking[aio.Bucket], Generic[Written, Read]):
         if_context: Context | None = None,
     ) -> str:
         """Store `value` under `key`, and return its context. With a `context`, replace only the values seen then."""
+        codec = codec or self._codec
+        writer = None if codec is None else finish(codec_for_write(self._calls, self._name, codec, timeout_ms))
         command = commands.put_command(
             self._name,
             key,
@@ -225,11 +228,11 @@ class Bucket(Blocking[aio.Bucket], Generic[Written, Read]):
             w,
             ttl,
             content_type,
-            codec or self._codec,
+            writer,
             strict,
             commands.condition_of(context, if_absent, if_present, if_context),
         )
-        return self._write(command, key, codec or self._codec, timeout_ms)
+        return self._write(command, key, codec, timeout_ms)
 
     def _write(self, command: Command, key: Key, codec: Codec | None, timeout_ms: float | None) -> str:
         try:

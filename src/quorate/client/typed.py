@@ -9,16 +9,17 @@ fit would fail every later read. The write is also refused if the decoded value 
 
 from __future__ import annotations
 
-import json
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from copy import copy
 from functools import lru_cache, partial
-from typing import Any, Final, get_args, get_origin, get_type_hints, is_typeddict
+from typing import TYPE_CHECKING, Any, Final, get_args, get_origin, get_type_hints, is_typeddict
 
 import msgspec
 
 from quorate.base.errors import CallerError, WrongType
 from quorate.client.round_trips import find_difference
+from quorate.client.stored_names import Naming, StoredNames
 from quorate.client.unknown_fields import (
     Field,
     check_agreement,
@@ -28,6 +29,9 @@ from quorate.client.unknown_fields import (
     unknown_fields,
 )
 from quorate.client.values import JSON_TYPE, Codec, Got, Merging, encode_value
+
+if TYPE_CHECKING:
+    from quorate.client.index_fields import IndexField
 
 _CODECS_CACHED_MAX: Final = 256
 
@@ -84,20 +88,50 @@ class TypedCodec:
             _is_dataclass(kind) or issubclass(kind, msgspec.Struct) or hasattr(kind, "__pydantic_validator__")
         )
         self._adapter: Any = None
+        self._names: StoredNames | None = None
+        self._indexed: list[str] = []
         self._dump: Callable[[Any], bytes]
         self._load: Callable[[bytes], Any]
         if _uses_pydantic(kind, []):
             from pydantic import TypeAdapter  # noqa: PLC0415 - only the application depends on it
 
-            # Fields are written by name, because a model's aliases for writing and for reading may differ.
             self._adapter = TypeAdapter(kind)
-            self._dump = partial(self._adapter.dump_json, by_alias=False, round_trip=True, warnings=False)
-            self._load = partial(self._adapter.validate_json, by_alias=True, by_name=True)
+            self._adapter.rebuild()  # A model may have deferred building its schema.
+            self._names = StoredNames(self._adapter)
+            self._dump = partial(self._names.dump, Naming())
+            self._load = self._names.load
         else:
             self._dump, self._load = msgspec.json.encode, msgspec.json.Decoder(kind).decode
 
     def __reduce__(self) -> tuple[Any, ...]:
         return TypedCodec, (self._value_type,)
+
+    @property
+    def names_vary(self) -> bool:
+        """True if the stored names depend on the bucket's indexes and values."""
+        return self._names is not None and self._names.vary
+
+    def for_indexes(self, indexed: list[str], stored: Sequence[bytes] = ()) -> TypedCodec:
+        """Return a codec that spells fields as the `stored` values do, or else as the `indexed` paths do."""
+        if self._names is None or not self._names.vary:
+            return self
+        codec = copy(self)
+        codec._indexed = indexed
+        codec._dump = partial(self._names.dump, self._names.choose(indexed, stored))
+        return codec
+
+    def __copy__(self) -> TypedCodec:
+        """Copy the attributes. By default, `copy` would call `__reduce__`, and build the type's schema again."""
+        codec = object.__new__(TypedCodec)
+        vars(codec).update(vars(self))
+        return codec
+
+    def find_field(self, path: str) -> IndexField:
+        from quorate.client import index_fields  # noqa: PLC0415 - few programs need it
+
+        if self._names is None:
+            return index_fields.find_in_struct(self._value_type, path)
+        return index_fields.find_in_model(self._names.shape, path)
 
     def index_type(self, field: str) -> str:
         form = self.stored_form(field)
@@ -106,7 +140,7 @@ class TypedCodec:
     def stored_form(self, field: str) -> str:
         from quorate.client.index_types import stored_form  # noqa: PLC0415 - few programs need it
 
-        return stored_form(self._value_type, self._adapter, field)
+        return stored_form(self._value_type, self._adapter, self.find_field(field).declared)
 
     def encode(self, value: Any) -> tuple[bytes, str]:
         data, difference = self._encode_and_compare(value)
@@ -135,6 +169,9 @@ class TypedCodec:
 
     def encode_over(self, value: Any, siblings: list[bytes]) -> bytes:
         """Encode `value`, keeping the fields of `siblings` that the type lacks. Raises `WrongType` if it cannot."""
+        return self.for_indexes(self._indexed, siblings)._encode_with_unknown_fields(value, siblings)
+
+    def _encode_with_unknown_fields(self, value: Any, siblings: list[bytes]) -> bytes:
         data, difference = self._encode_and_compare(value)
         changed = [(stored, known) for stored in siblings if (known := self._reencode(stored)) != stored]
         if not changed:
@@ -144,7 +181,6 @@ class TypedCodec:
         fields = [
             field
             for stored, known in changed
-            if not self._uses_aliases(stored)
             for field in unknown_fields(decode_document(stored), decode_document(known), new)
         ]
         by_path: dict[str, list[Field]] = {}
@@ -179,12 +215,6 @@ class TypedCodec:
 
     def _reencode(self, data: bytes) -> bytes:
         return self._dump(self._load(data))
-
-    def _uses_aliases(self, data: bytes) -> bool:
-        """True if `data` is what Pydantic writes with `by_alias`, so that the type knows all its fields."""
-        if self._adapter is None:
-            return False
-        return bool(json.loads(data) == json.loads(self._adapter.dump_json(self._load(data), by_alias=True)))
 
     def decode(self, data: bytes, content_type: str) -> Any:
         """Decode `data` whatever its content type, since Redis clients store JSON without one."""

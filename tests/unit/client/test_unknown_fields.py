@@ -107,8 +107,8 @@ def encode_update(kind, value, *siblings):
         ),
         (Sparse, {"count": 5, "new": 1}, Sparse(), {"new": 1}),
         (Sparse, {"count": 0, "new": 1}, Sparse(2), {"count": 2, "new": 1}),
-        (User, {"userId": 1, "new": 1}, User(userId=2), {"user_id": 2, "new": 1}),
-        (list[User], [{"userId": 1}], [User(userId=2)], [{"user_id": 2}]),
+        (User, {"userId": 1, "new": 1}, User(userId=2), {"userId": 2, "new": 1}),
+        (list[User], [{"userId": 1}], [User(userId=2)], [{"userId": 2}]),
     ],
 )
 def test_an_unknown_field_stays_with_its_object_after_an_update(kind, stored, value, expected):

@@ -21,6 +21,8 @@ class Calls(Protocol):
     its caller, and `SyncCalls` by blocking."""
 
     timeout_ms: float
+    indexed_fields: dict[bytes, tuple[float, list[str]]]
+    """The cache of `indexed_writes`: for each bucket, when its indexed fields were fetched, and those fields."""
 
     def execute(self, command: Command, bucket: bytes, timeout_ms: float | None) -> Awaitable[Reply]:
         """Run `command` on the best node, with retries, and return its reply.

@@ -209,6 +209,7 @@ class SyncCalls:
         direct: bool = False,
     ) -> None:
         self.timeout_ms = timeout_ms
+        self.indexed_fields: dict[bytes, tuple[float, list[str]]] = {}
         self._seeds = seeds
         self._password = password
         self._tls = tls

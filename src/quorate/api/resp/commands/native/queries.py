@@ -127,6 +127,9 @@ def kv_index(connection: RespConnection, arguments: list[bytes]) -> None:
     check_bucket_name(bucket)
     if action == b"LIST" and not rest:
         connection.server.store.indexes.progress(bucket, _reply_with_indexes(connection))
+    elif action == b"FIELDS" and not rest:
+        declared = connection.server.store.indexes.declared(bucket)
+        connection.reply(replies.json([index.field for index in declared if index.field]))
     else:
         connection.server.store.indexes.change(
             _parse_index_change(action, bucket, rest), _reply_with_indexes(connection)
@@ -144,7 +147,9 @@ def _parse_index_change(action: bytes, bucket: bytes, rest: list[bytes]) -> Inde
     kind = _INDEX_TYPES.get(b"".join(rest[2:]).upper())
     if action == b"CREATE" and len(rest) >= 2 and kind is not None:
         return IndexChange(bucket, create=[Index(_decode_name(rest[0]), _decode_name(rest[1]), kind)])
-    raise CallerError("KV.INDEX takes CREATE bucket name field [TEXT|NUMBER|TIME], DROP bucket name, or LIST bucket")
+    raise CallerError(
+        "KV.INDEX takes CREATE bucket name field [TEXT|NUMBER|TIME], DROP bucket name, LIST bucket, or FIELDS bucket"
+    )
 
 
 def _decode_name(name: bytes) -> str:
@@ -249,7 +254,7 @@ COMMANDS = [
         "Create, drop or list the indexes of a bucket",
         ADMIN,
         group="kv",
-        need=lambda arguments: arguments[2] if arguments[1].upper() == b"LIST" else Need.ACTION,
+        need=lambda arguments: arguments[2] if arguments[1].upper() in (b"LIST", b"FIELDS") else Need.ACTION,
     ),
     Command(
         "kv.query",
