@@ -22,7 +22,7 @@ STORING_ROUTES = {
     "copy": "COPY a:source b:n",
     "move": "RENAME a:source b:n",
 }
-ELEMENT_ROUTES = {"collection": "SADD b:set new", "counter": "INCR b:n"}
+ELEMENT_ROUTES = {"collection": "SADD b:set z", "counter": "INCR b:n"}
 TRANSACTION_ROUTES = {
     "condition": "SET b:n new NX",
     "multi": "MULTI; SET a:k new; SET b:k new; EXEC",
