@@ -531,6 +531,26 @@ def test_the_cluster_summary_shows_that_a_node_was_killed(driver: webdriver.Chro
     page.until(lambda: page.attribute("connection", "data-state") == "lost", "the page notices that its node is gone")
 
 
+@pytest.mark.slow
+def test_the_console_shows_hosts_and_only_the_workers_in_trouble(driver: webdriver.Chrome, tmp_path: Path) -> None:
+    up = UpProcess(tmp_path / "data", free_base_port(), "--nodes", "2", "--workers", "2")
+    try:
+        port = int(up.wait_for("ready")["nodes"]["n1.1"].rpartition(":")[2])
+        page = Page(driver, f"http://127.0.0.1:{port + 100}")
+        page.open()
+        page.until(lambda: len(page.all("#nodes tbody tr")) == len(page.all("#ring .arc")) == 2, "hosts are shown")
+        page.press("local-n2.2-kill")
+        page.until(lambda: page.texts("#nodes .worker") == ["n2.2"], "the dead worker has a row")
+        page.until(lambda: page.attribute("node-n2", "data-state") == "degraded", "its host is marked")
+        page.press("nodes-workers-n1")
+        page.until(lambda: page.texts("#nodes .worker") == ["n1.1", "n1.2", "n2.2"], "a host can be expanded")
+        page.show("cluster")
+        page.until(lambda: page.all("#weigh-n1") and page.texts("#members .worker") == ["n2.2"], "members are hosts")
+        page.check_errors_and_requests(BUSY_MACHINE_ERRORS)
+    finally:
+        up.end()
+
+
 def test_the_console_names_a_runaway_bucket_and_its_user_and_can_log_out(page: Page, make_cluster: MakeCluster) -> None:
     cluster = make_cluster(1, password="sesame", patient=True)
     address = cluster.members[0].http_address

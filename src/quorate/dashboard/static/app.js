@@ -71,7 +71,7 @@ async function poll() {
   drawNodes(cluster);
   drawRegions(cluster.regions);
   drawHealing(cluster.members);
-  drawTransfer(transfers);
+  drawTransfer(transfers, cluster.members);
   const { view } = route();
   if (view === "overview") await Promise.all([drawHistory(cluster), drawLocal(cluster.seen_by)]);
   if (view === "activity") await drawActivity();

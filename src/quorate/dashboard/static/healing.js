@@ -1,17 +1,21 @@
 // Hints by replica, and how far replicas have been compared.
 
-import { byId, duration, h, number, show, size } from "./dom.js";
+import { byId, duration, h, number, show, size, sum } from "./dom.js";
+import { byHost } from "./hosts.js";
 
 export function drawHealing(members) {
+  const hosts = byHost(members);
+  const hostOf = new Map(hosts.flatMap(({ name, workers }) => workers.map((one) => [one.name, name])));
   const homes = new Map();
   for (const { report } of members) {
-    for (const [home, kept] of Object.entries(report.hints?.homes || {})) {
+    for (const [replica, kept] of Object.entries(report.hints?.homes || {})) {
+      const home = hostOf.get(replica) ?? replica;
       const total = homes.get(home) || { hints: 0, bytes: 0 };
       homes.set(home, { hints: total.hints + kept.hints, bytes: total.bytes + kept.bytes });
     }
   }
   const counts = [...homes.values()].map((home) => home.hints);
-  byId("hints-total").textContent = number(counts.reduce((sum, count) => sum + count, 0));
+  byId("hints-total").textContent = number(sum(counts));
   const most = Math.max(1, ...counts);
   show(
     byId("hints"),
@@ -20,11 +24,8 @@ export function drawHealing(members) {
       .map(([home, kept]) => bar(`for ${home}`, kept.hints, most, `${number(kept.hints)}, ${size(kept.bytes)}`)),
   );
   const reports = members.filter((member) => member.report.anti_entropy);
-  show(
-    byId("healing"),
-    reports.map(({ name, report }) => compared(name, report.anti_entropy)),
-  );
-  const count = (event) => reports.reduce((sum, { report }) => sum + (report.counters[event] || 0), 0);
+  show(byId("healing"), hosts.map(compared));
+  const count = (event) => sum(reports.map(({ report }) => report.counters[event] || 0));
   const facts = [
     ["replicas read-repaired", count("read_repairs")],
     ["records repaired by exchanges", count("records_received_in_repair")],
@@ -38,18 +39,17 @@ export function drawHealing(members) {
   );
 }
 
-function compared(name, found) {
-  const all = found.all_compared_within_s;
+function compared({ name, workers }) {
+  const reports = workers.flatMap(({ report }) => report.anti_entropy ?? []);
+  if (!reports.length) return null;
+  const total = (field) => sum(reports.map((one) => one[field]));
+  const agesS = reports.filter((one) => one.partitions).map((one) => one.all_compared_within_s);
   const text =
-    all === null
-      ? `${found.compared} of ${found.partitions} compared`
-      : `all partitions compared in the last ${duration(all)}`;
-  return bar(
-    name,
-    found.compared,
-    found.partitions,
-    found.running_with ? `${text}, now with ${found.running_with}` : text,
-  );
+    !agesS.length || agesS.includes(null)
+      ? `${total("compared")} of ${total("partitions")} compared`
+      : `all partitions compared in the last ${duration(Math.max(...agesS))}`;
+  const peer = workers.length === 1 && reports[0].running_with;
+  return bar(name, total("compared"), total("partitions"), peer ? `${text}, now with ${peer}` : text);
 }
 
 const bar = (name, value, most, text) =>

@@ -1,6 +1,7 @@
 // The summary at the top of the overview: is the data safe, and what should the operator do?
 
 import { byId, counted, duration, h, prose, show, sum } from "./dom.js";
+import { byHost, namesText } from "./hosts.js";
 import { usageFindings } from "./usage.js";
 
 const DISK_LOW = 0.1;
@@ -10,7 +11,7 @@ const BACKLOG_SHOWN_MIN = 1000;
 const BACKUP_LATE_S = 26 * 3600;
 let drawn = "";
 
-const names = (members) => members.map((member) => member.name).join(", ");
+const names = (members) => members.map((member) => member.name);
 
 /** When the last good backup began, in Unix seconds, or 0 if none is recorded. */
 export const lastBackupS = ({ members }) => Math.max(...members.map((member) => member.report.last_backup_s ?? 0));
@@ -48,7 +49,7 @@ export function judge(cluster, transfers, { defaults, buckets }, isLocal, usage 
     ({ properties }) =>
       failures(properties) >= Math.min(properties.w, properties.n - Math.max(properties.r, properties.w) + 1),
   );
-  const state = `${down.length} of ${counted(members.length, "node")} ${down.length === 1 ? "is" : "are"} down`;
+  const state = downText(members, down);
   if (down.length && short.length) {
     const which = short
       .map(({ bucket }) => (bucket === null ? "buckets with the defaults" : (bucket.base64 ?? bucket)))
@@ -71,7 +72,7 @@ export function judge(cluster, transfers, { defaults, buckets }, isLocal, usage 
     };
   if (findings.some((one) => one.level === "warning"))
     return { level: "warning", title: "All nodes are up, but something needs attention", text: "", findings };
-  const text = `${members.length === 1 ? "The node is" : `All ${members.length} nodes are`} up. By default each key has ${counted(defaults.n, "replica")}, and a write waits for ${defaults.w}.`;
+  const text = `${members.length === 1 ? "The node is" : `All ${sizeText(members)} are`} up. By default each key has ${counted(defaults.n, "replica")}, and a write waits for ${defaults.w}.`;
   if (isTrial) return { level: "good", title: "The cluster is healthy", text, findings };
   if (defaults.n === 1)
     return {
@@ -88,57 +89,102 @@ export function judge(cluster, transfers, { defaults, buckets }, isLocal, usage 
   };
 }
 
+/** Such as "3 nodes", or "24 workers on 3 hosts". */
+function sizeText(members) {
+  const hosts = byHost(members).length;
+  return hosts < members.length ? `${members.length} workers on ${counted(hosts, "host")}` : counted(hosts, "node");
+}
+
+/** Counts hosts if only whole ones are down, and otherwise workers. */
+function downText(members, down) {
+  const text = (count, all, noun) => `${count} of ${counted(all, noun)} ${count === 1 ? "is" : "are"} down`;
+  const hosts = byHost(members);
+  if (hosts.length === members.length) return text(down.length, members.length, "node");
+  const lost = hosts.filter(({ workers }) => workers.every((one) => down.includes(one)));
+  const areWhole = sum(lost.map(({ workers }) => workers.length)) === down.length;
+  return areWhole ? text(lost.length, hosts.length, "host") : text(down.length, members.length, "worker");
+}
+
+export const isTroubled = (cluster, member) =>
+  member.report.state !== "up" || ofHost(cluster, { name: member.name, workers: [member] }).length > 0;
+
 function ofNodes(cluster, down) {
-  const found = [];
-  const add = (level, text, advice = "") => found.push({ level, text, advice });
-  const opinions = cluster.members.find((member) => member.name === cluster.seen_by)?.report.peers ?? {};
+  const found = byHost(cluster.members).flatMap((host) => ofHost(cluster, host));
   const gone = down.filter((member) => member.report.state === "unreachable");
   if (gone.length)
+    found.unshift({
+      level: "warning",
+      text: `${namesText(cluster.members, names(gone))} cannot be reached.`,
+      advice: "Restart the process, or check the network. Other nodes store hints, and deliver them automatically.",
+    });
+  return found;
+}
+
+/** A finding about all workers of a host, such as a full disk, names only the host. */
+function ofHost(cluster, { name, workers }) {
+  const asHost = workers.map((worker) => ofNode(cluster, worker, name));
+  const isShared = ({ text }) => asHost.every((findings) => findings.some((one) => one.text === text));
+  const found = [
+    ...asHost[0].filter(isShared),
+    ...workers.flatMap((one, index) => ofNode(cluster, one, one.name).filter((_, at) => !isShared(asHost[index][at]))),
+  ];
+  const filling = workers.filter(({ report }) => report.partitions_being_filled);
+  if (filling.length) {
+    const partitions = counted(sum(filling.map(({ report }) => report.partitions_being_filled)), "partition");
+    const awaited = filling.flatMap(({ report }) => report.filling_waits_for ?? []);
+    found.push({
+      level: "info",
+      text: `${filling.length > 1 ? name : filling[0].name} is bootstrapping ${partitions}.`,
+      advice: awaited.length ? `It waits for ${namesText(cluster.members, awaited)}.` : "",
+    });
+  }
+  return found;
+}
+
+/** The findings about `member`, which call it `name`. */
+function ofNode(cluster, member, name) {
+  const found = [];
+  const add = (level, text, advice = "") => found.push({ level, text, advice });
+  const { report } = member;
+  const opinion = cluster.members.find((one) => one.name === cluster.seen_by)?.report.peers?.[member.name];
+  if (report.reason && report.state !== "unreachable")
+    add(
+      report.state === "fenced" ? "error" : "warning",
+      `${name} is ${report.state}: ${report.reason}.`,
+      "Read its log.",
+    );
+  if (report.state === "up" && opinion && opinion.state !== "up")
+    add("info", `${cluster.seen_by} sees ${name} as ${opinion.state}: ${opinion.reason}.`);
+  if (report.partial_transactions) add("error", `${name}: ${report.partial_transactions}.`);
+  if (report.certificate_fault) add("warning", `TLS clients refuse ${name}: ${report.certificate_fault}.`);
+  if (report.store_damage) add("warning", `${name}: ${report.store_damage}`);
+  const damaged = report.trees?.damaged_records;
+  if (damaged) add("warning", `${name} has ${counted(damaged, "damaged record")}.`, "Run `quorate repair`.");
+  const comparedS = report.anti_entropy?.all_compared_within_s;
+  if (comparedS > COMPARISON_LATE_S)
+    add("warning", `Some replicas on ${name} were not compared for ${duration(comparedS)}.`, "Run `quorate repair`.");
+  const failing = (report.tasks ?? []).filter((task) => task.state === "failing");
+  if (failing.length)
     add(
       "warning",
-      `${names(gone)} cannot be reached.`,
-      "Restart the process, or check the network. Other nodes store hints, and deliver them automatically.",
+      `${name} has failing background tasks: ${names(failing).join(", ")}.`,
+      "The Cluster page and `quorate tasks` show the errors.",
     );
-  for (const { name, report } of cluster.members) {
-    const opinion = opinions[name];
-    if (report.reason && report.state !== "unreachable")
-      add(
-        report.state === "fenced" ? "error" : "warning",
-        `${name} is ${report.state}: ${report.reason}.`,
-        "Read its log.",
-      );
-    if (report.state === "up" && opinion && opinion.state !== "up")
-      add("info", `${cluster.seen_by} sees ${name} as ${opinion.state}: ${opinion.reason}.`);
-    if (report.partial_transactions) add("error", `${name}: ${report.partial_transactions}.`);
-    if (report.certificate_fault) add("warning", `TLS clients refuse ${name}: ${report.certificate_fault}.`);
-    if (report.store_damage) add("warning", `${name}: ${report.store_damage}`);
-    const damaged = report.trees?.damaged_records;
-    if (damaged) add("warning", `${name} has ${counted(damaged, "damaged record")}.`, "Run `quorate repair`.");
-    const comparedS = report.anti_entropy?.all_compared_within_s;
-    if (comparedS > COMPARISON_LATE_S)
-      add("warning", `Some replicas on ${name} were not compared for ${duration(comparedS)}.`, "Run `quorate repair`.");
-    const failing = (report.tasks ?? []).filter((task) => task.state === "failing");
-    if (failing.length)
-      add(
-        "warning",
-        `${name} has failing background tasks: ${names(failing)}.`,
-        "The Cluster page and `quorate tasks` show the errors.",
-      );
-    if (report.disk_free_fraction < DISK_LOW)
-      add(
-        "warning",
-        `The disk of ${name} has ${Math.round(100 * report.disk_free_fraction)} % free.`,
-        "Free some space, run `quorate compact`, or add a node.",
-      );
-    const awaited = report.filling_waits_for?.length ? `It waits for ${report.filling_waits_for.join(", ")}.` : "";
-    if (report.partitions_being_filled)
-      add("info", `${name} is bootstrapping ${counted(report.partitions_being_filled, "partition")}.`, awaited);
-    const apart = cluster.members.filter(
-      (other) =>
-        other.name !== name && other.report.connected_to && report.connected_to?.includes(other.name) === false,
+  if (report.disk_free_fraction < DISK_LOW)
+    add(
+      "warning",
+      `The disk of ${name} has ${Math.round(100 * report.disk_free_fraction)} % free.`,
+      "Free some space, run `quorate compact`, or add a node.",
     );
-    if (apart.length) add("warning", `${name} is not connected to ${names(apart)}.`, "Check the network between them.");
-  }
+  const apart = cluster.members.filter(
+    (other) => other !== member && other.report.connected_to && report.connected_to?.includes(other.name) === false,
+  );
+  if (apart.length)
+    add(
+      "warning",
+      `${name} is not connected to ${namesText(cluster.members, names(apart))}.`,
+      "Check the network between them.",
+    );
   return found;
 }
 
@@ -149,7 +195,7 @@ function ofCluster(cluster, transfers) {
   if (cluster.awaited)
     add(
       "warning",
-      `${cluster.awaited.members.join(", ")} has been away for long.`,
+      `${namesText(cluster.members, cluster.awaited.members)} has been away for long.`,
       `If it will not come back, ${cluster.awaited.remedy}`,
     );
   for (const { bucket, text, remedy, refused } of cluster.warnings) {
@@ -163,7 +209,10 @@ function ofCluster(cluster, transfers) {
   if (hints) add("info", `${counted(hints, "hint")} to deliver.`);
   const awaited = [...new Set(reports.flatMap((report) => report.sweep?.waits_for ?? []))];
   if (awaited.length)
-    add("info", `Deleted and expired data keeps its space until ${awaited.join(", ")} can be reached.`);
+    add(
+      "info",
+      `Deleted and expired data keeps its space until ${namesText(cluster.members, awaited)} can be reached.`,
+    );
   for (const { region, behind, nodes_needed: needed } of cluster.regions ?? []) {
     if (needed) add("warning", `${region} stores no bucket with the defaults.`, `It needs ${needed} nodes.`);
     for (const [other, lag] of Object.entries(behind)) {

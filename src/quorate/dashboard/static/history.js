@@ -4,6 +4,7 @@ import { get } from "./api.js";
 import { addChart } from "./charts.js";
 import { byId, clock, counted, duration, fact, h, milliseconds, number, prose, show, size, sum, table } from "./dom.js";
 import { lastBackupS } from "./health.js";
+import { byHost, hostRows, namesText } from "./hosts.js";
 
 const STEP_MS = 5000;
 const HOUR_MS = 3600000;
@@ -89,7 +90,7 @@ export async function drawHistory(cluster) {
     take(found);
     drawCharts();
     drawEvents();
-    drawBackups(found, lastBackupS(cluster));
+    drawBackups(found, cluster);
   }
   drawTiles(cluster);
 }
@@ -138,7 +139,7 @@ function drawTiles({ members }) {
   show(
     byId("tiles"),
     fact(
-      "Nodes up",
+      byHost(members).length < members.length ? "Workers up" : "Nodes up",
       `${members.filter((member) => member.report.state === "up").length} of ${members.length}`,
       "tile-nodes",
     ),
@@ -181,10 +182,11 @@ function drawEvents() {
   );
 }
 
-function drawBackups({ nodes, missing }, lastS) {
+function drawBackups({ nodes, missing }, cluster) {
+  const lastS = lastBackupS(cluster);
   const parts = Object.entries(nodes)
     .filter(([, { backup }]) => backup)
-    .map(([node, { backup }]) => ({ node, ...backup }));
+    .map(([node, { backup }]) => ({ name: node, ...backup }));
   if (!parts.length) {
     show(
       byId("backup-note"),
@@ -209,26 +211,37 @@ function drawBackups({ nodes, missing }, lastS) {
   show(
     byId("backup-note"),
     prose(`\`${id}\` began ${duration(Math.max(0, nowMs - begunMs) / 1000)} ago, and ${outcome}.`),
-    missing.length > 0 && ` The table leaves out ${missing.join(", ")}, which did not answer.`,
+    missing.length > 0 && ` The table leaves out ${namesText(cluster.members, missing)}, which did not answer.`,
   );
   table(
     byId("backups"),
     ["node", "state", "size", "took"],
-    parts.map((part) =>
-      h(
-        "tr",
-        { data: { state: part.state } },
-        h("th", { scope: "row" }, part.node),
-        h(
-          "td",
-          { class: part.reason ? "state text" : "state" },
-          part.state,
-          part.id !== id && ` (${part.id})`,
-          part.reason && `: ${part.reason}`,
-        ),
-        h("td", {}, size(part.total_bytes)),
-        h("td", {}, duration(part.seconds)),
-      ),
+    hostRows("backups", parts, {
+      row: (heading, _, workers) => backupRow(heading, workers, id),
+      isTroubled: (part) => part.state === "failed" || part.id !== id,
+      redraw: () => drawBackups({ nodes, missing }, cluster),
+    }),
+  );
+}
+
+/** The row of a host's `parts` of the backup `id`. It has the state of the worst one. */
+function backupRow(heading, parts, id) {
+  const part =
+    parts.find((one) => one.state === "failed") ??
+    parts.find((one) => one.state !== "done" || one.id !== id) ??
+    parts[0];
+  return h(
+    "tr",
+    { data: { state: part.state } },
+    heading,
+    h(
+      "td",
+      { class: part.reason ? "state text" : "state" },
+      part.state,
+      part.id !== id && ` (${part.id})`,
+      part.reason && `: ${part.reason}`,
     ),
+    h("td", {}, size(total("total_bytes")(parts))),
+    h("td", {}, duration(worst("seconds")(parts))),
   );
 }

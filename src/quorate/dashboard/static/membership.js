@@ -1,7 +1,8 @@
 // Who belongs to the cluster. Every change is planned first, shown, and done only when it is confirmed.
 
 import { get, send } from "./api.js";
-import { byId, h, number, prose, say, show, size, table } from "./dom.js";
+import { byId, h, number, prose, say, show, size, sum, table } from "./dom.js";
+import { byHost, hostRows, hostState, namesText } from "./hosts.js";
 import { regionCell, several } from "./regions.js";
 import { jobTable } from "./tasks.js";
 
@@ -54,9 +55,7 @@ function describe(kind, change, plan) {
           ],
           ["copies to make", `${number(plan.copies)}, about ${size(plan.bytes)}`],
         ];
-  const flows = (plan.flows || []).map((flow) =>
-    h("li", {}, `${flow.from} → ${flow.to}: ${number(flow.partitions)} partitions`),
-  );
+  const flows = [...flowsByHost(plan)].map(([ends, count]) => h("li", {}, `${ends}: ${number(count)} partitions`));
   show(
     byId("plan-body"),
     h(
@@ -78,6 +77,18 @@ function describe(kind, change, plan) {
   );
 }
 
+/** The number of partitions that move, by "from → to". */
+function flowsByHost({ members = [], flows = [] }) {
+  const hosts = byHost(members);
+  const hostOf = (name) => hosts.find(({ workers }) => workers.some((one) => one.name === name))?.name ?? name;
+  const counts = new Map();
+  for (const { from, to, partitions } of flows) {
+    const ends = `${hostOf(from)} → ${hostOf(to)}`;
+    counts.set(ends, (counts.get(ends) ?? 0) + partitions);
+  }
+  return counts;
+}
+
 /** Draw members and candidates, unless nothing has changed: what somebody has typed or focused stays. */
 export function drawMembers({ members, candidates }, partitions, plan, { defaults, buckets }) {
   const n = Math.max(defaults.n, ...buckets.map(({ properties }) => properties.n));
@@ -90,44 +101,57 @@ export function drawMembers({ members, candidates }, partitions, plan, { default
   if (now === drawn) return;
   drawn = now;
   const regions = several([...members, ...candidates]);
-  const needed = members.some((member) => !canLeave(member, members, n));
+  const needed = byHost(members).some(({ workers }) => !canLeave(workers, members, n));
   byId("membership-note").textContent = plan
     ? "Members can change again when the change in progress has ended."
     : needed
       ? `n=${n} needs these nodes and hosts. Add a node before you remove one.`
       : "";
-  const columns = ["node", "state", "why", ...(regions ? ["region"] : []), "host", "zone", "weight", "owns", "actions"];
-  table(
-    byId("members"),
-    columns,
-    members.map((member) =>
-      h(
-        "tr",
-        { id: `member-${member.name}`, data: { state: member.state } },
-        h("th", { scope: "row" }, member.name),
-        h("td", { class: "state" }, member.side === "stays" ? member.state : `${member.state}, ${member.side}`),
-        h("td", { class: "text" }, member.reason || "–"),
-        regionCell(member, regions),
-        h("td", {}, member.host || "–"),
-        h("td", {}, member.zone || "–"),
-        h("td", {}, member.weight),
-        h("td", {}, `${((100 * member.owns) / partitions).toFixed(1)} %`),
-        h("td", {}, !plan && actions(member, candidates, canLeave(member, members, n))),
-      ),
-    ),
-  );
+  const columns = [
+    "node",
+    "state",
+    "why",
+    ...(regions ? ["region"] : []),
+    "host",
+    "zone",
+    "weight",
+    "ring share",
+    "actions",
+  ];
+  const newHosts = byHost(candidates);
+  const row = (heading, name, workers) => {
+    const [first] = workers;
+    const distinct = (field) => [...new Set(workers.map((one) => one[field]))].filter(Boolean);
+    const state = hostState(distinct("state"));
+    return h(
+      "tr",
+      { id: `member-${name}`, data: { state } },
+      heading,
+      h("td", { class: "state" }, [state, ...distinct("side").filter((side) => side !== "stays")].join(", ")),
+      h("td", { class: "text" }, distinct("reason").join("; ") || "–"),
+      regionCell(first, regions),
+      h("td", {}, first.host || "–"),
+      h("td", {}, first.zone || "–"),
+      h("td", {}, distinct("weight").join(", ")),
+      h("td", {}, `${((100 * sum(workers.map((one) => one.owns))) / partitions).toFixed(1)} %`),
+      h("td", {}, !plan && actions({ name, state, weight: first.weight }, newHosts, canLeave(workers, members, n))),
+    );
+  };
+  const isTroubled = (member) => member.state !== "up" || member.side !== "stays";
+  const redraw = () => table(byId("members"), columns, hostRows("members", members, { row, isTroubled, redraw }));
+  redraw();
   const waiting = [...new Set(candidates.map((candidate) => candidate.region).filter((region) => region && !plan))];
   show(
     byId("candidates"),
     candidates.length
       ? [
-          ...candidates.map((candidate) =>
+          ...newHosts.map(({ name, workers: [candidate] }) =>
             h(
               "li",
               {},
-              h("span", { class: "name" }, candidate.name),
+              h("span", { class: "name" }, name),
               `${candidate.region || ""} ${candidate.host || ""} ${candidate.client_address || ""}`,
-              !plan && button("Join …", `join-${candidate.name}`, () => propose("join", { node: candidate.name })),
+              !plan && button("Join …", `join-${name}`, () => propose("join", { node: name })),
             ),
           ),
           ...waiting.map((region) =>
@@ -150,12 +174,12 @@ export function drawMembers({ members, candidates }, partitions, plan, { default
 
 const button = (text, id, click) => h("button", { type: "button", class: "quiet", id, on: { click } }, text);
 
-/** False if the member's region would have too few nodes or hosts for `n` replicas. A region's only member takes the region with it. */
-function canLeave(member, members, n) {
-  const before = members.filter((one) => one.region === member.region);
-  const after = before.filter((one) => one !== member);
+/** False if the region of the `leaving` members would have too few nodes or hosts for `n` replicas. A region's only host takes the region with it. */
+function canLeave(leaving, members, n) {
+  const before = members.filter((one) => one.region === leaving[0].region);
+  const after = before.filter((one) => !leaving.includes(one));
   const hosts = (some) => Math.min(n, new Set(some.map((one) => one.host)).size);
-  return after.length ? after.length >= n && hosts(after) === hosts(before) : members.length > 1;
+  return after.length ? after.length >= n && hosts(after) === hosts(before) : members.length > leaving.length;
 }
 
 function actions(member, candidates, mayLeave) {
@@ -191,7 +215,7 @@ function actions(member, candidates, mayLeave) {
   return h("div", { class: "row" }, row);
 }
 
-export function drawTransfer(transfers) {
+export function drawTransfer(transfers, members) {
   if (!transfers.plan) {
     show(byId("transfer"), h("p", { class: "note" }, "None."));
     return;
@@ -201,7 +225,7 @@ export function drawTransfer(transfers) {
     ["leaves", transfers.leaving],
   ]
     .filter(([, names]) => names?.length)
-    .map(([verb, names]) => `${names.join(", ")} ${verb}`);
+    .map(([verb, names]) => `${namesText(members, names)} ${verb}`);
   show(
     byId("transfer"),
     h(

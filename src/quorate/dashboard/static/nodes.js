@@ -1,6 +1,8 @@
-// The table of nodes: each one's own report, and its state as the serving node sees it.
+// The table of hosts: the sums and worst values of their workers' reports, and their state as the serving node sees it.
 
-import { byId, duration, h, size, table } from "./dom.js";
+import { byId, counted, duration, h, number, size, sum, table } from "./dom.js";
+import { isTroubled } from "./health.js";
+import { hostRows, hostState } from "./hosts.js";
 import { regionCell, several } from "./regions.js";
 
 const columns = (regions) => [
@@ -11,8 +13,8 @@ const columns = (regions) => [
   ...(regions ? ["region"] : []),
   "host",
   "zone",
-  "owns",
-  "data",
+  "leads",
+  "on disk",
   "live",
   "dead",
   "hints stored",
@@ -28,36 +30,50 @@ export function drawNodes(cluster) {
   table(
     byId("nodes"),
     columns(regions),
-    cluster.members.map((member) => row(member, opinions[member.name], cluster.partitions, regions)),
+    hostRows("nodes", cluster.members, {
+      row: (heading, name, workers) => row(heading, name, workers, opinions, regions),
+      isTroubled: (member) => isTroubled(cluster, member),
+      redraw: () => drawNodes(cluster),
+    }),
   );
 }
 
-function row(member, opinion, partitions, regions) {
-  const report = member.report;
-  const hints = report.hints ? Object.values(report.hints.homes).reduce((sum, home) => sum + home.hints, 0) : null;
-  const cell = (value) => h("td", {}, value ?? "–");
-  const bytes = (value) => cell(value === undefined ? null : size(value));
+function row(heading, name, workers, opinions, regions) {
+  const [first] = workers;
+  const reports = workers.map((one) => one.report);
+  const state = hostState(reports.map((report) => report.state));
+  const up = reports.filter((report) => report.state === "up").length;
+  const seenStates = workers.flatMap((one) => opinions[one.name]?.state ?? []);
+  const seen = seenStates.find((one) => one !== "up") ?? seenStates[0];
+  const values = (field) => reports.flatMap((report) => report[field] ?? []);
+  const cell = (value) => h("td", {}, value || "–");
+  const figure = (field, format) => cell(values(field).length && format(values(field)));
+  const bytes = (field) => figure(field, (known) => (known.length < workers.length ? "≥ " : "") + size(sum(known)));
   return h(
     "tr",
-    { id: `node-${member.name}`, data: { state: report.state } },
-    h("th", { scope: "row" }, member.name),
-    h("td", { class: "state" }, report.state),
-    h("td", {}, opinion ? h("span", { class: "state", data: { state: opinion.state } }, opinion.state) : "itself"),
-    cell(member.client_address),
-    regionCell(member, regions),
-    cell(member.host || "–"),
-    cell(member.zone || "–"),
-    cell(`${((100 * member.tokens) / partitions).toFixed(1)} %`),
-    bytes(report.data_bytes),
-    bytes(report.live_bytes),
-    bytes(report.dead_bytes),
-    cell(hints),
-    cell(
-      report.in_flight_requests === undefined
-        ? null
-        : `${report.in_flight_requests} of ${report.requests_in_flight_max}`,
-    ),
-    cell(report.disk_free_fraction === undefined ? null : `${Math.round(100 * report.disk_free_fraction)} %`),
-    cell(duration(report.uptime_s)),
+    { id: `node-${name}`, data: { state } },
+    heading,
+    h("td", { class: "state" }, state, state === "degraded" && ` (${up} of ${workers.length} up)`),
+    h("td", {}, seen ? h("span", { class: "state", data: { state: seen } }, seen) : "itself"),
+    cell(first.client_address + (workers.length > 1 ? " …" : "")),
+    regionCell(first, regions),
+    cell(first.host),
+    cell(first.zone),
+    cell(leadership(workers)),
+    bytes("data_bytes"),
+    bytes("live_bytes"),
+    bytes("dead_bytes"),
+    figure("hints", (kept) => number(sum(kept.flatMap(({ homes }) => Object.values(homes).map((one) => one.hints))))),
+    figure("in_flight_requests", (counts) => `${sum(counts)} of ${sum(values("requests_in_flight_max"))}`),
+    figure("disk_free_fraction", (fractions) => `${Math.round(100 * Math.min(...fractions))} %`),
+    figure("uptime_s", (seconds) => duration(Math.min(...seconds))),
   );
+}
+
+/** How many replica groups these workers lead. If only one of several leads any, it is named. */
+function leadership(workers) {
+  const leaders = workers.filter(({ report }) => report.groups?.leading?.length);
+  if (!leaders.length) return "";
+  const groups = counted(sum(leaders.map(({ report }) => report.groups.leading.length)), "group");
+  return leaders.length === 1 && workers.length > 1 ? `${groups} (${leaders[0].name})` : groups;
 }

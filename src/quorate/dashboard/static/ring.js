@@ -1,8 +1,9 @@
-// The ring. Neighbouring partitions have different owners, so a drawing of each one is a blur. This one gives each node
+// The ring. Neighbouring partitions have different owners, so a drawing of each one is a blur. This one gives each host
 // one arc for its share, and a strip below it shows a few partitions in their real order.
 
 import { where } from "./api.js";
 import { byId, h, number, s, say, show, sum } from "./dom.js";
+import { byHost, hostState } from "./hosts.js";
 
 const [CENTRE, INNER, OUTER, LABEL] = [170, 92, 120, 148];
 const LABELS_MAX = 16;
@@ -11,6 +12,7 @@ const HUES = 8;
 const places = new Map([["ring", null]]); // By the id of each drawing: the key's place (/v1/where) that it shows.
 let ring = null;
 let members = [];
+let hosts = [];
 let drawn = "";
 
 export function setUpRing() {
@@ -32,6 +34,8 @@ export function setUpRing() {
 /** Take /v1/cluster/ring and /v1/cluster, and draw again if they have changed. */
 export function followRing(newRing, cluster) {
   [ring, members] = [newRing, cluster.members];
+  hosts = byHost(members);
+  if (hosts.length === 1) hosts = members.map((member) => ({ name: member.name, workers: [member] }));
   const now = JSON.stringify([
     ring.version,
     members.map((member) => [member.name, member.report.state, member.tokens]),
@@ -46,10 +50,10 @@ export function showPlace(id, place) {
   if (!ring) return;
   const all = sum(members.map((member) => member.tokens));
   let from = 0;
-  const parts = members.map((member, index) => {
-    const share = member.tokens / all;
+  const parts = hosts.map((host, index) => {
+    const share = tokensOf(host) / all;
     from += share;
-    return part(member, index, from - share, from, place);
+    return part(host, index, from - share, from, place);
   });
   const label = place
     ? `Partition ${place.partition} is on ${place.preference_list.join(", ")}`
@@ -76,24 +80,28 @@ function point(turn, radius) {
   );
 }
 
-function part(member, index, from, to, place) {
-  const rank = (place?.preference_list.indexOf(member.name) ?? -1) + 1;
-  const { state } = member.report;
+const tokensOf = ({ workers }) => sum(workers.map((one) => one.tokens));
+
+function part(host, index, from, to, place) {
+  const names = host.workers.map((one) => one.name);
+  const rank = (place?.preference_list.findIndex((name) => names.includes(name)) ?? -1) + 1;
+  const state = hostState(host.workers.map((one) => one.report.state));
+  const { region } = host.workers[0];
   const middle = (from + to) / 2;
   const [[x, y], [rankX, rankY], [hubX, hubY]] = [LABEL, INNER - 17, 44].map((radius) => point(middle, radius));
-  const share = `${Math.round((100 * member.tokens) / ring.partitions)} %`;
-  const name = member.name.length > 10 ? `${member.name.slice(0, 4)}…${member.name.slice(-5)}` : member.name;
+  const share = `${Math.round((100 * tokensOf(host)) / ring.partitions)} %`;
+  const name = host.name.length > 10 ? `${host.name.slice(0, 4)}…${host.name.slice(-5)}` : host.name;
   return s(
     "g",
     {
-      class: `hue${index % HUES}${state === "up" ? "" : " absent"}${place && !rank ? " aside" : ""}`,
-      data: { node: member.name, rank },
+      class: `hue${index % HUES}${["up", "degraded"].includes(state) ? "" : " absent"}${place && !rank ? " aside" : ""}`,
+      data: { node: host.name, rank },
     },
-    s("title", {}, `${member.name}: ${state}, owns ${share}${member.region ? ` in ${member.region}` : ""}`),
+    s("title", {}, `${host.name}: ${state}, owns ${share}${region ? ` in ${region}` : ""}`),
     to > from && s("path", { class: "arc", d: arc(from, to) }),
-    (members.length <= LABELS_MAX || rank > 0) && [
+    (hosts.length <= LABELS_MAX || rank > 0) && [
       s("text", { x, y: y - 7 }, name),
-      s("text", { x, y: y + 8, class: "small" }, state === "up" ? share : "down"),
+      s("text", { x, y: y + 8, class: "small" }, state === "up" ? share : state === "degraded" ? state : "down"),
     ],
     rank > 0 && [
       s("line", { class: "spoke", x1: hubX, y1: hubY, x2: point(middle, INNER)[0], y2: point(middle, INNER)[1] }),
@@ -116,11 +124,12 @@ function strip(owners, first, marked) {
     { class: "strip" },
     Array.from({ length: Math.min(STRIP, owners.length) }, (_, step) => {
       const partition = (first + step) % owners.length;
-      const index = members.findIndex((member) => member.number === owners[partition]);
+      const owner = members.find((member) => member.number === owners[partition]);
+      const index = hosts.findIndex(({ workers }) => workers.includes(owner));
       return h(
         "li",
         { class: `hue${index % HUES}`, title: `partition ${partition}`, "aria-current": marked && !step && "true" },
-        members[index]?.name,
+        owner?.name,
       );
     }),
   );

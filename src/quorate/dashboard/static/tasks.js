@@ -1,6 +1,7 @@
 // The long jobs and background tasks of all nodes. Nodes on which a task looks the same share a row.
 
 import { byId, duration, h, rate, size, table } from "./dom.js";
+import { byHost, namesText } from "./hosts.js";
 
 const LEVELS = { failing: "error", stopped: "warning", running: "good", scheduled: "good" };
 
@@ -58,7 +59,7 @@ export function drawTasks(members) {
         "tr",
         {},
         h("th", { scope: "row" }, row.name),
-        h("td", { class: "text" }, row.nodes.join(", ")),
+        h("td", { class: "text" }, namesText(members, row.nodes)),
         h("td", { class: "state", data: { level: LEVELS[row.state] ?? "" } }, row.state),
         h("td", { class: "text" }, row.progress || "–"),
         h("td", { class: "text" }, row.error || "–"),
@@ -66,6 +67,13 @@ export function drawTasks(members) {
     ),
   );
   const missing = members.filter(({ report }) => !report.tasks);
+  const names = (some) =>
+    namesText(
+      members,
+      some.map((one) => one.name),
+    );
   const why = (report) => (report.version ? `Quorate ${report.version} does not report tasks` : report.reason);
-  byId("tasks-note").textContent = missing.map(({ name, report }) => `${name} is not shown: ${why(report)}.`).join(" ");
+  byId("tasks-note").textContent = byHost(missing)
+    .map(({ workers }) => `Not shown: ${names(workers)} (${why(workers[0].report)}).`)
+    .join(" ");
 }
