@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
+import re
 import time
+from collections.abc import Iterable
 from typing import Any
+
+import msgspec
 
 from quorate.cli.output.regions import regions_behind, small_region_warnings
 from quorate.cli.output.tables import duration_text, names_text
+from quorate.interface.reports.documents import ClusterDocument, MemberStatus
+from quorate.interface.reports.node_report import NodeReport
+from quorate.metadata.plans.risks import Risk
 
 BACKLOG_SHOWN_MIN = 1_000
 """A backlog of fewer tombstones than this is not reported, because it is normal whenever replicas differ."""
@@ -19,53 +26,31 @@ Document = dict[str, Any]
 
 def problems_of(document: Document) -> list[str]:
     """Return one line for each problem in a KV.STATUS document. Nodes with the same problem share a line."""
-    seen_by = document["seen_by"]
-    reports = {member["name"]: member["report"] for member in document["members"]}
-    opinions = reports[seen_by].get("peers", {})
-    newest = max(report.get("ring_version", 0) for report in reports.values())
-    states: dict[tuple[str, str], list[str]] = {}
-    seen: dict[tuple[str, str], list[str]] = {}
-    others = []
-    for name, report in reports.items():
-        opinion = opinions.get(name)
-        if report.get("reason"):
-            states.setdefault((report["state"], report["reason"]), []).append(name)
-        if opinion is not None and opinion["state"] != "up":
-            seen.setdefault((opinion["state"], opinion["reason"]), []).append(name)
-        others += _store_problems(name, report)
-        if fault := report.get("certificate_fault"):
-            others.append(f"TLS clients refuse {name}: {fault}.")
-        if report.get("partial_transactions") and report["partial_transactions"] not in others:
-            others.append(report["partial_transactions"])
-        if report.get("partitions_being_filled"):
-            others.append(_bootstrap_text(name, report))
-        if report.get("ring_version", newest) < newest:
-            others.append(f"{name} uses ring version {report['ring_version']}; the newest is {newest}")
-        if apart := _unconnected_peers(name, reports):
-            others.append(f"{name} is not connected to {names_text(apart)}")
-    lines = state_lines(states)
-    if document.get("secret_rotating"):
-        lines.append("The old cluster secret is still valid. To finish its change, run `quorate secret rotate`.")
-    supported = min(report.get("feature_level_max", 0) for report in reports.values())
-    if supported > document.get("feature_level", supported):
-        lines.append(f"All nodes support feature level {supported}. To finish the upgrade, run `quorate level raise`.")
-    if (age_s := backup_age_s(document) or 0) > BACKUP_OVERDUE_S:
-        lines.append(f"The last good backup is {duration_text(age_s)} old. Check the job that runs `quorate backup`.")
-    lines += [f"{seen_by} sees {names_text(names)} as {state}: {reason}" for (state, reason), names in seen.items()]
-    regions = small_region_warnings(document) + regions_behind(document)
-    return (
-        lines
-        + others
-        + _failing_task_lines(reports)
-        + regions
-        + _tombstone_backlog_lines(reports)
-        + _tombstone_delay_lines(document)
-    )
+    status = msgspec.convert(document, ClusterDocument)
+    return [
+        *_unhealthy_node_lines(status),
+        *_cluster_problems(status),
+        *(line for host, workers in status.hosts for line in _host_problems(status, host, workers)),
+        *small_region_warnings(document),
+        *regions_behind(document),
+        *_tombstone_backlog_lines(status),
+        *_tombstone_delay_lines(status),
+    ]
 
 
-def backup_age_s(document: Document) -> float | None:
+def troubled_nodes(status: ClusterDocument) -> set[str]:
+    """Return the names of the nodes that are not up, or have another problem of their own."""
+    names = {name for name, health in status.peer_health.items() if health.state != "up"}
+    for member in status.members:
+        report = member.report
+        if report.state != "up" or report.reason or _host_problems(status, member.name, [member]):
+            names.add(member.name)
+    return names
+
+
+def backup_age_s(status: ClusterDocument) -> float | None:
     """Return the time since the last good backup began, or None if no node has recorded one."""
-    began_s = max(member["report"].get("last_backup_s", 0) for member in document["members"])
+    began_s = max(member.report.last_backup_s or 0 for member in status.members)
     return max(0.0, time.time() - began_s) if began_s else None
 
 
@@ -77,70 +62,117 @@ def state_lines(states: dict[tuple[str, str], list[str]]) -> list[str]:
     ]
 
 
-def warning_text(warning: Document) -> str:
+def warning_text(warning: Risk) -> str:
     """Describe a warning about a bucket: the risk, and the command that removes it."""
-    bucket = "buckets with the defaults" if warning["bucket"] is None else warning["bucket"]
-    what = (
-        "reads and writes are refused in" if is_refused(warning) else "losing one host can lose acknowledged writes in"
-    )
-    return f"{what} {bucket}: {warning['text']}. {warning['remedy']}"
+    bucket = "buckets with the defaults" if warning.bucket is None else warning.bucket
+    what = "reads and writes are refused in" if warning.refused else "losing one host can lose acknowledged writes in"
+    return f"{what} {bucket}: {warning.text}. {warning.remedy}"
 
 
-def is_refused(warning: Document) -> bool:
-    """True if the warning means that the bucket refuses all requests until an operator acts."""
-    return bool(warning.get("refused"))
+def _nodes_text(status: ClusterDocument, names: Iterable[str]) -> str:
+    return names_text(status.shorten(names))
 
 
-def _store_problems(name: str, report: Document) -> list[str]:
-    lines = [f"{name}: {report['store_damage']}"] if report.get("store_damage") else []
-    if damaged := report.get("trees", {}).get("damaged_records"):
+def _unhealthy_node_lines(status: ClusterDocument) -> list[str]:
+    states: dict[tuple[str, str], list[str]] = {}
+    for member in status.members:
+        if member.report.reason:
+            states.setdefault((member.report.state, member.report.reason), []).append(member.name)
+    seen: dict[tuple[str, str], list[str]] = {}
+    for name, health in status.peer_health.items():
+        if health.state != "up":
+            seen.setdefault((health.state, health.reason), []).append(name)
+    return state_lines({state: status.shorten(names) for state, names in states.items()}) + [
+        f"{status.seen_by} sees {_nodes_text(status, names)} as {state}: {reason}"
+        for (state, reason), names in seen.items()
+    ]
+
+
+def _cluster_problems(status: ClusterDocument) -> list[str]:
+    reports = [member.report for member in status.members]
+    lines = [report.partial_transactions for report in reports if report.partial_transactions]
+    lines += [_full_limit_text(error) for report in reports for error in report.full_limits or []]
+    if status.secret_rotating:
+        lines.append("The old cluster secret is still valid. To finish its change, run `quorate secret rotate`.")
+    supported = min(report.feature_level_max for report in reports)
+    if supported > status.feature_level:
+        lines.append(f"All nodes support feature level {supported}. To finish the upgrade, run `quorate level raise`.")
+    if (age_s := backup_age_s(status) or 0) > BACKUP_OVERDUE_S:
+        lines.append(f"The last good backup is {duration_text(age_s)} old. Check the job that runs `quorate backup`.")
+    return list(dict.fromkeys(lines))
+
+
+def _full_limit_text(error: str) -> str:
+    """Describe a full bucket. The command that ends its `error` gets backquotes, which keep it on one line."""
+    return "Writes are refused: " + re.sub(": (quorate .*)$", r": `\1`", error)
+
+
+def _host_problems(status: ClusterDocument, host: str, workers: list[MemberStatus]) -> list[str]:
+    """Return the problems of a host's workers. One that they all have, such as a full disk, names only the host."""
+    running = [one for one in workers if one.report.has_answered]
+    as_host = [_node_problems(status, host, one) for one in running]
+    lines = []
+    for worker, host_lines in zip(running, as_host, strict=True):
+        for host_line, own_line in zip(host_lines, _node_problems(status, worker.name, worker), strict=True):
+            lines.append(host_line if all(host_line in other for other in as_host) else own_line)
+    if filling := [one for one in running if one.report.partitions_being_filled]:
+        name = host if len(filling) > 1 else filling[0].name
+        lines.append(_bootstrap_text(status, name, [one.report for one in filling]))
+    return list(dict.fromkeys(lines))
+
+
+def _node_problems(status: ClusterDocument, name: str, member: MemberStatus) -> list[str]:
+    """Return the problems of `member`, calling it `name`."""
+    report = member.report
+    lines = _store_problems(name, report)
+    if report.certificate_fault:
+        lines.append(f"TLS clients refuse {name}: {report.certificate_fault}.")
+    newest = max(one.report.ring_version for one in status.members)
+    if report.ring_version < newest:
+        lines.append(f"{name} uses ring version {report.ring_version}; the newest is {newest}")
+    connected = {member.name, *report.connected_to}
+    if apart := [one.name for one in status.members if one.report.has_answered and one.name not in connected]:
+        lines.append(f"{name} is not connected to {_nodes_text(status, apart)}")
+    if failing := [task.name for task in report.tasks if task.state == "failing"]:
+        lines.append(f"{name} has failing background tasks: {names_text(failing)}. `quorate tasks` shows the errors.")
+    return lines
+
+
+def _store_problems(name: str, report: NodeReport) -> list[str]:
+    lines = [f"{name}: {report.store_damage}"] if report.store_damage else []
+    if damaged := report.trees.damaged_records:
         lines.append(f"{name} has damaged records that are not restored yet: {damaged:,}. Run `quorate repair`.")
-    if (free := report.get("disk_free_fraction", 1)) < DISK_LOW_FRACTION and report.get("state") == "up":
+    if (free := report.disk_free_fraction) < DISK_LOW_FRACTION and report.state == "up":
         lines.append(f"The disk of {name} has {free:.0%} free. Free some space, or add a node.")
-    if (age_s := report.get("anti_entropy", {}).get("all_compared_within_s") or 0) > COMPARISON_OVERDUE_S:
+    if (age_s := report.anti_entropy.all_compared_within_s or 0) > COMPARISON_OVERDUE_S:
         lines.append(f"Some replicas on {name} were not compared for {duration_text(age_s)}. Run `quorate repair`.")
     return lines
 
 
-def _failing_task_lines(reports: dict[str, Document]) -> list[str]:
-    return [
-        f"{name} has failing background tasks: {names_text(failing)}. `quorate tasks` shows the errors."
-        for name, report in reports.items()
-        if (failing := [task["name"] for task in report.get("tasks", []) if task["state"] == "failing"])
-    ]
-
-
-def _tombstone_backlog_lines(reports: dict[str, Document]) -> list[str]:
-    backlogs = {name: count for name, report in reports.items() if (count := report.get("sweep", {}).get("backlog"))}
+def _tombstone_backlog_lines(status: ClusterDocument) -> list[str]:
+    backlogs = {one.name: one.report.sweep.backlog for one in status.members if one.report.sweep.backlog}
     total = sum(backlogs.values())
     if total < BACKLOG_SHOWN_MIN:
         return []
-    return [f"About {total:,} deleted or expired keys are overdue for removal on {names_text(list(backlogs))}."]
+    return [f"About {total:,} deleted or expired keys are overdue for removal on {_nodes_text(status, backlogs)}."]
 
 
-def _tombstone_delay_lines(document: Document) -> list[str]:
+def _tombstone_delay_lines(status: ClusterDocument) -> list[str]:
     """Return lines that explain which nodes delay the removal of tombstones, and what to do if they are gone for
     good."""
-    reports = [member["report"] for member in document["members"]]
-    awaited = sorted({name for report in reports for name in report.get("sweep", {}).get("waits_for", [])})
-    lines = [f"Deleted and expired data keeps its space until {names_text(awaited)} can be reached."] if awaited else []
-    if lost := document.get("awaited"):
-        lines.append(f"If {names_text(lost['members'])} will not come back, {lost['remedy']}")
+    lines = []
+    if awaited := sorted({name for one in status.members for name in one.report.sweep.waits_for}):
+        lines.append(f"Deleted and expired data keeps its space until {_nodes_text(status, awaited)} can be reached.")
+    if lost := status.awaited:
+        lines.append(f"If {_nodes_text(status, lost.members)} will not come back, {lost.remedy}")
     return lines
 
 
-def _bootstrap_text(name: str, report: Document) -> str:
-    """Describe the progress of a node that is bootstrapping, and the nodes that it is waiting for."""
-    text = f"{name} is being filled from the other replicas: {report['partitions_being_filled']} partitions not ready"
-    awaited = report.get("filling_waits_for")
+def _bootstrap_text(status: ClusterDocument, name: str, reports: list[NodeReport]) -> str:
+    """Describe the progress of a node or host that is bootstrapping, and the nodes that it is waiting for."""
+    partitions = sum(report.partitions_being_filled for report in reports)
+    text = f"{name} is being filled from the other replicas: {partitions} partitions not ready"
+    awaited = _nodes_text(status, (other for report in reports for other in report.filling_waits_for))
     if not awaited:
         return text
-    return f"{text}, waiting for {names_text(awaited)}. Until then, reads of keys that do not exist may be unavailable."
-
-
-def _unconnected_peers(name: str, reports: dict[str, Document]) -> list[str]:
-    """Return the running nodes to which the node `name` reports no connection."""
-    connected = reports[name].get("connected_to")
-    if connected is None:
-        return []
-    return [other for other in reports if "connected_to" in reports[other] and other not in (name, *connected)]
+    return f"{text}, waiting for {awaited}. Until then, reads of keys that do not exist may be unavailable."

@@ -1,4 +1,4 @@
-"""`top`: the busiest buckets and users, the hottest keys, the largest keys and the slowest commands."""
+"""`top`: the hosts' load, the busiest buckets and users, hot and large keys, and slow commands."""
 
 from __future__ import annotations
 
@@ -6,16 +6,20 @@ import time
 from typing import Any, Final
 
 import click
+import msgspec
 
 from quorate.base.byte_sizes import format_size
 from quorate.base.plain_text import printable_line
 from quorate.cli.common.options import Duration
 from quorate.cli.connections.cluster_link import sleep_poll_interval
 from quorate.cli.connections.link import Cluster, node_options
-from quorate.cli.output.tables import show_document, show_line, show_table, size_text
-from quorate.interface.reports.activity import TOP_ENTRIES_MAX
+from quorate.cli.output.tables import names_text, show_document, show_line, show_table, size_text
+from quorate.interface.reports.activity import TOP_ENTRIES_MAX, NodeLoad
+from quorate.metadata.workers import by_host
 
 COMMAND_CHARACTERS_MAX: Final = 100
+BUSY_CORES: Final = 0.8
+"""A worker that uses this much of its core is listed below its host."""
 _RANKING_FIELDS: Final = ("buckets", "users", "hot_keys", "large_keys", "slow_commands")
 
 
@@ -34,9 +38,13 @@ _RANKING_FIELDS: Final = ("buckets", "users", "hot_keys", "large_keys", "slow_co
     show_default=True,
     help="Wait this long for the search for large keys.",
 )
+@click.option("--workers", "all_workers", is_flag=True, help="Show every worker below its host.")
 @node_options
-def top_command(limit: int, wait: int, cluster: Cluster, as_json: bool) -> None:
+def top_command(limit: int, wait: int, all_workers: bool, cluster: Cluster, as_json: bool) -> None:
     """Show the busiest buckets and users, hot and large keys, and slow commands.
+
+    The first table has each host's load. A worker can use one core, and `busiest` is the highest share that one of them
+    uses. Workers that are nearly saturated, or whose requests fail, get their own lines.
 
     Nearly full buckets come first. `top writer` is the user who has recently sent a bucket the most bytes. Buckets
     without properties have one size together, as `:others`.
@@ -50,12 +58,11 @@ def top_command(limit: int, wait: int, cluster: Cluster, as_json: bool) -> None:
         while document["searched"] < 1 and time.monotonic() < ends_s:
             sleep_poll_interval()
             document = link.document("KV.TOP")
-    show_document(
-        document | {name: document.get(name, [])[:limit] for name in _RANKING_FIELDS}, as_json, _print_rankings
-    )
+    document |= {name: document.get(name, [])[:limit] for name in _RANKING_FIELDS}
+    show_document(document, as_json, lambda found: _print_rankings(found, all_workers))
 
 
-def _print_rankings(document: dict[str, Any]) -> None:
+def _print_rankings(document: dict[str, Any], all_workers: bool) -> None:
     hot = [
         (one["bucket"], one["key"], _rate_text(one["reads_per_s"]), _rate_text(one["writes_per_s"]))
         for one in document["hot_keys"]
@@ -71,6 +78,7 @@ def _print_rankings(document: dict[str, Any]) -> None:
         )
         for one in document["slow_commands"]
     ]
+    _print_hosts(msgspec.convert(document.get("nodes", []), list[NodeLoad]), all_workers)
     _print_usage(document["buckets"], document["users"])
     _print_ranking("Hot keys in the last minute", ("bucket", "key", "reads/s", "writes/s"), hot)
     _print_ranking("Large keys", ("bucket", "key", "type", "size"), large)
@@ -78,7 +86,31 @@ def _print_rankings(document: dict[str, Any]) -> None:
     if document["searched"] < 1:
         show_line(f"The search for large keys has covered {document['searched']:.0%} of the data. Ask again later.")
     if document["missing"]:
-        show_line(f"These nodes did not answer, and are not included: {', '.join(document['missing'])}.", "! ")
+        show_line(f"These nodes did not answer, and are not included: {names_text(document['missing'])}.", "! ")
+
+
+def _print_hosts(nodes: list[NodeLoad], all_workers: bool) -> None:
+    rows = []
+    for host, workers in by_host(nodes, lambda one: (one.name, one.host)):
+        rows.append(_load_row(host, workers))
+        if len(workers) > 1:
+            shown = [one for one in workers if all_workers or one.cores >= BUSY_CORES or one.failures_per_s]
+            rows += [_load_row(f"  {one.name}", [one]) for one in shown]
+    if rows:
+        columns = ("node", "gets/s", "puts/s", "failed/s", "cores", "busiest", "memory")
+        _print_ranking("Hosts in the last minute", columns, rows)
+
+
+def _load_row(name: str, nodes: list[NodeLoad]) -> tuple[str, ...]:
+    return (
+        name,
+        _rate_text(sum(one.gets_per_s for one in nodes)),
+        _rate_text(sum(one.puts_per_s for one in nodes)),
+        _rate_text(sum(one.failures_per_s for one in nodes)),
+        f"{sum(one.cores for one in nodes):.2f} of {len(nodes)}",
+        f"{max(one.cores for one in nodes):.0%}",
+        size_text(sum(one.memory_bytes for one in nodes)),
+    )
 
 
 def _print_usage(buckets: list[dict[str, Any]], users: list[dict[str, Any]]) -> None:

@@ -12,8 +12,8 @@ from __future__ import annotations
 
 import json
 import time
+from collections import Counter
 from collections.abc import Callable
-from operator import itemgetter
 from typing import Any
 
 import click
@@ -35,11 +35,13 @@ from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.membership.transfers import has_taken_effect, plan_text, print_transfers, summary_text, watch_plan
 from quorate.cli.output.tables import show_document, show_line, show_table, size_text
 from quorate.interface.membership import FIXED_REGION_MESSAGE, NO_REMEDY, Remedy
+from quorate.metadata.workers import by_host
 
 PLANS_MAX = 20
 """The most times that a command makes a plan. It needs a new one whenever the ring changes before the commit."""
 
 CHANGE_SEEN_WITHIN_S = 3.0
+_SHARE_FIELDS = ("weight", "owns_before", "owns_after", "copies_before", "copies_after")
 FLOWS_SHOWN_MAX = 20
 
 
@@ -298,7 +300,7 @@ def print_plan(plan: dict[str, Any], what: str) -> None:
     if members:
         _print_members(members)
     if plan["flows"]:
-        _print_flows(plan["flows"])
+        _print_flows(plan["flows"], members)
     owned = sum(member["owns_before"] for member in members)
     click.echo(
         f"{plan['partitions_moved']} of {owned} partitions get a new owner (the minimum is {plan['fewest_moves']}); "
@@ -311,16 +313,26 @@ def print_plan(plan: dict[str, Any], what: str) -> None:
         click.echo(warning)
 
 
+def _plan_hosts(members: list[dict[str, Any]]) -> list[tuple[str, list[dict[str, Any]]]]:
+    """Group a plan's members by host. If there is only one host, its workers stay apart."""
+    hosts = by_host(members, lambda member: (member["name"], ""))
+    return hosts if len(hosts) > 1 else [(member["name"], [member]) for member in members]
+
+
 def _print_members(members: list[dict[str, Any]]) -> None:
     owned = max(1, sum(member["owns_after"] for member in members))
-    first = itemgetter("name", "weight", "owns_before", "owns_after")
-    copies = itemgetter("copies_before", "copies_after")
-    rows = [(*first(member), f"{member['owns_after'] / owned:.1%}", *copies(member)) for member in members]
+    rows = []
+    for host, workers in _plan_hosts(members):
+        weight, before, after, *copies = (sum(one[field] for one in workers) for field in _SHARE_FIELDS)
+        rows.append((host, weight, before, after, f"{after / owned:.1%}", *copies))
     show_table(("node", "weight", "owns before", "after", "of all", "copies before", "after"), rows)
 
 
-def _print_flows(flows: list[dict[str, Any]]) -> None:
-    titles = ("from", "to", "partitions")
-    show_table(titles, map(itemgetter(*titles), flows[:FLOWS_SHOWN_MAX]))
+def _print_flows(node_flows: list[dict[str, Any]], members: list[dict[str, Any]]) -> None:
+    hosts = {one["name"]: host for host, workers in _plan_hosts(members) for one in workers}
+    flows: Counter[tuple[str, ...]] = Counter()
+    for flow in node_flows:
+        flows[tuple(hosts.get(flow[end], flow[end]) for end in ("from", "to"))] += flow["partitions"]
+    show_table(("from", "to", "partitions"), [(*ends, count) for ends, count in flows.items()][:FLOWS_SHOWN_MAX])
     if len(flows) > FLOWS_SHOWN_MAX:
         click.echo(f"and {len(flows) - FLOWS_SHOWN_MAX} more; --plan-only --json shows all")

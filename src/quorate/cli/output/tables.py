@@ -13,6 +13,7 @@ import sys
 import textwrap
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -27,6 +28,7 @@ UNLIMITED_WIDTH = 10_000
 _STATE_STYLES = {"up": "green", "fenced": "red", "silent": "yellow", "unreachable": "red", "down": "red"}
 _STATE_STYLES |= {"running": "green", "scheduled": "green", "idle": "dim", "failing": "red"}
 NAMES_SHOWN_MAX = 6
+_PIPE_WIDTH: ContextVar[int | None] = ContextVar("pipe_width", default=None)
 
 
 def show_document(document: Any, as_json: bool, as_text: Callable[[Any], None]) -> None:
@@ -51,10 +53,20 @@ def printable_document(document: Any) -> Any:
 
 
 def screen_width() -> int | None:
-    """The width of the terminal, or COLUMNS. None if the output goes to a file or pipe, where nothing may be cut."""
+    """The width of the terminal, or COLUMNS. None if the output goes to a file or pipe."""
     if sys.stdout.isatty() or "COLUMNS" in os.environ:
         return shutil.get_terminal_size().columns
     return None
+
+
+@contextmanager
+def width_without_terminal(columns: int | None) -> Iterator[None]:
+    """Fit tables and lines into this many columns if they go to a file or pipe."""
+    token = _PIPE_WIDTH.set(columns)
+    try:
+        yield
+    finally:
+        _PIPE_WIDTH.reset(token)
 
 
 @contextmanager
@@ -90,7 +102,7 @@ def show_table(titles: Iterable[str], rows: Iterable[Sequence[object]], by_impor
             table.add_row(*cells)
         else:
             table.add_section()
-    console = Console(width=screen_width() or UNLIMITED_WIDTH, markup=False, emoji=False)
+    console = Console(width=screen_width() or _PIPE_WIDTH.get() or UNLIMITED_WIDTH, markup=False, emoji=False)
     unlimited = console.options.update(width=UNLIMITED_WIDTH)
     hidden: list[str] = []
     while by_importance and console.measure(table, options=unlimited).maximum > console.width and table.columns[1:]:
@@ -103,7 +115,7 @@ def show_table(titles: Iterable[str], rows: Iterable[Sequence[object]], by_impor
 def show_line(text: str, mark: str = "") -> None:
     """Print `text` on stdout after a coloured `mark`, and wrap it. Commands in `backquotes` are never split."""
     text = mark + printable(text)
-    width = screen_width()
+    width = screen_width() or _PIPE_WIDTH.get()
     if width is not None:
         whole = re.sub("`[^`]*`", lambda command: command[0].replace(" ", "\0"), text)
         lines = textwrap.wrap(whole, width, break_long_words=False, break_on_hyphens=False, subsequent_indent="  ")

@@ -11,11 +11,13 @@ from typing import Final, Protocol
 import msgspec
 from msgspec.structs import replace
 
+from quorate.base.members import Member
 from quorate.interface.reports.usage import BucketUsage, UsageDocument, UsageTotals, UserUsage
 
 TOP_ENTRIES_MAX: Final = 32
 HISTORY_STEP_MS: Final = 5_000
 """The time between two `Point`s of a node's history."""
+LOAD_WINDOW_MS: Final = 60_000
 HISTORY_POINTS_MAX: Final = 720
 HISTORY_EVENTS_MAX: Final = 100
 
@@ -50,6 +52,18 @@ class SlowEntry(msgspec.Struct, frozen=True):
     client: str
 
 
+class NodeLoad(msgspec.Struct, frozen=True):
+    """A node's mean load in the last minute, and its current memory. `cores` is 1 if it is always busy."""
+
+    name: str
+    host: str
+    gets_per_s: float
+    puts_per_s: float
+    failures_per_s: float
+    cores: float
+    memory_bytes: int
+
+
 class TopDocument(msgspec.Struct, frozen=True):
     """The busiest buckets and users, the hottest keys, the largest keys and the slowest commands."""
 
@@ -63,6 +77,7 @@ class TopDocument(msgspec.Struct, frozen=True):
     """Nodes whose figures are not included."""
     buckets: list[BucketUsage] = []
     users: list[UserUsage] = []
+    nodes: list[NodeLoad] = []
 
 
 class Point(msgspec.Struct, frozen=True):
@@ -137,6 +152,19 @@ def text_of(raw: bytes) -> str:
     return raw.decode(errors="backslashreplace")
 
 
+def mean_load(member: Member, points: list[Point]) -> NodeLoad:
+    """Average the `points` of a member's history. There must be at least one."""
+    return NodeLoad(
+        member.name,
+        member.host,
+        round(sum(one.gets_per_s for one in points) / len(points), 2),
+        round(sum(one.puts_per_s for one in points) / len(points), 2),
+        round(sum(one.failures_per_s for one in points) / len(points), 2),
+        round(sum(one.cores for one in points) / len(points), 3),
+        points[-1].memory_bytes,
+    )
+
+
 def merge_top_documents(parts: Mapping[str, TopDocument], missing: list[str]) -> TopDocument:
     """Combine the documents of all nodes. Rates are added, because each request is sampled by only one node."""
     hot: dict[tuple[str, bytes], HotKey] = {}
@@ -154,4 +182,5 @@ def merge_top_documents(parts: Mapping[str, TopDocument], missing: list[str]) ->
         sorted(slow, key=lambda one: -one.duration_ms)[:TOP_ENTRIES_MAX],
         min([part.searched for part in parts.values()], default=0.0),
         missing,
+        nodes=[one for part in parts.values() for one in part.nodes],
     )

@@ -5,6 +5,7 @@ Documents are passed on as the node made them, and a newer node may add fields. 
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any, Literal
 
 import msgspec
@@ -13,15 +14,24 @@ from quorate.base.feature_level import FIRST_LEVEL
 from quorate.base.jobs import JobReport
 from quorate.base.members import Member
 from quorate.base.tasks import TaskReport
+from quorate.interface.reports.node_report import HomeHints, KeptHints, NodeReport, PeerHealth
 from quorate.metadata.plans.losses import Loss
 from quorate.metadata.plans.risks import Risk
+from quorate.metadata.workers import by_host
 
 
 class MemberStatus(Member, frozen=True, kw_only=True):
     """A member, with the status report that it sent."""
 
     tokens: int
-    report: dict[str, Any]
+    report: NodeReport
+
+
+class AwaitedMembers(msgspec.Struct, frozen=True):
+    """The members that may be lost for good, and the command that removes them."""
+
+    members: list[str]
+    remedy: str
 
 
 class ClusterDocument(msgspec.Struct, frozen=True):
@@ -40,6 +50,26 @@ class ClusterDocument(msgspec.Struct, frozen=True):
     """One entry per region, if the cluster has several. Each has the `region`, its number of `nodes`, and how many are
     `up`. `behind` gives its lag behind each other region: the `delay_ms` of a write, the number of undelivered `hints`,
     and their age in seconds, `hints_s`."""
+    awaited: AwaitedMembers | None = None
+    secret_rotating: bool = False
+
+    @property
+    def hosts(self) -> list[tuple[str, list[MemberStatus]]]:
+        """Each host's name, with its workers. A node that is not a worker counts as a host."""
+        return by_host(self.members, lambda member: (member.name, member.host))
+
+    @property
+    def peer_health(self) -> dict[str, PeerHealth]:
+        """The other members, as the answering node sees them."""
+        return next((member.report.peers for member in self.members if member.name == self.seen_by), {})
+
+    def shorten(self, names: Iterable[str]) -> list[str]:
+        """Return the node `names`, with a host's name in place of its workers if all of them are included."""
+        short = {name: name for name in names}
+        for host, workers in self.hosts:
+            if all(one.name in short for one in workers):
+                short |= {one.name: host for one in workers}
+        return list(dict.fromkeys(short.values()))
 
 
 class RingDocument(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -109,21 +139,6 @@ class TransfersDocument(msgspec.Struct, frozen=True, omit_defaults=True):
     `seconds_left` (null if unknown) and `waits_for`."""
     jobs: list[NodeJob] = []
     """The long jobs of all nodes, while a change is running."""
-
-
-class HomeHints(msgspec.Struct, frozen=True):
-    """The number and size of the hints for one member."""
-
-    hints: int
-    bytes: int
-
-
-class KeptHints(msgspec.Struct, frozen=True):
-    """The hints that one node holds, by the name of the member that they are for."""
-
-    bytes: int
-    bytes_max: int
-    homes: dict[str, HomeHints]
 
 
 class HintsDocument(msgspec.Struct, frozen=True):

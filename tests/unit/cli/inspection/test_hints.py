@@ -10,13 +10,10 @@ import pytest
 from quorate.cli.main import run
 from quorate.cli.output.tables import size_text
 from tests.unit.cli.scripted_node import ScriptedNode
+from tests.unit.cli.status_documents import member_status
 
 HINT_BYTES_LIMIT = 1 << 30
 COMPARED = {"partitions": 64, "compared": 64, "all_compared_within_s": 72}
-
-
-def member_status(name: str, **report: Any) -> dict[str, Any]:
-    return {"name": name, "host": "h", "client_address": f"{name}:7401", "tokens": 16, "report": report}
 
 
 def report_with_hints(homes: dict[str, dict[str, int]], **more: Any) -> dict[str, Any]:
@@ -100,7 +97,7 @@ def test_hints_are_shown_as_a_table(asked: ScriptedNode, capfd: pytest.CaptureFi
 def test_status_shows_the_queried_nodes_view_of_its_peers_with_the_reason(
     asked: ScriptedNode, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    assert run(["status", "--node", asked.address]) == 1
+    assert run(["status", "--wide", "--node", asked.address]) == 1
     out = capfd.readouterr().out
     rows = {line.split()[0]: line for line in out.splitlines() if "7401" in line}
     assert "7 of 320" in rows["n1"]

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from quorate.cli.inspection.problems import problems_of
+from tests.unit.cli.status_documents import status_document
 
 
 def problems_with_backlogs(**backlogs: int) -> list[str]:
-    members = [{"name": name, "report": {"sweep": {"backlog": count}}} for name, count in backlogs.items()]
-    return problems_of({"seen_by": "n1", "members": [*members, {"name": "older", "report": {"sweep": {}}}]})
+    reports = {name: {"sweep": {"backlog": count}} for name, count in backlogs.items()}
+    return problems_of(status_document(reports | {"older": {"sweep": {}}}))
 
 
 def test_status_shows_the_removal_backlog_with_its_size_and_its_nodes() -> None:

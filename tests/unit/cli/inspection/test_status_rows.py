@@ -1,97 +1,98 @@
-"""`quorate status` shows one line for each node, or for each host with several workers."""
+"""`quorate status` and `quorate top` show hosts, and workers only on request or when they are in trouble."""
 
 from __future__ import annotations
 
-from typing import Any
+import re
+from contextlib import closing
 
-from quorate.cli.inspection.status import COLUMNS, group_by_host, status_row
+import msgspec
+import pytest
+
+from quorate.cli.inspection.problems import problems_of
+from quorate.cli.main import run
 from quorate.cli.output.hosts import addresses_text
+from quorate.interface.reports.activity import NodeLoad, TopDocument
+from tests.unit.cli.scripted_cluster import encode_json_reply, report_without_plan
+from tests.unit.cli.scripted_node import ScriptedNode
+from tests.unit.cli.status_documents import status_document
+
+WORKERS = [f"h{host}.{index}" for host in (1, 2, 3) for index in range(1, 9)]
+DOWN = {"state": "unreachable", "reason": "no connection"}
+BUSY = {
+    "live_bytes": 100 << 30,
+    "disk_free_fraction": 0.5,
+    "requests": {"get": {"ok": 5, "not_found": 1, "unavailable": 1_000}, "put": {"ok": 2}},
+    "latency_ms": {"get": {"p99": 0.5}, "put": {"p99": None}},
+    "hints": {"bytes": 9, "bytes_max": 99, "homes": {"x": {"hints": 100_000, "bytes": 9}}},
+}
 
 
-def member_status(name: str, port: int, tokens: int = 8, host: str = "h", **report: Any) -> dict[str, Any]:
-    told = {
-        "state": "up", "uptime_s": 100, "in_flight_requests": 1, "requests_in_flight_max": 10,
-        "background_rate_per_s": 50, "hints": {"homes": {"x": {"hints": 2}, "y": {"hints": 1}}},
-        "anti_entropy": {"all_compared_within_s": 5, "compared": 4, "partitions": 8},
-        "live_bytes": 100, "dead_bytes": 20, "disk_free_fraction": 0.5,
-    }  # fmt: skip
-    return {
-        "name": name, "host": host, "tokens": tokens, "client_address": f"127.0.0.1:{port}", "report": told | report
-    }  # fmt: skip
+def status_with(changes):
+    return status_document(dict.fromkeys(WORKERS, BUSY) | changes)
 
 
-def peer_health(state: str = "up", latency_ms: float = 0.5) -> dict[str, Any]:
-    return {"state": state, "reason": "", "latency_ms": latency_ms}
+@pytest.fixture
+def show(capfd, monkeypatch):
+    """Run a command whose main request gets `document`, and return what it prints into a pipe."""
+    monkeypatch.delenv("COLUMNS", raising=False)
+    replies = {b"KV.TRANSFERS": report_without_plan(1), b"KV.STALENESS": {"n": 3, "r": 2, "w": 2, "ready": True}}
+
+    def call(document, *words):
+        with closing(ScriptedNode(lambda sent: encode_json_reply(replies.get(sent[0], document)))) as node:
+            run([*words, "--node", node.address])
+        return capfd.readouterr().out
+
+    return call
 
 
-SILENT_WORKER: dict[str, Any] = {"name": "n1.2", "host": "h", "tokens": 8, "client_address": "127.0.0.1:7402",
-                          "report": {"state": "unreachable", "reason": "no connection"}}  # fmt: skip
+def rows_of(text):
+    """Return the cells of the table, by node and column."""
+    titles, *rows = [re.split("  +", line.strip()) for line in text.splitlines() if re.match(r" +(node|h\d)", line)]
+    return {row[0]: dict(zip(titles, row, strict=True)) for row in rows}
 
 
-def row_texts(*arguments: Any) -> list[str]:
-    return [str(cell) for cell in status_row(*arguments)]
+def test_a_hosts_row_has_its_workers_sums_and_worst_values(show):
+    slow = BUSY | {"disk_free_fraction": 0.2, "latency_ms": {"get": {"p99": 2500}}}
+    rows = rows_of(show(status_with({"h2.5": slow}), "status", "--wide"))
+    assert list(rows) == ["h1", "h2", "h3"]
+    sums = {"live": "800.0 GiB", "hints": "800000", "failed": "8000", "gets": "48", "puts": "16"}
+    assert rows["h2"].items() >= (sums | {"free": "20%", "get p99": "2500", "put p99": "–"}).items()
 
 
-def cells_by_column(*arguments: Any) -> dict[str, str]:
-    """Return the cells of a status row, by column name."""
-    return dict(zip(COLUMNS, row_texts(*arguments), strict=True))
+@pytest.mark.parametrize("report", [DOWN, {"trees": {"damaged_records": 1}}, {"partitions_being_filled": 3}])
+def test_a_worker_in_trouble_is_listed_below_its_host_which_comes_first(show, report):
+    rows = rows_of(show(status_with({"h2.5": report}), "status"))
+    assert list(rows) == ["h2", "h2.5", "h1", "h3"]
+    assert rows["h2"]["live"] == "≥700.0 GiB"
 
 
-def request_statistics(ok: int, failed: int, p99: float | None) -> dict[str, Any]:
-    results, latency = {"ok": ok, "siblings": 1, "unavailable": failed}, {"p50": p99, "p99": p99, "p999": p99}
-    return {"requests": {"get": results, "put": results}, "latency_ms": {"get": latency, "put": latency}}
+@pytest.mark.parametrize("report", [DOWN, {"disk_free_fraction": 0.01}, {"partitions_being_filled": 3}])
+def test_a_problem_of_a_whole_host_takes_one_line_and_one_row(show, report):
+    document = status_with(dict.fromkeys(WORKERS[16:], report))
+    (line,) = problems_of(document)
+    assert "h3 " in line
+    assert list(rows_of(show(document, "status"))) == ["h3", "h1", "h2"]
 
 
-def test_the_status_row_of_a_node_without_workers_shows_its_own_figures() -> None:
-    assert row_texts("n1", [member_status("n1", 7401, **request_statistics(5, 1, 0.5))], {"n1": peer_health()}, 32) == [
-        "n1", "up", "up, 0.5 ms", "50%", "3", "2", "0.5", "0.5", "100 bytes", "20 bytes", "25.0%", "6", "6", "1 of 10",
-        "all within 5 s", "1.7 min", "50/s", "127.0.0.1:7401",
-    ]  # fmt: skip
-    assert cells_by_column("n1", [member_status("n1", 7401)], {}, 32)["seen as"] == "itself"
-    assert row_texts("n1.2", [SILENT_WORKER], {"n1.2": peer_health("down", 0)}, 32) == [
-        "n1.2", "unreachable", "down", *("–",) * 5, "–", "–", "25.0%", *("–",) * 6, "127.0.0.1:7402"
-    ]  # fmt: skip
+def test_status_fits_100_columns_with_every_worker_listed(show):
+    text = show(status_with(dict.fromkeys(WORKERS[15:], DOWN)), "status", "--workers")
+    assert max(map(len, text.splitlines())) <= 100
+    assert all("put p99" in rows_of(text)[name] for name in WORKERS)
 
 
-def test_a_hosts_row_sums_its_workers_shares_and_shows_their_worst_values() -> None:
-    behind = {"all_compared_within_s": 90, "compared": 8, "partitions": 8}
-    workers = [
-        member_status("n1.1", 7401, 10, **request_statistics(5, 1, 0.5)),
-        member_status(
-            *("n1.2", 7402, 6), uptime_s=30, anti_entropy=behind, disk_free_fraction=0.2, in_flight_requests=4,
-            **request_statistics(2, 0, 2.0),
-        ),
-    ]  # fmt: skip
-    opinions = {"n1.1": peer_health(), "n1.2": peer_health(latency_ms=2.0)}
-    assert row_texts("n1", workers, opinions, 32) == [
-        "n1", "up (2 of 2)", "up, 2.0 ms", "20%", "6", "2", "2", "2", "200 bytes", "40 bytes", "50.0%", "9", "9",
-        "5 of 20", "all within 1.5 min", "30 s", "100/s", "127.0.0.1:7401-7402",
-    ]  # fmt: skip
-    workers[1]["report"]["anti_entropy"] = {"all_compared_within_s": None, "compared": 1, "partitions": 8}
-    assert cells_by_column("n1", workers, opinions, 32)["compared"] == "5 of 16"
-    workers[0]["report"] |= request_statistics(5, 1, None)
-    assert cells_by_column("n1", workers, opinions, 32)["get p99"] == "2"
-    workers[1]["report"] |= request_statistics(5, 1, None)
-    assert cells_by_column("n1", workers, opinions, 32)["get p99"] == "–"
+def test_status_names_a_buckets_only_leader_and_counts_the_others_by_host(show):
+    leader = {"groups": {"leading": ["a", "b"]}}
+    text = show(status_with({"h1.2": leader, "h1.3": leader | {"led_buckets": ["jobs"]}, "h3.4": leader}), "status")
+    assert "jobs: h1.3" in text and "h1 (4), h3.4 (2)" in text
 
 
-def test_a_dead_worker_is_not_hidden_by_the_other_workers_of_its_host() -> None:
-    opinions = {"n1.2": peer_health("down", 0)}
-    found = cells_by_column("n1", [member_status("n1.1", 7401), SILENT_WORKER], opinions, 32)
-    assert (found["state"], found["seen as"]) == ("unreachable (1 of 2 up)", "itself, down")
-    assert (found["clients"], found["owns"]) == ("127.0.0.1:7401-7402", "50.0%")
-    assert found["hints"] == "3", "of those that say anything"
-
-
-def test_status_shows_one_line_per_host_unless_each_worker_is_requested() -> None:
-    members = [
-        member_status("n1.1", 7401),
-        member_status("n2", 7402),
-        SILENT_WORKER,
-        member_status("n1.3", 7403, host="elsewhere"),
-    ]
-    assert [name for name, _ in group_by_host(members, each=False)] == ["n1", "n2", "n1.3"]
-    assert [name for name, _ in group_by_host(members, each=True)] == ["n1.1", "n2", "n1.2", "n1.3"]
+def test_top_lists_hosts_and_saturated_workers(show):
+    nodes = [NodeLoad(name, name[:2], 10, 5, 0, 0.95 if name == "h2.5" else 0.1, 1 << 20) for name in WORKERS]
+    document = msgspec.to_builtins(TopDocument([], [], [], 1.0, nodes=nodes))
+    rows = rows_of(show(document, "top"))
+    assert list(rows) == ["h1", "h2", "h2.5", "h3"]
+    assert rows["h2"].items() >= {"gets/s": "80.0", "cores": "1.65 of 8", "busiest": "95%"}.items()
+    assert rows_of(show(document, "top", "--workers")).keys() >= set(WORKERS)
 
 
 def test_consecutive_addresses_are_shown_as_a_range() -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorate.cli.inspection.problems import problems_of
+from tests.unit.cli.status_documents import status_document
 
 HEALTHY_REPORT = {
     "state": "up",
@@ -15,7 +16,7 @@ HEALTHY_REPORT = {
 
 
 def problem_lines(report):
-    return problems_of({"seen_by": "n1", "members": [{"name": "n1", "report": report}]})
+    return problems_of(status_document({"n1": report}))
 
 
 @pytest.mark.parametrize(

@@ -19,6 +19,7 @@ NODES = 30
 DOMAIN_SUFFIX = ".quorate.production.svc.cluster.local"
 NODE_NAMES = [f"quorate-{number}{DOMAIN_SUFFIX}" for number in range(NODES)]
 DOWN_NODES = NODE_NAMES[17], NODE_NAMES[23]
+WIDE_OPTIONS = {"status": ["--wide"]}
 SAMPLE_ID = f"{7:032x}"
 
 
@@ -50,7 +51,7 @@ def node_report(name: str) -> dict[str, Any]:
 MEMBERS = [
     {
         "name": name, "number": number, "id": SAMPLE_ID, "host": name, "zone": f"zone-{number % 3}",
-        "weight": 1, "tokens": 34,
+        "weight": 1, "tokens": 34, "http_address": f"{name}:7501",
         "owns": 34, "client_address": f"{name}:7401", "peer_address": f"{name}:7601", "side": "stays", "confirmed": 42,
         "state": "down" if name in DOWN_NODES else "up", "reason": "connection lost" * (name in DOWN_NODES),
         "software": "0.1.0",
@@ -107,7 +108,7 @@ def rows_of(text: str) -> list[list[str]]:
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("command", ["status", "members", "ring", "transfers"])
 def test_status_shows_each_node_on_one_line_of_80_characters(command: str, show: Callable[..., str]) -> None:
-    text = show(command)
+    text = show(command, 80, *WIDE_OPTIONS.get(command, []))
     rows = rows_of(text)
     assert sorted(row[0] for row in rows) == sorted(name.removesuffix(DOMAIN_SUFFIX) for name in NODE_NAMES)
     assert len({len(row) for row in rows}) <= 3, "no cell is folded"
@@ -140,7 +141,7 @@ def test_status_shows_problems_first(show: Callable[..., str]) -> None:
 @pytest.mark.slow
 def test_wide_terminals_get_more_columns_and_pipes_get_all_of_them(show: Callable[..., str]) -> None:
     for command in ("status", "members", "ring", "transfers"):
-        narrow, wide, whole = (show(command, columns) for columns in (80, 250, None))
+        narrow, wide, whole = (show(command, columns, *WIDE_OPTIONS.get(command, [])) for columns in (80, 250, None))
         assert len(rows_of(narrow)[-1]) < len(rows_of(wide)[-1]) == len(rows_of(whole)[-1])
         assert "More columns" not in wide + whole
         assert all(f" {name} " in whole for name in NODE_NAMES), "names are not shortened there"

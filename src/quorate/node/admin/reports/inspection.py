@@ -6,9 +6,11 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 import msgspec
+from msgspec import UNSET, convert
 
 from quorate import __version__
 from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.failure import Code
 from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
 from quorate.dynamo.gossip.answers import Answers, GatherOperation, answers, serve_questions
@@ -17,6 +19,19 @@ from quorate.dynamo.quorum.messages import Read, ReadReply
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.versions.actor import epoch_of, member_of
 from quorate.dynamo.versions.record import TOMBSTONE, Actor, Record, decode_record
+from quorate.interface.reports.activity import text_of
+from quorate.interface.reports.documents import AwaitedMembers, ClusterDocument, MemberStatus
+from quorate.interface.reports.node_report import (
+    AntiEntropyReport,
+    GroupsReport,
+    HomeHints,
+    KeptHints,
+    NodeReport,
+    PeerHealth,
+    RecentLatency,
+    SweepReport,
+    TreesReport,
+)
 from quorate.interface.store import Admin
 from quorate.metadata.placement.regions import tokens_by_member
 from quorate.metadata.plans.risks import Risk, find_risks
@@ -34,6 +49,8 @@ from quorate.values.pages.layout import are_paged, paged_in
 
 POSSIBLY_LOST_MS: Final = 60_000.0
 """A member that is unreachable for this long is reported as possibly lost. A restart takes less time than this."""
+NAMED_BUCKETS_MAX: Final = 32
+"""The most buckets in one list of a node's report."""
 OLD_COUNTER_NAMES: Final = {"writes_to_fallbacks": "writes_stood_in", "former_incarnations_found": "former_lives_found"}
 """Maps a counter's name to its name in the first release. Reports include both, for compatibility."""
 TYPE_NAMES_BY_KIND: Final = {
@@ -86,7 +103,11 @@ class Inspection(Component):
         serve_questions(node.peers, StatusRequest, self._answer_status_request)
 
     def report(self) -> dict[str, Any]:
-        """This node's report about itself."""
+        """This node's `NodeReport` in the form of its JSON."""
+        report: dict[str, Any] = msgspec.to_builtins(self._own_report())
+        return report
+
+    def _own_report(self) -> NodeReport:
         now_ms = self._ports.clock.monotonic_ms()
         state = "fenced" if self._read_only_mode.no_growth_reason else "up" if self._view.is_member else "left"
         reason = self._read_only_mode.no_growth_reason
@@ -95,50 +116,68 @@ class Inspection(Component):
         reason = "; ".join(filter(None, [reason, self._out_of_touch_advice(), self._peers.clocks.notice]))
         regions = region_lags(self._node)
         connected = [number for number in self._view.other_numbers if self._ports.transport.connected(number)]
-        return {
-            "name": self._peers.names([self._ports.number])[0],
-            "state": state,
-            "reason": reason,
-            "not_ready_because": self._not_ready_reason(),
-            "version": __version__,
-            "feature_level": self._view.metadata.level,
-            "feature_level_max": FEATURE_LEVEL_MAX,
-            "uptime_s": round((now_ms - self._started_ms) / 1000, 1),
-            "ring_version": self._view.version,
-            "in_flight_requests": self._load.in_flight,
-            "requests": self._load.measures.requests(),
-            "latency_ms": {kind: recent.describe(now_ms) for kind, recent in self._load.measures.recent.items()},
-            "disk_free_fraction": self._free_disk_fraction(),
-            "disk_wait_s": round(self._ports.engine.reads.waited_ms / 1000, 3),
-            "connected_to": self._peers.names(connected),
-            "peers": self._peers_document(),
-            "hints": self.hints(),
-            "partitions_being_filled": len(self._bootstrap.partitions),
-            "filling_waits_for": self._peers.names(self._bootstrap.waits_for()),
-            "awaits_hints_from": self._peers.names(list(self._bootstrap.peers_with_hints)),
-            "trees": self._storage.trees.report(),
-            "store_damage": self._storage.records.damage.notice,
-            **({"certificate_fault": fault} if (fault := self.certificate_fault()) else {}),
-            "partial_transactions": self._storage.emptied.notice,
-            **({"emptied_by_ring_version": emptied} if (emptied := self._storage.emptied.version) else {}),
-            "anti_entropy": self._anti_entropy_report(),
-            "sweep": self._sweep_report(),
-            "transfer": self._plan_bootstrap_report(),
-            "change_in_progress": self._view.ring.transition is not None,
-            "data_bytes": self._ports.engine.data_bytes(),
-            **self._node.sizes.report(),
-            "requests_in_flight_max": self._load.concurrency.limit,
-            "clients_held_bytes": self._load.memory.held_bytes + self._load.memory.reading_bytes,
-            "clients_held_bytes_max": self._load.memory.bytes_max,
-            "background_rate_per_s": round(self._load.background.rate_per_s),
-            "open_intents": sum(one.intent is not None for one in self._storage.registers.open.values()),
-            "groups": self.groups(),
-            "tasks": msgspec.to_builtins(self._ports.tasks.report()),
-            "jobs": msgspec.to_builtins(self._ports.tasks.jobs.report()),
-            "counters": _with_earlier_names(self._ports.counters),
-            **({"regions": regions} if regions else {}),
-            **({"last_backup_s": self.last_backup_s} if self.last_backup_s else {}),
-        }
+        sizes = self._node.sizes.report()
+        latencies = {kind: recent.describe(now_ms) for kind, recent in self._load.measures.recent.items()}
+        groups = convert(self.groups(), GroupsReport)
+        full = [one.message for one in self._node.quotas.full.values() if one.code is Code.BUCKET_FULL]
+        return NodeReport(
+            name=self._peers.names([self._ports.number])[0],
+            state=state,
+            reason=reason,
+            not_ready_because=self._not_ready_reason(),
+            version=__version__,
+            feature_level=self._view.metadata.level,
+            feature_level_max=FEATURE_LEVEL_MAX,
+            uptime_s=round((now_ms - self._started_ms) / 1000, 1),
+            ring_version=self._view.version,
+            in_flight_requests=self._load.in_flight,
+            requests=self._load.measures.requests(),
+            latency_ms=convert(latencies, dict[str, RecentLatency]),
+            disk_free_fraction=self._free_disk_fraction(),
+            disk_wait_s=round(self._ports.engine.reads.waited_ms / 1000, 3),
+            connected_to=self._peers.names(connected),
+            peers=self._peers_document(),
+            hints=self._kept_hints(),
+            partitions_being_filled=len(self._bootstrap.partitions),
+            filling_waits_for=self._peers.names(self._bootstrap.waits_for()),
+            awaits_hints_from=self._peers.names(list(self._bootstrap.peers_with_hints)),
+            trees=convert(self._storage.trees.report(), TreesReport),
+            store_damage=self._storage.records.damage.notice,
+            certificate_fault=self.certificate_fault() or UNSET,
+            partial_transactions=self._storage.emptied.notice,
+            emptied_by_ring_version=self._storage.emptied.version or UNSET,
+            anti_entropy=convert(self._anti_entropy_report(), AntiEntropyReport),
+            sweep=convert(self._sweep_report(), SweepReport),
+            transfer=self._plan_bootstrap_report(),
+            change_in_progress=self._view.ring.transition is not None,
+            data_bytes=self._ports.engine.data_bytes(),
+            live_bytes=sizes.get("live_bytes", UNSET),
+            dead_bytes=sizes.get("dead_bytes", UNSET),
+            requests_in_flight_max=self._load.concurrency.limit,
+            clients_held_bytes=self._load.memory.held_bytes + self._load.memory.reading_bytes,
+            clients_held_bytes_max=self._load.memory.bytes_max,
+            background_rate_per_s=round(self._load.background.rate_per_s),
+            open_intents=sum(one.intent is not None for one in self._storage.registers.open.values()),
+            groups=groups,
+            tasks=self._ports.tasks.report(),
+            jobs=self._ports.tasks.jobs.report(),
+            counters=_with_earlier_names(self._ports.counters),
+            regions=regions or UNSET,
+            last_backup_s=self.last_backup_s or UNSET,
+            led_buckets=self._led_buckets(groups) or UNSET,
+            full_limits=full[:NAMED_BUCKETS_MAX] or UNSET,
+        )
+
+    def _led_buckets(self, groups: GroupsReport) -> list[str | None]:
+        """The buckets whose keys all belong to one replica group that this node leads."""
+        buckets = {DEFAULTS: self._view.bucket(DEFAULTS), **self._view.named()}
+        return [
+            None if name == DEFAULTS else text_of(name)
+            for name, bucket in buckets.items()
+            if bucket.serialised
+            and bucket.properties.placement
+            and " ".join(self._peers.names(sorted(bucket.placements[0].read_replicas))) in groups.leading
+        ][:NAMED_BUCKETS_MAX]
 
     def _free_disk_fraction(self) -> float:
         try:
@@ -146,28 +185,20 @@ class Inspection(Component):
         except StorageError:
             return 0.0
 
-    def hints(self) -> dict[str, Any]:
+    def _kept_hints(self) -> KeptHints:
         """The hints that this node holds, by the name of the replica that they are for."""
         by_name = {
-            self._peers.names([replica])[0]: {"hints": count.hints, "bytes": count.size_bytes}
+            self._peers.names([replica])[0]: HomeHints(count.hints, count.size_bytes)
             for replica, count in sorted(self._storage.hints.backlog_by_replica.items())
         }
-        return {
-            "bytes": self._storage.hints.size_bytes,
-            "bytes_max": self._ports.options.hints_bytes_max,
-            "homes": by_name,
-        }
+        return KeptHints(self._storage.hints.size_bytes, self._ports.options.hints_bytes_max, by_name)
 
-    def _peers_document(self) -> dict[str, Any]:
+    def _peers_document(self) -> dict[str, PeerHealth]:
         """The state of each other member according to this node's failure detector, with the reason."""
         peers = {}
         for number in self._view.other_numbers:
             opinion = self._peers.detector.view(number, self._ports.clock.monotonic_ms())
-            peers[self._view.names[number]] = {
-                "state": opinion.state,
-                "reason": opinion.reason,
-                "latency_ms": round(opinion.latency_ms, 3),
-            }
+            peers[self._view.names[number]] = PeerHealth(opinion.state, opinion.reason, round(opinion.latency_ms, 3))
         return peers
 
     def status(self, reply: Callable[[Admin], None]) -> None:
@@ -179,7 +210,9 @@ class Inspection(Component):
         )
 
     def _status_document(self, reports: dict[int, dict[str, Any]]) -> Admin:
-        ring, tokens = self._view.ring, tokens_by_member(self._view.ring)
+        """Build a `ClusterDocument`. Reports are passed on as they came, because a newer node may have added fields."""
+        ring = self._view.ring
+        tokens = tokens_by_member(ring)
         members = []
         for member in ring.members:
             if member.number == self._ports.number:
@@ -200,14 +233,17 @@ class Inspection(Component):
             "partitions": ring.partitions,
             "seen_by": self._peers.names([self._ports.number])[0],
             "members": members,
-            "warnings": msgspec.to_builtins(self._warnings(members)),
-            "awaited": self._possibly_lost_members(members),
+        }
+        status = convert(document, ClusterDocument)
+        document |= {
+            "warnings": msgspec.to_builtins(self._warnings(status)),
+            "awaited": msgspec.to_builtins(self._possibly_lost_members(status.members)),
             "secret_rotating": len(self._view.metadata.secrets) > 1,
             **({"regions": regions} if regions else {}),
         }
         return Admin(document)
 
-    def _warnings(self, members: list[dict[str, Any]]) -> list[Risk]:
+    def _warnings(self, status: ClusterDocument) -> list[Risk]:
         """Warnings about the data or availability that the failure of one host could cost
         (`metadata.plans.risks`), each with a remedy."""
         view = self._view
@@ -215,37 +251,31 @@ class Inspection(Component):
             return []  # Give no warnings: a node that is not serving may have an outdated ring.
         if self._risks_ring_version != view.version:
             self._risks_ring_version, self._risks = view.version, find_risks(view.metadata, view.joint)
-        bootstrapping = [member["name"] for member in members if member["report"].get("partitions_being_filled")]
+        bootstrapping = status.shorten(one.name for one in status.members if one.report.partitions_being_filled)
         if not bootstrapping:
             return self._risks
         text = f"the replicas on {', '.join(bootstrapping)} are still being filled"
         remedy = "Wait until they are filled; `quorate status` shows the progress."
         return [*self._risks, Risk(None, text, remedy)]
 
-    def _possibly_lost_members(self, members: list[dict[str, Any]]) -> dict[str, Any] | None:
+    def _possibly_lost_members(self, members: list[MemberStatus]) -> AwaitedMembers | None:
         """The members that may be lost for good, and the command that removes them, or None. A member is listed if it
         has long been unreachable, or blocks tombstone removal or a bootstrap."""
-        reports = [member["report"] for member in members]
-        reached = {name: True for report in reports for name in report.get("connected_to", [])}
+        reports = [member.report for member in members]
+        reached = {name: True for report in reports for name in report.connected_to}
         away_since_ms = self._ports.clock.monotonic_ms() - POSSIBLY_LOST_MS
         away = [number for number, since_ms in self._peers.disconnected.items() if since_ms <= away_since_ms]
-        names = {
-            name: True
-            for report in reports
-            for name in [*report.get("sweep", {}).get("waits_for", []), *report.get("filling_waits_for", [])]
-        }
+        names = {name: True for report in reports for name in [*report.sweep.waits_for, *report.filling_waits_for]}
         names |= {name: True for name in self._peers.names(away) if name not in reached}
-        lost = [member["number"] for member in members if member["name"] in names]
+        lost = [member.number for member in members if member.name in names]
         # The remedy depends on whether a majority can vote on a ring change. A bootstrapping member does not count,
         # because it may have lost its disk.
-        voting = [report for report in reports if report["state"] == "up" and not report.get("partitions_being_filled")]
+        voting = [report for report in reports if report.state == "up" and not report.partitions_being_filled]
         majority = 2 * len(voting) > len(members)
         if not lost or (majority and self._view.ring.transition is not None):
             return None  # `quorate transfers` already shows what a running membership change waits for.
-        return {
-            "members": [member["name"] for member in members if member["name"] in names],
-            "remedy": f"run {removal_command(self._view, lost, may_plan=majority)}",
-        }
+        remedy = f"run {removal_command(self._view, lost, may_plan=majority)}"
+        return AwaitedMembers([member.name for member in members if member.name in names], remedy)
 
     async def _answer_status_request(self, question: StatusRequest) -> StatusReply:
         return StatusReply(question.id, msgspec.json.encode(self.report()))

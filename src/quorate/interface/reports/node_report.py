@@ -1,0 +1,150 @@
+"""The report in which a node describes itself, for `quorate status`, the dashboard and the metrics.
+
+Nearly every field has a default, because a node that does not answer has only `state` and `reason`, and earlier
+releases report less. A field that is `UNSET` is left out of the JSON.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec import UNSET, Struct, UnsetType, field
+
+from quorate.base.jobs import JobReport
+from quorate.base.tasks import TaskReport
+
+
+class HomeHints(Struct, frozen=True):
+    """The number and size of the hints for one member."""
+
+    hints: int
+    bytes: int
+
+
+class KeptHints(Struct, frozen=True):
+    """The hints that one node holds, by the name of the member that they are for."""
+
+    bytes: int
+    bytes_max: int
+    homes: dict[str, HomeHints]
+
+
+class PeerHealth(Struct, frozen=True):
+    """The state of another member according to a node's failure detector."""
+
+    state: str
+    reason: str
+    latency_ms: float
+
+
+class RecentLatency(Struct, frozen=True):
+    """Quantiles in milliseconds of the `count` requests in the last `window_s`. They are null without requests."""
+
+    p50: float | None = None
+    p99: float | None = None
+    p999: float | None = None
+    count: int = 0
+    window_s: float = 0.0
+
+
+class TreesReport(Struct, frozen=True):
+    """The state of a node's hash trees."""
+
+    partitions: int = 0
+    ready: int = 0
+    damaged_records: int = 0
+
+
+class AntiEntropyReport(Struct, frozen=True):
+    """How recently a node has compared its partitions with other replicas."""
+
+    interval_ms: int | float = 0
+    running_with: str | None = None
+    partitions: int = 0
+    compared: int = 0
+    all_compared_within_s: float | None = None
+    trees_being_built: int = 0
+    unready_trees: int = 0
+    received: int = 0
+    sent: int = 0
+    given_up: int = 0
+    last_ended_because: str = ""
+    comparisons: dict[str, list[dict[str, Any]]] = {}
+
+
+class SweepReport(Struct, frozen=True):
+    """The progress of a node's scrub, and of its removal of tombstones."""
+
+    passes: int = 0
+    last_pass_unix_ms: int = 0
+    records_of_last_pass: int = 0
+    records_of_this_pass: int = 0
+    batches_waiting: int = 0
+    records_waiting: int = 0
+    backlog: int = 0
+    waits_for: list[str] = []
+
+
+class GroupsReport(Struct, frozen=True):
+    """The replica groups that a node leads, each as the names of its members."""
+
+    leading: list[str] = []
+    tail_bytes: int = 0
+
+
+class NodeReport(Struct, frozen=True, kw_only=True):
+    """A node's report about itself. If it is `silent` or `unreachable`, only `state` and `reason` are present."""
+
+    name: str = ""
+    state: str
+    reason: str = ""
+    not_ready_because: str = ""
+    version: str = ""
+    feature_level: int = 0
+    feature_level_max: int = 0
+    uptime_s: float = 0.0
+    ring_version: int = 0
+    in_flight_requests: int = 0
+    requests: dict[str, dict[str, int]] = {}
+    """The number of gets and of puts since the start, by result."""
+    latency_ms: dict[str, RecentLatency] = {}
+    disk_free_fraction: float = 1.0
+    disk_wait_s: float = 0.0
+    connected_to: list[str] = []
+    peers: dict[str, PeerHealth] = {}
+    hints: KeptHints = field(default_factory=lambda: KeptHints(0, 0, {}))
+    partitions_being_filled: int = 0
+    filling_waits_for: list[str] = []
+    awaits_hints_from: list[str] = []
+    trees: TreesReport = field(default_factory=TreesReport)
+    store_damage: str = ""
+    certificate_fault: str | UnsetType = UNSET
+    partial_transactions: str = ""
+    emptied_by_ring_version: int | UnsetType = UNSET
+    anti_entropy: AntiEntropyReport = field(default_factory=AntiEntropyReport)
+    sweep: SweepReport = field(default_factory=SweepReport)
+    transfer: dict[str, Any] = {}
+    change_in_progress: bool = False
+    data_bytes: int = 0
+    live_bytes: int | UnsetType = UNSET
+    """Left out, like `dead_bytes`, while the node recounts its sizes."""
+    dead_bytes: int | UnsetType = UNSET
+    requests_in_flight_max: int = 0
+    clients_held_bytes: int = 0
+    clients_held_bytes_max: int = 0
+    background_rate_per_s: int = 0
+    open_intents: int = 0
+    groups: GroupsReport = field(default_factory=GroupsReport)
+    tasks: list[TaskReport] = []
+    jobs: list[JobReport] = []
+    counters: dict[str, int] = {}
+    regions: dict[str, dict[str, Any]] | UnsetType = UNSET
+    last_backup_s: int | UnsetType = UNSET
+    led_buckets: list[str | None] | UnsetType = UNSET
+    """The buckets with `placement=together` that this node leads. Null stands for those with the defaults."""
+    full_limits: list[str] | UnsetType = UNSET
+    """The error of each `max_size` or `maxmemory` that now refuses writes."""
+
+    @property
+    def has_answered(self) -> bool:
+        return self.state not in ("silent", "unreachable")
