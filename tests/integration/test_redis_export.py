@@ -10,11 +10,13 @@ import os
 from pathlib import Path
 from random import Random
 from time import monotonic, sleep
+from unittest.mock import Mock
 
 import pytest
 from redis import Redis
 
 from quorate.base.errors import Unavailable
+from quorate.cli.import_export.redis import contents, export
 from quorate.cli.import_export.redis.copier import WritePipeline
 from quorate.cli.main import run
 from tests.integration.redis_servers import store_every_type
@@ -137,6 +139,61 @@ def test_a_second_export_copies_changes_but_spares_what_others_wrote(quorate, st
     assert (code, result["other_keys"], redis.fcall("answer", 0)) == (0, 1, 1)
     held = {key: redis.get(key) for key in redis.scan_iter()}
     assert held == {b"taken": b"old", b"edited": b"old", b"changed": b"new", b"other": b"theirs"}
+
+
+@pytest.mark.parametrize("database", [0, 3])
+def test_a_second_export_reads_only_changed_keys_and_streams_one_by_one(
+    node_port, start_redis, copy, monkeypatch, database
+):
+    _, port = start_redis(program=REDIS)
+    quorate = connect(node_port, database)
+    store_random_keys(quorate, 80)
+    quorate.mset({"value": 1, "ttl": 1})
+    quorate.rpush("order", 1, 2)
+    quorate.hset("field ttl", "a", 1)
+    quorate.zadd("score", {"a": "inf"})
+    monkeypatch.setattr(export, "PAGED_BUCKET_KEYS_MIN", 1)
+    assert copy(port)[0] == 0
+    quorate.incr("value")
+    quorate.expire("ttl", 9_000)
+    quorate.lmove("order", "order")
+    quorate.hexpire("field ttl", 9_000, "a")
+    quorate.zadd("score", {"a": "-inf"})
+    reader = Mock(wraps=contents.read_for_redis)
+    monkeypatch.setattr(contents, "read_for_redis", reader)
+    code, result = copy(port)
+    assert (code, result["compared"], result["updated"], result["other_keys"]) == (0, 85, 5, 0)
+    read = {key for call in reader.call_args_list for key in call.args[2] if quorate.type(key) != b"stream"}
+    assert read == {b"value", b"ttl", b"order", b"field ttl", b"score"}
+
+
+def test_an_expired_field_is_no_change_of_a_copy_but_a_deleted_one_is(quorate, start_redis, copy):
+    redis, port = start_redis(program=REDIS)
+    for key in ("updated", "deleted", "edited"):
+        quorate.hset(key, mapping={"city": "Rome", "code": 1, "token": 2})
+        quorate.hexpire(key, 3, "code")
+        quorate.hexpire(key, 9_000, "token")
+    assert copy(port)[0] == 0
+    sleep(max(0, redis.hpttl("edited", "code")[0] + 2) / 1000)
+    quorate.hset("updated", "city", "Oslo")
+    quorate.delete("deleted")
+    redis.hdel("edited", "token")
+    assert rejected_keys(copy(port)[1]) == {"edited"}
+    assert (redis.hget("updated", "city"), redis.exists("deleted")) == (b"Oslo", 0)
+
+
+def test_a_deleted_library_is_deleted_unless_others_have_changed_its_copy(quorate, start_redis, copy):
+    redis, port = start_redis(program=REDIS)
+    quorate.set("a", 1)
+    quorate.function_load(LIBRARY.replace("answers", "former") % 1)
+    assert copy(port)[0] == 0
+    quorate.function_delete("former")
+    quorate.function_load(LIBRARY % 2)
+    code, result = copy(port)
+    assert (code, result["deleted_libraries"], redis.fcall("answer", 0)) == (0, 1, 2)
+    quorate.function_flush()
+    redis.function_load(LIBRARY % 3, replace=True)
+    assert (copy(port)[0], redis.fcall("answer", 0)) == (1, 3)
 
 
 def test_an_export_that_stopped_within_a_key_resumes(quorate, start_redis, copy, monkeypatch):

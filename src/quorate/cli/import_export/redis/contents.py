@@ -12,7 +12,7 @@ import json
 import time
 import zlib
 from base64 import b64decode, b64encode
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import chain
 from typing import Any, NamedTuple
@@ -92,11 +92,14 @@ def read_for_redis(server: Server, takes_latest: bool, keys: list[bytes]) -> Ite
             yield KeyContent(key, kind, _expiry_ms(reply, 0), commands)
         else:
             expires_ms = reply[1][-1][3] if isinstance(reply, list) and reply[1] else 0
-            yield KeyContent(key, kind, expires_ms, _rebuild_latest_sibling(server, key, reply, takes_latest))
+            yield KeyContent(key, kind, expires_ms, _rebuild_from_get(server, key, reply, takes_latest))
 
 
-def _rebuild_latest_sibling(server: Server, key: bytes, reply: Any, takes_latest: bool) -> Iterator[Command]:
-    siblings = server.raise_if_error(reply)[1]
+def _rebuild_from_get(server: Server, key: bytes, reply: Any, takes_latest: bool) -> Iterator[Command]:
+    yield from rebuild_latest_sibling(key, server.raise_if_error(reply)[1], takes_latest)
+
+
+def rebuild_latest_sibling(key: bytes, siblings: list[Any], takes_latest: bool) -> Iterator[Command]:
     if len({sibling[0] for sibling in siblings}) > 1 and not takes_latest:
         raise KeyRefused(f"Redis cannot hold {len(siblings)} siblings. Merge them, or add --latest-sibling")
     for value, content_type, *_ in siblings[-1:]:
@@ -192,17 +195,22 @@ def _rebuild_members(
         cursor, words = page
         if kind == b"zset":
             words[::2], words[1::2] = [repr(float(score) + 0.0).encode() for score in words[1::2]], words[::2]
-        yield from _split_into_writes(add, key, words)
-        if field_ttls and (fields := words[::2]):
-            expiries = server.call(b"HPEXPIRETIME", key, b"FIELDS", b"%d" % len(fields), *fields)
-            for field, expiry_ms in zip(fields, expiries, strict=True):
-                # -1 means no TTL. -2 means that the field is gone, so it gets the expiry 0, which deletes it.
-                if expiry_ms != -1:
-                    yield b"HPEXPIREAT", key, b"%d" % max(0, expiry_ms), b"FIELDS", b"1", field
+        for write in _split_into_writes(add, key, words):
+            yield write
+            if field_ttls:
+                yield from _rebuild_field_ttls(server, key, write[2::2])
         if cursor == b"0":
             return
         pace.received(len(words) // _ARGUMENTS_PER_MEMBER[add], words)
         page = server.call(scan, key, cursor, b"COUNT", b"%d" % pace.count)
+
+
+def _rebuild_field_ttls(server: Server, key: bytes, fields: Sequence[bytes]) -> Iterator[Command]:
+    expiries = server.call(b"HPEXPIRETIME", key, b"FIELDS", b"%d" % len(fields), *fields)
+    for field, expiry_ms in zip(fields, expiries, strict=True):
+        # -1 means no TTL. -2 means that the field is gone, so it gets the expiry 0, which deletes it.
+        if expiry_ms != -1:
+            yield b"HPEXPIREAT", key, b"%d" % max(0, expiry_ms), b"FIELDS", b"1", field
 
 
 def _next_lrange_command(key: bytes, done: int, _last: Any, count: int) -> Command:

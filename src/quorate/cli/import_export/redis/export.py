@@ -10,7 +10,8 @@ import asyncio
 import json
 import sqlite3
 import time
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
@@ -20,15 +21,18 @@ import click
 import msgspec
 from xxhash import xxh3_128_digest
 
-from quorate.base.databases import DATABASES
+from quorate.base.databases import BUCKETS, DATABASES, NUMBER_BY_BUCKET
 from quorate.base.errors import CallerError, Forbidden, PeerError, Unavailable
 from quorate.base.keyspace import split_name
+from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.base.plain_text import printable_line
+from quorate.cli.connections.tls import tls_context
 from quorate.cli.exit_codes import ERROR, OK, NotFound
 from quorate.cli.import_export.journal import REJECTS_SHOWN_MAX, ImportSettings, RedisTls, check_output_paths
 from quorate.cli.import_export.redis.copier import Retrier, list_libraries
 from quorate.cli.import_export.redis.export_copier import NOT_OWN_REASON, ExportCopier
 from quorate.cli.import_export.redis.export_journal import Copies, open_journal
+from quorate.cli.import_export.redis.export_rows import read_bucket
 from quorate.cli.import_export.redis.migration import (
     KEYS_PER_REQUEST,
     connect_to_quorate,
@@ -39,9 +43,16 @@ from quorate.cli.import_export.redis.servers import RESHARDED_MESSAGE, KeyRefuse
 from quorate.cli.import_export.redis.source import Shard, Source, is_replica
 from quorate.cli.output.json_values import key_fields
 from quorate.cli.output.tables import progress_bar
+from quorate.client.blocking import finish
+from quorate.client.calls.synchronous import SyncCalls
+from quorate.client.wire.commands import seed_addresses
 from quorate.metadata.table_names import is_dynamodb_bucket
 
 _RESUME_ADVICE = "Run the same command again to resume"
+PAGED_BUCKET_KEYS_MIN = 100
+"""A smaller bucket is read key by key, which costs less than a walk over all partitions."""
+_COUNTED_BUCKETS_MAX = 100_000
+_PAGE_TIMEOUT_MS = 20_000
 
 
 class Choices(NamedTuple):
@@ -68,8 +79,9 @@ class Result(msgspec.Struct):
     skipped_buckets: set[str] = set()
     """The buckets of DynamoDB's tables."""
     libraries: int = 0
+    deleted_libraries: int = 0
     rejected_libraries: dict[str, str] = {}
-    """For each library that was not copied, the reason."""
+    """For each library that was not copied or deleted, the reason."""
 
 
 def export_redis(url: str, tls: RedisTls, settings: ImportSettings, choices: Choices, as_json: bool) -> int:
@@ -126,6 +138,8 @@ class _Export:
         self._databases = [connect_to_quorate(settings, number) for number in range(DATABASES)]
         self._copies = [Copies(journal, f"db{number}") for number in range(DATABASES)]
         self._retrier = Retrier((*self._databases, *[shard.server for shard in redis.shards]), settings.patience_s)
+        self._cluster = settings.cluster
+        self._bucket_sizes: Counter[bytes] = Counter()
         self._result = Result()
         self.examples: list[str] = []
 
@@ -156,13 +170,13 @@ class _Export:
 
     def _choose_databases(self) -> list[int]:
         """Return the selected databases that have keys, or had some in an earlier run."""
-        used = [number for number in range(DATABASES) if self._has_keys(number) or any(self._copies[number].names(1))]
+        used = [number for number in range(DATABASES) if any(self._copies[number].names(1)) or self._has_keys(number)]
         self._result.other_databases = [number for number in used if self._redis.database not in (None, number)]
         return [number for number in used if number not in self._result.other_databases]
 
     def _has_keys(self, database: int) -> bool:
         try:
-            return any(self._scan(database))
+            return any(self._scan(database, self._batch_size))
         except Forbidden:
             return False
 
@@ -182,26 +196,26 @@ class _Export:
     def _shards_of(self, numbers: list[int]) -> list[Shard]:
         return [shard for shard in self._redis.shards if shard.database in numbers]
 
-    def _scan(self, database: int) -> Iterator[list[bytes]]:
+    def _scan(self, database: int, count: int = LIST_PAGE_KEYS_MAX) -> Iterator[list[bytes]]:
         cursor = b""
         while cursor != b"0":
-            command = b"SCAN", cursor or b"0", b"COUNT", b"%d" % self._batch_size
+            command = b"SCAN", cursor or b"0", b"COUNT", b"%d" % count
             cursor, keys = self._retrier.request(partial(self._databases[database].call, *command))
             skipped = {key for key in keys if not database and is_dynamodb_bucket(split_name(key)[0])}
             self._result.skipped_buckets |= {printable_line(split_name(key)[0]) for key in skipped}
             yield [key for key in keys if key not in skipped]
 
-    def _batches(self, numbers: list[int], from_journal: bool = False) -> Iterator[tuple[ExportCopier, list[bytes]]]:
-        """Yield the keys of Quorate, or those that were copied, in batches for one shard each."""
+    def _batches(self, database: int, pages: Iterable[list[bytes]]) -> Iterator[tuple[ExportCopier, list[bytes]]]:
+        """Yield the keys of `pages`, in batches for one shard each."""
         choices = self._choices.overwrites, self._choices.takes_latest_sibling
-        for number in numbers:
-            copies = self._copies[number]
-            for keys in copies.names(self._batch_size) if from_journal else self._scan(number):
-                by_shard: dict[Shard, list[bytes]] = {}
-                for key in keys:
-                    by_shard.setdefault(self._redis.shard_of(number, key), []).append(key)
-                for shard, own in by_shard.items():
-                    yield ExportCopier(self._databases[number], shard, copies, self._retrier, *choices), own
+        for keys in pages:
+            by_shard: dict[Shard, list[bytes]] = {}
+            for key in keys:
+                by_shard.setdefault(self._redis.shard_of(database, key), []).append(key)
+            for shard, own in by_shard.items():
+                copier = ExportCopier(self._databases[database], shard, self._copies[database], self._retrier, *choices)
+                for first in range(0, len(own), self._batch_size):
+                    yield copier, own[first : first + self._batch_size]
 
     def _copy_missing(self, numbers: list[int]) -> int:
         """Run the first pass, and return the number of listed keys."""
@@ -209,28 +223,62 @@ class _Export:
         estimate = sum(int(info.get(f"db{number}", "0").split(",")[0].removeprefix("keys=")) for number in numbers)
         listed = 0
         with progress_bar(estimate, time_left=True) as show:
-            for copier, keys in self._batches(numbers):
-                self._result.exported += copier.copy_missing(keys)
-                listed += len(keys)
-                show(listed, f"{self._result.exported} keys copied")
+            for number in numbers:
+                for copier, keys in self._batches(number, self._scan(number)):
+                    self._result.exported += copier.copy_missing(keys)
+                    copier.copies.add_unchecked(keys)
+                    self._count_by_bucket(number, keys)
+                    listed += len(keys)
+                    show(listed, f"{self._result.exported} keys copied")
         return listed
+
+    def _count_by_bucket(self, database: int, keys: list[bytes]) -> None:
+        self._bucket_sizes.update(BUCKETS[database] if database else split_name(key)[0] for key in keys)
+        if len(self._bucket_sizes) > _COUNTED_BUCKETS_MAX:
+            self._bucket_sizes = Counter(dict(self._bucket_sizes.most_common(_COUNTED_BUCKETS_MAX // 2)))
+
+    def _match_large_buckets(self) -> Iterator[int]:
+        """Mark the current copies of large buckets as checked. Yield their number for each batch."""
+        buckets = [bucket for bucket, size in self._bucket_sizes.items() if size >= PAGED_BUCKET_KEYS_MIN]
+        if not buckets:
+            return
+        calls = self._retrier.request(self._connect_to_replicas)
+        try:
+            for bucket in buckets:
+                for page in read_bucket(calls, bucket, self._choices.takes_latest_sibling):
+                    for copier, keys in self._batches(NUMBER_BY_BUCKET.get(bucket, 0), [list(page)]):
+                        matching = copier.matching_keys([page[key] for key in keys])
+                        copier.copies.mark_checked(matching)
+                        yield len(matching)
+        finally:
+            finish(calls.close())
+
+    def _connect_to_replicas(self) -> SyncCalls:
+        calls = SyncCalls(seed_addresses(self._cluster.node), self._cluster.password, _PAGE_TIMEOUT_MS, tls_context())
+        calls.start()
+        return calls
 
     def _compare(self, numbers: list[int], total: int) -> None:
         result = self._result
         with progress_bar(total, time_left=True) as show:
-            for copier, keys in self._batches(numbers, from_journal=True):
-                deleted, reasons = copier.reconcile(copier.absent_keys(copier.quorate, keys))
-                result.deleted += deleted
-                self._reject(copier.shard.database, reasons)
-                show(0, f"looking for deleted keys: {result.deleted} found")
-            in_both = 0
-            for copier, keys in self._batches(numbers):
-                updated, reasons = copier.reconcile(keys)
-                result.updated += updated
-                result.compared += len(keys)
-                in_both += len(keys) - len(copier.absent_keys(copier.shard.server, list(reasons)))
-                self._reject(copier.shard.database, reasons)
+            for number in numbers:
+                for copier, keys in self._batches(number, self._copies[number].unlisted(self._batch_size)):
+                    deleted, reasons = copier.reconcile(keys)
+                    result.deleted += deleted
+                    self._reject(number, reasons)
+                    show(0, f"looking for deleted keys: {result.deleted} found")
+            for count in self._match_large_buckets():
+                result.compared += count
                 show(result.compared, f"{result.compared} keys compared")
+            in_both = result.compared
+            for number in numbers:
+                for copier, keys in self._batches(number, self._copies[number].unchecked(self._batch_size)):
+                    updated, reasons = copier.reconcile(keys)
+                    result.updated += updated
+                    result.compared += len(keys)
+                    in_both += len(keys) - len(copier.absent_keys(copier.shard.server, keys))
+                    self._reject(number, reasons)
+                    show(result.compared, f"{result.compared} keys compared")
         sizes = [self._retrier.request(partial(shard.server.call, b"DBSIZE")) for shard in self._shards_of(numbers)]
         result.other_keys = max(0, sum(sizes) - in_both)
 
@@ -247,23 +295,37 @@ class _Export:
         except Forbidden as error:
             click.echo(f"warning: function libraries were not copied: {printable_line(str(error))}", err=True)
             return
-        for name, code in libraries.items():
+        servers = [shard.server for shard in self._shards_of([self._redis.database or 0])]
+        copied = {
+            name for one in servers for names in self._libraries_of(one).names(self._batch_size) for name in names
+        }
+        # Delete first, because a renamed library registers the same functions.
+        for name in [*sorted(copied - libraries.keys()), *libraries]:
             try:
-                for shard in self._shards_of([self._redis.database or 0]):
-                    self._retrier.request(partial(self._copy_library, shard.server, name, code))
-                self._result.libraries += 1
+                for server in servers:
+                    self._retrier.request(partial(self._copy_library, server, name, libraries.get(name)))
+                self._result.libraries += name in libraries
+                self._result.deleted_libraries += name not in libraries
             except (KeyRefused, Forbidden) as error:
                 self._result.rejected_libraries[printable_line(name)] = printable_line(str(error))
 
-    def _copy_library(self, server: Server, name: bytes, code: bytes) -> None:
-        copies = Copies(self._journal, f"functions of {server.name}")
+    def _libraries_of(self, server: Server) -> Copies:
+        return Copies(self._journal, f"functions of {server.name}")
+
+    def _copy_library(self, server: Server, name: bytes, code: bytes | None) -> None:
+        """Load a library, or delete it if `code` is None."""
+        copies = self._libraries_of(server)
         found = list_libraries(server).get(name)
-        if found == code:
-            return
-        if found is not None and not self._choices.overwrites and not copies.is_own(name, xxh3_128_digest(found)):
+        may_replace = found is None or self._choices.overwrites or copies.is_own(name, xxh3_128_digest(found))
+        if found != code and not may_replace:
             raise KeyRefused(NOT_OWN_REASON)
-        server.call(b"FUNCTION", b"LOAD", b"REPLACE", code)
-        copies.record({name: xxh3_128_digest(code)})
+        if code is None:
+            if found is not None:
+                server.call(b"FUNCTION", b"DELETE", name)
+            copies.remove([name])
+        elif found != code:
+            server.call(b"FUNCTION", b"LOAD", b"REPLACE", code)
+            copies.record({name: xxh3_128_digest(code)})
 
 
 def _print_warnings(result: Result) -> None:
@@ -289,6 +351,8 @@ def _print_summary(result: Result, examples: list[str], as_json: bool) -> None:
     )
     if result.libraries:
         click.echo(f"copied {result.libraries} function libraries")
+    if result.deleted_libraries:
+        click.echo(f"deleted {result.deleted_libraries} function libraries")
     for name, why in result.rejected_libraries.items():
         click.echo(f"the function library {name} was not copied: {why}", err=True)
     if result.rejected:

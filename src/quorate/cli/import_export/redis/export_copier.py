@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
@@ -13,7 +15,7 @@ from quorate.base.errors import CallerError
 from quorate.cli.import_export.redis import contents
 from quorate.cli.import_export.redis.contents import KeyContent
 from quorate.cli.import_export.redis.copier import Retrier, WritePipeline
-from quorate.cli.import_export.redis.export_journal import Copies
+from quorate.cli.import_export.redis.export_journal import Copies, Expiring
 from quorate.cli.import_export.redis.servers import Command, KeyRefused, Server
 from quorate.cli.import_export.redis.source import Shard
 
@@ -26,10 +28,16 @@ _ARGUMENT_OVERHEAD_BYTES = 64
 class _State(NamedTuple):
     """What one server holds under a key."""
 
-    fingerprint: bytes = b""
-    """A hash of the key's content and expiry."""
+    digest: int = 0
+    """The sum of the hashes of the key's members."""
+    expires_ms: int = 0
+    expiring: Expiring = ()
     refusal: str = ""
     """Why the key cannot be read."""
+
+    @property
+    def fingerprint(self) -> bytes:
+        return xxh3_128_digest(b"%d %d" % (self.digest, self.expires_ms))
 
 
 _ABSENT = _State()
@@ -63,6 +71,25 @@ class ExportCopier:
         missing = self.absent_keys(self.shard.server, keys)
         return len(missing) - len(self._replace(missing)[1])
 
+    def matching_keys(self, originals: list[KeyContent]) -> list[bytes]:
+        """Return the keys of those `originals` that Redis holds exactly."""
+        found = self._states(self._read_redis, [content.key for content in originals])
+        keys = [one.key for one in originals if found[one.key].digest and found[one.key] == _state_of(one)]
+        self._record({key: found[key] for key in keys if self._is_own(key, found[key])})
+        return keys
+
+    def _is_own(self, key: bytes, copy: _State) -> bool:
+        """True if the export may replace `copy`. Hash fields that have expired since it was written are no change."""
+        if self.overwrites or copy == _ABSENT or self.copies.is_own(key, copy.fingerprint):
+            return True
+        for expiry_ms, share in self.copies.expiring(key):
+            copy = copy._replace(digest=copy.digest + share)
+            if self.copies.is_own(key, copy.fingerprint):
+                # If their time has not come, a client has deleted these fields.
+                clock = self.retrier.request(partial(self.shard.server.info, b"server")).get("server_time_usec")
+                return expiry_ms <= (int(clock) / 1000 if clock else time.time() * 1000)
+        return False
+
     def reconcile(self, keys: list[bytes]) -> Comparison:
         """Compare `keys`, and replace or delete the copies that differ, where that is allowed."""
         originals = self._states(self._read_quorate, keys)
@@ -71,7 +98,7 @@ class ExportCopier:
         outdated = []
         current: dict[bytes, _State] = {}
         for key, copy in found.items():
-            is_own = self.overwrites or copy == _ABSENT or self.copies.is_own(key, copy.fingerprint)
+            is_own = self._is_own(key, copy)
             if originals[key].refusal:
                 reasons[key] = originals[key].refusal
             elif originals[key] == copy:
@@ -108,7 +135,10 @@ class ExportCopier:
         return written, {key: reason for key, reason in reasons.items() if reason}
 
     def _record(self, states: dict[bytes, _State]) -> None:
-        self.copies.record({key: state.fingerprint for key, state in states.items() if state.fingerprint})
+        self.copies.record(
+            {key: state.fingerprint for key, state in states.items() if state.digest},
+            {key: state.expiring for key, state in states.items() if state.expiring},
+        )
         self.copies.remove([key for key, state in states.items() if state == _ABSENT])
 
     def _check_room(self, commands: list[Command]) -> None:
@@ -138,11 +168,27 @@ def _read_states(
     read: Callable[[list[bytes]], Iterator[KeyContent]], keys: list[bytes], states: dict[bytes, _State]
 ) -> None:
     for content in read(keys):
-        try:
-            digest = contents.digest(content)
-        except KeyRefused as error:
-            states[content.key] = _State(refusal=str(error))
-        else:
-            states[content.key] = (
-                _State(xxh3_128_digest(b"%d %d" % (digest, content.expires_ms))) if digest else _ABSENT
-            )
+        states[content.key] = _state_of(content)
+
+
+def _state_of(content: KeyContent) -> _State:
+    expiring: Counter[int] = Counter()
+    try:
+        digest = contents.digest(content._replace(commands=_tally_expiring(content, expiring)))
+    except KeyRefused as error:
+        return _State(refusal=str(error))
+    digest -= expiring.pop(0, 0)  # These fields have expired during the read.
+    return _State(digest, content.expires_ms, tuple(sorted(expiring.items()))) if digest else _ABSENT
+
+
+def _tally_expiring(content: KeyContent, expiring: Counter[int]) -> Iterator[Command]:
+    """Yield the commands of `content`, and add each hash field's share of the digest to `expiring`, by its expiry."""
+    values: dict[bytes, bytes] = {}
+    for command in content.commands:
+        if command[0] == b"HSET":
+            values = dict(zip(command[2::2], command[3::2], strict=True))
+        elif command[0] == b"HPEXPIREAT":
+            field = command[-1]
+            own = [(b"HSET", content.key, field, values[field]), command]
+            expiring[int(command[2])] += contents.digest(content._replace(commands=iter(own)))
+        yield command

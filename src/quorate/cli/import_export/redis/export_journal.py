@@ -6,6 +6,7 @@ copy, the fingerprint no longer matches. The journal is an SQLite file, because 
 
 from __future__ import annotations
 
+import json
 import sqlite3
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
@@ -14,12 +15,16 @@ from pathlib import Path
 from quorate.base.errors import CallerError
 from quorate.server.directory.json_files import raise_os_errors_as
 
+Expiring = tuple[tuple[int, int], ...]
+"""For a hash: each time at which fields expire, in order, with their share of the key's digest."""
 _ADVICE = "Choose another file with --journal"
 _SCHEMA = """
 PRAGMA locking_mode = EXCLUSIVE;
 BEGIN EXCLUSIVE;
 CREATE TABLE IF NOT EXISTS export (subject TEXT);
 CREATE TABLE IF NOT EXISTS copies (space TEXT, name BLOB, fingerprint BLOB, PRIMARY KEY (space, name)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS expiring (space TEXT, name BLOB, shares TEXT, PRIMARY KEY (space, name));
+CREATE TEMP TABLE unchecked (space TEXT, name BLOB, PRIMARY KEY (space, name)) WITHOUT ROWID;
 COMMIT;
 """
 
@@ -33,7 +38,7 @@ def open_journal(path: Path, subject: str, restart: bool) -> Iterator[sqlite3.Co
         with closing(sqlite3.connect(path, timeout=0)) as journal:
             journal.executescript(_SCHEMA)
             if restart:
-                journal.executescript("DELETE FROM copies; DELETE FROM export")
+                journal.executescript("DELETE FROM copies; DELETE FROM expiring; DELETE FROM export")
             found = journal.execute("SELECT subject FROM export").fetchone()
             if found is None:
                 with journal:
@@ -54,7 +59,7 @@ class Copies:
         self._journal = journal
         self._space = space
 
-    def record(self, fingerprints: Mapping[bytes, bytes | None]) -> None:
+    def record(self, fingerprints: Mapping[bytes, bytes | None], expiring: Mapping[bytes, Expiring] = {}) -> None:
         """Store fingerprints durably. None marks a copy that is about to be written."""
         with self._journal:
             self._journal.executemany(
@@ -62,11 +67,28 @@ class Copies:
                 "SET fingerprint = excluded.fingerprint WHERE fingerprint IS NOT excluded.fingerprint",
                 [(self._space, *entry) for entry in fingerprints.items()],
             )
+            rows = [(self._space, name, json.dumps(shares)) for name, shares in expiring.items()]
+            self._journal.executemany("REPLACE INTO expiring VALUES (?, ?, ?)", rows)
 
     def remove(self, names: list[bytes]) -> None:
+        self._for_each("DELETE FROM expiring WHERE space = ? AND name = ?", names)
+        self._for_each("DELETE FROM copies WHERE space = ? AND name = ?", names)
+
+    def expiring(self, name: bytes) -> Expiring:
+        query = "SELECT shares FROM expiring WHERE space = ? AND name = ?"
+        found = self._journal.execute(query, (self._space, name)).fetchone()
+        return tuple(json.loads(found[0])) if found else ()
+
+    def add_unchecked(self, names: list[bytes]) -> None:
+        """Note keys of Quorate that this run must compare."""
+        self._for_each("REPLACE INTO unchecked VALUES (?, ?)", names)
+
+    def mark_checked(self, names: list[bytes]) -> None:
+        self._for_each("DELETE FROM unchecked WHERE space = ? AND name = ?", names)
+
+    def _for_each(self, statement: str, names: list[bytes]) -> None:
         with self._journal:
-            rows = [(self._space, name) for name in names]
-            self._journal.executemany("DELETE FROM copies WHERE space = ? AND name = ?", rows)
+            self._journal.executemany(statement, [(self._space, name) for name in names])
 
     def is_own(self, name: bytes, fingerprint: bytes) -> bool:
         """True if the export has written this content, or was interrupted while it wrote `name`."""
@@ -75,7 +97,19 @@ class Copies:
 
     def names(self, count: int) -> Iterator[list[bytes]]:
         """Yield all names, in batches of at most `count`. The entries may be changed between batches."""
-        query = "SELECT name FROM copies WHERE space = ? AND name >= ? ORDER BY name LIMIT ?"
+        return self._select_names("copies WHERE", count)
+
+    def unchecked(self, count: int) -> Iterator[list[bytes]]:
+        return self._select_names("unchecked WHERE", count)
+
+    def unlisted(self, count: int) -> Iterator[list[bytes]]:
+        """Yield the names of copies that are not among the unchecked keys."""
+        return self._select_names(
+            "copies LEFT JOIN unchecked USING (space, name) WHERE unchecked.name IS NULL AND", count
+        )
+
+    def _select_names(self, source: str, count: int) -> Iterator[list[bytes]]:
+        query = f"SELECT name FROM {source} space = ? AND name >= ? ORDER BY name LIMIT ?"
         first = b""
         while names := [row[0] for row in self._journal.execute(query, (self._space, first, count))]:
             yield names
