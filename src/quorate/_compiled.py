@@ -36,8 +36,9 @@ if TYPE_CHECKING:
 
 PACKAGE_PATH: Final = Path(__file__).parent
 BUILDS_PATH: Final = PACKAGE_PATH / "compiled"
-MODULES: Final = tuple((PACKAGE_PATH / "compiled_modules.txt").read_text().split())
-"""Files that are compiled, relative to the package's parent."""
+_LIST_PATH: Final = PACKAGE_PATH / "compiled_modules.txt"
+MODULES: Final = tuple(_LIST_PATH.read_text().split()) if _LIST_PATH.is_file() else ()
+"""Files that are compiled, relative to the package's parent. None are in a zip file or a frozen application."""
 CONSTANTS: Final = (
     "quorate/_platform.py",
     "quorate/adapters/storage/rocksdb_open.py",
