@@ -103,6 +103,9 @@ class QuorateSide:
     def send(self, commands: list[list[bytes]]) -> None:
         self._session.send(*commands)
 
+    def pass_time(self, duration_ms: int) -> None:
+        self._cluster.world.run(duration_ms)
+
     def receive(self, count: int) -> list[Any]:
         found: list[Any] = []
         for _ in range(TURNS_MAX):

@@ -52,7 +52,8 @@ async def run(session: Session, source: Key, target: Key, body: Callable[[Sessio
         return await atomically_if_possible(session, [source, target], body)
     refuse_during_conversion(session.store, [source, target])
     require_writable(session.store, [source, target])
-    return await _with_locks(session, source, [source, target], body)
+    with session.store.quotas.moving(source, target):
+        return await _with_locks(session, source, [source, target], body)
 
 
 async def with_lock(session: Session, key: Key, body: Callable[[Session], Operation[T]], ends_ms: float) -> T:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
+from contextlib import AbstractContextManager
 from typing import Protocol
 
 from quorate.base.failure import Failure
@@ -13,15 +14,18 @@ class QuotaState(Protocol):
     """Names are those of buckets with properties. `:` stands for all others, and in `full` for `maxmemory`."""
 
     full: dict[bytes, Failure]
-    """The limits that are reached, each with the answer to a write. It is usually empty."""
+    """The limits that are reached, each with the answer to a write. That is `overloaded` while eviction catches up."""
     evictions: Counter[bytes]
     refusals: Counter[bytes]
     """How many keys this node has evicted, and how many writes it has refused, since it started."""
     database_bytes: int | None
     """The size that counts towards `maxmemory`. None if that is not set, or the size is not known yet."""
 
-    def refusal(self, bucket: bytes, key: bytes) -> Failure | None:
-        """The failure for a write that would grow the key. It is `overloaded` while eviction is catching up."""
+    def reached_limits(self, bucket: bytes, key: bytes) -> list[bytes]:
+        """The names in `full` that keep the key from growing."""
+
+    def moving(self, source: tuple[bytes, bytes], target: tuple[bytes, bytes]) -> AbstractContextManager[None]:
+        """Exempt the key `target` from the limits that also cover `source`, since a move does not change their size."""
 
     def refresh(self, done: Callable[[None], None]) -> None:
         """Call `done` once `full` reflects all earlier writes."""

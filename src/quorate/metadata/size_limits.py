@@ -17,6 +17,7 @@ ALL_DATABASES: Final = b":"
 """The name of the limit `maxmemory`. No bucket has it."""
 _BUCKET_POLICY: Final = "allkeys-ttl"
 """The policy of `when_full=evict`, which Redis lacks."""
+_BUCKET_EVICTION_SHARE: Final = 0.9
 
 
 class SizeLimit(NamedTuple):
@@ -32,6 +33,11 @@ class SizeLimit(NamedTuple):
     @property
     def evicts_by_expiry(self) -> bool:
         return self.policy.endswith("-ttl")
+
+    @property
+    def eviction_mark_bytes(self) -> int:
+        """Keys are evicted only above this size. As in Redis, all of `maxmemory` may be used, even for locks."""
+        return self.size_bytes if self.name == ALL_DATABASES else int(_BUCKET_EVICTION_SHARE * self.size_bytes)
 
     def counted(self, buckets: Mapping[bytes, object]) -> list[bytes]:
         """Those of `buckets` whose sizes count towards this limit."""
@@ -60,6 +66,11 @@ class SizeLimit(NamedTuple):
 def is_in_database(bucket: bytes) -> bool:
     """True if `maxmemory` covers the bucket. Tables and libraries of functions are exempt."""
     return bucket != FUNCTIONS_BUCKET and not is_dynamodb_bucket(bucket)
+
+
+def limit_names(bucket: bytes) -> tuple[bytes, ...]:
+    """The names of the limits that cover a bucket, if they are set."""
+    return (bucket, ALL_DATABASES) if bucket != ALL_DATABASES and is_in_database(bucket) else (bucket,)
 
 
 def size_limits(metadata: ClusterMetadata) -> list[SizeLimit]:

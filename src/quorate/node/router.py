@@ -96,10 +96,13 @@ class Router(NodeContext):
         if self.view.has_bucket_epochs:
             request = self.live_buckets.direct_get_to_live_epoch(request)
         bucket = self.view.bucket(request.bucket)
+        get = Get(bucket, request, reply, remaining_ms)
+        if bucket.is_limited:
+            self.key_uses.note(get.key)
         if bucket.serialised:
-            self.group_path.get(Get(bucket, request, reply, remaining_ms))
+            self.group_path.get(get)
         else:
-            self._plain_path.get(Get(bucket, request, reply, remaining_ms))
+            self._plain_path.get(get)
 
     def put(self, request: PutRequest, reply: PutReply, remaining_ms: int = 0, caught_up: bool = False) -> None:
         """Route a put. `caught_up` is True if it has already waited for the disk and has read the other replicas."""

@@ -48,6 +48,7 @@ from quorate_testing.sim.faults.days import GRACE_MARGIN_MS
 from quorate_testing.sim.faults.membership import MembershipChanges
 from quorate_testing.sim.faults.schedule import Faults
 from quorate_testing.sim.leaks.check import check_leaks
+from quorate_testing.sim.limits.run import LimitSimulation
 from quorate_testing.sim.machine.pages import with_page_fanout
 from quorate_testing.sim.machine.slow_reads import has_slow_reads
 from quorate_testing.sim.mixed.run import MixedSimulation
@@ -110,8 +111,10 @@ def with_leaks(outcome: Outcome, cluster: Cluster, options: SimOptions) -> Outco
 
 def simulation_of(
     seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None
-) -> Simulation | MixedSimulation | TransactionSimulation | BucketSimulation | TableSimulation:
+) -> Simulation | MixedSimulation | TransactionSimulation | BucketSimulation | TableSimulation | LimitSimulation:
     """Create the simulation for the workload that `options` name."""
+    if options.workload == "limits":
+        return LimitSimulation(seed, options, transcript)
     if options.workload == "tables":
         return TableSimulation(seed, options, transcript)
     if options.workload == "buckets":

@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 
+from quorate.base.feature_level import LEVEL_0_13
 from quorate.base.options import NodeOptions
-from tests.support.clusters.redis_cluster import RedisCluster, Regions
+from quorate.base.read_only import Cause
+from quorate.net.messages import PeerReply
+from quorate.node.common.parts.messages import HoldingsAsk, UsesAsk
+from quorate.replica.streamer import Chunk
+from tests.support.clusters.redis_cluster import RedisCluster, Regions, drop
 from tests.support.protocols.cluster_client import ClusterClient, server_of, session_of
 
 pytestmark = pytest.mark.extended
@@ -91,7 +97,7 @@ def test_allkeys_evicts_from_any_number_of_buckets_except_those_that_refuse():
     cluster.call(1, "FLUSHALL; CONFIG SET maxmemory 400k maxmemory-policy allkeys-lru; SET b:k v; SELECT 1; SET k v")
     write(cluster, f"SET user#:page {VALUE}", 400, pause_ms=10)
     found = kept(cluster, "user#:page", 400)
-    assert 150 < len(found) < 180
+    assert 180 < len(found) < 197
     assert found[0] > 100
     assert [cluster.call(1, "EXISTS b:k"), cluster.call(1, "SELECT 1; EXISTS k")] == [1, 0]
 
@@ -102,7 +108,7 @@ def test_a_volatile_policy_spares_keys_without_a_ttl_and_then_refuses(conflicts)
     cluster.call(1, "CONFIG SET maxmemory 100k maxmemory-policy volatile-lru")
     write(cluster, f"SET b:job# {VALUE}", 20)
     write(cluster, f"SET b:page# {VALUE} EX 900", 60)
-    assert 15 < len(kept(cluster, "b:page#", 60)) < 26
+    assert 25 < len(kept(cluster, "b:page#", 60)) < 30
     assert str(cluster.call(1, f"SET b:big {VALUE * 30}; wait 9000; SET b:n v")).startswith("OOM")
     assert len(kept(cluster, "b:job#", 20)) == 20
 
@@ -115,10 +121,121 @@ def test_a_cache_in_several_regions_counts_one_copy():
 
 def test_a_volatile_policy_spares_a_key_whose_persist_its_replica_has_missed():
     cluster = RedisCluster("conflicts=lww", size=3, anti_entropy=False)
-    cluster.call(cluster.first, f"SET b:k {VALUE} EX 900; CONFIG SET maxmemory 4k maxmemory-policy volatile-lru")
-    cluster.part(cluster.first)
+    cluster.call(cluster.first, f"SET b:k {VALUE} EX 900")
+    write(cluster, f"SET b:# {VALUE} EX 900", 40, pause_ms=0)
+    drop(
+        cluster,
+        lambda sender, target, message: (
+            target == cluster.first and hasattr(message, "body") and not isinstance(message, PeerReply)
+        ),
+    )
     assert cluster.call(cluster.second, "PERSIST b:k") == 1
-    cluster.call(cluster.first, f"KV.PUT b:{{k}}big {VALUE * 3} W 1; wait 5000; PING")
-    assert cluster.nodes[cluster.first].quotas.full
+    cluster.call(cluster.first, "CONFIG SET maxmemory 40k maxmemory-policy volatile-lru; wait 5000; PING")
+    assert used_memory(cluster) <= 40_000
+    assert cluster.call(cluster.second, "TTL b:k") == -1
+
+
+def carries_records(message):
+    return hasattr(message, "body") or b"b0" in msgspec.msgpack.encode(message)
+
+
+def used_memory(cluster, node=1):
+    return cluster.nodes[node].quotas.database_bytes
+
+
+@each_kind
+@pytest.mark.parametrize("is_isolated", [False, True])
+def test_a_replica_that_has_missed_deletes_neither_evicts_nor_refuses(conflicts, is_isolated):
+    cluster = RedisCluster(f"conflicts={conflicts} strict=true", size=3, anti_entropy=False)
+    write(cluster, f"SET b:# {VALUE}", 60, pause_ms=0)
+    # Node 3 gets new rings and takes part in surveys, but gets no write.
+    drop(cluster, lambda sender, target, message: target == 3 and carries_records(message))
+    cluster.part(3)
+    write(cluster, "DEL b:#", 45, pause_ms=0)
     cluster.heal()
-    assert cluster.call(cluster.second, "wait 5000; TTL b:k") == -1
+    cluster.call(1, "CONFIG SET maxmemory 40k maxmemory-policy allkeys-lru; wait 1000; PING")
+    if is_isolated:
+        cluster.part(3)
+    cluster.world.run(15_000)
+    assert cluster.nodes[3].router.sizes.report()["live_bytes"] > 100_000
+    assert not any(node.quotas.full or node.quotas.evictions for node in cluster.nodes.values())
+    assert cluster.nodes[3].router.sizes.report()["dead_bytes"] == 0
+    assert 30_000 < used_memory(cluster) < 32_000
+
+
+def test_the_counters_of_full_disks_do_not_count():
+    cluster = RedisCluster("conflicts=lww", size=3)
+    write(cluster, f"SET b:# {VALUE}", 10, pause_ms=0)
+    cluster.call(1, "CONFIG SET maxmemory 60k maxmemory-policy allkeys-lru")
+    cluster.nodes[3].read_only_mode.enter(Cause.RESERVE_USED, "the disk is full")
+    write(cluster, f"SET b:# {VALUE}", 60)
+    assert 25 < len(kept(cluster, "b:#", 60)) < 30
+
+
+@pytest.mark.parametrize("conflicts", ["lww", "none"])
+@pytest.mark.parametrize(
+    ("create", "use"),
+    [
+        ("SET b:# @", "GET b:#"),
+        ("SET b:# @", "MGET b:# b:absent"),
+        ("SET b:# @ EX 900", "EXPIRE b:# 900"),
+        ("SET b:# @ EX 900", "PERSIST b:#"),
+        ("SADD b:# @ x", "SREM b:# x"),
+        ("ZADD b:# 2 @ 1 x", "ZPOPMIN b:#"),
+    ],
+)
+@pytest.mark.sample(4)
+def test_any_use_of_a_key_at_any_node_keeps_it(conflicts, create, use):
+    cluster = RedisCluster(f"conflicts={conflicts}")
+    cluster.call(1, "CONFIG SET maxmemory 1m maxmemory-policy allkeys-lru")
+    write(cluster, create.replace("@", "x" * 500), 80, pause_ms=5)
+    write(cluster, use, 12, pause_ms=0)
+    cluster.call(1, f"CONFIG SET maxmemory {used_memory(cluster) * 2 // 3}; wait 3000; PING")
+    found = kept(cluster, "b:#", 80)
+    assert found[:12] == list(range(12))
+    assert 46 < len(found) < 55
+
+
+@each_kind
+def test_expired_keys_that_still_count_go_before_live_ones(conflicts):
+    cluster = RedisCluster(f"conflicts={conflicts}", size=3)
+    write(cluster, f"SET b:live# {VALUE}", 15, pause_ms=0)
+    slot_ms = 2_048  # Keys that live for 33 to 65 s count until the next multiple of this.
+    expiry_ms = (cluster.ports[1].wall_ms() // slot_ms + 18) * slot_ms + 1
+    write(cluster, f"SET b:brief# {VALUE} PXAT {expiry_ms}", 60, pause_ms=0)
+    cluster.world.run(expiry_ms + 300 - cluster.ports[1].wall_ms())
+    cluster.call(1, "CONFIG SET maxmemory 100k maxmemory-policy allkeys-lru; wait 1000; PING")
+    assert 80_000 < used_memory(cluster) <= 102_000
+    assert len(kept(cluster, "b:live#", 15)) == 15
+
+
+def test_writes_go_on_while_a_cache_shrinks_to_a_lower_limit():
+    cluster = RedisCluster("conflicts=lww", size=3)
+    write(cluster, f"SET b:# {VALUE}", 100, pause_ms=0)
+    for node in cluster.nodes.values():
+        node.quotas.on_excess = lambda: None  # As slow as the eviction of a huge cache.
+    cluster.call(1, "CONFIG SET maxmemory 50k maxmemory-policy allkeys-lru")
+    write(cluster, "SET b:small# v", 15, pause_ms=1_000)
+    assert used_memory(cluster) > 200_000
+
+
+@pytest.mark.sources
+@pytest.mark.parametrize("name", ["b:#", "user#:page"])
+def test_eviction_reads_dead_keys_only_once(name, monkeypatch):
+    cluster = RedisCluster(size=1, partitions=4)
+    write(cluster, f"SET {name}-dead v PX 100", 900, pause_ms=0)
+    cluster.call(1, "CONFIG SET maxmemory 40k maxmemory-policy allkeys-lru")
+    write(cluster, f"SET {name} {VALUE}", 60)
+    scanned = []
+    add = Chunk.add
+    monkeypatch.setattr(Chunk, "add", lambda chunk, key, stored: scanned.append(key) or add(chunk, key, stored))
+    write(cluster, f"SET {name}-new {VALUE}", 150)
+    assert sum(key.endswith(b"-dead") for key in scanned) < 900
+    assert kept(cluster, f"{name}-new", 150) == list(range(131, 150))
+
+
+def test_a_cache_keeps_its_size_during_an_upgrade():
+    cluster = RedisCluster(CACHE, size=3, level=LEVEL_0_13)
+    write(cluster, f"SET b:# {VALUE}", 90)
+    assert 36 <= len(kept(cluster, "b:#", 90)) <= 46
+    assert cluster.count_sent(HoldingsAsk) == cluster.count_sent(UsesAsk) == 0

@@ -123,3 +123,10 @@ def test_bad_limits_are_refused():
 def test_only_writes_are_declared_as_growing():
     commands = server_of(RedisCluster(size=1), 1).commands.all.values()
     assert {"write" in command.flags for command in commands if command.traits.get("grows")} == {True}
+
+
+def test_allow_oom_does_not_lift_the_limit_of_a_bucket():
+    cluster = RedisCluster("conflicts=none max_size=20KB", size=3)
+    cluster.call(1, f"CONFIG SET maxmemory 20k; {FILL}")
+    script = "#!lua flags=allow-oom\nreturn redis.call('SET', KEYS[1], 'v')"
+    assert "max_size" in str(session_of(cluster, 1).call("EVAL", script, 1, "b:n"))

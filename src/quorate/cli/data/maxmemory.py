@@ -19,8 +19,8 @@ from quorate.metadata.redis_settings import POLICIES
 def maxmemory_command(size: str | None, policy: str | None, cluster: Cluster, as_json: bool) -> None:
     """Show or limit the size of all Redis databases together.
 
-    SIZE limits one copy of the stored data, not RAM. It has Redis's units, and 0 removes the limit. Eviction goes by
-    the time of a key's last write. To limit one bucket, use `quorate bucket set BUCKET max_size=SIZE`.
+    SIZE limits one copy of the stored data, not RAM. It has Redis's units, and 0 removes the limit. Eviction takes
+    the least recently used keys. To limit one bucket, use `quorate bucket set BUCKET max_size=SIZE`.
     """
     wanted = {"maxmemory": size, "maxmemory-policy": policy}
     words = [word for name, value in wanted.items() if value is not None for word in (name, value)]

@@ -32,6 +32,8 @@ class BucketUsage(msgspec.Struct):
     refusals_per_s: float = 0
     top_writer: str | None = None
     """The user who has recently sent the most bytes to the bucket."""
+    unevictable_bytes: int | None = None
+    """For a limit that evicts, the size of the keys that its policy spares."""
 
     @property
     def used_fraction(self) -> float:

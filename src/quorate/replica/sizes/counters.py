@@ -19,6 +19,7 @@ from typing import Any, Final
 from quorate.base.databases import FUNCTIONS_BUCKET, NUMBER_BY_BUCKET
 from quorate.base.keyspace import bucket_epoch_of, bucket_name, is_storage_key, storage_key, stored_bucket
 from quorate.dynamo.store.journal import Journal
+from quorate.replica.sizes.live_keys import LiveKeys
 from quorate.replica.sizes.meter import Meter
 from quorate.replica.sizes.tally import SavedTally, Tally
 
@@ -51,11 +52,13 @@ class PartitionSizes:
             self.shared += int(bucket_name(found.bucket) == OTHERS)
         return found
 
-    def drop_if_empty(self, tally: Tally) -> None:
-        if not tally.keys and not tally.dead_bytes:
-            del self.tallies[tally.prefix]
-            self.shared -= int(bucket_name(tally.bucket) == OTHERS)
-            self.latest = _NO_TALLY
+    def drop_if_empty(self, tally: Tally) -> bool:
+        if tally.keys or tally.dead_bytes:
+            return False
+        del self.tallies[tally.prefix]
+        self.shared -= int(bucket_name(tally.bucket) == OTHERS)
+        self.latest = _NO_TALLY
+        return True
 
 
 class SizeCounters:
@@ -69,6 +72,7 @@ class SizeCounters:
         self.changes = 0
         """Grows whenever a write or a recount changes a tally."""
         self.on_invalid: Callable[[int], None] = lambda partition: None
+        self.live_keys: Final = LiveKeys()
         self._old = Meter()
         self._new = Meter()
 
@@ -109,7 +113,10 @@ class SizeCounters:
         tally.add(slot_ms, keys, size_bytes)
         self.changes += 1
         if keys < 0:
-            partition.drop_if_empty(tally)
+            if partition.drop_if_empty(tally):
+                self.live_keys.drop(tally.prefix)
+        elif len(self.live_keys.lists) > 0:
+            self.live_keys.note(tally.prefix, key, slot_ms)
         if unread is None:
             self._journal.add_size(tally.prefix, slot_ms, keys, size_bytes)
 
@@ -130,6 +137,8 @@ class SizeCounters:
     def invalidate(self, partition: int) -> None:
         """Have a partition recounted, because its records have changed in an unknown way."""
         start = partition.to_bytes(2, "big")
+        for prefix in self.partitions[partition].tallies:
+            self.live_keys.drop(prefix)
         self.partitions[partition] = PartitionSizes()
         self.partitions[partition].recount_from = start
         self.changes += 1

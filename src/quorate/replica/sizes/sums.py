@@ -9,6 +9,7 @@ from quorate.base.keyspace import bucket_epoch_of, bucket_name, storage_key
 from quorate.base.ranges import COUNT_MAX
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import Placement
+from quorate.metadata.size_limits import SizeLimit, limit_names, size_limits
 from quorate.metadata.users import covers
 from quorate.metadata.view import NodeView
 from quorate.replica.sizes.counters import OTHERS, SizeCounters
@@ -58,6 +59,32 @@ def counting_member(placement: Placement, members: list[int]) -> int:
     return 0
 
 
+class Holding:
+    """What this node stores under one limit, in the partitions that have the same replicas."""
+
+    def __init__(self) -> None:
+        self.live_bytes = 0
+        self.evictable_bytes = 0
+
+
+class _LimitPart:
+    """Adds one bucket's tallies to the holdings of a limit that covers it."""
+
+    def __init__(self, holdings: dict[tuple[int, ...], Holding], may_evict: bool, only_expiring: bool) -> None:
+        self._holdings = holdings
+        self._may_evict = may_evict
+        self._only_expiring = only_expiring
+
+    def add(self, replicas: tuple[int, ...], tally: Tally) -> None:
+        holding = self._holdings.get(replicas)
+        if holding is None:
+            holding = Holding()
+            self._holdings[replicas] = holding
+        holding.live_bytes += tally.live_bytes
+        if self._may_evict:
+            holding.evictable_bytes += tally.expiring_bytes if self._only_expiring else tally.live_bytes
+
+
 class _Bucket:
     """What the ring says about a stored bucket, looked up once for all its partitions."""
 
@@ -65,6 +92,7 @@ class _Bucket:
         self.is_dropped = is_dropped
         self.share = share
         self.placements = placements
+        self.limit_parts: list[_LimitPart] = []
 
 
 class Sums:
@@ -81,7 +109,7 @@ class Sums:
     ) -> None:
         self._counters = counters
         self._among = among
-        self._recounting: set[int] = set()
+        self.recounting: set[int] = set()
         self._view = view
         self._own = own
         self._changes = counters.changes
@@ -97,13 +125,16 @@ class Sums:
         """The partitions that this node counts for the cluster, by the name of a bucket or `OTHERS`."""
         self.keys_by_replicas: dict[tuple[int, ...], int] = {}
         """This node's keys, by the members that should have them."""
+        self._limits: dict[bytes, SizeLimit] = {one.name: one for one in size_limits(view.metadata)}
+        self.holdings: dict[bytes, dict[tuple[int, ...], Holding]] = {name: {} for name in self._limits}
+        """By the name of a limit, and then by replicas."""
         self.is_ambiguous = False
         """True if a bucket in `among` may share a tally with one that is not."""
 
     @property
     def is_complete(self) -> bool:
         """False if a partition is being recounted. It is then missing from the sums."""
-        return not self._recounting
+        return not self.recounting
 
     def extrapolation(self) -> float | None:
         """The factor that makes up for the partitions that `share` lacks. None if it lacks all."""
@@ -111,11 +142,14 @@ class Sums:
         own = {number for number, one in enumerate(placements) if counting_member(one, self.members) == self._own}
         if not own:
             return 1.0
-        return None if own <= self._recounting else len(own) / len(own - self._recounting)
+        return None if own <= self.recounting else len(own) / len(own - self.recounting)
 
-    def is_current(self, now_ms: int) -> bool:
-        unchanged = self._changes == self._counters.changes and self._ring_version == self._view.version
-        return unchanged and self.began_ms <= now_ms < self._due_ms
+    def is_current(self, now_ms: int, age_ms_max: int) -> bool:
+        """True if these sums are still exact, or only lack the writes of the last `age_ms_max`."""
+        if self._ring_version != self._view.version or now_ms < self.began_ms:
+            return False
+        is_exact = self._changes == self._counters.changes and now_ms < self._due_ms
+        return is_exact or now_ms - self.began_ms < age_ms_max
 
     def advance(self, tallies_max: int) -> bool:
         """Add further partitions. Returns True if some are left."""
@@ -129,14 +163,14 @@ class Sums:
     def _add_partition(self, number: int) -> None:
         partition = self._counters.partitions[number]
         if partition.recount_from is not None:
-            self._recounting.add(number)
+            self.recounting.add(number)
             return
         if partition.shared and b"*" not in self._among and not self.is_ambiguous:
             self.is_ambiguous = not all(self._has_own_tally(number, one) for one in self._among)
         for tally in partition.tallies.values():
             if tally.expired_ms > self.began_ms + CLOCK_STEP_MS_MAX:
                 self._counters.invalidate(number)
-                self._recounting.add(number)
+                self.recounting.add(number)
                 return
             tally.expire(self.began_ms)
             self._due_ms = min(self._due_ms, tally.due_ms)
@@ -152,6 +186,8 @@ class Sums:
                 placement = bucket.placements[number]
                 replicas = placement.all_replicas
                 self.keys_by_replicas[replicas] = self.keys_by_replicas.get(replicas, 0) + tally.keys
+                for part in bucket.limit_parts:
+                    part.add(replicas, tally)
                 if counting_member(placement, self.members) == self._own:
                     bucket.share.add(tally)
 
@@ -172,7 +208,13 @@ class Sums:
             is_live = any(entry.live == epoch and not self._is_apart(one) for one, entry in table.buckets.items())
         is_wanted = is_live and any(covers(pattern, name) for pattern in self._among)
         share = self.share.setdefault(name if self._is_apart(name) else OTHERS, Total()) if is_wanted else None
-        return _Bucket(not is_live and table.is_dropped(stored), share, self._view.bucket(stored).placements)
+        bucket = self._view.bucket(stored)
+        found = _Bucket(not is_live and table.is_dropped(stored), share, bucket.placements)
+        for limit_name in limit_names(name) if self._limits else ():
+            if (limit := self._limits.get(limit_name)) is not None:
+                may_evict = limit.may_evict_from(name, bucket.properties)
+                found.limit_parts.append(_LimitPart(self.holdings[limit_name], may_evict, limit.evicts_only_expiring))
+        return found
 
     def _is_apart(self, name: bytes) -> bool:
         return name in self._counters.named or name in NUMBER_BY_BUCKET or name == FUNCTIONS_BUCKET

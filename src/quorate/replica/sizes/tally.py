@@ -35,6 +35,7 @@ class Tally:
         self.dead_bytes = 0
         self.expiring = 0
         """The number of live keys with a TTL."""
+        self.expiring_bytes = 0
         self.expired_ms = DELETED
         """The latest slot that counts as dead."""
         self.due_ms = NO_SLOT
@@ -53,6 +54,7 @@ class Tally:
         if slot_ms == NEVER:
             return
         self.expiring += keys
+        self.expiring_bytes += size_bytes
         slot = self._newest
         if slot is None or slot.time_ms != slot_ms or not slot.keys:
             slot = self._slots.get(slot_ms)
@@ -73,6 +75,7 @@ class Tally:
             slot = self._slots.pop(slot_ms)
             self.keys -= slot.keys
             self.expiring -= slot.keys
+            self.expiring_bytes -= slot.size_bytes
             self.live_bytes -= slot.size_bytes
             self.dead_bytes += slot.size_bytes
             self.expired_ms = max(self.expired_ms, slot_ms)
@@ -84,11 +87,9 @@ class Tally:
     def saved(self) -> SavedTally:
         """The latest expired slot, followed by the arguments of the calls of `add` that rebuild this tally."""
         numbers = [self.expired_ms, DELETED, 0, self.dead_bytes]
-        permanent_bytes = self.live_bytes
         for slot_ms, slot in self._slots.items():
             numbers += [slot_ms, slot.keys, slot.size_bytes]
-            permanent_bytes -= slot.size_bytes
-        return self.prefix, [*numbers, NEVER, self.keys - self.expiring, permanent_bytes]
+        return self.prefix, [*numbers, NEVER, self.keys - self.expiring, self.live_bytes - self.expiring_bytes]
 
     def subtract(self, part: Tally) -> None:
         """Take out the records of `part`, whose `expired_ms` must not be later."""

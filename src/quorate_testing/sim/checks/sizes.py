@@ -42,9 +42,14 @@ def wrong_sizes(node: Node, bodies: dict[bytes, bytes], unclear: Collection[int]
                 yield f"the live key {key!r} is counted as dead"
         else:
             expected[tally.prefix].update(keys=1, live_bytes=meter.size_bytes, expiring=int(meter.expiry_ms != NEVER))
+            expected[tally.prefix].update(expiring_bytes=0 if meter.expiry_ms == NEVER else meter.size_bytes)
     for prefix, tally in tallies.items():
         held = Counter(
-            keys=tally.keys, live_bytes=tally.live_bytes, dead_bytes=tally.dead_bytes, expiring=tally.expiring
+            keys=tally.keys,
+            live_bytes=tally.live_bytes,
+            dead_bytes=tally.dead_bytes,
+            expiring=tally.expiring,
+            expiring_bytes=tally.expiring_bytes,
         )
         if held != expected[prefix]:
             yield f"the sizes of {prefix!r} are {dict(held)}, but a recount finds {dict(expected[prefix])}"

@@ -22,7 +22,7 @@ from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.dynamo.ring.buckets import W_EACH_REGION, BucketProperties, BucketSettings, BucketTable
 from quorate.dynamo.ring.transition import StagedRing, staged
-from quorate.dynamo.versions.record import Context, VersionVector, decode_record
+from quorate.dynamo.versions.record import Context, Record, VersionVector, decode_record
 from quorate.metadata.contents import ClusterMetadata, encode_metadata
 from quorate.metadata.paxos.ledger import Memory
 from quorate.metadata.paxos.protocol import RingValue
@@ -197,6 +197,8 @@ class Cluster:
         """Called on the first failed write or sync of each process."""
         self.on_disk_filled: Callable[[Machine], None] = lambda machine: None
         """Called when a disk becomes nearly full."""
+        self.on_own_delete: Callable[[Node, bytes, Record], None] = lambda node, key, record: None
+        """Called with a record that a node is about to delete as expired, or to evict."""
         self.on_departed: Callable[[int, bool], None] = lambda number, has_failed: None
         """Called with (number, has_failed) when a node has left the cluster and exited. `has_failed` is true if its
         store refused writes."""
@@ -303,10 +305,12 @@ class Cluster:
         def noted(key: bytes, body: bytes, told: Context) -> None:
             self.observer.second_round(key, decode_record(body).siblings[0].dot, told.clock)
 
+        def deleting(key: bytes, record: Record) -> None:
+            self.tombstones.note_expired(key, record, node.ports.clock.wall_ms())
+            self.on_own_delete(node, key, record)
+
         node.router.on_second_round = noted
-        node.router.on_conditional_delete = lambda key, record: self.tombstones.note_expired(
-            key, record, node.ports.clock.wall_ms()
-        )
+        node.router.on_conditional_delete = deleting
 
     def _watch_rings(self, number: int, node: Node) -> None:
         """Record each ring that the node adopts, before the node's components see it."""

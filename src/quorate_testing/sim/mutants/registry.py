@@ -42,6 +42,7 @@ MUTANT_MODULES: Final = (
     "transactions",
     "bucket_generations",
     "tables",
+    "limits",
 )
 ALIASES: Final = {
     "a-replica-accepts-below-its-promise": "a-voter-follows-a-deposed-leader",

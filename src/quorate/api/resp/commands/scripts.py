@@ -69,6 +69,7 @@ def _eval_command(name: str, summary: str, read_only: bool, script: Script) -> C
             scripts.receive(source, digest)
             invocation = invocation._replace(function=function.name.encode())
             only_reads = "no-writes" in function.flags
+            allows_oom = "allow-oom" in function.flags
             if read_only and not only_reads:
                 raise CallerError("Can not execute a script with write flag using *_ro command.")
         else:
@@ -76,7 +77,9 @@ def _eval_command(name: str, summary: str, read_only: bool, script: Script) -> C
             source = scripts.body_of(digest) if by_digest else arguments[1]
             if source is None:
                 return NOSCRIPT_ERROR
-            only_reads = read_only or b"no-writes" in parse_script_flags(source)
+            script_flags = parse_script_flags(source)
+            only_reads = read_only or b"no-writes" in script_flags
+            allows_oom = b"allow-oom" in script_flags
         there = partial(
             _run_function_at_leader if is_function else partial(_run_script_at_leader, digest),
             keys,
@@ -84,7 +87,7 @@ def _eval_command(name: str, summary: str, read_only: bool, script: Script) -> C
             only_reads,
         )
         return await run_until_outcome_known(
-            call, keys, _ScriptRuns(digest, source, invocation, only_reads).run, there=there
+            call, keys, _ScriptRuns(digest, source, invocation, only_reads, allows_oom).run, there=there
         )
 
     flags = (*(READ if read_only else WRITE), "noscript")
@@ -125,9 +128,12 @@ class _ScriptRuns:
     """The runs of one script call. A script runs again if it needs keys or replies that are not loaded yet, and each
     run reuses what the earlier ones have loaded."""
 
-    def __init__(self, digest: bytes, source: bytes, invocation: Invocation, only_reads: bool) -> None:
+    def __init__(
+        self, digest: bytes, source: bytes, invocation: Invocation, only_reads: bool, allows_oom: bool
+    ) -> None:
         self._script = (digest, source, invocation)
         self._only_reads = only_reads
+        self._allows_oom = allows_oom
         self._long_run: ScriptCalls | None = None
         self._lookahead_misses = 0
 
@@ -135,6 +141,7 @@ class _ScriptRuns:
         scripts = call.server.scripts
         workspace = call.workspace
         assert workspace is not None, "a script is a transaction"
+        workspace.ignores_maxmemory |= self._allows_oom
         clock = call.database.clock
         long_steps = call.database.long_steps
         # Yield between scripts, or a pipeline of short ones would stall the node. A leader already yields elsewhere.

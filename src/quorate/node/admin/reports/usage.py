@@ -30,6 +30,7 @@ from quorate.metadata.size_limits import ALL_DATABASES, is_in_database
 from quorate.metadata.users import DEFAULT_USER
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
+from quorate.node.common.parts.limit_survey import Measure
 from quorate.node.common.parts.sizes import REFRESH_MS
 from quorate.replica.sizes.counters import OTHERS
 
@@ -112,8 +113,13 @@ class UsageMeter(Component):
             size = sum([sizes[one] for one in limit.counted(sizes)], Size())
             row = BucketUsage(name) if found is None else _row_of(name, size)
             row.max_size = limit.size_bytes
+            measure = self._node.quotas.measures.get(limit, Measure())
+            if measure.certain_bytes and measure.is_complete:  # Unlike `size`, it ignores an outdated replica.
+                row.live_bytes = measure.live_bytes
+            if limit.policy != NO_EVICTION:
+                row.unevictable_bytes = measure.unevictable_bytes
             has_victims = limit.policy != NO_EVICTION and (size.expiring or not limit.evicts_only_expiring)
-            row.when_full = "evict" if has_victims else "refuse"
+            row.when_full = "evict" if has_victims and measure.unevictable_bytes < limit.size_bytes else "refuse"
             rows[name] = row
         return list(rows.values())
 

@@ -138,6 +138,7 @@ class Grantor:
         if (key[0] << 8 | key[1]) in node.bootstrap.held_back:
             # This partition was restored from a backup, and refuses writes until its outdated records are removed.
             return LeaseReply(number, _REFUSED)
+        node.key_uses.note(key)  # A node that is no replica may change a TTL, which leaves no time in the record.
         asked_time = message.until - (message.remaining_ms << LOGICAL_BITS)
         node.storage.hybrid_clock.observe(asked_time, node.ports.clock.wall_ms())
         now_ms = node.ports.clock.monotonic_ms()

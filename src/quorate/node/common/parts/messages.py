@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Final
 
 from msgspec import Meta
 
@@ -18,6 +18,8 @@ from quorate.dynamo.quorum.messages import ForwardReply, WriteReply
 from quorate.metadata.users import PATTERNS_MAX
 from quorate.net.messages import PeerMessage, PeerReply, PeerRequest
 from quorate.replica.retries.messages import DeduplicationReply
+
+USES_KEYS_MAX: Final = 256
 
 
 class FarWrite(PeerRequest, frozen=True, tag=61):
@@ -78,3 +80,41 @@ class SizesAsk(PeerMessage, frozen=True, tag=160):
     """True to ask for `keys_by_replicas`."""
 
     replies = (SizesReply,)
+
+
+class HoldingsReply(PeerReply, frozen=True, tag=165):
+    """What a member stores under each limit on size."""
+
+    shares: Annotated[list[tuple[Bucket, Count]], Meta(max_length=1 << 16)] = []
+    """For each limit that is not compared, the member's live bytes divided by the number of their replicas."""
+    holdings: Annotated[list[tuple[Bucket, Numbers, Count, Count]], Meta(max_length=1 << 20)] = []
+    """A compared limit, a list of replicas, and the member's live and evictable bytes there. Zeros may be left out."""
+    abstentions: Annotated[list[Numbers], Meta(max_length=1 << 16)] = []
+    """The lists of replicas for which the member cannot count."""
+
+
+class HoldingsAsk(PeerMessage, frozen=True, tag=164):
+    """Asks for a member's part of a survey (`node.common.parts.limit_survey`). Since level 13."""
+
+    id: Count
+    ring_version: Count
+    age_ms_max: Count
+    compared: Annotated[list[Bucket], Meta(max_length=1 << 16)]
+    """The names of the limits for which the asker compares replicas."""
+
+    replies = (HoldingsReply,)
+
+
+class UsesReply(PeerReply, frozen=True, tag=167):
+    """For each key of a `UsesAsk`, the Unix time of its last known use, or 0."""
+
+    used_ms: Annotated[list[Count], Meta(max_length=USES_KEYS_MAX)]
+
+
+class UsesAsk(PeerMessage, frozen=True, tag=166):
+    """Asks a replica when clients have last used these keys (`node.common.parts.key_uses`). Since level 13."""
+
+    id: Count
+    keys: Annotated[list[StorageKey], Meta(max_length=USES_KEYS_MAX)]
+
+    replies = (UsesReply,)

@@ -1,33 +1,36 @@
 """Compares the cluster's sizes with their limits (`metadata.size_limits`), and knows which buckets are full.
 
-Every node polls the members' counters while a limit is set, so a limit is soft by about a second of writes. Only the
-client's node refuses a write, before it begins. Replication, hints, repair and moves therefore need no exception.
+Every node polls the members' counters while a limit is set (`limit_survey`), so a limit is soft by about a second of
+writes. Only the client's node refuses a write, before it begins.
 
-A cache evicts from 90% of its limit (`node.upkeep.buckets.eviction`). Above 110%, writes wait for eviction to catch up,
-and are refused if it does not.
+A cache evicts (`node.upkeep.buckets.eviction`), and writers that outrun eviction wait (`cache_ceiling`). It is full
+only if the keys that it cannot evict reach the limit, or if eviction is stuck.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
+from math import ceil
 from typing import Final, NamedTuple
 
 from quorate.base.failure import Code, Failure
 from quorate.base.keyspace import bucket_name
 from quorate.base.node_ports import Ports
-from quorate.interface.reports.bucket_sizes import Size
+from quorate.dynamo.ring.preference import Replicas
 from quorate.metadata.redis_settings import NO_EVICTION
-from quorate.metadata.size_limits import ALL_DATABASES, SizeLimit, is_in_database, size_limits
+from quorate.metadata.size_limits import ALL_DATABASES, SizeLimit, limit_names, size_limits
 from quorate.metadata.table_names import is_table_bookkeeping
 from quorate.metadata.view import NodeView
-from quorate.node.common.parts.sizes import Sizes, sizes_by_name
+from quorate.node.common.parts.cache_ceiling import CacheCeiling
+from quorate.node.common.parts.key_uses import KeyUses
+from quorate.node.common.parts.limit_survey import LimitSurvey, Measure
 from quorate.replica.sizes.counters import OTHERS
 
-EVICTION_SHARE: Final = 0.9
-CACHE_SHARE_MAX: Final = 1.1
-EVICTION_WAIT_MS_MAX: Final = 10_000
+MEASURE_VALID_MS: Final = 3_000
+"""A node whose poll is overdue by more, for example after a pause, neither evicts nor refuses."""
 WAITING_WRITES_MAX: Final = 4_096
 _POLL_MS: Final = 1_000
 _FAST_POLL_MS: Final = 200
@@ -41,20 +44,23 @@ EVICTION_BEHIND: Final = Failure("overloaded", "the cache is full, and eviction 
 
 
 class Excess(NamedTuple):
-    """How much this node should evict, from the partitions that it counts among `members`."""
+    """How much this node should evict, from the partitions that have these `replicas`."""
 
     limit: SizeLimit
     size_bytes: int
-    members: list[int]
+    share: float
+    """This node's part of the cluster's excess."""
+    replicas: set[Replicas]
 
 
 class Quotas:
     """Implements `interface.quotas.QuotaState`. Its task is idle while no limit is set."""
 
-    def __init__(self, ports: Ports, view: NodeView, sizes: Sizes) -> None:
+    def __init__(self, ports: Ports, view: NodeView, survey: LimitSurvey, uses: KeyUses) -> None:
         self._ports = ports
         self._view = view
-        self._sizes = sizes
+        self._survey = survey
+        self._uses = uses
         self.limits = size_limits(view.metadata)
         self.full: dict[bytes, Failure] = {}
         self.evictions: Counter[bytes] = Counter()
@@ -64,8 +70,14 @@ class Quotas:
         """By the limit's name. Each poll replaces them."""
         self.on_excess: Callable[[], None] = lambda: None
         self._epochs = view.bucket_epochs
-        self._used_bytes: dict[SizeLimit, int] = {}
-        self._full_since_ms: dict[SizeLimit, float] = {}
+        self.measures: dict[SizeLimit, Measure] = {}
+        self._valid_until_ms = 0.0
+        self._complete_ms = float("-inf")
+        """When a poll has last counted all keys."""
+        self._ceilings: dict[tuple[SizeLimit, bool], CacheCeiling] = {}
+        """By limit and `Measure.is_complete`: keys that count again after an outage are no reason to stop writers."""
+        self._moves: Counter[tuple[bytes, bytes, bytes]] = Counter()
+        """The limit, target bucket and target key of each running move within a limit."""
         self._evicted_bytes: Counter[bytes] = Counter()
         """What this node has evicted for each limit since the latest poll began, which may have missed it."""
         self._waiting_writes: list[Callable[[], None]] = []
@@ -81,6 +93,7 @@ class Quotas:
         kept = {one.name for one in self.limits if one in before and not self._was_flushed(one)}
         self._epochs = self._view.bucket_epochs
         self.excesses = {}
+        self._ceilings = {key: one for key, one in self._ceilings.items() if key[0].name in kept}
         self._set_full({name: failure for name, failure in self.full.items() if name in kept})
         for counts in (self.evictions, self.refusals):
             for name in [name for name in counts if self._label(name) != name]:
@@ -93,10 +106,27 @@ class Quotas:
             return epochs.changed != self._epochs.changed
         return epochs.live(limit.name) != self._epochs.live(limit.name)
 
-    def refusal(self, bucket: bytes, key: bytes) -> Failure | None:
+    def reached_limits(self, bucket: bytes, key: bytes) -> list[bytes]:
         name = bucket_name(bucket)
-        failure = self.full.get(name) or (self.full.get(ALL_DATABASES) if is_in_database(name) else None)
-        return None if failure is None or is_table_bookkeeping(name, key) else failure
+        found = [one for one in limit_names(name) if one in self.full and (one, name, key) not in self._moves]
+        return found if found and self._is_current() and not is_table_bookkeeping(name, key) else []
+
+    def refusal(self, bucket: bytes, key: bytes) -> Failure | None:
+        """The failure for a write that would grow the key."""
+        reached = self.reached_limits(bucket, key)
+        return self.full[reached[0]] if reached else None
+
+    @contextmanager
+    def moving(self, source: tuple[bytes, bytes], target: tuple[bytes, bytes]) -> Iterator[None]:
+        exempt = Counter([(one, *target) for one in limit_names(source[0])])
+        self._moves.update(exempt)
+        try:
+            yield
+        finally:
+            self._moves -= exempt
+
+    def _is_current(self) -> bool:
+        return self._ports.clock.monotonic_ms() < self._valid_until_ms
 
     def delay(self, retry: Callable[[], None]) -> bool:
         """Call `retry` when `full` changes. Returns False if too many writes are waiting."""
@@ -112,15 +142,17 @@ class Quotas:
     def count_refusal(self, bucket: bytes) -> None:
         self.refusals[self._label(bucket_name(bucket))] += 1
 
-    def count_eviction(self, limit: SizeLimit, bucket: bytes, size_bytes: int) -> None:
+    def count_eviction(self, bucket: bytes) -> None:
         self.evictions[self._label(bucket)] += 1
+
+    def count_freed(self, limit: SizeLimit, size_bytes: int) -> None:
         self._evicted_bytes[limit.name] += size_bytes
         if excess := self.excesses.get(limit.name):
             self.excesses[limit.name] = excess._replace(size_bytes=excess.size_bytes - size_bytes)
 
     def bytes_to_evict(self, limit: SizeLimit) -> int:
         excess = self.excesses.get(limit.name)
-        return 0 if excess is None or excess.limit != limit else excess.size_bytes
+        return 0 if excess is None or excess.limit != limit or not self._is_current() else excess.size_bytes
 
     def _label(self, name: bytes) -> bytes:
         return name if name in self._view.metadata.buckets.buckets else OTHERS
@@ -136,58 +168,64 @@ class Quotas:
         self._evicted_bytes.clear()
         awaiting = self._awaiting_poll
         self._awaiting_poll = []
+        clock = self._ports.clock
+        began_ms = clock.monotonic_ms()
+        version = self._view.version
+        evicts = any(one.policy != NO_EVICTION for one in self.limits)
         # Eviction needs exact sizes. Older ones would make it remove the same excess twice.
-        age_ms_max = 0 if awaiting or any(one.policy != NO_EVICTION for one in self.limits) else _FAST_POLL_MS
-        epochs = self._view.bucket_epochs
-        replies = await self._sizes.survey(age_ms_max, needs_all_partitions=False) if self.limits else {}
-        sizes = sizes_by_name(replies.values())
-        if epochs is not self._view.bucket_epochs:  # Leave out the buckets that were flushed during the survey.
-            live = self._view.bucket_epochs.live
-            sizes = {name: size for name, size in sizes.items() if epochs.live(name) == live(name)}
-        own = sizes_by_name([reply for member, reply in replies.items() if member == self._ports.number])
-        before = self._used_bytes
-        self._used_bytes = {one: _live_bytes(sizes, one.counted(sizes)) for one in self.limits}
-        self.database_bytes = next((used for one, used in self._used_bytes.items() if one.name == ALL_DATABASES), None)
-        self._compare_with_limits(sizes, own, list(replies))
+        age_ms_max = 0 if awaiting or evicts else _FAST_POLL_MS
+        measures = await self._survey.measure(self.limits, self.measures, age_ms_max) if self.limits else {}
+        if version != self._view.version:  # The limits may have changed, or a bucket may have been flushed.
+            self._awaiting_poll += awaiting
+            return 0
+        interval_ms = self._interval_ms(measures)
+        if all(one.is_complete for one in measures.values()):
+            self._complete_ms = began_ms
+        # Members adopt a new ring at different moments. A brief gap in the counts must not open a full bucket.
+        if awaiting or not 0 < began_ms - self._complete_ms < 2 * _POLL_MS:
+            self._valid_until_ms = began_ms + interval_ms + MEASURE_VALID_MS
+            self._compare_with_limits(measures)
+        if evicts:  # Round up, so that a use ranks after the writes that came before it.
+            self._uses.set_time(clock.wall_ms() + interval_ms)
+        else:
+            self._uses.stop()
         for done in awaiting:
             self._ports.scheduler.call_soon(partial(done, None))
-        if not self.limits:
-            return None
-        is_urgent = bool(self.excesses) or any(
-            one.size_bytes < _SMALL_LIMIT_BYTES
-            or abs(one.size_bytes - used) < _LOOKAHEAD_POLLS * abs(used - before.get(one, 0))
-            for one, used in self._used_bytes.items()
-        )
+        return interval_ms if self.limits else None
+
+    def _interval_ms(self, measures: dict[SizeLimit, Measure]) -> int:
+        is_urgent = False
+        for limit, measure in measures.items():
+            change_bytes = abs(measure.live_bytes - self.measures.get(limit, Measure()).live_bytes)
+            mark_bytes = limit.eviction_mark_bytes if measure.evictable_bytes else limit.size_bytes
+            is_urgent |= limit.size_bytes < _SMALL_LIMIT_BYTES or _excess_bytes(limit, measure) > 0
+            is_urgent |= abs(mark_bytes - measure.live_bytes) < _LOOKAHEAD_POLLS * change_bytes
         return max(_FAST_POLL_MS if is_urgent else _POLL_MS, _POLL_MS_PER_MEMBER * len(self._view.names))
 
-    def _compare_with_limits(self, sizes: dict[bytes, Size], own: dict[bytes, Size], members: list[int]) -> None:
-        now_ms = self._ports.clock.monotonic_ms()
+    def _compare_with_limits(self, measures: dict[SizeLimit, Measure]) -> None:
+        self.measures = measures
+        self.database_bytes = next((measures[one].live_bytes for one in measures if one.name == ALL_DATABASES), None)
         full: dict[bytes, Failure] = {}
-        since_ms: dict[SizeLimit, float] = {}
         self.excesses = {}
-        for limit, used in self._used_bytes.items():
-            evictable = self._evictable_weight(limit, sizes)
-            if evictable:
-                share = min(1, self._evictable_weight(limit, own) / evictable)
-                wanted = int(share * (used - EVICTION_SHARE * limit.size_bytes)) - self._evicted_bytes[limit.name]
-                if wanted > 0:
-                    self.excesses[limit.name] = Excess(limit, wanted, members)
-            if used >= limit.size_bytes * (CACHE_SHARE_MAX if evictable else 1):
-                since_ms[limit] = self._full_since_ms.get(limit, now_ms)
-                if evictable and now_ms - since_ms[limit] < EVICTION_WAIT_MS_MAX:
-                    full[limit.name] = EVICTION_BEHIND
-                else:
-                    full[limit.name] = Failure("caller", limit.full_message(), code=Code.BUCKET_FULL)
-        self._full_since_ms = since_ms
+        for limit, measure in measures.items():
+            share = measure.own_bytes / max(1, measure.evictable_bytes)
+            wanted = ceil(share * _excess_bytes(limit, measure)) - self._evicted_bytes[limit.name]
+            if wanted > 0:
+                self.excesses[limit.name] = Excess(limit, wanted, share, measure.own_replicas)
+            if (failure := self._failure_for_writes(limit, measure)) is not None:
+                full[limit.name] = failure
         self._set_full(full)
         if self.excesses:
             self.on_excess()
 
-    def _evictable_weight(self, limit: SizeLimit, sizes: dict[bytes, Size]) -> int:
-        """How much `limit` may evict: bytes, or keys if it takes only those with a TTL, whose bytes are not counted."""
-        names = [one for one in limit.counted(sizes) if limit.may_evict_from(one, self._view.bucket(one).properties)]
-        return sum([sizes[one].expiring for one in names]) if limit.evicts_only_expiring else _live_bytes(sizes, names)
+    def _failure_for_writes(self, limit: SizeLimit, measure: Measure) -> Failure | None:
+        self._ceilings.pop((limit, not measure.is_complete), None)
+        ceiling = self._ceilings.setdefault((limit, measure.is_complete), CacheCeiling(limit.size_bytes))
+        state = ceiling.judge(measure.certain_bytes, self._ports.clock.monotonic_ms())
+        if state == "stuck" or measure.unevictable_bytes >= limit.size_bytes:
+            return Failure("caller", limit.full_message(), code=Code.BUCKET_FULL)
+        return EVICTION_BEHIND if state == "wait" else None
 
 
-def _live_bytes(sizes: dict[bytes, Size], names: list[bytes]) -> int:
-    return sum([sizes[name].live_bytes for name in names])
+def _excess_bytes(limit: SizeLimit, measure: Measure) -> int:
+    return min(measure.evictable_bytes, measure.certain_bytes - limit.eviction_mark_bytes)

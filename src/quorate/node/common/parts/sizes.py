@@ -57,7 +57,7 @@ class Sizes:
         self, age_ms_max: int = 0, among: tuple[bytes, ...] = EVERY_BUCKET, may_estimate: bool = False
     ) -> ClusterSizes | None:
         """Ask the members now. None if some partition has no replica that can count it."""
-        replies = await self.survey(age_ms_max, needs_all_partitions=True, among=among, may_estimate=may_estimate)
+        replies = await self.survey(age_ms_max, among, may_estimate)
         sizes = sizes_by_name(replies.values())
         others = sizes.pop(OTHERS, Size())
         return ClusterSizes(sizes, others, may_estimate) if replies else None
@@ -69,7 +69,6 @@ class Sizes:
     async def survey(
         self,
         age_ms_max: int,
-        needs_all_partitions: bool,
         among: tuple[bytes, ...] = EVERY_BUCKET,
         may_estimate: bool = False,
     ) -> dict[int, SizesReply]:
@@ -78,9 +77,9 @@ class Sizes:
         if not view.serves:
             return {}
         members = sorted([self._ports.number, *filter(self._peers.usable, view.other_numbers)])
-        should_compare = needs_all_partitions and not age_ms_max
+        should_compare = not age_ms_max
         for _ in range(ROUNDS_MAX):
-            if needs_all_partitions and not self._have_all_partitions(members, among):
+            if not self._have_all_partitions(members, among):
                 break
             ask = partial(
                 SizesAsk,
@@ -118,14 +117,17 @@ class Sizes:
             for one in bucket.placements
         )
 
+    async def own_sums(self, age_ms_max: int) -> Sums:
+        return await self._sum([] if self._sums is None else self._sums.members, age_ms_max)
+
     async def _refresh(self) -> float:
-        await self._sum([] if self._sums is None else self._sums.members, REFRESH_MS // 2)
+        await self.own_sums(REFRESH_MS // 2)
         return REFRESH_MS
 
     async def _sum(self, members: list[int], age_ms_max: int) -> Sums:
         now_ms = self._ports.clock.wall_ms()
         sums = self._sums
-        if sums and sums.members == members and (0 <= now_ms - sums.began_ms < age_ms_max or sums.is_current(now_ms)):
+        if sums and sums.members == members and sums.is_current(now_ms, age_ms_max):
             return sums
         self._sums = await self._sum_afresh(members, EVERY_BUCKET)
         return self._sums

@@ -71,6 +71,8 @@ class Admission:
         if bucket.converting:
             put.w = max(put.w, bucket.w)
         changes = request.changes
+        if bucket.is_limited and (changes or request.step is not None):  # A removal leaves no time in the record.
+            node.key_uses.note(put.key)
         if changes:
             put.size_bytes = sum([len(change.value) for change in changes if isinstance(change.value, bytes)])
         put.timeout_ms = put.timeout_ms or node.put_limit_ms(request, put.size_bytes, len(changes))

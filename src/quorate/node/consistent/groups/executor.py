@@ -367,7 +367,10 @@ class Executor:
         node = self._node
         view = node.view
         bucket = view.bucket_epochs.live(name[0]) if view.has_bucket_epochs else name[0]
-        key = storage_key(node.place(view.bucket(bucket), bucket, name[1])[0], bucket, name[1])
+        bucket_view = view.bucket(bucket)
+        key = storage_key(node.place(bucket_view, bucket, name[1])[0], bucket, name[1])
+        if bucket_view.is_limited:
+            node.key_uses.note(key)
         return key if may_commit_together(node, self._live_buckets, key) and self._serves_key(leader, key) else b""
 
     def _open(self, leader: Leader, job: Job, request: PutRequest, name: KeyName, keys: GroupKeys) -> KeyWrite | None:

@@ -29,6 +29,8 @@ def read_speculatively(node: NodeContext, groups: Groups, name: KeyName) -> GetR
     if not (view.serves and bucket.serialised and placement.coordinates) or node.read_only_mode.reason:
         return None
     key = storage_key(partition, *name)
+    if bucket.is_limited:
+        node.key_uses.note(key)
     if key in registers.syncing or registers.abstains(key):
         return None
     if node.storage.cold_reads.is_on and node.storage.cold_reads.would_park(key, False):

@@ -144,3 +144,14 @@ def test_a_change_of_the_ring_is_logged_once_as_what_it_means(caplog, words, eve
         client.call(*words.split())
         cluster.world.run(5_000)
     assert caplog.messages.count(event) == 1
+
+
+def test_maxmemory_shows_what_its_policy_cannot_evict():
+    tenants = Tenants(3)
+    client = tenants.client(1)
+    client.call("CONFIG", "SET", "maxmemory", "40k", "maxmemory-policy", "volatile-lru")
+    client.call("SET", "job", "x" * 30_000)
+    client.call("SET", "login", "x" * 5_000, "EX", "900")
+    tenants.cluster.world.run(3_000)
+    (row,) = [one for one in tenants.usage().buckets if one.max_size]
+    assert (row.live_bytes // 1_000, row.unevictable_bytes // 1_000, row.when_full) == (35, 30, "evict")

@@ -1,0 +1,41 @@
+"""Remembers roughly when clients have last used keys at this node, so that eviction spares those in use.
+
+A record shows when its values were written, but not a read, a pop or a new TTL. Storing those would turn reads into
+writes. So they are kept in memory, in two generations. A forgotten key is as old as its record.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+GENERATION_KEYS_MAX: Final = 80_000
+
+
+class KeyUses:
+    """The times of the latest uses, by the hash of the storage key, so that long keys need no more memory."""
+
+    def __init__(self) -> None:
+        self._time_ms: object = None
+        """The time for new entries, or None while nothing evicts. As an `object`, it is not allocated for each."""
+        self._young: dict[int, object] = {}
+        self._old: dict[int, object] = {}
+
+    def set_time(self, time_ms: int) -> None:
+        """Date further uses `time_ms`. That is cheaper than reading the clock for each."""
+        self._time_ms = time_ms
+
+    def stop(self) -> None:
+        self._time_ms = None
+        self._young = {}
+        self._old = {}
+
+    def note(self, key: bytes) -> None:
+        if self._time_ms is not None:
+            if len(self._young) >= GENERATION_KEYS_MAX:
+                self._old = self._young
+                self._young = {}
+            self._young[hash(key)] = self._time_ms
+
+    def used_ms(self, key: bytes) -> int:
+        found = self._young.get(hash(key)) or self._old.get(hash(key))
+        return found if isinstance(found, int) else 0

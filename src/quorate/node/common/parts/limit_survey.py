@@ -1,0 +1,192 @@
+"""Measures what the cluster stores under each limit on size, without trusting any single replica.
+
+A replica may not know that it has missed deletes. So each member reports its bytes for each list of replicas to which
+it belongs, and the asker compares them. If three replicas count 17, 4 and 3 MB, eviction assumes 3, which all confirm.
+A refusal deletes nothing, and assumes 4, which a majority confirms. If fewer than half of the replicas can count, their
+keys do not count at all.
+
+A member abstains where it knows that it is behind: it is read-only, awaits hints, bootstraps or recounts.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass, field
+from functools import partial
+from statistics import median_low
+from typing import Final
+
+from quorate.base.feature_level import LEVEL_0_14
+from quorate.base.keyspace import ALL_BUCKETS
+from quorate.dynamo.gossip.answers import answers_with_own, serve_questions
+from quorate.dynamo.parts import Parts
+from quorate.dynamo.ring.preference import Replicas
+from quorate.metadata.size_limits import ALL_DATABASES, SizeLimit
+from quorate.metadata.view import NodeView
+from quorate.net.messages import Status
+from quorate.net.waits import pause
+from quorate.node.common.parts.messages import HoldingsAsk, HoldingsReply
+from quorate.node.common.parts.sizes import TIMEOUT_MS, Sizes, sizes_by_name
+from quorate.replica.sizes.sums import counting_member
+from quorate.replica.storage import NodeStorage
+
+_COMPARED_SHARE_MIN: Final = 0.4
+"""Replicas are not compared for a bucket that uses less of its limit, which keeps the replies of a large ring small."""
+
+Counts = dict[Replicas, dict[int, tuple[int, int]]]
+"""For each list of replicas, the live and evictable bytes that each member counts."""
+
+
+@dataclass
+class Measure:
+    """The size of one copy of the keys under a limit."""
+
+    live_bytes: int = 0
+    """What a majority of the counting replicas confirm."""
+    unevictable_bytes: int = 0
+    """The part of `live_bytes` that the limit's policy may not evict."""
+    certain_bytes: int = 0
+    """What all counting replicas confirm."""
+    evictable_bytes: int = 0
+    """The part of `certain_bytes` that the limit's policy may evict."""
+    own_bytes: int = 0
+    """The part of `evictable_bytes` in `own_replicas`."""
+    own_replicas: set[Replicas] = field(default_factory=set)
+    """The lists of replicas in which this node is the first that counts, and therefore evicts."""
+    is_complete: bool = True
+    """False if some keys were left out."""
+
+
+def compare_replicas(counts: Counts, abstentions: dict[int, set[Replicas]], own: int) -> Measure:
+    """Add up what the replicas confirm. `abstentions` has an entry for each member that has counted."""
+    measure = Measure(is_complete=bool(abstentions))
+    for replicas, by_member in counts.items():
+        counting = [one for one in replicas if one in abstentions and replicas not in abstentions[one]]
+        if not counting or 2 * len(counting) < len(replicas):
+            measure.is_complete = False
+            continue
+        sizes = [by_member.get(one, (0, 0)) for one in counting]
+        certain_bytes, evictable_bytes = min(sizes)
+        measure.live_bytes += median_low([live for live, _ in sizes])
+        measure.unevictable_bytes += median_low([live - evictable for live, evictable in sizes])
+        measure.certain_bytes += certain_bytes
+        measure.evictable_bytes += evictable_bytes
+        if counting[0] == own:
+            measure.own_bytes += evictable_bytes
+            measure.own_replicas.add(replicas)
+    return measure
+
+
+class LimitSurvey:
+    """Asks all members for their holdings, and answers their questions."""
+
+    def __init__(self, parts: Parts, view: NodeView, storage: NodeStorage, sizes: Sizes) -> None:
+        self._ports = parts.ports
+        self._peers = parts.peers
+        self._bootstrap = parts.bootstrap
+        self._view = view
+        self._storage = storage
+        self._sizes = sizes
+        serve_questions(parts.peers, HoldingsAsk, self._answer)
+
+    async def measure(
+        self, limits: list[SizeLimit], before: dict[SizeLimit, Measure], age_ms_max: int
+    ) -> dict[SizeLimit, Measure]:
+        """Measure all `limits`. Those that were far from reached `before`, and still are, get only an estimate."""
+        if self._view.level < LEVEL_0_14:
+            return await self._measure_at_level_12(limits)
+        roomy = {one for one in limits if one in before and _is_roomy(one, before[one])}
+        found = await self._ask_members(limits, roomy, age_ms_max)
+        if all(_is_roomy(one, found[one]) for one in roomy):
+            return found
+        return await self._ask_members(limits, set(), age_ms_max)
+
+    async def _ask_members(
+        self, limits: list[SizeLimit], roomy: set[SizeLimit], age_ms_max: int
+    ) -> dict[SizeLimit, Measure]:
+        compared = [one.name for one in limits if one not in roomy]
+        ask = partial(HoldingsAsk, ring_version=self._view.version, age_ms_max=age_ms_max, compared=compared)
+        others = list(filter(self._peers.usable, self._view.other_numbers))
+        replies = await answers_with_own(self._peers, others, ask, TIMEOUT_MS, self._answer)
+        estimates: Counter[bytes] = Counter()
+        counts: dict[bytes, Counts] = {}
+        abstentions: dict[int, set[Replicas]] = {}
+        for member, reply in replies.items():
+            if reply.status == Status.OK:
+                estimates.update(dict(reply.shares))
+                abstentions[member] = set(map(tuple, reply.abstentions))
+                for name, replicas, live_bytes, evictable_bytes in reply.holdings:
+                    counts.setdefault(name, {}).setdefault(tuple(replicas), {})[member] = (live_bytes, evictable_bytes)
+        found: dict[SizeLimit, Measure] = {}
+        for limit in limits:
+            if limit in roomy:
+                found[limit] = Measure(estimates[limit.name])
+            else:
+                found[limit] = compare_replicas(counts.get(limit.name, {}), abstentions, self._ports.number)
+                await pause(self._ports, 0)
+        return found
+
+    async def _answer(self, ask: HoldingsAsk) -> HoldingsReply:
+        view = self._view
+        if not view.serves or view.version != ask.ring_version:
+            return HoldingsReply(ask.id, Status.NOT_READY)
+        is_applied = bool(ask.age_ms_max) or await self._storage.tails.applied(ALL_BUCKETS)
+        sums = await self._sizes.own_sums(ask.age_ms_max)
+        awaits_hints = any(map(self._peers.connected, self._bootstrap.peers_with_hints))
+        is_writable = self._peers.usable(self._ports.number)
+        if awaits_hints or not (is_applied and is_writable) or view.version != ask.ring_version:
+            return HoldingsReply(ask.id, Status.NOT_READY)
+        reply = HoldingsReply(ask.id, Status.OK, abstentions=self._abstentions(sums.recounting))
+        compared = set(ask.compared)
+        for name, holdings in sums.holdings.items():
+            held = [(replicas, one) for replicas, one in holdings.items() if self._ports.number in replicas]
+            if name in compared:
+                reply.holdings.extend(
+                    [(name, list(replicas), one.live_bytes, one.evictable_bytes) for replicas, one in held]
+                )
+            else:
+                reply.shares.append((name, sum([one.live_bytes // len(replicas) for replicas, one in held])))
+        return reply
+
+    def _abstentions(self, recounting: set[int]) -> list[list[int]]:
+        own = self._ports.number
+        incomplete = recounting.union(self._bootstrap.partitions)
+        if not incomplete and self._view.ring.transition is None:
+            return []
+        found = {
+            placement.all_replicas
+            for bucket in self._view.listed(ALL_BUCKETS)
+            for partition, placement in enumerate(bucket.placements)
+            if partition in incomplete or not (placement.coordinates or own in placement.copies)
+        }
+        return sorted([list(replicas) for replicas in found if own in replicas])
+
+    async def _measure_at_level_12(self, limits: list[SizeLimit]) -> dict[SizeLimit, Measure]:
+        """Older members report only one copy. Their survey leaves out a replica whose number of keys stands out."""
+        view = self._view
+        own = self._ports.number
+        is_in_majority = 2 * len(self._peers.unusable()) <= len(view.names)
+        replies = await self._sizes.survey(0) if is_in_majority else {}
+        members = list(replies)
+        placements = [one for bucket in view.listed(ALL_BUCKETS) for one in bucket.placements]
+        own_replicas = {one.all_replicas for one in placements if counting_member(one, members) == own}
+        found = {one: Measure(own_replicas=own_replicas, is_complete=bool(replies)) for one in limits}
+        for member, reply in replies.items():
+            sizes = sizes_by_name([reply])
+            for limit, measure in found.items():
+                for name in limit.counted(sizes):
+                    size = sizes[name]
+                    measure.live_bytes += size.live_bytes
+                    measure.certain_bytes += size.live_bytes
+                    has_victims = size.expiring or not limit.evicts_only_expiring
+                    if has_victims and limit.may_evict_from(name, view.bucket(name).properties):
+                        measure.evictable_bytes += size.live_bytes
+                        measure.own_bytes += size.live_bytes if member == own else 0
+                    else:
+                        measure.unevictable_bytes += size.live_bytes
+        return found
+
+
+def _is_roomy(limit: SizeLimit, measure: Measure) -> bool:
+    """`maxmemory` is always compared, because `INFO` shows its measure."""
+    return limit.name != ALL_DATABASES and measure.live_bytes < _COMPARED_SHARE_MIN * limit.size_bytes
