@@ -4,7 +4,7 @@ import pytest
 
 from quorate.dynamo.versions.record import Record, Sibling, decode_record, encode_record
 from quorate.dynamo.versions.version_vectors import writes_after
-from quorate.replica.retries.bare_strings import FIRST_WRITE, NOT_BARE, OVERWRITE, classify_record
+from quorate.replica.sizes.meter import FIRST_WRITE, NOT_BARE, OVERWRITE, classify_record
 
 ONE = 1 << 48 | 5
 TWO = 2 << 48 | 5

@@ -26,8 +26,8 @@ from quorate.node.common.context import NodeContext
 from quorate.node.upkeep.scrub_schedule import ScrubSchedule
 from quorate.node.upkeep.tombstones.strays import Strays
 from quorate.node.upkeep.tombstones.sweep import Sweep
+from quorate.replica.sizes.meter import earliest_expiry_ms
 from quorate.replica.streamer import Chunk, Pace, Range, RangeStreamer, partition_range, range_of
-from quorate.replica.tombstones.encoded_expiry import earliest_expiry_ms
 
 log = logging.getLogger(__name__)
 

@@ -30,7 +30,7 @@ from quorate.dynamo.versions.record import TOMBSTONE, Record, VersionVector
 from quorate.dynamo.versions.version_vectors import end_of_block, writes_after
 from quorate.metadata.grace import GracePeriods
 from quorate.metadata.view import NodeView
-from quorate.replica.retries.bare_strings import NOT_BARE, OVERWRITE, classify_record
+from quorate.replica.sizes.meter import NOT_BARE, OVERWRITE, classify_record
 from quorate.values.plain.operations import AGE_ASSUMED, age_of, has_seen_operation
 from quorate.values.requests import FIRST_ATTEMPT, PutRequest
 from quorate.values.versions.attempts import has_ended

@@ -15,8 +15,7 @@ from quorate.base.limits import MIB, SWEEP_CHUNK_RECORDS
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
 from quorate.metadata.view import NodeView
-from quorate.replica.sizes.meter import Meter
-from quorate.replica.tombstones.encoded_expiry import earliest_expiry_ms
+from quorate.replica.sizes.meter import Meter, earliest_expiry_ms
 from quorate.replica.tombstones.expiry_queue import ExpiryQueue
 from quorate.storage.commit_queue import CommitQueue, no_waiter
 from quorate.storage.scans import first_rows

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import Counter
-from itertools import product
 
 import pytest
 from msgspec.structs import replace
@@ -11,8 +10,6 @@ from msgspec.structs import replace
 from quorate.base.errors import StorageError
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
-from quorate.dynamo.versions.record import TOMBSTONE, Element, Record, Sibling, encode_record
-from quorate.replica.tombstones.permanent import is_permanent
 from quorate.values.pages.page_set import PAGE_KEY_PREFIX
 from quorate.values.versions.write_rules import EXPIRED_KEPT_MS
 from tests.support.clusters.redis_cluster import RedisCluster
@@ -74,20 +71,6 @@ def test_the_background_reads_of_an_idle_node_do_not_grow_with_the_size_of_its_s
     small = count_idle_reads(20)
     assert small == count_idle_reads(200)
     assert small[Space.DATA] == 0 < small[Space.META]
-
-
-def test_only_a_record_with_one_plain_value_and_no_ttl_is_exempt_from_expiry_sweeps():
-    sizes, types, ended = (0, 300, 70_000), ("", "t" * 40), ((), (1 << 63,) * 20)
-    for size, content_type, kind, expiry_ms, ids in product(sizes, types, (0, TOMBSTONE, 257), (0, 1, 1 << 41), ended):
-        value, clock = (
-            Sibling(1 << 48, 300, 1 << 56, bytes(size), content_type, kind, expiry_ms, 7, ids),
-            {1 << 48: 300},
-        )
-        body = encode_record(Record(clock, [value]))
-        assert is_permanent(body) == (kind != TOMBSTONE and not expiry_ms)
-        assert not is_permanent(body[:20])
-        assert not is_permanent(encode_record(Record(clock, [value], (Element(b"h", 1 << 48, 1, 1 << 56),))))
-        assert not is_permanent(encode_record(Record(clock, [value, value])))
 
 
 def test_a_put_without_a_ttl_writes_no_expiry_timer():

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.replica.sizes.meter import DELETED, NEVER, Meter
-from quorate.replica.tombstones.encoded_expiry import earliest_expiry_ms
+from quorate.replica.sizes.meter import DELETED, NEVER, Meter, earliest_expiry_ms
 from tests.support.clusters.redis_cluster import RedisCluster
 
 LARGE = " ".join(f"{number:0100}" for number in range(600))

@@ -15,7 +15,7 @@ from quorate.net.codec import weigh_entries
 from quorate.node.common.context import NodeContext
 from quorate.replica.registers.messages import Accept, Accepted, Entry, GroupMessage, Prepare, Promise
 from quorate.replica.registers.tail import Tail, is_same_term
-from quorate.replica.tombstones.permanent import is_permanent
+from quorate.replica.sizes.meter import is_plain_string
 from quorate.storage.commit_queue import no_waiter
 from quorate.values.pages.layout import may_be_paged
 from quorate.values.registers.register_types import Ballot
@@ -137,8 +137,12 @@ class Follower:
         merges = self._node.storage.page_merges
         for entry in entries:
             for key, body in entry.records.items():
-                # `is_permanent` is checked first only because it is much faster for a long value.
-                if not is_permanent(body) and may_be_paged(body) and merges.defers(member, message, age_ms, key, body):
+                # `is_plain_string` is checked first only because it is much faster for a long value.
+                if (
+                    not is_plain_string(body)
+                    and may_be_paged(body)
+                    and merges.defers(member, message, age_ms, key, body)
+                ):
                     return True
         return False
 

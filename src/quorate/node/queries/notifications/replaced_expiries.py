@@ -22,7 +22,7 @@ from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.replica.registers.messages import Entry
 from quorate.replica.registers.tail import Tail
-from quorate.replica.tombstones.encoded_expiry import earliest_expiry_ms
+from quorate.replica.sizes.meter import earliest_expiry_ms
 from quorate.storage.envelope import unpack
 from quorate.values.expiry.expired_records import expires_at_ms
 from quorate.values.versions.contexts import context_of

@@ -3,25 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
 
 from quorate.base.errors import DamagedRecord
 from quorate.dynamo.store.merkle import leaf_of
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.upkeep.buckets.converted_partitions import Comparison
-from quorate.replica.sizes.meter import Meter
+from quorate.replica.sizes.meter import Meter, has_ballot, has_siblings
 from quorate.replica.streamer import (
     Chunk,
     Copy,
     Rows,
 )
-from quorate.storage.encoded import FIXARRAY, skip_values
 from quorate.storage.envelope import unpack
 from quorate.values.registers.registers import may_have_pending
-
-_PLAIN_RECORD: Final = FIXARRAY + 3
-"""The first byte of a record without a ballot."""
 
 
 class PartitionWalk(Component):
@@ -73,6 +68,6 @@ class PartitionWalk(Component):
 def _is_always_final(meter: Meter, body: bytes, serialised: bool) -> bool:
     """True if an encoded record needs no rewrite at any time. It is one string or one collection, and has no open
     transaction, nor a ballot from an earlier mode."""
-    if body[0] != _PLAIN_RECORD and (not serialised or may_have_pending(body)):
+    if has_ballot(body) and (not serialised or may_have_pending(body)):
         return False
-    return meter.read_encoded(b"", body) and (meter.is_string or body[skip_values(body, 1, 1)] == FIXARRAY)
+    return meter.read_encoded(b"", body) and (meter.is_string or not has_siblings(body))

@@ -38,8 +38,8 @@ from quorate.node.common.context import NodeContext
 from quorate.node.common.expired_fields import drop_expired_fields, hides_expired_fields
 from quorate.node.common.requests.rules import rules_of
 from quorate.node.consistent.groups.service import Groups
+from quorate.replica.sizes.meter import earliest_expiry_ms
 from quorate.replica.streamer import Copy, RangeStreamer
-from quorate.replica.tombstones.encoded_expiry import earliest_expiry_ms
 from quorate.replica.tombstones.expiry_queue import key_of
 from quorate.values.expiry.expired_records import cause_of, created_ms, expires_at_ms
 from quorate.values.expiry.late_extensions import may_be_extended_elsewhere
