@@ -92,6 +92,7 @@ class Scrub(Component):
         self.schedule.end_pass()
         self.passes, self._failed_at_key = self.passes + 1, None
         self._sweep.task.hurry()
+        self._storage.due_keys.on_scrubbed()
         self.on_pass(progress.size_bytes)
 
     async def _save_and_rest(self, chunk: Chunk) -> None:

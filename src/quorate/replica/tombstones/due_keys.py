@@ -9,8 +9,10 @@ exact. A needless row only costs a read, and the scrub (a slow scan of all recor
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
+from quorate.base.keyspace import prefix_end
 from quorate.base.limits import MIB, SWEEP_CHUNK_RECORDS
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
@@ -19,16 +21,13 @@ from quorate.replica.sizes.meter import Meter, earliest_expiry_ms
 from quorate.replica.tombstones.expiry_queue import ExpiryQueue
 from quorate.storage.commit_queue import CommitQueue, no_waiter
 from quorate.storage.scans import first_rows
+from quorate.storage.timer_rows import TimerRows
 
 _DUE_KEY_PREFIX: Final = b"due key "
 _TIMER_PREFIX: Final = b"due timer "
 _RECENT_BYTES_MAX: Final = 2 * MIB
 _KEY_OVERHEAD_BYTES: Final = 100
 """Estimated memory of a key in a set, in addition to its length."""
-
-
-def _timer_row_key(time_ms: int, key: bytes) -> bytes:
-    return _TIMER_PREFIX + max(0, time_ms).to_bytes(8, "big") + key
 
 
 class DueKeys:
@@ -42,9 +41,11 @@ class DueKeys:
         self._recently_listed: set[bytes] = set()
         """A cache of keys that are already listed as due, so that further writes to them need not add the row again."""
         self._recent_bytes = 0
-        self._first_timer = _TIMER_PREFIX
-        """A lower bound on the keys of the timer rows. Scans begin here, because the engine is slow to skip removed
-        rows."""
+        self._timers = TimerRows(ports.engine, _TIMER_PREFIX)
+        self._walk_position = b""
+        """The row at which `walk` continues. Empty if no walk is running."""
+        self.on_scrubbed: Callable[[], None] = lambda: None
+        """Called when a scrub has added the missing rows, such as those of TTLs that were too distant before."""
 
     def note_write(self, key: bytes, body: bytes, measured: Meter) -> None:
         """Call this with each written record, unless it is one plain value without a TTL."""
@@ -69,9 +70,7 @@ class DueKeys:
         self._commits.put_meta(_DUE_KEY_PREFIX + key, None)
 
     def set_timer(self, key: bytes, time_ms: int) -> None:
-        row = _timer_row_key(time_ms, key)
-        self._first_timer = min(self._first_timer, row)
-        self._commits.put_meta(row, b"")
+        self._commits.put_meta(self._timers.add(time_ms, key), b"")
 
     def commit(self) -> None:
         """Have the queued changes written, without waiting for that."""
@@ -80,12 +79,13 @@ class DueKeys:
     def fire_timers(self, horizon_ms: int) -> bool:
         """Fire one batch of the timers before `horizon_ms`, which makes their keys due. Returns False if there are
         none."""
+        if self._walk_position:
+            return False  # The keys would move to rows that the walk has passed.
         self._commits.flush()
-        rows = self._scan_row_keys(self._first_timer, _timer_row_key(horizon_ms, b""))
+        rows = self._timers.take(horizon_ms, SWEEP_CHUNK_RECORDS)
         for row in rows:
             self._commits.put_meta(row, None)
-            self.add(row[len(_TIMER_PREFIX) + 8 :])
-            self._first_timer = row + b"\0"
+            self.add(self._timers.key_of(row))
         self.commit()
         return bool(rows)
 
@@ -94,6 +94,26 @@ class DueKeys:
         return [
             row[len(_DUE_KEY_PREFIX) :] for row in self._scan_row_keys(_DUE_KEY_PREFIX + start, _DUE_KEY_PREFIX + end)
         ]
+
+    def begin_walk(self) -> None:
+        """Start a walk over all listed keys, which include those with a TTL. No timer fires until it ends."""
+        self._walk_position = _DUE_KEY_PREFIX
+
+    def end_walk(self) -> None:
+        self._walk_position = b""
+
+    def walk(self) -> list[bytes]:
+        """Return the next keys of the walk, or none at its end. Timers come last, as the sweep moves keys to them."""
+        self._commits.flush()
+        if not self._walk_position:
+            return []
+        rows = self._scan_row_keys(self._walk_position, prefix_end(_DUE_KEY_PREFIX))
+        keys = [row[len(_DUE_KEY_PREFIX) :] for row in rows]
+        if not rows:
+            rows = self._scan_row_keys(max(self._walk_position, self._timers.first_row), self._timers.end)
+            keys = [self._timers.key_of(row) for row in rows]
+        self._walk_position = rows[-1] + b"\0" if rows else b""
+        return keys
 
     def _scan_row_keys(self, start: bytes, end: bytes) -> list[bytes]:
         return [row for row, _ in first_rows(self._engine, Space.META, start, end, SWEEP_CHUNK_RECORDS)]

@@ -17,28 +17,18 @@ from zlib import crc32
 
 from msgspec import UNSET
 
-from quorate.base.keyspace import bucket_name, bucket_of_storage_key, prefix_end
+from quorate.base.keyspace import bucket_name, bucket_of_storage_key
 from quorate.base.limits import SWEEP_CHUNK_RECORDS
 from quorate.base.node_ports import Ports
-from quorate.base.ports import Space
 from quorate.metadata.view import NodeView
 from quorate.storage.commit_queue import CommitQueue, no_waiter
-from quorate.storage.scans import first_rows
+from quorate.storage.timer_rows import TimerRows
 from quorate.values.pages.layout import may_be_paged
 
 _PREFIX: Final = b"expires "
-_KEY_AT: Final = len(_PREFIX) + 8
 _STEPS_PER_DELAY: Final = 12
 _EXACT_STEPS_MAX: Final = 24
 """A timer that is at most this many steps away is rounded up to a step."""
-
-
-def key_of(row: bytes) -> bytes:
-    return row[_KEY_AT:]
-
-
-def _row_of(time_ms: int, key: bytes) -> bytes:
-    return _PREFIX + max(0, time_ms).to_bytes(8, "big") + key
 
 
 class ExpiryQueue:
@@ -51,8 +41,7 @@ class ExpiryQueue:
         self._bytes_min = ports.options.expired_bytes_min
         self.step_ms = max(1, ports.options.expired_kept_ms // _STEPS_PER_DELAY)
         """The precision of timers."""
-        self._first_row = _PREFIX
-        """A lower bound on the rows that `take` has yet to return. The engine is slow to skip removed rows."""
+        self.timers = TimerRows(ports.engine, _PREFIX)
         self.on_earlier_timer: Callable[[], None] = lambda: None
 
     def note_write(self, key: bytes, body: bytes, expiry_ms: int, is_string: bool) -> None:
@@ -79,25 +68,24 @@ class ExpiryQueue:
             while 8 * unit_ms <= left_ms:
                 unit_ms *= 2
         # Each key rounds to its own times, or hours of writes would become due together.
-        row = _row_of(time_ms - (time_ms + crc32(key)) % unit_ms, key)
+        row = self.timers.row_of(time_ms - (time_ms + crc32(key)) % unit_ms, key)
         self._commits.put_meta(row, b"")
-        if row < self._first_row:
-            self._first_row = row
+        if row < self.timers.first_row:
+            self.timers.rewind(row)
             self.on_earlier_timer()
 
     def take(self, before_ms: int) -> list[bytes]:
         """Return the next rows with a time before `before_ms`. Until they are removed, a restart repeats them."""
-        end = _row_of(before_ms, b"")
-        if self._first_row >= end:
+        if not self.timers.may_be_due(before_ms):
             return []
         self._commits.flush()
-        found = first_rows(self._ports.engine, Space.META, self._first_row, prefix_end(_PREFIX), SWEEP_CHUNK_RECORDS)
-        rows = [row for row, _ in found if row < end]
-        self._first_row = rows[-1] + b"\0" if rows else found[0][0] if found else prefix_end(_PREFIX)
+        rows = list(self.timers.take(before_ms, SWEEP_CHUNK_RECORDS))
+        if not rows:
+            self.timers.seek_next()
         return rows
 
     def is_empty(self) -> bool:
-        return not self._first_row.startswith(_PREFIX)
+        return self.timers.first_row == self.timers.end
 
     def remove(self, rows: list[bytes]) -> None:
         for row in rows:

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from quorate.base.keyspace import prefix_end
+from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.data.database import Database
 from quorate.data.session import Session
 from quorate.data.types import strings
 from quorate.interface.membership import Join
+from quorate.node.queries.notifications import expiries
 from quorate.node.queries.notifications.expiries import ROW_KEY_PREFIX
 from quorate.node.queries.notifications.service import LEASE_MS
 from tests.unit.api.resp.three_servers import Client, RedisServers
@@ -184,6 +187,33 @@ def test_a_replica_that_missed_a_new_ttl_publishes_no_expiry_event() -> None:
     for number in range(12):
         writer.call(f"SET k{number} 2 PX 60000")
     assert listener.events(2_000) == []
+
+
+@BOTH_KINDS
+@pytest.mark.parametrize("sweep_interval_ms", [500, 3_600_000], ids=["swept", "not swept"])
+def test_the_first_subscriber_gets_the_expiries_of_stored_keys_and_causes_no_read_of_others(
+    conflicts, sweep_interval_ms, monkeypatch
+):
+    cluster = RedisServers(conflicts, options=NodeOptions(sweep_interval_ms=sweep_interval_ms, page_fanout=2))
+    writes = {"a": "SET a 1", "b": "INCR b", "c": "HSET c f 1", "d": "SADD d " + " ".join(map(str, range(40)))}
+    expected = [f"expired {key}" for key in writes]
+    cluster.client(1, "SET b:permanent 1", *writes.values(), *[f"EXPIRE {key} 4" for key in writes])
+    if conflicts == "none":
+        cluster.client(1, "HSET e f 1 g 1", "HEXPIRE e 4 FIELDS 1 f")
+        expected.append("hexpired e")
+    cluster.world.run(2_000)
+    decode = Mock(wraps=expiries.decode_record)
+    monkeypatch.setattr(expiries, "decode_record", decode)
+    assert sorted(subscribe_to_events(cluster, "Exh").events(3_000)) == expected
+    decoded = {one.args[0] for one in decode.call_args_list}
+    assert decoded and decoded.isdisjoint(cluster.bodies(b"permanent"))
+
+
+def test_a_ttl_that_was_too_distant_for_a_timer_is_announced_once():
+    cluster = RedisServers(options=NodeOptions(sweep_interval_ms=500, scrub_interval_ms=3_000))
+    cluster.client(1, "SET k 1 EX 12")
+    cluster.world.run(2_000)
+    assert subscribe_to_events(cluster, "Ex").events(18_000) == ["expired k"]
 
 
 def test_no_events_are_kept_or_sent_after_the_last_subscriber_has_left() -> None:

@@ -12,7 +12,7 @@ and was removed soon after.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Final, NamedTuple
 
 import msgspec
@@ -23,12 +23,12 @@ from quorate.base.keyspace import BATCH_KEY_PREFIX, prefix_end, split_storage_ke
 from quorate.base.limits import MIB
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space, WriteOperation
-from quorate.base.ranges import COUNT_MAX
 from quorate.dynamo.versions.record import Record, encode_record
 from quorate.interface.feeds import FeedEntry, FeedList, Position
 from quorate.node.queries.indexes.builds import IndexBuild, new_build_number
 from quorate.storage.documents import add_checksum, load_if_intact
 from quorate.storage.scans import ScanSlice
+from quorate.storage.timer_rows import TimerRows
 from quorate.values.expiry.key_epochs import has_expired, holds_values
 from quorate.values.indexes.declarations import Index
 from quorate.values.plain.results import got
@@ -83,9 +83,7 @@ class Feed(IndexBuild):
         self._last_number_by_run = dict(ends[-RESUMABLE_RUNS_MAX:])
         self._run_id = int.from_bytes(new_build_number(ports, index), "big")
         self._last_number = ends[-1][1] if ends else 0
-        self.due_ms = 0
-        """A lower bound, in Unix milliseconds, on when a key of the feed next expires or an old entry must be deleted.
-        """
+        self.timers = TimerRows(ports.engine, self.prefix + b"x")
         self.watchers: dict[int, Callable[[], None]] = {}
         """For each member that has read the list since it last grew, the callback that notifies that member."""
         ports.engine.write([self._head_row_write()])
@@ -110,7 +108,7 @@ class Feed(IndexBuild):
         if content == old.content and not is_due:
             return []
         entries = self.entries_prefix(bucket)
-        batch: list[WriteOperation] = [(Space.META, self._timer_row_key(old.due_ms, key), None)] if old.due_ms else []
+        batch: list[WriteOperation] = [(Space.META, self.timers.row_of(old.due_ms, key), None)] if old.due_ms else []
         if record is None and old.content == _REMOVED_CONTENT and not self._is_in_grace(entries, old.number, now_ms):
             return [
                 *batch,
@@ -136,8 +134,7 @@ class Feed(IndexBuild):
             batch += [(Space.META, entries + _encode_number(old.number), None)] if old.number else []
             batch += [(Space.META, entries + _encode_number(new.number), entry), self._head_row_write()]
         if new.due_ms:
-            self.due_ms = min(self.due_ms, new.due_ms)
-            batch.append((Space.META, self._timer_row_key(new.due_ms, key), b"\0"))
+            batch.append((Space.META, self.timers.add(new.due_ms, key), b"\0"))
         return [*batch, (Space.META, self.row_of(key), add_checksum(_encode(new)))]
 
     def _is_in_grace(self, entries: bytes, number: int, now_ms: int) -> bool:
@@ -147,19 +144,6 @@ class Feed(IndexBuild):
             return raw is not None and _decode_entry(raw).time_ms + self._grace_ms() > now_ms
         except msgspec.DecodeError:
             return False
-
-    def _timer_row_key(self, due_ms: int, key: bytes) -> bytes:
-        return self.prefix + b"x" + _encode_number(due_ms) + key
-
-    def due_timers(self, now_ms: int) -> Iterator[tuple[bytes, bytes]]:
-        """Yield (row, storage key) for each timer that is due. The caller must delete the rows that it consumes."""
-        prefix = self.prefix + b"x"
-        for row, _ in self._ports.engine.scan(Space.META, self._timer_row_key(self.due_ms, b""), prefix_end(prefix)):
-            self.due_ms = int.from_bytes(row[len(prefix) : len(prefix) + 8], "big")
-            if self.due_ms > now_ms:
-                return
-            yield row, row[len(prefix) + 8 :]
-        self.due_ms = COUNT_MAX
 
     def list_entries(self, bucket: bytes, after: Position, limit: int) -> FeedList:
         """Return up to `limit` entries of `bucket` that follow `after`. The caller must first flush the queued

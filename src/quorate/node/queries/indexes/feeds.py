@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from itertools import islice
 from math import inf
 from typing import Final
 
@@ -154,12 +153,12 @@ class Feeds(Component):
     async def _run_timers(self) -> float | None:
         wait_ms: float = POLL_MS
         for feed in self._all_feeds():
-            if feed.due_ms <= self._ports.clock.wall_ms() and self._may_write(feed):
+            if feed.timers.may_be_due(self._ports.clock.wall_ms()) and self._may_write(feed):
                 time = ScanSlice(self._ports.engine)
                 try:
                     count = self._fire_due_timers(feed, time)
                 except StorageError:
-                    feed.due_ms = 0
+                    feed.timers.rewind(feed.timers.prefix)
                     raise
                 wait_ms = min(wait_ms, time.rest_ms()) if count else wait_ms
                 await admission(self._ports, self._node.load.background, 1 + count // RECORDS_PER_OPERATION)
@@ -174,17 +173,19 @@ class Feeds(Component):
         number of keys processed. Raises `StorageError`."""
         batch: list[WriteOperation] = []
         keys: dict[bytes, None] = {}
-        size_bytes, now_ms = 0, self._ports.clock.wall_ms()
-        for row, key in islice(feed.due_timers(now_ms), SCAN_CHUNK_RECORDS):
+        size_bytes = 0
+        for row in feed.timers.take(self._ports.clock.wall_ms(), SCAN_CHUNK_RECORDS):
+            key = feed.timers.key_of(row)
             batch.append((Space.META, row, None))
             if key not in keys:
                 keys[key], stored = None, self._ports.engine.get(Space.DATA, key)
                 batch += self._index_entries.changes([feed], key, stored)
                 size_bytes += len(stored or b"")
             if size_bytes >= SCAN_CHUNK_BYTES or time.ends_before_row():
+                feed.timers.rewind(row)
                 break
         if batch:
-            # `due_ms` must not be later than the earliest timer, and this batch may add earlier ones.
-            feed.due_ms = min(feed.due_ms, now_ms)
             self._index_entries.write(batch)
+        else:
+            feed.timers.seek_next()
         return len(keys)

@@ -1,8 +1,8 @@
 """Announces keys when they expire. No write happens at that moment, so each expiry needs a timer.
 
 While any node listens for expiries, every replica keeps a row on disk for each TTL, ordered by time. Writes maintain
-the rows, and one scan adds those of the keys that were already stored. Each period of listening is a *run*, and the
-rows of earlier runs are deleted unread.
+the rows, and a scan of `replica.tombstones.due_keys` adds those of the keys that were already stored. Each period of
+listening is a *run*, and the rows of earlier runs are deleted unread.
 
 When a row is due, the key's first usable replica reads the key from a quorum, because that replica may have missed a
 change of the TTL. If the key has just been written again, `replaced_expiries` knows whether it had expired.
@@ -29,16 +29,18 @@ from quorate.net.waits import Wait, admission, run, together
 from quorate.node.common.context import NodeContext
 from quorate.node.common.expired_fields import drop_expired_fields, hides_expired_fields
 from quorate.node.queries.notifications.replaced_expiries import ReplacedExpiries
+from quorate.replica.streamer import RangeStreamer
 from quorate.storage.commit_queue import no_waiter
 from quorate.storage.envelope import unpack
 from quorate.storage.scans import ScanSlice, first_rows
+from quorate.storage.timer_rows import TimerRows
 from quorate.values.expiry.fields import field_expiries
 from quorate.values.plain.results import got
 from quorate.values.versions.delete_causes import was_deleted_as_expired
 
 ROW_KEY_PREFIX: Final = b"expiries "
 """The prefix of the expiry rows' keys. It is followed by the run's id, the expiry time and the storage key."""
-_KEY_AT: Final = len(ROW_KEY_PREFIX) + 16
+_ROWS_END: Final = prefix_end(ROW_KEY_PREFIX)
 CHECK_INTERVAL_MS: Final = 100
 _RETRY_MS: Final = 1_000
 _ARRIVAL_DELAY_MS_MAX: Final = 10_000
@@ -46,7 +48,6 @@ _ARRIVAL_DELAY_MS_MAX: Final = 10_000
 _FIRED_ROWS_MAX: Final = 100_000
 """The most rows that are remembered as already announced while the first scan runs."""
 _ANNOUNCED_VERSIONS_MAX: Final = 4_096
-_END_OF_KEYS: Final = b"\xff\xff\xff"
 _KEY_EXPIRES: Final = b"k"
 _FIELD_EXPIRES: Final = b"f"
 """A row's value is `_KEY_EXPIRES` if the whole key expires, and `_FIELD_EXPIRES` if a field of a hash does. One
@@ -59,10 +60,6 @@ def _expiries_in(found: GetResult) -> set[int]:
     return {value.expiry_ms for value in ([found.collection] if found.collection else found.siblings)} - {0}
 
 
-def _due_ms_of(row: bytes) -> int:
-    return int.from_bytes(row[_KEY_AT - 8 : _KEY_AT], "big")
-
-
 class ExpiryTimers:
     """Stores a timer for each key or hash field with a TTL while any node listens, and announces each expiry."""
 
@@ -73,11 +70,14 @@ class ExpiryTimers:
         """The key prefix of the expiry rows that belong to the current period of listening. Empty while no node
         listens.
         """
-        self._since_ms = self._next_due_ms = 0
-        """`_since_ms` is when the current period of listening began, and `_next_due_ms` is a lower bound on its
-        earliest expiry.
-        """
-        self._scan_position = _END_OF_KEYS
+        self._timers = TimerRows(node.ports.engine, ROW_KEY_PREFIX)
+        self._since_ms = 0
+        """When the current period of listening began."""
+        self._due_keys = node.storage.due_keys
+        self._due_keys.on_scrubbed = self._begin_scan
+        self._streamer = RangeStreamer(node.parts)
+        self._scan_since_ms = 0
+        """The running scan adds the expiries after this time. 0 if none is running."""
         self._fired_rows: set[bytes] = set()
         """The expiry rows that became due before the initial scan reached their keys. The scan must not add them again.
         """
@@ -95,29 +95,40 @@ class ExpiryTimers:
         if on == bool(self._run_prefix):
             return
         self._run_prefix = ROW_KEY_PREFIX + self._ports.rng.token_bytes(8) if on else b""
-        self._since_ms = self._next_due_ms = self._ports.clock.wall_ms()
-        self._scan_position, self._commits.observe = (b"", self._on_writes) if on else (_END_OF_KEYS, None)
+        self._timers = TimerRows(self._ports.engine, self._run_prefix or ROW_KEY_PREFIX)
+        self._since_ms = self._ports.clock.wall_ms()
+        self._timers.first_row = self._timers.row_of(self._since_ms, b"")
+        self._commits.observe = self._on_writes if on else None
+        self._scan_since_ms = 0
+        self._fired_rows.clear()
+        self._due_keys.end_walk()
         self._removed_up_to = ROW_KEY_PREFIX
         self._replaced = ReplacedExpiries(self._node)
         self._node.storage.tails.before_append = self._replaced.before_append if on else None
         self._announced_versions.clear()
         self._fire_task.wake(CHECK_INTERVAL_MS)
+        self._begin_scan()
+
+    def _begin_scan(self) -> None:
+        if self._run_prefix:
+            self._scan_since_ms = self._scan_since_ms or self._ports.clock.wall_ms()
+            self._due_keys.begin_walk()
         self._scan_task.wake()
 
-    def _row_key(self, due_ms: int, key: bytes) -> bytes:
-        return self._run_prefix + due_ms.to_bytes(8, "big") + key
-
     def _add_row(self, due_ms: int, key: bytes, what: bytes) -> None:
-        self._next_due_ms = min(self._next_due_ms, due_ms)
-        self._commits.put_meta(self._row_key(due_ms, key), what)
+        self._commits.put_meta(self._timers.add(due_ms, key), what)
 
-    def _expiry_times(self, key: bytes, stored: bytes | None, since_ms: int) -> dict[int, bytes]:
-        """Return the times after `since_ms` at which a stored record's values or fields expire."""
-        if stored is None or not is_storage_key(key, self._node.view.ring.partitions):
-            return {}
+    def _stored_expiry_times(self, key: bytes, stored: bytes | None, since_ms: int) -> dict[int, bytes]:
         try:
-            record = decode_record(unpack(key, stored)[2])
-        except (DamagedRecord, msgspec.DecodeError):
+            return {} if stored is None else self._expiry_times(key, unpack(key, stored)[2], since_ms)
+        except DamagedRecord:
+            return {}
+
+    def _expiry_times(self, key: bytes, body: bytes, since_ms: int) -> dict[int, bytes]:
+        """Return the times after `since_ms` at which an encoded record's values or fields expire."""
+        try:
+            record = decode_record(body)
+        except msgspec.DecodeError:
             return {}  # Repair will write the record again.
         found = got(record, 0, self._ports.clock.wall_ms())
         found = found if found.found else got(record, 0, since_ms)
@@ -139,27 +150,25 @@ class ExpiryTimers:
         except StorageError:
             before = [None] * len(written)
         for (key, stored), replaced in zip(written.items(), before, strict=True):
-            old, new = self._expiry_times(key, replaced, since_ms), self._expiry_times(key, stored, since_ms)
+            old = self._stored_expiry_times(key, replaced, since_ms)
+            new = self._stored_expiry_times(key, stored, since_ms)
             if replaced and stored and old and min(old) <= now_ms:
                 self._replaced.before_store(key, replaced, stored)
             for due_ms in new.keys() - old:
                 self._add_row(due_ms, key, new[due_ms])
             for due_ms in old.keys() - new:
                 if due_ms > now_ms:
-                    self._commits.put_meta(self._row_key(due_ms, key), None)
-
-    def _read_chunk(self, space: Space, begin: bytes, end: bytes) -> list[tuple[bytes, bytes]]:
-        """Return the first rows of a range, after the queued writes are stored. Raises `StorageError`."""
-        self._commits.flush()
-        return first_rows(self._ports.engine, space, begin, end, SCAN_CHUNK_RECORDS)
+                    self._commits.put_meta(self._timers.row_of(due_ms, key), None)
 
     async def _scan_stored_keys(self) -> float | None:
         """Add the expiry rows of the next stored keys. Once all keys have theirs, delete some rows of earlier runs."""
         await admission(self._ports, self._node.load.background, 1)
-        time = ScanSlice(self._ports.engine)
-        if self._scan_position != _END_OF_KEYS:
-            self._add_rows_for_stored_keys()
-        elif rows := self._read_chunk(Space.META, self._removed_up_to, prefix_end(ROW_KEY_PREFIX)):
+        engine = self._ports.engine
+        time = ScanSlice(engine)
+        self._commits.flush()
+        if self._scan_since_ms:
+            await self._add_rows_for_listed_keys()
+        elif rows := first_rows(engine, Space.META, self._removed_up_to, _ROWS_END, SCAN_CHUNK_RECORDS):
             others = [row for row, _ in rows if not (self._run_prefix and row.startswith(self._run_prefix))]
             self._removed_up_to = others[-1] if others else prefix_end(self._run_prefix)
             self._remove_rows(others)
@@ -167,15 +176,16 @@ class ExpiryTimers:
             return None
         return _RETRY_MS if self._node.read_only_mode.reason else time.rest_ms()
 
-    def _add_rows_for_stored_keys(self) -> None:
-        chunk = self._read_chunk(Space.DATA, self._scan_position, _END_OF_KEYS)
-        for key, stored in chunk:
-            for due_ms, what in self._expiry_times(key, stored, self._since_ms).items():
-                if self._row_key(due_ms, key) not in self._fired_rows:
-                    self._add_row(due_ms, key, what)
-        self._scan_position = chunk[-1][0] + b"\0" if chunk else _END_OF_KEYS
-        if not chunk:
+    async def _add_rows_for_listed_keys(self) -> None:
+        keys = self._due_keys.walk()
+        if not keys:
+            self._scan_since_ms = 0
             self._fired_rows.clear()
+        async for chunk in self._streamer.read_keys(keys):
+            for copy in chunk.copies if self._scan_since_ms else ():
+                for due_ms, what in self._expiry_times(copy.key, copy.body, self._scan_since_ms).items():
+                    if self._timers.row_of(due_ms, copy.key) not in self._fired_rows:
+                        self._add_row(due_ms, copy.key, what)
 
     def _remove_rows(self, rows: Iterable[bytes]) -> None:
         for row in rows:
@@ -185,13 +195,12 @@ class ExpiryTimers:
     async def _fire_due(self) -> float | None:
         if not self._run_prefix:
             return None
-        self._commits.flush()  # Queued records may add rows before `_next_due_ms`.
+        self._commits.flush()  # Queued records may add rows that are due.
         now_ms = self._ports.clock.wall_ms()
-        self._replaced.on_tick(self._next_due_ms)
-        due = dict(self._read_chunk(Space.META, self._row_key(self._next_due_ms, b""), self._row_key(now_ms, b"")))
-        self._next_due_ms = _due_ms_of(max(due)) if due else now_ms
+        self._replaced.on_tick(self._timers.time_of(self._timers.first_row))
+        due = self._timers.take(now_ms, SCAN_CHUNK_RECORDS)
         self._remove_rows(due)
-        if self._scan_position != _END_OF_KEYS and len(self._fired_rows) < _FIRED_ROWS_MAX:
+        if self._scan_since_ms and len(self._fired_rows) < _FIRED_ROWS_MAX:
             self._fired_rows.update(due)
         await together([Wait(partial(self._announce_expiry, row, what, now_ms)) for row, what in due.items()])
         return 0 if due and not self._commits.failed else CHECK_INTERVAL_MS
@@ -205,12 +214,13 @@ class ExpiryTimers:
         return is_known
 
     def _announce_expiry(self, row: bytes, what: bytes, now_ms: int, done: Callable[[None], None]) -> None:
-        key = row[_KEY_AT:]
+        key = self._timers.key_of(row)
+        due_ms = self._timers.time_of(row)
         node, (_, stored_bucket, name) = self._node, split_storage_key(key)
         bucket, replicas = bucket_name(stored_bucket), node.view.placement_of(key).read_replicas
 
         def on_result(found: GetResult | Failure) -> None:
-            has_expired = self._replaced.has_expired.get((_due_ms_of(row), key))
+            has_expired = self._replaced.has_expired.get((due_ms, key))
             if has_expired is not None and what.startswith(_KEY_EXPIRES):
                 self._announce(bucket, name, [("x", b"expired")] if has_expired else ())
             elif isinstance(found, Failure) or min(_expiries_in(found), default=now_ms) < now_ms:

@@ -40,7 +40,6 @@ from quorate.node.common.requests.rules import rules_of
 from quorate.node.consistent.groups.service import Groups
 from quorate.replica.sizes.meter import earliest_expiry_ms
 from quorate.replica.streamer import Copy, RangeStreamer
-from quorate.replica.tombstones.expiry_queue import key_of
 from quorate.values.expiry.expired_records import cause_of, created_ms, expires_at_ms
 from quorate.values.expiry.late_extensions import may_be_extended_elsewhere
 from quorate.values.versions.write_rules import EXPIRED_KEPT_MS
@@ -80,7 +79,7 @@ class ExpiredValues(Component):
         timers: dict[bytes, int] = {}
         while len(rows) < _TIMERS_PER_STEP and (taken := self._queue.take(horizon_ms)):
             rows += taken
-            keys = [key for key in dict.fromkeys(map(key_of, taken)) if key not in timers]
+            keys = [key for key in dict.fromkeys(map(self._queue.timers.key_of, taken)) if key not in timers]
             try:
                 async for chunk in self._streamer.read_keys(keys):
                     for copy in chunk.copies:
