@@ -4,10 +4,11 @@
     "t"  storage key               → the entry's number, a hash of the record, and the timer
     "x"  Unix time  storage key    → a *timer*: at that time the value expires, or a removed record's entry is deleted
     "h"                            → the last number, and the number at which each recent run of the node ended
+    "r"                            → the run that wrote this row, and `FeedRetention.complete_since_ms`
 
 A key has one entry, so the list grows with the bucket and not with its writes. After a record is removed, its entry
 stays for as long as tombstones are kept (`grace`). Otherwise readers could miss a delete whose tombstone arrived late
-and was removed soon after.
+and was removed soon after. Slow readers make it stay longer (`feed_retention`).
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from quorate.base.ports import Space, WriteOperation
 from quorate.dynamo.versions.record import Record, encode_record
 from quorate.interface.feeds import FeedEntry, FeedList, Position
 from quorate.node.queries.indexes.builds import IndexBuild, new_build_number
+from quorate.node.queries.indexes.feed_retention import FeedRetention
 from quorate.storage.documents import add_checksum, load_if_intact
 from quorate.storage.scans import ScanSlice
 from quorate.storage.timer_rows import TimerRows
@@ -86,7 +88,19 @@ class Feed(IndexBuild):
         self.timers = TimerRows(ports.engine, self.prefix + b"x")
         self.watchers: dict[int, Callable[[], None]] = {}
         """For each member that has read the list since it last grew, the callback that notifies that member."""
-        ports.engine.write([self._head_row_write()])
+        self.retention = FeedRetention(ports.clock, grace_ms, self._load_complete_since_ms(ends[-1][0] if ends else 0))
+        ports.engine.write([self._head_row_write(), self.retention_row_write()])
+
+    def _load_complete_since_ms(self, last_run: int) -> int:
+        raw = load_if_intact(self._ports.engine, self.prefix + b"r")
+        if raw is not None:
+            run, time_ms = msgspec.msgpack.decode(raw, type=tuple[int, int])
+            if run == last_run:  # Quorate 0.13 deletes entries without updating the row.
+                return time_ms
+        return self._ports.clock.wall_ms()
+
+    def retention_row_write(self) -> WriteOperation:
+        return Space.META, self.prefix + b"r", add_checksum(_encode((self._run_id, self.retention.complete_since_ms)))
 
     def _head_row_write(self) -> WriteOperation:
         return (
@@ -109,9 +123,10 @@ class Feed(IndexBuild):
             return []
         entries = self.entries_prefix(bucket)
         batch: list[WriteOperation] = [(Space.META, self.timers.row_of(old.due_ms, key), None)] if old.due_ms else []
-        if record is None and old.content == _REMOVED_CONTENT and not self._is_in_grace(entries, old.number, now_ms):
+        if record is None and old.content == _REMOVED_CONTENT and self._release_entry(entries, old.number):
             return [
                 *batch,
+                self.retention_row_write(),
                 (Space.META, entries + _encode_number(old.number), None),
                 (Space.META, self.row_of(key), None),
             ]
@@ -137,13 +152,14 @@ class Feed(IndexBuild):
             batch.append((Space.META, self.timers.add(new.due_ms, key), b"\0"))
         return [*batch, (Space.META, self.row_of(key), add_checksum(_encode(new)))]
 
-    def _is_in_grace(self, entries: bytes, number: int, now_ms: int) -> bool:
-        """True if a valid cursor may precede this entry, because `grace` was raised after its timer was set."""
+    def _release_entry(self, entries: bytes, number: int) -> bool:
+        """True if the entry of a removed record can be deleted now."""
         raw = self._ports.engine.get(Space.META, entries + _encode_number(number))
         try:
-            return raw is not None and _decode_entry(raw).time_ms + self._grace_ms() > now_ms
+            return raw is None or self.retention.release(_decode_entry(raw).time_ms)
         except msgspec.DecodeError:
-            return False
+            self.retention.forget_before(self._ports.clock.wall_ms())
+            return True
 
     def list_entries(self, bucket: bytes, after: Position, limit: int) -> FeedList:
         """Return up to `limit` entries of `bucket` that follow `after`. The caller must first flush the queued

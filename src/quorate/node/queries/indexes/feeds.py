@@ -11,6 +11,7 @@ wakes all readers of the feed on the asking node. Watches live only in memory, s
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from math import inf
 from typing import Final
@@ -50,16 +51,18 @@ class Feeds(Component):
         self._changed_ms: dict[bytes, float] = {}
         """For each bucket with a feed, the monotonic time at which this node last woke its readers."""
         self._readers_by_bucket: dict[bytes, dict[Callable[[bool], None], None]] = {}
+        self._other_members = self._view.other_numbers
         dispatch, on_changed = self._peers.dispatch, ignoring_age(lambda _, message: self._wake_readers(message.bucket))
         dispatch.register({FeedAsk: self._on_feed_ask, FeedReply: dispatch.on_reply, FeedChanged: on_changed})
 
     async def lists(self, request: FeedRequest) -> dict[int, FeedList] | Failure:
         """Collect each member's list of the keys that have changed since the request's cursor."""
         grace_ms = self._node.grace.trusted_ms(request.bucket)
-        if self._ports.clock.wall_ms() - request.cursor.complete_ms > grace_ms:
+        is_old = self._ports.clock.wall_ms() - request.cursor.complete_ms > grace_ms
+        answers = await Wait[Answers](lambda resume: self._ask_members(request, resume))
+        if is_old and not all(one.has_all_deletes for one in answers.values() if one.status == Status.OK):
             text = f"the cursor is too old: deletes are kept for {grace_ms // 1000} seconds (grace)"
             return Failure("caller", f"{text}. {START_AGAIN_ADVICE}")
-        answers = await Wait[Answers](lambda resume: self._ask_members(request, resume))
         failure = coverage_failure(
             self._node, request.bucket, range(self._view.ring.partitions), answers, STILL_BUILDING_TEXT
         )
@@ -78,7 +81,8 @@ class Feeds(Component):
         stored = self._view.bucket_epochs.live(request.bucket)
 
         def question(member: int) -> FeedAsk:
-            return FeedAsk(gather.id, stored, cursor.feed, cursor.positions.get(member, Position()), request.limit)
+            after = cursor.positions.get(member, Position())
+            return FeedAsk(gather.id, stored, cursor.feed, after, request.limit, cursor.complete_ms)
 
         gather.send({member: question(member) for member in [own, *others]})
         self._answer_after_pending_writes(own, question(own), partial(gather.on_reply, own))
@@ -107,7 +111,17 @@ class Feeds(Component):
         count = self._view.ring.partitions
         partitions = complete(node, self._scanner, feed, question.bucket, range(count))
         is_building = feed.partitions_done(count) < count
-        return FeedReply(question.id, Status.OK, partitions, list(listed.entries), listed.end, listed.more, is_building)
+        has_all_deletes = feed.retention.admit(question.complete_ms)
+        return FeedReply(
+            question.id,
+            Status.OK,
+            partitions,
+            list(listed.entries),
+            listed.end,
+            listed.more,
+            is_building,
+            has_all_deletes,
+        )
 
     def wait(self, bucket: bytes, since_ms: float, timeout_ms: float, reply: Callable[[bool], None]) -> None:
         """Reply True when the bucket's feed has changed since `since_ms`, or False after `timeout_ms`."""
@@ -146,6 +160,16 @@ class Feeds(Component):
             self._wake_readers(bucket)
         if self._all_feeds():
             self._task.wake(POLL_MS)
+        if self._view.ring.transition is not None or self._view.other_numbers != self._other_members:
+            self._other_members = self._view.other_numbers
+            self._refuse_old_cursors()
+
+    def _refuse_old_cursors(self) -> None:
+        """Call this when keys move: a new replica cannot list the deletes whose tombstones were already removed."""
+        for feed in self._all_feeds():
+            feed.retention.forget_before(self._ports.clock.wall_ms())
+            with suppress(StorageError):
+                self._index_entries.write([feed.retention_row_write()])
 
     def _all_feeds(self) -> list[Feed]:
         return [build for build in self._index_entries.builds.values() if isinstance(build, Feed)]
@@ -166,7 +190,7 @@ class Feeds(Component):
 
     def _may_write(self, feed: Feed) -> bool:
         is_declared = self._index_entries.builds.get(feed.index.id) is feed
-        return is_declared and not self._node.read_only_mode.reason
+        return is_declared and not self._view.wrong_clock and not self._node.read_only_mode.reason
 
     def _fire_due_timers(self, feed: Feed, time: ScanSlice) -> int:
         """Process one batch of the feed's due timers, which report expired keys and delete old entries. Returns the

@@ -65,6 +65,8 @@ class FeedReply(PeerReply, frozen=True, tag=135):
     end: Position = Position()
     more: bool = False
     building: bool = False
+    has_all_deletes: bool = False
+    """True if the feed still lists every delete since `FeedAsk.complete_ms`. Quorate 0.13 does not send it."""
 
 
 class FeedAsk(PeerMessage, frozen=True, tag=134):
@@ -76,6 +78,8 @@ class FeedAsk(PeerMessage, frozen=True, tag=134):
     after: Position
     limit: Annotated[int, Meta(ge=0, le=LIST_PAGE_KEYS_MAX)]
     """The most entries to return. With 0, the reply has only `end`, the feed's current position."""
+    complete_ms: Count = 0
+    """The reader's `Cursor.complete_ms`. Quorate 0.13 ignores it."""
 
     replies = (FeedReply,)
 

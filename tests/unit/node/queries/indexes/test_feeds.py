@@ -172,11 +172,43 @@ def test_a_delete_stays_in_the_feed_after_its_tombstone_is_collected_and_is_then
     call(cluster, "DEL", "b:k")
     cluster.run_until(lambda: cluster.bodies(b"k") == [None], "the tombstone is removed", step_ms=500)
     assert FeedReader(cluster).catch_up() == {"k": "del"}
-    assert "too old" in str(old.page())
     cluster.run_until(lambda: len(index_rows(cluster)) == empty, "the entry is removed", step_ms=500)
+    assert "too old" in str(old.page())
+    call(cluster, "KV.BUCKET", "b", "grace=3600")
+    cluster.kill(1)
+    cluster.come_back(1)
+    assert "too old" in str(old.page())
 
 
-def test_raising_grace_keeps_a_removed_keys_entry_and_revives_no_cursor() -> None:
+@pytest.mark.extended
+@pytest.mark.parametrize("event", ["nothing", "restart", "join"])
+def test_a_first_copy_that_outlasts_grace_gets_every_delete_or_is_refused(event: str) -> None:
+    cluster = MembershipCluster(
+        options=NodeOptions(grace_ms=4_000, sweep_interval_ms=500, collect_quiet_ms=100), anti_entropy=True
+    )
+    enable_feed(cluster)
+    for number in range(24):
+        put(cluster, f"k{number}", 1)
+    reader = FeedReader(cluster)
+    reader.page(limit=1)
+    (deleted,) = reader.bucket_copy
+    call(cluster, "DEL", f"b:{deleted}")
+    for _ in range(15):
+        cluster.world.run(1_000)
+        assert reader.page(limit=1) == 1
+    assert cluster.bodies(deleted.encode()) == [None] * 3
+    if event == "join":
+        cluster.begin(1, Join(cluster.wait_to_join(4).name))
+        assert "too old" in str(reader.page())
+        return
+    if event == "restart":
+        cluster.kill(2)
+        cluster.come_back(2)
+    assert reader.catch_up(2)[deleted] == "del"
+    assert sum(map(bool, reader.bucket_copy.values())) == 23
+
+
+def test_raising_grace_keeps_a_removed_keys_entry() -> None:
     cluster = MembershipCluster(1, options=NodeOptions(sweep_interval_ms=1_000, collect_quiet_ms=100))
     call(cluster, "KV.BUCKET", "b", "grace=20")
     enable_feed(cluster)
@@ -186,9 +218,8 @@ def test_raising_grace_keeps_a_removed_keys_entry_and_revives_no_cursor() -> Non
     call(cluster, "DEL", "b:k")
     cluster.run_until(lambda: cluster.bodies(b"k") == [None], "the tombstone is removed", step_ms=500)
     call(cluster, "KV.BUCKET", "b", "grace=3600")
-    assert "too old" in str(old.page())
     cluster.world.run(25_000)
-    assert FeedReader(cluster).catch_up() == {"k": "del"}
+    assert old.catch_up() == {"k": "del"}
 
 
 def test_invalid_or_outdated_cursors_are_refused() -> None:
