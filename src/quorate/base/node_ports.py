@@ -6,6 +6,7 @@ from typing import Final
 
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Clock, Engine, Rng, Scheduler, Transport
+from quorate.base.steady_clock import SteadyClock
 from quorate.base.tasks import Tasks
 
 
@@ -26,7 +27,7 @@ class Ports:
         """This node's member number."""
         self.engine: Final = engine
         self.transport: Final = transport
-        self.clock: Final = clock
+        self.clock: Final = SteadyClock(clock)
         self.scheduler: Final = scheduler
         self.rng: Final = rng
         self.tasks: Final = Tasks(clock, scheduler)

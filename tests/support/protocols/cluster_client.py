@@ -14,7 +14,7 @@ REPLY_MS_MAX = 20_000
 
 def server_of(cluster: SmallCluster, node: int) -> RespServer:
     ports = cluster.ports[node]
-    return RespServer(cluster.nodes[node], ports, ports)
+    return RespServer(cluster.nodes[node], cluster.nodes[node].ports.clock, ports)
 
 
 def session_of(cluster: SmallCluster, node: int) -> ClusterClient:

@@ -113,7 +113,7 @@ class GossipRounds:
         down = [other for other in self._view.other_numbers if not self._ports.transport.connected(other)]
         begun = self._gossip.round(self._ports.rng, down)
         if begun is not None:
-            self._ports.transport.send(begun[0], replace(begun[1], wall_ms=self._ports.clock.wall_ms()))
+            self._ports.transport.send(begun[0], replace(begun[1], wall_ms=self._ports.clock.system.wall_ms()))
         return ROUND_INTERVAL_MS
 
     def _next_generation(self) -> int:

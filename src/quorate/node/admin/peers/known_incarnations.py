@@ -145,7 +145,7 @@ class Incarnations(Component):
         self._began_ms = self._unstalled_since_ms = node.ports.clock.monotonic_ms()
         """`_began_ms` is when the current incarnation began. `_unstalled_since_ms` is when this process started or last
         stalled."""
-        self._clocks_at_last_check = (self._began_ms, node.ports.clock.wall_ms())
+        self._clocks_at_last_check = (self._began_ms, node.ports.clock.system.wall_ms())
         """The monotonic clock and the wall clock at the last check."""
         self._check_count = 0
         # A damaged record of incarnations is treated as missing. That is safe, because the peers remember them too.
@@ -372,7 +372,7 @@ class Incarnations(Component):
         Otherwise a peer that restarted during the gap would look like a second copy that ran beside the first.
         """
         monotonic_ms = self._ports.clock.monotonic_ms()
-        wall_ms = self._ports.clock.wall_ms()
+        wall_ms = self._ports.clock.system.wall_ms()
         passed_ms = monotonic_ms - self._clocks_at_last_check[0]
         moved_ms = wall_ms - self._clocks_at_last_check[1]
         self._clocks_at_last_check = (monotonic_ms, wall_ms)

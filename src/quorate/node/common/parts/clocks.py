@@ -7,6 +7,8 @@ detects a jump of this node's wall clock.
 A clock is wrong if a majority of the hosts agree with each other and not with it. Where no majority agrees, as between
 two hosts, the nodes only report the difference. If all clocks jump together, as when a laptop wakes, each node stops
 serving until the next round of gossip.
+
+A node follows a jump of its clock only when other hosts confirm the new time (`base.steady_clock`).
 """
 
 from __future__ import annotations
@@ -33,7 +35,8 @@ class Clocks:
         """For each connected peer, its wall clock minus this node's monotonic clock."""
         self.notice = ""
         """A warning for `quorate status` if clocks differ, and no majority shows which is right."""
-        ports.tasks.add("clock-check", self._check_own_clock, ports.options.clock_check_interval_ms or None)
+        task = ports.tasks.add("clock-check", self._check_own_clock, ports.options.clock_check_interval_ms or None)
+        ports.clock.on_jump = task.hurry
 
     def on_time(self, member: int, wall_ms: int) -> None:
         """Record the wall clock that `member` has sent. 0 means that it has sent none."""
@@ -55,7 +58,13 @@ class Clocks:
         self._clock_offsets_ms.pop(member, None)
 
     def _check_own_clock(self) -> float:
-        wrong, self.notice = self._clock_problems()
+        offsets_ms, hosts = self._offsets_ms()
+        wrong, self.notice = self._clock_problems(offsets_ms, hosts)
+        jump_ms = self._ports.clock.jump_ms()
+        if hosts == 1 or self._is_confirmed(offsets_ms, hosts, jump_ms):
+            self._ports.clock.follow_system(is_confirmed=hosts > 1)
+        elif jump_ms and not wrong:
+            self.notice = f"its clock has jumped {_describe_offset(jump_ms)} the time that it uses. {_CLOCK_ADVICE}"
         if wrong and not self._view.wrong_clock:
             log.error("not serving: %s", wrong)
         elif self._view.wrong_clock and not wrong:
@@ -63,13 +72,17 @@ class Clocks:
         self._view.set_wrong_clock(wrong)
         return self._ports.options.clock_check_interval_ms
 
-    def _clock_problems(self) -> tuple[str, str]:
+    def _is_confirmed(self, offsets_ms: list[float], hosts: int, jump_ms: int) -> bool:
+        """True if most hosts agree with the system's clock, and no better with the time before its jump."""
+        skew_ms = self._ports.options.clock_skew_max_ms
+        return 1 + sum(abs(one) <= min(skew_ms, abs(one - jump_ms)) for one in offsets_ms) >= majority(hosts)
+
+    def _clock_problems(self, offsets_ms: list[float], hosts: int) -> tuple[str, str]:
         """Return (error, warning), each of which may be empty.
 
         The error means that this node's clock is wrong. The warning means that clocks differ, but no majority shows
         which is right.
         """
-        offsets_ms, hosts = self._offsets_ms()
         skew_ms, needed = self._ports.options.clock_skew_max_ms, majority(hosts)
         far_ms = sorted([offset_ms for offset_ms in offsets_ms if abs(offset_ms) > skew_ms])
         if shared_ms := _shared_offset_ms(far_ms, skew_ms, needed):
@@ -88,7 +101,7 @@ class Clocks:
         Members on one host share a clock, so they count once. But if all members have the same `host` label, each
         counts as a host of its own.
         """
-        members, clock = self._view.ring.members, self._ports.clock
+        members, clock = self._view.ring.members, self._ports.clock.system
         has_hosts = len({member.host for member in members}) > 1
         host_of = {member.number: member.host if has_hosts else member.name for member in members}
         own_ms = clock.wall_ms() - clock.monotonic_ms()

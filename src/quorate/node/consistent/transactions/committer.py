@@ -360,7 +360,7 @@ def _start_stopwatch(node: NodeContext) -> Callable[[], float]:
     It uses the wall clock if that has advanced more, because the monotonic clock may stop while the machine is
     suspended.
     """
-    clock = node.ports.clock
+    clock = node.ports.clock.system
     monotonic_ms = clock.monotonic_ms()
     wall_ms = clock.wall_ms()
     return lambda: max(clock.monotonic_ms() - monotonic_ms, clock.wall_ms() - wall_ms)

@@ -84,7 +84,8 @@ def test_a_node_that_starts_with_a_wrong_clock_stops_serving_once_it_connects_to
 @pytest.mark.parametrize(
     ("skews_ms", "reporting"),
     [
-        ([0, 0, 50_000], 0),
+        ([0, 0, 500], 0),
+        ([0, 0, 50_000], 1),
         ([HOUR_MS, HOUR_MS, HOUR_MS], 0),
         ([0, HOUR_MS], 2),
         ([0, HOUR_MS, 2 * HOUR_MS], 3),

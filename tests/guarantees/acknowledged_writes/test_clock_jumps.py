@@ -1,0 +1,56 @@
+"""A host whose clock jumps deletes nothing early, through any command or background task."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate.base.options import NodeOptions
+from tests.support.clusters.redis_cluster import RedisCluster
+
+HOUR_MS = 3_600_000
+OPTIONS = NodeOptions(clock_check_interval_ms=250, sweep_interval_ms=500, grace_ms=1_000, collect_quiet_ms=100)
+CASES = [
+    # The first write, a command during the jump, a later read, and the replies that keep the first write.
+    ("SET @ v", "GET @", "GET @", [b"v"]),
+    ("SET @ v", "EXPIRE @ 30", "GET @", [b"v"]),
+    ("SET @ v", "SET @ v EX 30", "GET @", [b"v"]),
+    ("SET @ v", "APPEND @ w", "GET @", [b"v", b"vw"]),
+    ("INCRBY @ 7", "INCR @", "GET @", [b"7", b"8"]),
+    ("SADD @ a", "SADD @ b", "SISMEMBER @ a", [1]),
+]
+CONSENSUS_CASES = [
+    ("SET @ v", "SET @ thief NX", "GET @", [b"v"]),
+    ("SET @ v", "EVAL redis.call('get',KEYS[1]) 1 @", "GET @", [b"v"]),
+    ("HSET @ f 1 g 2; HEXPIRE @ 20 FIELDS 1 f", "HGETALL @", "HGET @ f", [b"1"]),
+]
+
+
+@pytest.mark.extended
+@pytest.mark.sample(6)
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
+@pytest.mark.parametrize("size", [2, 3])
+@pytest.mark.parametrize("jump_ms", [2 * HOUR_MS, -2 * HOUR_MS, 50_000])
+def test_keys_with_ttls_survive_a_jump_of_any_one_clock(conflicts, size, jump_ms):
+    cluster = RedisCluster(f"conflicts={conflicts}", size=size, options=OPTIONS)
+    cluster.world.run(500)
+    cases = CASES + CONSENSUS_CASES if conflicts == "none" else CASES
+    for node in cluster.nodes:
+        for number, (write, command, read, replies) in enumerate(cases):
+            key = f"b:{node}.{number}"
+            cluster.call(node, f"{write}; EXPIRE @ 30".replace("@", key))
+            cluster.ports[node].skew_ms = jump_ms
+            cluster.call(node, command.replace("@", key))
+            cluster.world.run(1_000)
+            cluster.ports[node].skew_ms = 0
+            cluster.world.run(3_000)
+            assert cluster.call(node, read.replace("@", key)) in replies, command
+
+
+@pytest.mark.parametrize("size", [1, 2, 3])
+def test_keys_expire_when_all_clocks_jump_together(size):
+    cluster = RedisCluster(size=size, options=OPTIONS)
+    cluster.call(1, "SET b:k v EX 600; wait 500")
+    for ports in cluster.ports.values():
+        ports.skew_ms = HOUR_MS
+    cluster.world.run(5_000)
+    assert [cluster.call(node, "GET b:k") for node in cluster.nodes] == [None] * size
