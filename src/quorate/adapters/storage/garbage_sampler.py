@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from quorate.adapters.storage.garbage_file import GarbageFile
 from quorate.base.ports import Space, WriteOperation
 from quorate.interface.reports.compaction import Garbage
 
@@ -21,17 +22,19 @@ _SLOW_READ_S: Final = 0.002
 
 
 class GarbageSampler:
-    """Samples writes on the event loop. Another thread may read `totals`, and call `restart`."""
+    """Samples writes on the event loop. Another thread may read `totals`, and call `restart` and `on_compacted`."""
 
-    def __init__(self, read: Callable[[Space, bytes], bytes | None]) -> None:
+    def __init__(self, read: Callable[[Space, bytes], bytes | None], file: GarbageFile) -> None:
         self._read = read
+        self._file = file
+        self._freed_bytes = [0] * len(Space)
         self._random = random.Random(0)
         self._stride = 1
         self._samples_at_stride = 0
         self._restarts = False
         self._writes_to_skip = 0
-        self.totals = [Garbage() for _ in Space]
-        """The garbage that each space has received since the store was opened."""
+        self.totals = [Garbage(deleted_bytes) for deleted_bytes in file.saved_bytes]
+        """The garbage that each space had when the store was opened, or has received since."""
 
     def restart(self) -> None:
         """Return to a stride of 1 with the next batch."""
@@ -57,8 +60,24 @@ class GarbageSampler:
         self._writes_to_skip = place - len(batch)
 
     def count_range(self, space: Space, size_bytes: int) -> None:
+        self._add(space, size_bytes, 0)
+
+    def on_compacted(self, space: Space, deleted_bytes: int) -> None:
+        """`deleted_bytes` was the space's total when the compaction began."""
+        self._freed_bytes[space] = deleted_bytes
+        self.save()
+
+    def save(self) -> None:
+        self._file.save([self._unfreed_bytes(space) for space in Space])
+
+    def _unfreed_bytes(self, space: Space) -> int:
+        return max(0, self.totals[space].deleted_bytes - self._freed_bytes[space])
+
+    def _add(self, space: Space, deleted_bytes: int, overwritten_bytes: int) -> None:
         total = self.totals[space]
-        self.totals[space] = Garbage(total.deleted_bytes + size_bytes, total.overwritten_bytes)
+        self.totals[space] = Garbage(total.deleted_bytes + deleted_bytes, total.overwritten_bytes + overwritten_bytes)
+        if deleted_bytes and self._file.is_outdated(space, self._unfreed_bytes(space)):
+            self.save()
 
     def _count(self, space: Space, key: bytes, value: bytes | None) -> None:
         try:
@@ -67,8 +86,4 @@ class GarbageSampler:
             return  # An unreadable row must not fail the write that replaces it.
         if old is not None:
             overwritten_bytes = 0 if value is None else len(key) + min(len(old), len(value))
-            total = self.totals[space]
-            self.totals[space] = Garbage(
-                total.deleted_bytes + self._stride * (len(key) + len(old) - overwritten_bytes),
-                total.overwritten_bytes + self._stride * overwritten_bytes,
-            )
+            self._add(space, self._stride * (len(key) + len(old) - overwritten_bytes), self._stride * overwritten_bytes)

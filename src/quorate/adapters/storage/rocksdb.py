@@ -30,6 +30,7 @@ from quorate.adapters.storage.atomic_files import sync_directory
 from quorate.adapters.storage.directory_check import DirectoryCheck
 from quorate.adapters.storage.disk_speed import HANDOVER_S
 from quorate.adapters.storage.failures import is_damage, open_error, read_error, sync_error, write_error
+from quorate.adapters.storage.garbage_file import GarbageFile
 from quorate.adapters.storage.garbage_sampler import GarbageSampler
 from quorate.adapters.storage.high_water_mark import HighWaterMark, HighWaterMarkFile, read_high_water_mark
 from quorate.adapters.storage.log_sync import Deliver, LogSyncer
@@ -96,7 +97,7 @@ class RocksDbEngine:
         """A description of the first damage that a read or a compaction has found, or empty."""
         self._open_scans: WeakSet[RocksDbScan | RocksDbPin] = WeakSet()
         self._cached_free_fraction = (float("-inf"), 1.0)
-        self._garbage = GarbageSampler(lambda space, key: self._getters_by_space[space](key))
+        self._garbage = GarbageSampler(lambda space, key: self._getters_by_space[space](key), GarbageFile(path))
         self._directory_descriptor = -1
         self._high_water_mark = HighWaterMarkFile(path)
         mark = read_high_water_mark(path)
@@ -116,6 +117,7 @@ class RocksDbEngine:
         except OSError as error:
             self._release()
             raise open_error(path, error) from error
+        self._garbage.save()  # Create the file while the disk has room.
         self._syncer = LogSyncer(self._flush_log, self._mark_failed, deliver)
         tables = self._database.live_files()
         self.reads = RocksDbReads(self._families, deliver, sum([one["size"] for one in tables]) > block_cache_bytes)

@@ -57,6 +57,8 @@ class Slice(NamedTuple):
     newest_table: int
     newest_write: int
     """With `newest_table`, marks when the compaction began. Later garbage may stay."""
+    deleted_bytes: int = 0
+    """The space's total of deleted bytes at that time."""
 
 
 class RocksDbSpace:
@@ -145,6 +147,7 @@ class RocksDbSpace:
         """Return key ranges that together cover `space`. Call `flush` first."""
         with self._as_storage_errors():
             family = self._families()[space]
+            deleted_bytes = self.garbage.totals[space].deleted_bytes
             newest_write = family.latest_sequence_number()
             tables = tables_of(family)
         deepest = last_level(tables)
@@ -152,9 +155,15 @@ class RocksDbSpace:
         ends = ends[_TABLES_IN_SLICE - 1 : -1 : _TABLES_IN_SLICE]
         ranges = zip([None, *(end + b"\x00" for end in ends)], [*ends, None], strict=True)
         newest_table = max((table.number for table in tables), default=0)
-        return [Slice(space, first, last, newest_table, newest_write) for first, last in ranges]
+        return [Slice(space, first, last, newest_table, newest_write, deleted_bytes) for first, last in ranges]
 
     def compact(self, part: Slice) -> None:
+        """Compact the next of a space's `slices`."""
+        self._compact_slice(part)
+        if part.last is None:
+            self.garbage.on_compacted(part.space, part.deleted_bytes)
+
+    def _compact_slice(self, part: Slice) -> None:
         options = CompactOptions()
         options.set_exclusive_manual_compaction(False)
         # Otherwise RocksDB may move a table to the last level without rewriting it, and keep its deleted values.

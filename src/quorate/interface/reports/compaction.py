@@ -6,7 +6,7 @@ idle node writes nothing, so the engine alone would keep garbage forever.
 Records, metadata and hints are compacted separately, each when writes have made a third of it obsolete. So a compaction
 writes about two bytes for each byte of garbage, whatever the size of the store.
 
-That count starts at zero with each process. Two signs find older garbage:
+A restart keeps only the count of deleted bytes. Two signs find uncounted garbage:
 - *Removals* (the engine's own delete markers) are a large share of the entries.
 - The files are much larger than the records, as counted by the periodic scan of all records (the *sweep*).
 

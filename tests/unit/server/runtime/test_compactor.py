@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
 from quorate.adapters.storage import garbage_sampler, rocksdb_space
+from quorate.adapters.storage.garbage_file import GarbageFile
 from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.base.limits import MIB
 from quorate.base.ports import Space
@@ -50,6 +52,25 @@ def fill_and_flush(engine: RocksDbEngine, compactor: Compactor, space: Space = S
     # RocksDB flushes, and then deletes the log, in a thread of low priority. One check does not wait for all of that.
     eventually("an idle node has flushed its log", flushed)
     assert compactor.compactions == 0
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("by_range", [True, False])
+def test_a_restart_after_a_deletion_still_frees_its_space_once(engine, compactor, tmp_path, by_range):
+    engine.write([(Space.DATA, b"small%d" % number, b"v") for number in range(1_000)])
+    fill_and_flush(engine, compactor)
+    if by_range:
+        engine.delete_range(Space.DATA, b"0", b"1", len(KEYS) * len(VALUE))
+    else:
+        engine.write([(Space.DATA, key, None) for key in KEYS])
+    engine.close()
+    with closing(RocksDbEngine(tmp_path, lambda callback: callback())) as reopened:
+        compactor = Compactor(reopened.space())
+        compactor.check()
+        compactor.check()  # It takes two checks to find the node idle.
+        assert compactor.usage.table_bytes < MIB
+    with closing(RocksDbEngine(tmp_path, lambda callback: callback())) as reopened:
+        fill_and_flush(reopened, Compactor(reopened.space()))
 
 
 @pytest.mark.extended
@@ -169,9 +190,11 @@ def test_a_large_store_is_rewritten_only_for_much_garbage(deleted_mib, overwritt
     assert CompactionPolicy().is_due(usage, lacks_space) == is_due
 
 
-def test_garbage_is_estimated_from_few_reads():
+def test_garbage_is_estimated_from_few_reads(tmp_path):
     reads = []
-    sampler = garbage_sampler.GarbageSampler(lambda space, key: reads.append(key) or {b"d": bytes(999)}.get(key))
+    sampler = garbage_sampler.GarbageSampler(
+        lambda space, key: reads.append(key) or {b"d": bytes(999)}.get(key), GarbageFile(tmp_path)
+    )
     for _ in range(10):
         sampler.restart()
         for _ in range(500):
