@@ -45,9 +45,11 @@ class GracePeriods:
         mark_ms = _low_water_mark(metadata.grace_marks or {}, metadata.buckets, bucket_name(bucket))
         return max(0, min(kept_ms, self._ports.clock.wall_ms() - mark_ms)) if mark_ms else kept_ms
 
-    def trusted_everywhere_ms(self) -> int:
-        """The least `trusted_ms` of any bucket."""
-        return min([*self.in_use_ms(), *map(self.trusted_ms, self._view.metadata.grace_marks or ())])
+    def trusted_by_bucket_ms(self) -> dict[bytes, int]:
+        """The `trusted_ms` of `DEFAULTS`, and of each bucket that may differ from it."""
+        metadata = self._view.metadata
+        own = [name for name, settings in metadata.buckets.buckets.items() if settings.own_grace]
+        return {name: self.trusted_ms(name) for name in [DEFAULTS, *own, *(metadata.grace_marks or ())]}
 
     def with_low_water_marks(self, before: ClusterMetadata, after: ClusterMetadata) -> ClusterMetadata:
         """Add the marks that the change from `before` to `after` needs, and drop those that `grace` has overtaken."""

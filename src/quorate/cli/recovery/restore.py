@@ -52,6 +52,7 @@ from quorate.cli.recovery.restore_checks import (
     check_no_bucket_is_revived,
     check_tombstones_are_kept,
     mark_as_transactional,
+    report_revived_buckets,
 )
 from quorate.cli.recovery.restore_progress import restore_progress
 from quorate.cli.recovery.restored_properties import (
@@ -240,15 +241,22 @@ class _Restore:
             )
         states = self._prepare_members(target) if self.merge else []
         self.left_out = SkippedBuckets(backup.newest.cluster(), states[0] if states else {}, resumes)
+        if self.merge and not (empty or self.accept_revived_keys):
+            self.left_out.outlived = check_tombstones_are_kept(
+                backup, states, source == target, time.time(), self._target_has_keys
+            )
+            if resumes and source == target:
+                check_no_bucket_is_revived(backup, states[0], source)
         self.whole = PartialTransactionChecks(backup, source, target, self.left_out, self.accept_partial_transactions)
         self.sources = MergeSources(backup, [] if empty and resumes else states)
         self.whole.check_backup()
-        if self.merge and not (empty or self.accept_revived_keys):
-            check_tombstones_are_kept(backup, states, source == target, time.time(), self._target_has_keys)
-            if resumes and source == target:
-                check_no_bucket_is_revived(backup, states[0], source)
         if self.merge:
             self.whole.check_merge(self._is_empty, holds_writes=self.hold_writes is not False)
+        if self.merge and self.accept_revived_keys and source == target:
+            loaded = [
+                one for one in ([source] if source else sorted(backup.buckets)) if not self.left_out.reason(one, one)
+            ]
+            report_revived_buckets(backup, states[0], loaded, time.time(), self._is_empty)
 
     def _target_has_keys(self) -> bool:
         buckets = self.backup.buckets

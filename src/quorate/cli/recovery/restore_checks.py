@@ -2,7 +2,7 @@
 
 In a merge, the tombstones of later deletes override the backup. But a bucket that was deleted or replaced as a whole
 has no tombstones. Merging it would revive its old keys, so it is left out. So is a read-only bucket, which would refuse
-the records.
+the records, and a bucket whose own `grace` is too short, such as a cache.
 
 Each key that a transaction wrote together with others carries a *trace* flag, so only buckets with traces can be torn.
 Feature level 2 wrote no traces, so all its `conflicts=none` buckets count as having them.
@@ -11,6 +11,7 @@ Feature level 2 wrote no traces, so all its `conflicts=none` buckets count as ha
 from __future__ import annotations
 
 import datetime
+import math
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
@@ -19,6 +20,7 @@ import click
 from quorate.base.errors import CallerError
 from quorate.base.feature_level import FIRST_LEVEL, MIGRATING_LEVEL
 from quorate.base.plain_text import printable
+from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.versions.record import decode_record
 from quorate.interface.backups.backups import ID_FORMAT
 from quorate.interface.merged_backups import Source
@@ -48,6 +50,8 @@ class SkippedBuckets:
             {bytes.fromhex(name): live for name, live in state["live"].items()} if compares else {}
         )
         self._prefix_lengths = prefix_lengths(self._live_epochs_by_bucket)
+        self.outlived: set[bytes] = set()
+        """The buckets whose `grace` is shorter than the backup's age."""
         self.keys = 0
         self.reasons: dict[bytes, str] = {}
 
@@ -58,6 +62,8 @@ class SkippedBuckets:
             return "it is read-only"
         if source == target and self.is_replaced(source):
             return "it was deleted or replaced after the backup"
+        if source in self.outlived:
+            return "the backup is older than its `grace`, so deleted keys could return"
         return ""
 
     def is_replaced(self, bucket: bytes) -> bool:
@@ -114,26 +120,80 @@ def check_no_bucket_is_revived(backup: Backup, state: dict[str, Any], bucket: by
 
 def check_tombstones_are_kept(
     backup: Backup, states: Sequence[dict[str, Any]], same_name: bool, now_s: float, has_keys: Callable[[], bool]
-) -> None:
-    """Raise `CallerError` if the target may have collected the tombstones of deletes made after the backup.
+) -> set[bytes]:
+    """Raise `CallerError` if the target may have collected the tombstones of deletes made after the backup. If that
+    concerns only some buckets, whose `grace` is shorter, return those for the merge to leave out.
 
     `has_keys()` is true if a target bucket holds data. A bucket in another cluster, or with another name, can hold the
     backup's keys only from an earlier restore. So for such a bucket the error becomes a warning if the bucket is empty,
     or if no tombstones were collected since the backup.
     """
-    ring, state = backup.newest.cluster().ring, states[0]
-    is_own = same_name and state.get("cluster_id") == ring.cluster_id
-    began_s = datetime.datetime.strptime(backup.id, ID_FORMAT).replace(tzinfo=datetime.UTC).timestamp()
-    if "grace_ms" in state and 1000 * (now_s - began_s) > state["grace_ms"]:
-        grace_s = state["grace_ms"] // 1000
-        risk = f"backup {backup.id} is older than `grace` ({grace_s} s), so keys that were deleted since may return"
-    elif is_own and state.get("freed", 0) > ring.version:
+    state = states[0]
+    is_own = same_name and _is_same_cluster(backup, state)
+    outlived = _outlived_graces_s(backup, state, now_s)
+    may_skip = DEFAULTS not in outlived and not backup.buckets <= outlived.keys()
+    if is_own and _has_forgotten_buckets(backup, state):
         risk = f"the cluster has forgotten deleted buckets since backup {backup.id}, so their keys may return"
+        may_skip = False
+    elif outlived:
+        grace_s = max(outlived.values())
+        risk = f"backup {backup.id} is older than `grace` ({grace_s} s), so keys that were deleted since may return"
     else:
-        return
-    if is_own or (any(one.get("collected_ms", 0) > 1000 * began_s for one in states) and has_keys()):
+        return set()
+    if not (is_own or (any(one.get("collected_ms", 0) > 1000 * _began_s(backup) for one in states) and has_keys())):
+        click.echo(risk, err=True)
+        return set()
+    if not may_skip:
         raise CallerError(f"nothing was restored: {risk}. Use a later backup, or add --accept-revived-keys")
-    click.echo(risk, err=True)
+    return set(outlived)
+
+
+def report_revived_buckets(
+    backup: Backup, state: dict[str, Any], loaded: Sequence[bytes], now_s: float, is_empty: Callable[[bytes], bool]
+) -> None:
+    """Name each of the `loaded` buckets that `--accept-revived-keys` may revive, in whole or in part."""
+    replaced = SkippedBuckets(backup.newest.cluster(), state, resumes=False)
+    has_forgotten = _is_same_cluster(backup, state) and _has_forgotten_buckets(backup, state)
+    graces_ms = _graces_ms(state)
+    for bucket in loaded:
+        if replaced.is_replaced(bucket):
+            risk = "it was deleted or replaced after the backup, and its keys return"
+        elif has_forgotten:
+            now = "is empty, and " if is_empty(bucket) else ""
+            risk = f"it {now}may have been deleted after the backup. Its keys return"
+        elif 1000 * (now_s - _began_s(backup)) > graces_ms.get(bucket, graces_ms[DEFAULTS]):
+            risk = "the backup is older than its `grace`, so deleted keys may return"
+        else:
+            continue
+        click.echo(f"warning: bucket {printable(bucket)}: {risk}", err=True)
+
+
+def _graces_ms(state: dict[str, Any]) -> dict[bytes, float]:
+    """The `grace` of `DEFAULTS`, and of the buckets with their own. Nodes before 0.14 report only the shortest."""
+    found = state.get("graces_ms") or {"": state.get("grace_ms", math.inf)}
+    return {bytes.fromhex(name): grace_ms for name, grace_ms in found.items()}
+
+
+def _outlived_graces_s(backup: Backup, state: dict[str, Any], now_s: float) -> dict[bytes, int]:
+    """The `grace` of each bucket for which the backup is too old. `DEFAULTS` stands for all that inherit theirs."""
+    is_truncated = len(backup.buckets) >= BUCKETS_LISTED_MAX
+    return {
+        name: int(grace_ms // 1000)
+        for name, grace_ms in _graces_ms(state).items()
+        if 1000 * (now_s - _began_s(backup)) > grace_ms and (name == DEFAULTS or name in backup.buckets or is_truncated)
+    }
+
+
+def _began_s(backup: Backup) -> float:
+    return datetime.datetime.strptime(backup.id, ID_FORMAT).replace(tzinfo=datetime.UTC).timestamp()
+
+
+def _is_same_cluster(backup: Backup, state: dict[str, Any]) -> bool:
+    return state.get("cluster_id") == backup.newest.cluster().ring.cluster_id
+
+
+def _has_forgotten_buckets(backup: Backup, state: dict[str, Any]) -> bool:
+    return bool(state.get("freed", 0) > backup.newest.cluster().ring.version)
 
 
 class MergeSources:

@@ -20,6 +20,7 @@ from quorate.cli.recovery.restore_checks import (
     SkippedBuckets,
     check_no_bucket_is_revived,
     check_tombstones_are_kept,
+    report_revived_buckets,
 )
 from quorate.dynamo.versions.record import Record, Sibling, encode_record
 from quorate.server.backups.parts import Backup, Part
@@ -122,6 +123,38 @@ def test_merging_an_old_foreign_backup_is_refused_after_tombstone_collection() -
     check_merge(has_keys=False)
     with pytest.raises(CallerError, match="--accept-revived-keys"):
         check_merge(has_keys=True)
+
+
+def test_the_short_grace_of_a_cache_limits_the_merge_of_no_other_bucket() -> None:
+    cluster = MembershipCluster(1)
+    set_bucket(cluster, b"cache", max_size="1GB", when_full="evict")
+
+    def left_out(buckets: set[bytes], target: bytes = b"") -> set[bytes]:
+        backup, own = backup_and_state(buckets=buckets)
+        state = cluster.call(lambda reply: cluster.nodes[1].admin.begin_restore(target, 0, reply)).document
+        return check_tombstones_are_kept(backup, [state | {"cluster_id": own["cluster_id"]}], True, 3_600, lambda: True)
+
+    assert left_out({b"carts", b"cache"}) == {b"cache"}
+    assert left_out({b"carts"}) == left_out({b"carts", b"cache"}, b"carts") == set()
+    for buckets, target in [({b"cache"}, b""), ({b"carts", b"cache"}, b"cache")]:
+        with pytest.raises(CallerError, match="--accept-revived-keys"):
+            left_out(buckets, target)
+
+
+@pytest.mark.parametrize(
+    ("changes", "named"),
+    [
+        ({}, []),
+        ({"live": {"": 0, b"carts".hex(): 7}}, ["carts"]),
+        ({"graces_ms": {"": 10**9, b"carts".hex(): 60_000}}, ["carts"]),
+        ({"freed": 10**6}, ["carts", "users"]),
+    ],
+)
+def test_the_override_names_each_bucket_that_it_may_revive(changes, named, capfd) -> None:
+    backup, state = backup_and_state(buckets={b"carts", b"users"})
+    report_revived_buckets(backup, state | changes, sorted(backup.buckets), 3_600, lambda bucket: True)
+    shown = capfd.readouterr().err
+    assert [name for name in ("carts", "users") if name in shown] == named
 
 
 def test_a_resumed_merging_restore_revives_no_deleted_bucket() -> None:

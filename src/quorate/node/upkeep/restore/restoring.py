@@ -139,11 +139,14 @@ class RestoreService(Component):
         metadata = self._view.metadata
         table = metadata.bucket_epochs
         stamps = self._storage.stamps.stamps
-        grace_ms = self._node.grace.trusted_ms(bucket) if bucket else self._node.grace.trusted_everywhere_ms()
+        grace = self._node.grace
+        trusted_ms = {b"": grace.trusted_ms(bucket)} if bucket else grace.trusted_by_bucket_ms()
+        graces_ms = {name.hex(): max(one, self._ports.options.collect_quiet_ms) for name, one in trusted_ms.items()}
         return {
             "cluster_id": metadata.ring.cluster_id,
             "compares": True,
-            "grace_ms": max(grace_ms, self._ports.options.collect_quiet_ms),
+            "grace_ms": min(graces_ms.values()),
+            "graces_ms": graces_ms,
             "collected_ms": max([time_of(collected) for _, collected in stamps.values()], default=0),
             "freed": table.complete_after,
             "live": {"": table.shared.live, **{name.hex(): entry.live for name, entry in table.buckets.items()}},
