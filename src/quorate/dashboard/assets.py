@@ -1,7 +1,7 @@
 """The files of the dashboard, read once from the package.
 
 They are served unchanged, with no build step and no external resources. They are in one flat folder and are looked up
-by name, so a request never becomes a file path.
+by name, so a request never becomes a file path. Only the declarations of bucket properties are generated.
 """
 
 from __future__ import annotations
@@ -10,6 +10,8 @@ from importlib.resources import files
 
 import msgspec
 from xxhash import xxh3_64_hexdigest
+
+from quorate.dynamo.ring.buckets import PROPERTIES
 
 CONTENT_TYPES = {
     "html": "text/html; charset=utf-8",
@@ -28,11 +30,13 @@ class Asset(msgspec.Struct, frozen=True):
 
 def load_assets() -> dict[str, Asset]:
     """Return all files by name. The page itself is also listed under the empty name."""
+    folder = files("quorate.dashboard").joinpath("static")
+    bodies = {file.name: file.read_bytes() for file in folder.iterdir() if file.is_file()}
+    bodies["bucket-properties.js"] = b"export const PROPERTIES = %b;\n" % msgspec.json.encode(PROPERTIES)
     found: dict[str, Asset] = {}
-    for file in files("quorate.dashboard").joinpath("static").iterdir():
-        content_type = CONTENT_TYPES.get(file.name.rpartition(".")[2])
+    for name, body in bodies.items():
+        content_type = CONTENT_TYPES.get(name.rpartition(".")[2])
         if content_type is not None:
-            body = file.read_bytes()
-            found[file.name] = Asset(body, content_type, f'"{xxh3_64_hexdigest(body)}"')
+            found[name] = Asset(body, content_type, f'"{xxh3_64_hexdigest(body)}"')
     found[""] = found["index.html"]
     return found

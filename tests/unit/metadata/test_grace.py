@@ -5,10 +5,12 @@ from __future__ import annotations
 from functools import partial
 
 import pytest
+from msgspec.structs import replace
 
 from quorate.base.failure import Failure
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.dynamo.requests import PutResult
-from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.dynamo.ring.buckets import DEFAULTS, PROPERTIES
 from quorate.server.cluster.cluster_file import found_cluster
 from quorate.server.configuration import NodeConfiguration
 from tests.support.clusters.membership_cluster import MembershipCluster
@@ -33,6 +35,13 @@ def set_bucket(cluster, bucket, **changes):
 
 def set_grace(cluster, bucket, hours):
     admin_document(set_bucket(cluster, bucket, grace=str(hours * 3_600) if hours else "default"))
+
+
+@pytest.mark.parametrize("level", [FEATURE_LEVEL_MIN, FEATURE_LEVEL_MAX])
+def test_a_property_is_refused_below_the_feature_level_that_it_declares(level, monkeypatch):
+    monkeypatch.setitem(PROPERTIES, "grace", replace(PROPERTIES["grace"], level=FEATURE_LEVEL_MAX))
+    result = set_bucket(MembershipCluster(1, level=level), b"b", grace="60")
+    assert isinstance(result, Failure) == (level < FEATURE_LEVEL_MAX)
 
 
 def merge_limit_hours(cluster, bucket):

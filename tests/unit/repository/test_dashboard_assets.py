@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import json
 import re
 import subprocess
 from importlib.resources import files
-from typing import get_args
 
 import pytest
 
 from quorate.dashboard.assets import Asset, load_assets
-from quorate.dynamo.ring.buckets import Conflicts, Durability
 from tests.support.project.source_tree import ROOT
 from tests.support.protocols.http_session import Session, run
 
@@ -67,14 +64,6 @@ def test_every_dashboard_form_field_has_a_label() -> None:
     page = asset_text("index.html")
     for field in re.findall(r"<(?:input|textarea|select)\b[^>]*>", page):
         assert re.search(r"<label[^>]*>[^<]*" + re.escape(field), page), field
-
-
-@pytest.mark.parametrize(("name", "values"), [("conflicts", Conflicts), ("durability", Durability)])
-def test_the_bucket_form_offers_every_property_value(name: str, values: object) -> None:
-    """A browser selects the first choice in place of one that is missing, and the form would save that."""
-    choices = re.search(name + r': \["\w+", (\[.*?\])\]', asset_text("buckets.js"))
-    assert choices is not None
-    assert tuple(json.loads(choices[1])) == get_args(values)
 
 
 def test_dashboard_files_are_served_with_a_strict_content_security_policy() -> None:

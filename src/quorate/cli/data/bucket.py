@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 import sys
+import textwrap
 import time
 from collections.abc import Mapping
 from typing import Any
@@ -27,7 +28,7 @@ from quorate.cli.data.bucket_load import load_command
 from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.membership.transfers import plan_text, quorum_text, watch_plan
 from quorate.cli.output.tables import printable_document, show_document, size_text
-from quorate.dynamo.ring.buckets import ALL_REGIONS, USE_DEFAULT, W_EACH_REGION, BucketSettings
+from quorate.dynamo.ring.buckets import ALL_REGIONS, PROPERTIES, USE_DEFAULT, W_EACH_REGION
 
 PLANS_MAX = 20
 """A command gives up after waiting for this many changes that other operators have started."""
@@ -35,7 +36,6 @@ CONFIRMATION_S = 10.0
 """How long the command waits for all members to adopt `conflicts=none` after the change has ended."""
 _OMITTED_PROPERTY_DEFAULTS = {"regions": ALL_REGIONS, "placement": "spread"}
 """Default values of properties. A node omits a property from its reply if it has this value."""
-_PROPERTY_NAMES = BucketSettings.__struct_fields__
 NOTES_BY_CONFLICTS = {
     "lww": "Keys that have several siblings keep only the latest one.",
     "siblings": "Concurrent values are kept from now on. Values that were overwritten earlier are not restored.",
@@ -125,10 +125,18 @@ def _with_grace(link: Link, document: dict[str, Any]) -> dict[str, Any]:
     return document | {"grace": int(found[1])} if found else document
 
 
+def _describe_properties() -> str:
+    lines = ["\b", "Properties:"]
+    for name, declared in PROPERTIES.items():
+        text = re.sub(r"\[|\]\(.*?\)", "", f"{declared.help} Default: {declared.default}.")  # Drop the links.
+        lines += textwrap.wrap(f"  {name:<11} {text}", 78, subsequent_indent=" " * 14, break_on_hyphens=False)
+    return "\n".join(lines)
+
+
 @bucket_command.command(
     "set",
     short_help="Change properties of BUCKET.",
-    epilog="\b\nExamples:\n  quorate bucket set sessions conflicts=lww ttl=3600\n"
+    epilog=f"{_describe_properties()}\n\n\b\nExamples:\n  quorate bucket set sessions conflicts=lww ttl=3600\n"
     "  quorate bucket set locks conflicts=none\n"
     "  quorate bucket set --defaults n=3 r=2 w=2",
 )
@@ -142,25 +150,8 @@ def set_command(
 ) -> int:
     """Change properties of BUCKET, or with --defaults of all buckets that do not set them.
 
-    \b
-    n=3                 replicas of each key
-    r=2  w=2            replicas that must answer a read, or acknowledge a write
-                        (if you set only n: a majority of n)
-    conflicts=siblings  keep all concurrent values; lww: keep only the latest;
-                        none: a majority of the replicas decides each write, for
-                        conditions, locks and scripts (r, w and strict cannot be set)
-    ttl=0               time until a value expires, such as 3600 or 1h; 0: never
-    grace=1d            time to keep tombstones; it limits the age of merged backups,
-                        feed cursors and retries
-    max_size=20GB       limit on one copy of the live keys; 0: none
-    when_full=refuse    refuse writes that add data; evict: delete old keys
-    durability=os       a write survives a killed process; fsync: a power cut too
-    strict=false        a fallback replaces an unreachable replica; true: no fallbacks
-    regions=eu,us       regions that store the bucket; w=each: a write waits for all of them
-    placement=spread    keys are spread over all nodes; together: all have the same
-                        replicas, which makes transactions faster
-    read_only=true      refuse writes; `bucket load` still replaces the keys
-    NAME=default        follow the defaults again; with --defaults: the number of hosts
+    NAME=default follows the defaults again. Seconds can have a unit, as in ttl=1h. With conflicts=none, r, w and strict
+    cannot be set.
 
     A new n, r, w, placement or conflicts takes effect once the replicas have the data, so no read misses a write.
     The command waits until then. Ctrl-C stops the wait, not the change; `quorate transfers` shows its progress.
@@ -202,14 +193,14 @@ def _parse_arguments(arguments: tuple[str, ...], defaults: bool) -> tuple[str | 
     for text in properties:
         if "=" not in text:
             raise click.UsageError(f"expected NAME=VALUE, such as r=2; got '{text}'")
-    if not properties or (bucket and "=" in bucket and bucket.partition("=")[0] in _PROPERTY_NAMES):
+    if not properties or (bucket and "=" in bucket and bucket.partition("=")[0] in PROPERTIES):
         raise click.UsageError("name a bucket and what to change, such as: carts r=2")
     return bucket, tuple(map(_with_duration_in_seconds, properties))
 
 
 def _with_duration_in_seconds(text: str) -> str:
     name, _, value = text.partition("=")
-    return f"{name}={duration_in_seconds(value)}" if text.startswith(("ttl=", "grace=")) else text
+    return f"{name}={duration_in_seconds(value)}" if name in PROPERTIES and PROPERTIES[name].kind == "seconds" else text
 
 
 def _wait_for_every_member(link: ClusterLink, version: int) -> None:
@@ -289,7 +280,7 @@ def _print_properties(document: dict[str, Any]) -> None:
 
 def property_texts(document: Mapping[str, Any]) -> list[str]:
     """Format the properties in `document` as `bucket set` takes them: ["n=3", "w=each"]."""
-    found = {name: value for name, value in document.items() if name in _PROPERTY_NAMES}
+    found = {name: value for name, value in document.items() if name in PROPERTIES}
     found |= {name: str(value).lower() for name, value in found.items() if isinstance(value, bool)}
     if found.get("max_size"):
         found["max_size"] = format_size(found["max_size"])

@@ -4,7 +4,8 @@
   The command reports the differences.
 - A merge changes neither `conflicts` nor `ttl` of a bucket that has keys.
 - `--replace` must not harm the current keys, which clients use until the swap, and again after a rollback.
-- A property that a bucket inherited is set explicitly if the target cluster has another default.
+- A property that a bucket inherited is set explicitly if the target cluster has another default. `placement` is
+  not: buckets that inherit it share their replicas, and setting it on each would separate them.
 """
 
 from __future__ import annotations
@@ -12,9 +13,10 @@ from __future__ import annotations
 import math
 import secrets
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final
+from typing import Any, Final, get_args
 
 import click
+from msgspec import UNSET
 from msgspec.structs import asdict, replace
 
 from quorate.base.errors import CallerError
@@ -24,20 +26,13 @@ from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, Link
 from quorate.cli.data.bucket import property_texts, send_bucket_change
 from quorate.cli.membership.transfers import watch_plan
-from quorate.dynamo.ring.buckets import DEFAULTS, EMPTY_SETTINGS, BucketSettings, BucketTable
+from quorate.dynamo.ring.buckets import DEFAULTS, EMPTY_SETTINGS, PROPERTIES, BucketSettings, BucketTable, RestoreGroup
 from quorate.metadata.users import DIGEST_BYTES, SALT_BYTES, PasswordHash, UserChange, Users
 from quorate.values.indexes.declarations import IndexTable
 
-_QUORUM_PROPERTIES: Final = ("n", "r", "w")
-_OTHER_PROPERTIES: Final = ("conflicts", "ttl", "durability", "strict")
-_REGION_PROPERTIES: Final = ("regions",)
-"""Properties that are set in a separate request, which fails if the target cluster has other regions."""
-_PLACEMENT_PROPERTIES: Final = ("placement",)
-"""`placement` is restored only if the bucket had set it explicitly. Buckets that inherit it share their replicas, and
-setting it on each would separate them."""
-_SPACE_PROPERTIES: Final = ("grace", "max_size", "when_full")
-"""These have their own request, which fails below feature level 12."""
-_GROUPS: Final = (_OTHER_PROPERTIES, _QUORUM_PROPERTIES, _REGION_PROPERTIES, _PLACEMENT_PROPERTIES, _SPACE_PROPERTIES)
+_GROUPS: Final = {
+    group: [name for name, one in PROPERTIES.items() if one.restore_group == group] for group in get_args(RestoreGroup)
+}
 
 
 def restore_properties(
@@ -126,16 +121,14 @@ def restore_read_only(table: BucketTable, source: bytes, target: bytes, cluster:
 
 
 def _affects_keys(settings: BucketSettings, present: Mapping[str, Any]) -> bool:
-    """True if `settings` would change `conflicts`, which can drop siblings, `ttl`, which can expire clients' writes,
-    `grace`, which can remove the tombstones that a merge relies on, or the limit on size."""
-    names = ("conflicts", "ttl", "grace", "max_size", "when_full")
+    names = [name for name, one in PROPERTIES.items() if one.affects_stored_keys]
     return any(getattr(settings, name) not in (None, present.get(name)) for name in names)
 
 
 def _effective_settings(table: BucketTable, bucket: bytes, defaults: Mapping[str, Any]) -> BucketSettings:
     """Return the settings that give `bucket` its backed-up properties in a cluster with these `defaults`."""
     settings, had = table.settings(bucket), table.properties(bucket)
-    names = [name for name in _OTHER_PROPERTIES if getattr(had, name) != defaults[name]]
+    names = [name for name in _GROUPS["behaviour"] if getattr(had, name) not in (UNSET, defaults.get(name))]
     # With `conflicts=none`, `strict` is implied and cannot be set.
     if had.serialised or defaults["conflicts"] == "none":
         names = [name for name in names if name != "strict"] + ["strict"] * (had.strict and not had.serialised)
@@ -143,7 +136,7 @@ def _effective_settings(table: BucketTable, bucket: bytes, defaults: Mapping[str
     if had.grace and settings.own_grace is None and had.grace != defaults.get("grace"):
         changes["grace"] = had.grace
     # A quorum that followed the number of hosts in the old cluster should follow it in the new one too.
-    inherited = [] if settings.n is not None else ["n"] if had.serialised else _QUORUM_PROPERTIES
+    inherited = [] if settings.n is not None else ["n"] if had.serialised else _GROUPS["quorum"]
     chosen = {name: getattr(table.defaults, name) for name in inherited if getattr(settings, name) is None}
     if any(value not in (None, defaults[name]) for name, value in chosen.items()):
         changes.update(chosen)
@@ -152,7 +145,8 @@ def _effective_settings(table: BucketTable, bucket: bytes, defaults: Mapping[str
 
 def _report_kept_properties(name: str, present: Mapping[str, Any], settings: BucketSettings) -> None:
     here = property_texts({"placement": "spread", **present})
-    others = " ".join(text for text in _format_properties(asdict(settings)) if text not in here)
+    names = [name for name, one in PROPERTIES.items() if one.restore_group]
+    others = " ".join(text for text in _format_properties(settings, names) if text not in here)
     if others:
         command = f"quorate bucket set {quote_operands(name) if name else '--defaults'} {others}"
         click.echo(
@@ -164,8 +158,8 @@ def _report_kept_properties(name: str, present: Mapping[str, Any], settings: Buc
 def _set_properties(bucket: bytes, settings: BucketSettings, report: bool, link: ClusterLink) -> None:
     command: list[bytes | str] = ["KV.BUCKET", bucket] if bucket else ["KV.DEFAULTS"]
     title = _bucket_title(bucket.decode(errors="replace"))
-    for names in _GROUPS:
-        texts = _format_properties(asdict(settings), names)
+    for names in _GROUPS.values():
+        texts = _format_properties(settings, names)
         if not texts:
             continue
         try:
@@ -182,13 +176,8 @@ def _bucket_title(name: str) -> str:
     return f"bucket {name}" if name else "the defaults"
 
 
-def _format_properties(
-    values: Mapping[str, Any],
-    names: tuple[str, ...] = (
-        _QUORUM_PROPERTIES + _OTHER_PROPERTIES + _REGION_PROPERTIES + _PLACEMENT_PROPERTIES + _SPACE_PROPERTIES
-    ),
-) -> list[str]:
-    return property_texts({name: values[name] for name in names})
+def _format_properties(settings: BucketSettings, names: Iterable[str]) -> list[str]:
+    return property_texts({name: getattr(settings, name) for name in names})
 
 
 def restore_users(users: Users, link: Link) -> list[str]:

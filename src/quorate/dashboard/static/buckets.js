@@ -1,38 +1,24 @@
 // The Buckets view: every bucket with its kind and size, and a form for its properties.
 
 import { get, segment, send } from "./api.js";
+import { PROPERTIES } from "./bucket-properties.js";
 import { badge, byId, confirmed, duration, h, number, say, show, size, table } from "./dom.js";
 import { itemCountOf } from "./item-count.js";
 import { escaped, isTable, kindOf, linkTo, shown, TABLE_PREFIX, TABLES_BUCKET } from "./names.js";
 import { limitCell, sizeSetting } from "./usage.js";
 
-const FIELDS = {
-  n: ["Replicas (n)", "number"],
-  r: ["Read quorum (r)", "number"],
-  w: ["Write quorum (w)", "number"],
-  conflicts: ["Conflicts", ["siblings", "lww", "none"]],
-  ttl: ["TTL in s (0: forever)", "number"],
-  grace: ["Grace in s (empty: default)", "optional"],
-  max_size: ["Size limit (empty: none)", "size"],
-  when_full: ["When full", ["refuse", "evict"]],
-  durability: ["Durability", ["os", "fsync"]],
-  strict: ["Strict", ["false", "true"]],
-  placement: ["Placement", ["spread", "together"]],
-};
-const FURTHER = { regions: ["Regions", "text"] }; // Shown where it is set.
 const PAGES_MAX = 50;
 const TABLES_COUNTED_MAX = 20;
 let loaded = null;
 
 /** The properties as a person sets them. */
-const settings = ({ every_region: each, pinned_to: _, placement = "spread", grace = "", ...others }) => ({
-  ...others,
-  grace,
-  max_size: sizeSetting(others.max_size),
-  when_full: others.when_full ?? "refuse",
-  placement,
-  ...(each && { w: "each" }),
-});
+function settings(properties) {
+  const entries = Object.values(PROPERTIES).map(({ name, kind, choices }) => {
+    const unset = { choice: choices[0], flag: false }[kind] ?? "";
+    return [name, kind === "size" ? sizeSetting(properties[name]) : (properties[name] ?? unset)];
+  });
+  return { ...Object.fromEntries(entries), ...(properties.every_region && { w: "each" }) };
+}
 
 export function setUpBuckets() {
   byId("bucket-load").addEventListener("click", () => load());
@@ -66,7 +52,7 @@ export async function drawBuckets() {
     );
   }
   const defaults = Object.entries(settings(page.defaults))
-    .filter(([name, value]) => value !== "" && name !== "when_full")
+    .filter(([name, value]) => value !== "" && PROPERTIES[name].may_be_default)
     .map(([name, value]) => `${name}=${value}`)
     .join(", ");
   byId("bucket-defaults").textContent =
@@ -124,43 +110,34 @@ function draw({ bucket, properties: found }) {
   loaded = { bucket, properties };
   show(
     byId("bucket-fields"),
-    Object.entries({ ...FIELDS, ...FURTHER })
-      .filter(([name]) => name in properties)
-      .map(([name, [label, kind]]) => {
-        const id = `bucket-field-${name}`;
-        const value = String(properties[name]);
-        if (kind === "optional") return h("label", {}, label, h("input", { id, type: "number", min: 1, value }));
-        if (kind === "size")
-          return h("label", {}, label, h("input", { id, size: 12, placeholder: "such as 20GB", value }));
-        const field = Array.isArray(kind)
-          ? h(
-              "select",
-              { id },
-              kind.map((choice) => h("option", { value: choice, selected: choice === value }, choice)),
-            )
-          : typeof properties[name] === "string"
-            ? h("input", { id, type: "text", required: true, value })
-            : h("input", { id, type: "number", min: name === "ttl" ? 0 : 1, required: true, value });
-        return h("label", {}, label, field);
-      }),
+    Object.values(PROPERTIES)
+      .filter(({ name }) => name !== "regions" || properties.regions)
+      .map((one) => h("label", {}, one.label, field(one, String(properties[one.name])))),
   );
   byId("bucket-save").disabled = false;
+}
+
+function field({ name, kind, choices, lowest }, value) {
+  const id = `bucket-field-${name}`;
+  const options = { choice: choices, flag: ["false", "true"] }[kind];
+  const option = (choice) => h("option", { value: choice, selected: choice === value }, choice);
+  if (options) return h("select", { id }, options.map(option));
+  if (kind === "size") return h("input", { id, size: 12, placeholder: "such as 20GB", value });
+  if (kind === "names" || choices.includes(value)) return h("input", { id, type: "text", value });
+  return h("input", { id, type: "number", min: lowest, value });
+}
+
+/** The JSON value of a field's text. An empty field resets its property. */
+function parse({ kind }, text) {
+  if (kind === "flag") return text === "true";
+  return kind !== "names" && /^\d+$/.test(text) ? Number(text) : text || null;
 }
 
 async function save() {
   const changes = {};
   for (const [name, value] of Object.entries(loaded.properties)) {
     const text = byId(`bucket-field-${name}`)?.value ?? String(value);
-    if (text === String(value)) continue;
-    if (FIELDS[name]?.[1] === "optional") changes[name] = text ? Number(text) : null;
-    else if (name === "max_size") changes[name] = text.trim() || null;
-    else
-      changes[name] =
-        typeof value === "number" || (name === "w" && text !== "each")
-          ? Number(text)
-          : typeof value === "boolean"
-            ? text === "true"
-            : text;
+    if (text !== String(value)) changes[name] = parse(PROPERTIES[name], text.trim());
   }
   if (!Object.keys(changes).length) return say(byId("bucket-result"), "No change.");
   const dropsSiblings = changes.conflicts && loaded.properties.conflicts === "siblings";

@@ -8,17 +8,12 @@ agree on the replicas of every key. The number of partitions never changes. `met
 
 Tests: `tests/guarantees/test_hosts.py`.
 
-To add a bucket property (`grace` is an example to search for):
-1. In `dynamo/ring/buckets.py`, add it as the last field of `BucketSettings` (default `None`) and `BucketProperties`
-   (default `UNSET`), and to `BucketSettings.over`. These defaults keep it out of the ring and of replies until someone
-   sets it. Check its range in `validate`. `_parse_property` needs a case unless it is an integer.
-2. Older nodes reject a ring with an unknown field. So refuse the property below the next release's feature level, in
-   `with_changes` in `metadata/plans/succession.py`.
-3. If nodes need it, give it an attribute in `dynamo/ring/view.py`, which is compiled. If a change must restart
-   background work on the bucket, compare it in `metadata/ring_changes.py`.
-4. `KV.BUCKET` and the Python clients now accept it. Add it to `api/http/handlers/buckets.py` and the help in
-   `cli/data/bucket.py`, which also converts durations. `cli/recovery/restored_properties.py` and
-   `dashboard/static/buckets.js` need it too, and must allow for replies that lack it.
-5. List it in `tests/unit/cli/recovery/test_restored_settings.py` and `docs/start/choose-a-bucket.md`, and run `make
-   docs`.
+To add a bucket property:
+1. Declare it for `PROPERTIES` in `buckets`, with the next release's feature level: older nodes reject a ring with an
+   unknown field.
+2. In that file, add it as the last field of `BucketSettings` (default `None`) and `BucketProperties` (default `UNSET`),
+   and to `BucketSettings.over`. These defaults keep it out of the ring and of replies until someone sets it.
+3. If requests need it, give it an attribute in `view`, which is compiled.
+4. Enforce it. If a change must restart background work on the bucket, compare it in `metadata/ring_changes.py`.
+5. Run `make docs`.
 """

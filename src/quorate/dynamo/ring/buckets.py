@@ -10,7 +10,7 @@ default N follows the number of hosts. That N rises automatically as hosts join,
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Literal, get_args
+from typing import Any, Final, Literal, get_args
 
 import msgspec
 from msgspec import UNSET, UnsetType
@@ -18,6 +18,7 @@ from xxhash import xxh3_64_intdigest
 
 from quorate.base.byte_sizes import SIZE_BYTES_MAX, parse_size
 from quorate.base.errors import CallerError
+from quorate.base.feature_level import FIRST_LEVEL
 from quorate.base.limits import GRACE_MAX_S, GRACE_MIN_S, MEMBER_TEXT_CHARACTERS_MAX, REGIONS_MAX, REPLICAS_MAX
 from quorate.base.plain_text import quote_operands
 
@@ -25,33 +26,215 @@ Conflicts = Literal["siblings", "lww", "none"]
 Durability = Literal["os", "fsync"]
 PlacementMode = Literal["spread", "together"]
 WhenFull = Literal["refuse", "evict"]
+RestoreGroup = Literal["behaviour", "quorum", "regions", "placement", "space"]
+"""A restore sends one request for each group, in this order, because the target cluster may refuse some."""
 
+W_EACH_REGION = "each"
+"""The value of `w` that requires a majority of the replicas in every region."""
+USE_DEFAULT = "default"
+"""The value that resets a property to the cluster's default."""
+TTL_S_MAX = 100 * 365 * 86_400
 PINNABLE_PARTITIONS = 24
 """A bucket with `placement=together` uses the replicas of one partition, chosen from the first `PINNABLE_PARTITIONS`.
 The number is small because each such partition in use costs every node another set of Merkle trees."""
 DEFAULT_N_MAX = 3
 """The default N grows with the number of hosts, up to this limit."""
-W_EACH_REGION = "each"
-"""The value of `w` that requires a majority of the replicas in every region."""
-USE_DEFAULT = "default"
-"""The value that resets a property to the cluster's default."""
 ALL_REGIONS = "all"
 """The text that is displayed for `regions` if a bucket does not set it."""
 DEFAULTS = b""
 """The bucket name that stands for the cluster's defaults. No real bucket has an empty name."""
 CACHE_GRACE_S = 60
 """The default `grace` with `when_full=evict`. It is short, because every eviction leaves a tombstone."""
-TTL_S_MAX = 100 * 365 * 86_400
-_TTL_RULE_MESSAGE = f"ttl must be a whole number of seconds from 0 (never expire) to {TTL_S_MAX}"
-_GRACE_RULE_MESSAGE = f"grace must be a whole number of seconds from {GRACE_MIN_S} to {GRACE_MAX_S}"
-_CHOICES_BY_PROPERTY: dict[str, tuple[str, ...]] = {
-    "conflicts": get_args(Conflicts),
-    "durability": get_args(Durability),
-    "placement": get_args(PlacementMode),
-    "when_full": get_args(WhenFull),
-}
-"""The properties whose value is one of a few words. The others are integers, booleans or a list of regions."""
-_BOOLEANS_BY_TEXT = {"true": True, "false": False}
+
+
+class Property(msgspec.Struct, frozen=True):
+    """The one declaration of a property. Parsing, the check of the feature level, restores, the HTTP API, the
+    command's help, the dashboard's form and the manual's table all follow it."""
+
+    name: str
+    kind: Literal["count", "seconds", "size", "flag", "choice", "names"]
+    label: str
+    """The name in the dashboard's form."""
+    help: str
+    """Markdown, with links as from `docs/start/`."""
+    default: str
+    """Describes the default, in Markdown."""
+    restore_group: RestoreGroup | None
+    """None if a restore sets the property itself, after it has loaded the keys."""
+    choices: tuple[str, ...] = ()
+    """The words that it accepts. For a `choice`, the first is the default."""
+    lowest: int = 1
+    highest: int = 0
+    """The range of a number. For `names`, the most characters."""
+    level: int = FIRST_LEVEL
+    may_be_default: bool = True
+    affects_stored_keys: bool = False
+    """True if a change can delete values or tombstones. A merge then does not set it on a bucket with keys."""
+
+    def parse(self, text: str) -> Any:
+        """Return the value for `BucketSettings`, which is None for `default`. Raises `CallerError`."""
+        if text == USE_DEFAULT:
+            return None
+        if text in self.choices:
+            return text
+        match self.kind:
+            case "choice":
+                rule = " or ".join(self.choices)
+            case "size":
+                return parse_size(self.name, text) or None
+            case "flag":
+                if text.lower() in ("true", "false"):
+                    return text.lower() == "true"
+                rule = "true or false"
+            case "names":
+                names = list(dict.fromkeys(part.strip() for part in text.split(",")))
+                if all(names) and len(names) <= REGIONS_MAX and len(text) <= self.highest:
+                    return ",".join(names)
+                rule = "names, separated by commas, such as eu,us"
+            case _:
+                try:
+                    return msgspec.convert(text, int, strict=False)
+                except msgspec.ValidationError:
+                    rule = "a whole number of seconds" if self.kind == "seconds" else "a whole number"
+        raise CallerError(f"{self.name} must be {rule}; got '{text[:32]}'")
+
+    def check_range(self, value: object) -> None:
+        if type(value) is int and not self.lowest <= value <= self.highest:
+            unit = _UNITS.get(self.kind, "")
+            raise CallerError(f"{self.name} must be from {self.lowest} to {self.highest}{unit}; got {value}")
+
+
+_UNITS: Final = {"seconds": " seconds", "size": " bytes"}
+_DECLARED: Final = (
+    Property(
+        "n",
+        "count",
+        label="Replicas (n)",
+        help="Replicas of each key.",
+        default="one per host, up to 3",
+        restore_group="quorum",
+        highest=REPLICAS_MAX,
+    ),
+    Property(
+        "r",
+        "count",
+        label="Read quorum (r)",
+        help="Replicas that a read [waits for](../operate/quorums.md).",
+        default="a majority of `n`",
+        restore_group="quorum",
+        highest=REPLICAS_MAX,
+    ),
+    Property(
+        "w",
+        "count",
+        label="Write quorum (w)",
+        help="Replicas that a write waits for. `each` waits for a majority in every region.",
+        default="a majority of `n`",
+        restore_group="quorum",
+        choices=(W_EACH_REGION,),
+        highest=REPLICAS_MAX,
+    ),
+    Property(
+        "conflicts",
+        "choice",
+        label="Conflicts",
+        help="`siblings` keeps all concurrent values, and `lww` the latest. With `none`, a majority decides each "
+        "write, for conditions, locks and scripts.",
+        default="`siblings`",
+        restore_group="behaviour",
+        choices=get_args(Conflicts),
+        affects_stored_keys=True,
+    ),
+    Property(
+        "ttl",
+        "seconds",
+        label="TTL in s (0: forever)",
+        help="Seconds from a key's last write until it [expires](../build/keys.md#ttls). 0 means never.",
+        default="0",
+        restore_group="behaviour",
+        lowest=0,
+        highest=TTL_S_MAX,
+        affects_stored_keys=True,
+    ),
+    Property(
+        "durability",
+        "choice",
+        label="Durability",
+        help="With `os`, a write survives a killed process. With `fsync`, it also survives a power failure.",
+        default="`os`",
+        restore_group="behaviour",
+        choices=get_args(Durability),
+    ),
+    Property(
+        "strict",
+        "flag",
+        label="Strict",
+        help="If `true`, no fallback replaces an unreachable replica. Requests fail instead.",
+        default="`false`",
+        restore_group="behaviour",
+    ),
+    Property(
+        "regions",
+        "names",
+        label="Regions",
+        help="The [regions](../operate/regions.md) that store the bucket, such as `eu,us`.",
+        default="all",
+        restore_group="regions",
+        highest=REGIONS_MAX * MEMBER_TEXT_CHARACTERS_MAX,
+    ),
+    Property(
+        "read_only",
+        "flag",
+        label="Read-only",
+        help="If `true`, only [a load](../build/buckets.md#load-a-read-only-bucket) changes the keys.",
+        default="`false`",
+        restore_group=None,
+        may_be_default=False,
+    ),
+    Property(
+        "placement",
+        "choice",
+        label="Placement",
+        help="With `together`, [all keys have the same replicas](../build/buckets.md#keep-a-bucket-together).",
+        default="`spread`",
+        restore_group="placement",
+        choices=get_args(PlacementMode),
+    ),
+    Property(
+        "grace",
+        "seconds",
+        label="Grace in s (empty: default)",
+        help="Seconds for which [tombstones are kept](../operate/failures.md#choose-a-grace-period).",
+        default="a day; 20 minutes with `--as-redis`",
+        restore_group="space",
+        lowest=GRACE_MIN_S,
+        highest=GRACE_MAX_S,
+        affects_stored_keys=True,
+    ),
+    Property(
+        "max_size",
+        "size",
+        label="Size limit (empty: none)",
+        help="The [limit](../operate/quotas.md) on one copy of the live keys, such as `20GB`.",
+        default="none",
+        restore_group="space",
+        highest=SIZE_BYTES_MAX,
+        may_be_default=False,
+        affects_stored_keys=True,
+    ),
+    Property(
+        "when_full",
+        "choice",
+        label="When full",
+        help="With `evict`, the bucket is a cache that deletes old keys.",
+        default="`refuse`",
+        restore_group="space",
+        choices=get_args(WhenFull),
+        may_be_default=False,
+        affects_stored_keys=True,
+    ),
+)
+PROPERTIES: Final = {one.name: one for one in _DECLARED}
 
 
 class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -101,21 +284,13 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     def validate(self) -> None:
         """Raise `CallerError` unless the properties make sense together."""
-        if not 1 <= self.n <= REPLICAS_MAX:
-            raise CallerError(f"n must be from 1 to {REPLICAS_MAX}; got {self.n}")
+        for name, declared in PROPERTIES.items():
+            declared.check_range(getattr(self, name))
         for name, value in (("r", self.r), ("w", self.w)):
-            if value < 1:
-                raise CallerError(f"{name} must be at least 1; got {value}")
             if value > self.n:
                 raise CallerError(
                     f"{name}={value} is above n={self.n}, so no request could succeed. Lower it, or raise n"
                 )
-        if not 0 <= self.ttl <= TTL_S_MAX:
-            raise CallerError(f"{_TTL_RULE_MESSAGE}; got '{self.ttl}'")
-        if self.grace is not UNSET and not GRACE_MIN_S <= self.grace <= GRACE_MAX_S:
-            raise CallerError(f"{_GRACE_RULE_MESSAGE}; got '{self.grace}'")
-        if self.max_size is not UNSET and not 0 < self.max_size <= SIZE_BYTES_MAX:
-            raise CallerError(f"max_size must be from 1 to {SIZE_BYTES_MAX} bytes; got {self.max_size}")
         if self.serialised:
             self._refuse_custom_quorum()
 
@@ -189,10 +364,10 @@ class BucketSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
     def changed(self, changes: Mapping[str, str]) -> BucketSettings:
         """Return these settings with `changes` applied, which map property names to text. Raises `CallerError`."""
         for name in changes:
-            if name not in self.__struct_fields__:
-                known = ", ".join(self.__struct_fields__)
+            if name not in PROPERTIES:
+                known = ", ".join(PROPERTIES)
                 raise CallerError(f"unknown bucket property '{name}'. Supported properties: {known}")
-        values: dict[str, Any] = {name: _parse_property(name, text) for name, text in changes.items()}
+        values: dict[str, Any] = {name: PROPERTIES[name].parse(text) for name, text in changes.items()}
         return msgspec.structs.replace(self, **values)
 
     def over(self, below: BucketProperties, bucket: bytes = DEFAULTS) -> BucketProperties:
@@ -279,13 +454,11 @@ class BucketTable(msgspec.Struct, frozen=True):
 
     def changed(self, bucket: bytes, changes: Mapping[str, str]) -> BucketTable:
         """Return the table after applying `changes` to a bucket, or to `DEFAULTS`. Raises `CallerError`."""
-        if bucket == DEFAULTS and "read_only" in changes:
-            raise CallerError("read_only cannot be a default: set it for each bucket")
-        if bucket == DEFAULTS and ("max_size" in changes or "when_full" in changes):
-            raise CallerError(
-                "max_size and when_full cannot be defaults: set them for each bucket, or use `quorate maxmemory`"
-            )
         if bucket == DEFAULTS:
+            for declared in PROPERTIES.values():
+                if declared.name in changes and not declared.may_be_default:
+                    other_way = ", or use `quorate maxmemory`" if declared.name in ("max_size", "when_full") else ""
+                    raise CallerError(f"{declared.name} cannot be a default: set it for each bucket{other_way}")
             table = msgspec.structs.replace(self, defaults=self.defaults.changed(changes))
         else:
             settings = {**self.buckets, bucket: self.buckets.get(bucket, EMPTY_SETTINGS).changed(changes)}
@@ -356,37 +529,3 @@ def copies_for(hosts: int) -> int:
 
 def default_properties(hosts: int) -> BucketProperties:
     return BucketTable(copies_for(hosts)).properties(DEFAULTS)
-
-
-def _normalise_region_list(text: str) -> str:
-    """Normalise a comma-separated list of regions, removing spaces and duplicates. Raises `CallerError`."""
-    names = list(dict.fromkeys(part.strip() for part in text.split(",")))
-    if not all(names) or len(names) > REGIONS_MAX or len(text) > REGIONS_MAX * MEMBER_TEXT_CHARACTERS_MAX:
-        raise CallerError(f"regions must be names, separated by commas, such as eu,us; got '{text[:32]}'")
-    return ",".join(names)
-
-
-def _parse_property(name: str, text: str) -> Any:
-    """Parse the value of the property `name`. Returns None for `default`. Raises `CallerError`."""
-    if text == USE_DEFAULT:
-        return None
-    if name == "w" and text == W_EACH_REGION:
-        return W_EACH_REGION
-    if name == "regions":
-        return _normalise_region_list(text)
-    if name == "max_size":
-        return parse_size(name, text) or None
-    allowed = _CHOICES_BY_PROPERTY.get(name)
-    if allowed is not None:
-        if text not in allowed:
-            raise CallerError(f"{name} must be {' or '.join(allowed)}; got '{text[:32]}'")
-        return text
-    if name in ("strict", "read_only"):
-        if text.lower() not in _BOOLEANS_BY_TEXT:
-            raise CallerError(f"{name} must be true or false; got '{text[:32]}'")
-        return _BOOLEANS_BY_TEXT[text.lower()]
-    try:
-        return msgspec.convert(text, int, strict=False)
-    except msgspec.ValidationError:
-        rule = {"ttl": _TTL_RULE_MESSAGE, "grace": _GRACE_RULE_MESSAGE}.get(name, f"{name} must be a whole number")
-        raise CallerError(f"{rule}; got '{text[:32]}'") from None

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
 from quorate.base.members import Member
-from quorate.dynamo.ring.buckets import DEFAULTS, USE_DEFAULT, BucketTable, copies_for
+from quorate.dynamo.ring.buckets import DEFAULTS, PROPERTIES, USE_DEFAULT, BucketTable, copies_for
 from quorate.dynamo.ring.schemes import Quorum
 from quorate.dynamo.ring.transition import side_of
 from quorate.metadata.contents import ClusterMetadata, quorums
@@ -65,6 +65,9 @@ def with_changes(present: ClusterMetadata, bucket: bytes, changes: Mapping[str, 
 
     Resetting the default n recomputes it from the current number of hosts, which may lower it.
     """
+    for name, declared in PROPERTIES.items():
+        if changes.get(name, USE_DEFAULT) != USE_DEFAULT:
+            present.require_level(declared.level, name)
     if changes.get("when_full") == "evict" and not is_in_database(bucket):
         raise CallerError("a bucket that holds a table or functions cannot evict. Use when_full=refuse, or a TTL")
     table = present.buckets

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.cli.recovery.restored_settings import restore_settings
-from quorate.dynamo.ring.buckets import BucketSettings, BucketTable
+from quorate.dynamo.ring.buckets import PROPERTIES, BucketSettings, BucketTable
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.redis_settings import RedisSettings
 from quorate.metadata.users import User
@@ -19,7 +19,7 @@ RESTORED_FIELDS_BY_TYPE = {
     ClusterMetadata: "buckets users used_indexes used_redis",
     RedisSettings: "as_redis events maxmemory maxmemory_policy",
     BucketTable: "defaults buckets",
-    BucketSettings: "n r w conflicts ttl durability strict regions read_only placement grace max_size when_full",
+    BucketSettings: " ".join(PROPERTIES),
     User: "read write admin passwords",
     Index: "name field type attributes is_feed",
 }

@@ -56,8 +56,8 @@ def test_setting_a_bucket_property_to_the_word_default_resets_it() -> None:
         (b"a", {"conflicts": "none", "r": "1"}, "r cannot be set. .* add r=default "),
         (b"wide", {"conflicts": "none", "strict": "false"}, "r and strict cannot be set. .* r=default strict=default "),
         (b"a", {"n": "many"}, "n must be a whole number"),
-        (b"a", {"ttl": "1h"}, "ttl must be a whole number of seconds from 0 .* to 3153600000; got '1h'"),
-        (b"a", {"ttl": "-1"}, "ttl must be a whole number of seconds from 0 .* to 3153600000; got '-1'"),
+        (b"a", {"ttl": "1h"}, "ttl must be a whole number of seconds; got '1h'"),
+        (b"a", {"ttl": "-1"}, "ttl must be from 0 to 3153600000 seconds; got -1"),
         (DEFAULTS, {"n": "2"}, "invalid for bucket 'wide': r=3 is above n=2"),
     ],
 )

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from functools import partial
-from typing import Annotated, Literal
+from functools import partial, reduce
+from operator import or_
+from typing import Annotated, Any, Literal
 
 import msgspec
 from aiohttp import web
@@ -11,33 +12,25 @@ from aiohttp import web
 from quorate.api.bucket_sizes import permitted_bucket_sizes
 from quorate.api.http.bodies import read_document
 from quorate.api.http.call import Call, await_callback, await_or_raise, json_response
-from quorate.api.http.documents import Name, RangeEntry, Seconds, name_of
+from quorate.api.http.documents import Name, RangeEntry, name_of
 from quorate.api.http.handlers.siblings import documents_of
 from quorate.api.http.problems import Problem, problem_of_failure
-from quorate.base.byte_sizes import SIZE_BYTES_MAX
 from quorate.base.failure import Failure
 from quorate.base.keyspace import check_tag
-from quorate.base.limits import GRACE_MAX_S, GRACE_MIN_S, MEMBER_TEXT_CHARACTERS_MAX, REGIONS_MAX, REPLICAS_MAX
 from quorate.data.tables import protection
 from quorate.data.typed import typed_reads
 from quorate.data.typed.typed_values import siblings_of
 from quorate.dynamo.ring.buckets import (
     DEFAULTS,
+    PROPERTIES,
     USE_DEFAULT,
     BucketProperties,
-    Conflicts,
-    Durability,
     PlacementMode,
-    WhenFull,
+    Property,
 )
 from quorate.interface.reports.bucket_sizes import SizesPage, SizesRequest
 from quorate.interface.store import KeysPage, KeysRequest
 from quorate.values.versions.context_tokens import encode_context
-
-RegionList = Annotated[str, msgspec.Meta(max_length=REGIONS_MAX * MEMBER_TEXT_CHARACTERS_MAX)]
-GraceSeconds = Annotated[int, msgspec.Meta(ge=GRACE_MIN_S, le=GRACE_MAX_S)]
-SizeBytes = Annotated[int, msgspec.Meta(ge=0, le=SIZE_BYTES_MAX)]
-Replicas = Annotated[int, msgspec.Meta(ge=1, le=REPLICAS_MAX)]
 
 
 class KeysDocument(msgspec.Struct, frozen=True):
@@ -106,26 +99,29 @@ class BucketsDocument(msgspec.Struct, frozen=True):
     """True if some partitions could not be counted."""
 
 
-class BucketChanges(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The properties to change. Omitted ones stay as they are, and `null` resets one to the default."""
+def _json_type(declared: Property) -> Any:
+    kinds: dict[str, list[Any]] = {
+        "flag": [bool],
+        "choice": [],
+        "names": [Annotated[str, msgspec.Meta(max_length=declared.highest)]],
+        "size": [Annotated[int, msgspec.Meta(ge=0, le=declared.highest)], str],
+    }
+    types = kinds.get(declared.kind, [Annotated[int, msgspec.Meta(ge=declared.lowest, le=declared.highest)]])
+    if declared.choices:
+        types.append(Literal[declared.choices])
+    return reduce(or_, [*types, msgspec.UnsetType, None])
 
-    n: Replicas | msgspec.UnsetType | None = msgspec.UNSET
-    r: Replicas | msgspec.UnsetType | None = msgspec.UNSET
-    w: Replicas | Literal["each"] | msgspec.UnsetType | None = msgspec.UNSET
-    """With several regions, `each` waits for a majority in each of them."""
-    conflicts: Conflicts | msgspec.UnsetType | None = msgspec.UNSET
-    ttl: Seconds | msgspec.UnsetType | None = msgspec.UNSET
-    durability: Durability | msgspec.UnsetType | None = msgspec.UNSET
-    strict: bool | msgspec.UnsetType | None = msgspec.UNSET
-    regions: RegionList | msgspec.UnsetType | None = msgspec.UNSET
-    """With several regions: the names of those that store the bucket, separated by commas."""
-    read_only: bool | msgspec.UnsetType | None = msgspec.UNSET
-    placement: PlacementMode | msgspec.UnsetType | None = msgspec.UNSET
-    grace: GraceSeconds | msgspec.UnsetType | None = msgspec.UNSET
-    """The seconds for which tombstones are kept."""
-    max_size: SizeBytes | str | msgspec.UnsetType | None = msgspec.UNSET
-    """The limit on one copy of the live keys: a number of bytes, or text such as `20GB`."""
-    when_full: WhenFull | msgspec.UnsetType | None = msgspec.UNSET
+
+BucketChanges = msgspec.defstruct(
+    "BucketChanges",
+    [(name, _json_type(declared), msgspec.UNSET) for name, declared in PROPERTIES.items()],
+    module=__name__,
+    namespace={
+        "__doc__": "The properties to change. Omitted ones stay as they are, and `null` resets one to the default."
+    },
+    frozen=True,
+    forbid_unknown_fields=True,
+)
 
 
 async def list_buckets(call: Call) -> web.StreamResponse:
