@@ -6,6 +6,7 @@ import pytest
 
 from quorate.base.options import NodeOptions
 from tests.support.clusters.redis_cluster import RedisCluster
+from tests.support.protocols.cluster_client import session_of
 
 HOUR_MS = 3_600_000
 OPTIONS = NodeOptions(clock_check_interval_ms=250, sweep_interval_ms=500, grace_ms=1_000, collect_quiet_ms=100)
@@ -39,10 +40,12 @@ def test_keys_with_ttls_survive_a_jump_of_any_one_clock(conflicts, size, jump_ms
             key = f"b:{node}.{number}"
             cluster.call(node, f"{write}; EXPIRE @ 30".replace("@", key))
             cluster.ports[node].skew_ms = jump_ms
-            cluster.call(node, command.replace("@", key))
+            client = session_of(cluster, node)
+            client.send(command.replace("@", key))
             cluster.world.run(1_000)
             cluster.ports[node].skew_ms = 0
             cluster.world.run(3_000)
+            client.reply()
             assert cluster.call(node, read.replace("@", key)) in replies, command
 
 

@@ -8,7 +8,7 @@ A clock is wrong if a majority of the hosts agree with each other and not with i
 two hosts, the nodes only report the difference. If all clocks jump together, as when a laptop wakes, each node stops
 serving until the next round of gossip.
 
-A node follows a jump of its clock only when other hosts confirm the new time (`base.steady_clock`).
+A node follows a jump of its clock only when other hosts confirm the new time (`base.node_ports.SteadyClock`).
 """
 
 from __future__ import annotations
