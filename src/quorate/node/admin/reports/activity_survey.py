@@ -11,12 +11,14 @@ from msgspec.structs import replace
 from quorate.base.keyspace import bucket_name
 from quorate.dynamo.gossip.answers import answers_with_own, serve_questions
 from quorate.interface.reports.activity import (
+    LOAD_WINDOW_MS,
     TOP_ENTRIES_MAX,
     HistoryDocument,
     HotKey,
     NodeHistory,
     SlowEntry,
     TopDocument,
+    mean_load,
     merge_top_documents,
     text_of,
 )
@@ -120,4 +122,7 @@ class ActivityReports(Component):
             for one in self._slow_log.slowest(clock.wall_ms(), TOP_ENTRIES_MAX)
         ]
         large = await self._large_keys.largest()
-        return TopDocument(hot, large, slow, self._large_keys.searched)
+        points = self._own_history(clock.wall_ms() - LOAD_WINDOW_MS).points
+        own = [one for one in self._view.ring.members if one.number == self._ports.number]
+        load = [mean_load(own[0], points)] if own and points else []
+        return TopDocument(hot, large, slow, self._large_keys.searched, nodes=load)
