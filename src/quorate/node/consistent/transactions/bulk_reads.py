@@ -109,6 +109,7 @@ class BulkReads:
         for key, wants_record in (
             question.keys if node.view.serves and question.ring_version == node.view.version else ()
         ):
+            node.key_uses.note(key)
             copy = self._stored_copy(key)
             size_bytes += 0 if copy is None else len(copy[1])
             if size_bytes > _REPLY_BYTES_MAX:
