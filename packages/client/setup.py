@@ -1,4 +1,4 @@
-"""Builds the wheel of quorate-client from the repository's sources: the clients, and every module that they import.
+"""Builds quorate-client from the repository's sources: the clients, and every module that they import.
 
 The imports are followed at build time, because a list of files would go out of date.
 """
@@ -14,8 +14,11 @@ from pathlib import Path
 
 from setuptools import Distribution, setup
 from setuptools.command.build_py import build_py
+from setuptools.command.sdist import sdist
 
-SOURCES = Path(__file__).resolve().parents[2] / "src"
+HERE = Path(__file__).resolve().parent
+SOURCES = (HERE if (HERE / "PKG-INFO").exists() else HERE.parents[1]) / "src"
+"""An sdist, which has the file PKG-INFO, carries its own copy of the sources."""
 PACKAGE = SOURCES / "quorate"
 
 
@@ -45,6 +48,13 @@ def client_files() -> set[Path]:
     return found
 
 
+def copy_client(folder: Path) -> None:
+    for file in client_files():
+        target = folder / file.relative_to(SOURCES)
+        target.parent.mkdir(parents=True, exist_ok=True)
+        shutil.copyfile(file, target)
+
+
 class ClientPackage(Distribution):
     def has_pure_modules(self) -> bool:
         return True
@@ -52,10 +62,13 @@ class ClientPackage(Distribution):
 
 class CopyClient(build_py):
     def run(self) -> None:
-        for file in client_files():
-            target = self.build_lib / file.relative_to(SOURCES)
-            target.parent.mkdir(parents=True, exist_ok=True)
-            shutil.copyfile(file, target)
+        copy_client(Path(self.build_lib))
+
+
+class WithSources(sdist):
+    def make_release_tree(self, base_dir: str, files: list[str]) -> None:
+        super().make_release_tree(base_dir, files)
+        copy_client(Path(base_dir, "src"))
 
 
 if __name__ == "__main__":
@@ -65,6 +78,6 @@ if __name__ == "__main__":
             version=version,
             packages=[],
             distclass=ClientPackage,
-            cmdclass={"build_py": CopyClient},
+            cmdclass={"build_py": CopyClient, "sdist": WithSources},
             options={"build": {"build_base": folder}},
         )

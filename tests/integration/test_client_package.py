@@ -19,6 +19,7 @@ import asyncio, importlib, importlib.util, os, pkgutil, random, select, sys
 import concurrent.futures.thread
 del os.register_at_fork, os.fork, os.pread, select.poll, select.POLLIN
 sys.modules.update(dict.fromkeys(["fcntl", "resource", "pwd", "grp", "termios"]))
+sys.path.append(sys.argv[2])
 import quorate
 for module in pkgutil.walk_packages(quorate.__path__, "quorate."):
     importlib.import_module(module.name)
@@ -49,16 +50,22 @@ def dependencies_of(folder):
     return set(tomllib.loads((folder / "pyproject.toml").read_text())["project"]["dependencies"])
 
 
-def test_the_client_package_works_without_the_server(tmp_path, shared_node):
+def test_the_client_package_builds_from_its_sdist_and_runs_from_a_zip_file(tmp_path, shared_node):
     assert dependencies_of(FOLDER) <= dependencies_of(ROOT)
-    build = "import sys, setuptools.build_meta as backend; backend.build_wheel(sys.argv[1])"
-    subprocess.run([sys.executable, "-c", build, tmp_path], cwd=FOLDER, check=True)
+    build = "import sys, setuptools.build_meta as backend; backend.build_%s(sys.argv[1])"
+    subprocess.run([sys.executable, "-c", build % "sdist", tmp_path], cwd=FOLDER, check=True)
+    [sdist] = tmp_path.glob("*.tar.gz")
+    subprocess.run(["tar", "xf", sdist], cwd=tmp_path, check=True)
+    subprocess.run(
+        [sys.executable, "-c", build % "wheel", tmp_path], cwd=str(sdist).removesuffix(".tar.gz"), check=True
+    )
     [wheel] = tmp_path.glob("quorate_client-*-py3-none-any.whl")
     with zipfile.ZipFile(wheel) as archive:
-        archive.extractall(tmp_path)
+        [licence] = [name for name in archive.namelist() if name.endswith("/LICENSE")]
+        assert archive.read(licence) == (ROOT / "LICENSE").read_bytes()
     for dependency in dependencies_of(FOLDER):
         name = re.match(r"\w+", dependency)[0]
         (tmp_path / name).symlink_to(find_spec(name).submodule_search_locations[0])
-    command = [sys.executable, "-S", "-E", "-c", PROGRAM, shared_node.address(1)]
+    command = [sys.executable, "-S", "-E", "-c", PROGRAM, shared_node.address(1), wheel]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert "pip install" in done.stdout, done.stderr
