@@ -78,7 +78,8 @@ _REQUESTS: Final = (
      f"With more, they go key by key. From {limits.ATOMIC_COMMAND_KEYS_MAX + 1:,} keys, contention can have the same "
      "effect, and can refuse an `MSET`."),
     ("Attempts of a contended transaction or script",
-     f"{limits.ISOLATED_ATTEMPTS_MAX}, within {_time(limits.ISOLATED_MS_MAX)}", ""),
+     f"{limits.ISOLATED_ATTEMPTS_MAX}, within {_time(limits.ISOLATED_MS_MAX)}",
+     "Per round. A Redis command gets further rounds for as long as it may wait at a busy node."),
     ("Watched keys", f"{limits.WATCHED_KEYS_MAX:,} per client", ""),
     ("Script in one go", f"{_time(limits.SCRIPT_TIME_MS_MAX)} and {limits.SCRIPT_INSTRUCTIONS_MAX:,} instructions",
      f"Processor time. Its commands get another {_time(limits.SCRIPT_COMMANDS_MS_MAX)}."),

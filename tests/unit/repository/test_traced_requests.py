@@ -34,10 +34,21 @@ def trace_pipeline(cluster, name, *arguments):
 
 
 @pytest.mark.parametrize(
-    ("heading", "words", "reply", "messages"), [("A put", ("SET", "v"), b"OK", 4), ("A get", ("GET",), b"v", 2)]
+    ("heading", "conflicts", "words", "reply", "messages"),
+    [
+        ("A put", "", ("SET", "v"), b"OK", 4),
+        ("A get", "", ("GET",), b"v", 2),
+        ("A put with consensus", "none", ("SET", "v"), b"OK", 2),
+    ],
 )
-def test_a_pipeline_runs_the_documented_steps_in_order(heading, words, reply, messages):
+def test_a_pipeline_runs_the_documented_steps_in_order(heading, conflicts, words, reply, messages):
     cluster = SmallCluster()
+    if conflicts:
+        admin = session_of(cluster, 1)
+        admin.connection.data_received(command("KV.BUCKET", "b", f"conflicts={conflicts}"))
+        cluster.world.run(2_000)
+        trace_pipeline(cluster, "SET", "v")  # This elects the leader.
+        cluster.world.run(300)
     trace_pipeline(cluster, "SET", "v")  # An idle node would not batch its first request.
     trace_pipeline(cluster, "GET")
     replies, traced = trace_pipeline(cluster, *words)
