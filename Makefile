@@ -9,9 +9,10 @@
 #   make releases  test upgrades from the real releases, which it installs from the git history
 #   make foreign   test software that expects Redis, such as Django's cache, from the packages of the registries
 #   make lowest    test the client, the CLI and a cluster with the oldest dependencies that pyproject.toml allows
-#   make check     what a change must pass, as in CI: format, lint, types, test, test-extended, releases, test-compiled
+#   make check     what a change must pass, as in CI: format, lint, types, site, test, test-extended, releases, test-compiled
 #   make format    format the code
 #   make docs      generate docs/reference/ and parts of deploy/ from the code
+#   make site      build the manual as a searchable site in build/site/html, and fail on a broken link
 #   make compile   compile the hot modules now (`make run` does it in the background if there is a C compiler)
 #   make wheel     build packages in dist/: one compiled for this platform, one for all, and the client
 #   make release-wheels  the same on Linux, with the manylinux tag that PyPI requires
@@ -59,7 +60,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help setup compile run quick test test-extended test-slow test-compiled releases foreign lowest check static format docs wheel release-wheels bench instructions sim sim-quick trials vm fuzz lock sbom clean
+.PHONY: help setup compile run quick test test-extended test-slow test-compiled releases foreign lowest check static format docs site wheel release-wheels bench instructions sim sim-quick trials vm fuzz lock sbom clean
 
 help:
 	@sed -n 's/^#   make/make/p' Makefile
@@ -151,7 +152,7 @@ static: $(TOOLS)
 	$(BIN)/ruff check .
 	$(BIN)/mypy
 
-check: static test test-extended releases test-compiled
+check: static site test test-extended releases test-compiled
 
 format: $(TOOLS)
 	$(BIN)/ruff format .
@@ -162,6 +163,13 @@ format: $(TOOLS)
 docs: $(INSTALLED)
 	QUORATE_PURE=1 $(BIN)/python -m tools.reference
 	QUORATE_PURE=1 $(BIN)/python -m tests.transcripts
+
+SITE_TOOLS := build/site-tools
+
+site: $(SITE_TOOLS)
+	$(SITE_TOOLS)/bin/python tools/site_sources.py build/site
+	cd build/site && ../../$(SITE_TOOLS)/bin/zensical build --strict --config-file mkdocs.yml
+	@echo "To read it: python3 -m http.server --bind 127.0.0.1 --directory build/site/html"
 
 PIP_WHEEL = $(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-build-isolation --no-deps --wheel-dir dist
 
@@ -200,8 +208,8 @@ vm: $(TOOLS)
 fuzz: $(TOOLS)
 	QUORATE_PURE=1 $(BIN)/python -m quorate_testing.fuzz all --messages 1000000 $(ARGS)
 
-# One file for nodes (`runtime`), one with the compiler, one with the tools of developers, one with the installer, and one
-# with the tools below. Each is for all platforms and versions of Python that we support.
+# One file for nodes (`runtime`), one with the compiler, one with the tools of developers, one with the installer, one for
+# the site, and one with the tools below. Each is for all platforms and versions of Python that we support.
 RELEASE_TOOLS := build/release-tools
 RESOLVE = $(RELEASE_TOOLS)/bin/uv pip compile --quiet --universal --python-version 3.11 \
   --generate-hashes --custom-compile-command 'make lock' $(ARGS)
@@ -212,6 +220,7 @@ lock: $(RELEASE_TOOLS)
 	$(RESOLVE) pyproject.toml --extra s3 --constraints requirements/dev.txt --output-file requirements/runtime.txt
 	$(RESOLVE) --group installer --output-file requirements/installer.txt
 	$(RESOLVE) --group release --output-file requirements/release.txt
+	$(RESOLVE) --group site --output-file requirements/site.txt
 
 # auditwheel finds the oldest C library that has all the symbols of the compiled modules, and tags the wheel for it.
 release-wheels: wheel $(RELEASE_TOOLS)
@@ -242,7 +251,7 @@ sbom: $(RELEASE_TOOLS)
 	  --output-file build/sbom.json
 	@echo build/sbom.json
 
-$(RELEASE_TOOLS): requirements/release.txt
+$(RELEASE_TOOLS) $(SITE_TOOLS): build/%-tools: requirements/%.txt
 	@"$(PYTHON)" -m venv $@
 	$@/bin/$(PIP) --require-hashes -r $<
 	@touch $@

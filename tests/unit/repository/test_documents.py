@@ -1,4 +1,4 @@
-"""The links, commands and files that the documents name exist."""
+"""The commands and files that the documents name exist. `make site` checks their links."""
 
 from __future__ import annotations
 
@@ -24,13 +24,6 @@ def text_of(path: Path) -> str:
     return CODE_BLOCK_PATTERN.sub("", path.read_text(encoding="utf-8"))
 
 
-@cache
-def heading_anchors(path: Path) -> set[str]:
-    """The names by which links reach the headings of a page, as GitHub makes them."""
-    headings = re.findall(r"^#+ (.*)$", text_of(path), re.MULTILINE)
-    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
-
-
 def link_targets(page: Path) -> list[str]:
     return re.findall(r"\]\(([^)\s]+)\)", text_of(page))
 
@@ -52,17 +45,6 @@ def test_pages_that_the_code_names_exist() -> None:
     named = {name for file in files for name in re.findall(rb"docs/[\w/-]+\.md", file.read_bytes())}
     assert named
     assert {name for name in named if not (ROOT / name.decode()).exists()} == set()
-
-
-@pytest.mark.parametrize("page", MARKDOWN_PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_every_link_in_the_documents_has_an_existing_target(page: Path) -> None:
-    lost = []
-    for link in link_targets(page):
-        name, _, anchor = link.partition("#")
-        target = page.parent / name if name else page
-        if "://" not in link and not (target.exists() and (not anchor or anchor in heading_anchors(target))):
-            lost.append(link)
-    assert lost == []
 
 
 @pytest.mark.parametrize("page", MARKDOWN_PAGES, ids=lambda page: str(page.relative_to(ROOT)))

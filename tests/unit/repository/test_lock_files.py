@@ -22,6 +22,7 @@ REQUIREMENTS_BY_LOCK_FILE = {
     "dev": PROJECT_METADATA["dependencies"] + EXTRAS["compiler"] + EXTRAS["plots"] + EXTRAS["dev"],
     "installer": PYPROJECT["dependency-groups"]["installer"],
     "release": PYPROJECT["dependency-groups"]["release"],
+    "site": PYPROJECT["dependency-groups"]["site"],
 }
 LOCK_ENTRY_PATTERN = re.compile(r"^([A-Za-z0-9._-]+)==(\S+)(?: ; (.+?))?(?: \\)?$")
 
