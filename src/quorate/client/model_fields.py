@@ -6,7 +6,10 @@ It reads the type's core schema, in which Pydantic has already applied alias gen
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
+
+from quorate.client.unknown_fields import decode_document
 
 Schema = dict[str, Any]
 Spelling = tuple[Any, ...]
@@ -14,6 +17,8 @@ Spelling = tuple[Any, ...]
 ABSENT: Final = object()
 _RECORDS: Final = ("model-fields", "dataclass-args", "typed-dict")
 _WRAPPED: Final = ("schema", "json_schema", "lax_schema")
+_CONTAINED: Final = ("items_schema", "values_schema", "fields")
+"""The keys under which the schemas of a sequence, a dictionary and a named tuple describe their items."""
 
 
 class ModelField(NamedTuple):
@@ -43,17 +48,27 @@ class Shape:
         self.items: Shape | None = None
         """The shape of a list's items, or of a dictionary's values."""
         self.literals: list[Any] = []
+        self.is_embedded = False
+        """True for `Json[…]`, whose document is stored inside a string."""
+
+    def unpack(self, document: Any) -> Any:
+        """Return the object or list that is embedded in `document`, or else `document` itself."""
+        if self.is_embedded and isinstance(document, str) and document.lstrip().startswith(("{", "[")):
+            with suppress(ValueError):
+                return decode_document(document.encode())
+        return document
 
     def fields_of(self, document: Any) -> list[ModelField]:
         """Return the fields of the record that fits `document` best, or none if it is no record."""
         if not self.records or not isinstance(document, dict):
             return []
-        if len(self.records) == 1:
+        if len(self.records) == 1 and self.items is None:
             return self.records[0]
-        return max(self.records, key=lambda fields: _rank_fit(fields, document))
+        return max([*self.records, []], key=lambda fields: _rank_fit(fields, document))
 
     def walk(self, document: Any, path: str = "$") -> Iterator[tuple[str, ModelField, dict[str, Any]]]:
         """Yield each field with its path of Python names and its JSON object. Inner fields come first."""
+        document = self.unpack(document)
         fields = self.fields_of(document)
         for field in fields:
             for spelling in field.spellings_in(document):
@@ -76,7 +91,7 @@ def value_at(document: Any, spelling: Spelling) -> Any:
 def _rank_fit(fields: list[ModelField], document: dict[str, Any]) -> tuple[bool, int, int]:
     present = [(field, value_at(document, one)) for field in fields for one in field.spellings_in(document)[:1]]
     tags_match = all(value in field.shape.literals for field, value in present if field.shape.literals)
-    return tags_match, len(present), -len(fields)
+    return tags_match and bool(present), len(present), -len(fields)
 
 
 class SchemaReader:
@@ -106,11 +121,14 @@ class SchemaReader:
         if "config" in schema:
             by_alias = bool(schema["config"].get("serialize_by_alias"))
             self.heeds_extras |= schema["config"].get("extra_fields_behavior", "ignore") != "ignore"
+        if schema["type"] == "call":  # A named tuple, in older versions of Pydantic.
+            items += [one["schema"] for one in schema["arguments_schema"].get("arguments_schema", ())]
         if schema["type"] in _RECORDS:
             shape.records.append(self._read_record(schema, by_alias))
             return
         shape.literals += schema.get("expected", ())
-        inner = schema.get("items_schema") or schema.get("values_schema") or []
+        shape.is_embedded |= schema["type"] == "json"
+        inner: Any = next(filter(None, map(schema.get, _CONTAINED)), [])
         items += inner if isinstance(inner, list) else [inner]
         choices = schema.get("choices", ())
         wrapped = [*(choices.values() if isinstance(choices, dict) else choices), *map(schema.get, _WRAPPED)]

@@ -101,6 +101,8 @@ def _document_with(dotted: str) -> dict[str, Any]:
 
 def _rename(shape: Shape, document: Any, computed: Any, path: str, naming: Naming) -> Any:
     """Respell `document`, which has Python's names. `computed` is the same document with its computed fields."""
+    if (embedded := shape.unpack(document)) is not document:
+        return encode_document(_rename(shape, embedded, computed, path, naming)).decode()
     if fields := shape.fields_of(document):
         return _rename_record(fields, document, computed, path, naming)
     if shape.items is None or not isinstance(document, list | dict):

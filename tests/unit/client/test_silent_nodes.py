@@ -44,7 +44,7 @@ async def write(db: Any, kind: str) -> int:
 async def wait_for_a_closed_connection(node: FakeNode) -> None:
     async with asyncio.timeout(1):
         while not any(session.is_closing() for session in node.sessions):  # noqa: ASYNC110 - another thread closes it
-            await asyncio.sleep(0.005)
+            await asyncio.sleep(0)
 
 
 @pytest.mark.parametrize("flavour", ["sync", "async"])

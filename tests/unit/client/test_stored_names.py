@@ -3,7 +3,7 @@
 import json
 from collections import deque
 from collections.abc import Sequence
-from typing import Literal
+from typing import Literal, NamedTuple
 
 import msgspec
 import pytest
@@ -95,6 +95,22 @@ class Dog:
     kind: Literal["dog"]
     item_count: int = Field(alias="bones")
     chip_id: str = Field("", alias="chipId", exclude=True)
+
+
+class Basket(NamedTuple):
+    cat: Cat
+
+
+@pytest.mark.parametrize(
+    ("kind", "stored"),
+    [
+        (Basket, [{"kind": "cat", "mice": 1}]),
+        (Cat | dict[str, Cat], {"tom": {"kind": "cat", "mice": 1}}),
+        (pydantic.Json[Cat], '{"kind":"cat","mice":1}'),
+    ],
+)
+def test_a_model_keeps_its_names_inside_any_container(kind, stored):
+    assert update(pydantic.RootModel[kind], stored, lambda _: None) == stored
 
 
 def test_each_member_of_a_union_keeps_its_own_names():
