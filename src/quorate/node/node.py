@@ -415,7 +415,7 @@ def _store_state(node: Node) -> StoreState:
         storage.stamps.stamps,
         node.upkeep.handoff.replicas_with_untried_hints(),
         node.view.version,
-        node.ports.clock.wall_ms(),
+        node.ports.clock.system.wall_ms(),
         bool(storage.emptied.version),
     )
 
