@@ -19,7 +19,7 @@ import msgspec
 
 from quorate.base.errors import CallerError, Forbidden, PeerError, QuorateError, Unavailable
 from quorate.client.calls import Calls, document, execute_cluster_wide
-from quorate.client.model_fields import ABSENT, value_at
+from quorate.client.fields.model_fields import ABSENT, value_at
 from quorate.client.options import NotGiven
 from quorate.client.typed import TypedCodec, index_type_of, typed_codec_in
 from quorate.client.values import Codec, Got, got_of_reply

@@ -18,9 +18,8 @@ from typing import TYPE_CHECKING, Any, Final, get_args, get_origin, get_type_hin
 import msgspec
 
 from quorate.base.errors import CallerError, WrongType
-from quorate.client.round_trips import find_difference
-from quorate.client.stored_names import Naming, StoredNames
-from quorate.client.unknown_fields import (
+from quorate.client.fields.stored_names import Naming, StoredNames
+from quorate.client.fields.unknown_fields import (
     Field,
     check_agreement,
     decode_document,
@@ -28,10 +27,11 @@ from quorate.client.unknown_fields import (
     refusal,
     unknown_fields,
 )
+from quorate.client.round_trips import find_difference
 from quorate.client.values import JSON_TYPE, Codec, Got, Merging, encode_value
 
 if TYPE_CHECKING:
-    from quorate.client.index_fields import IndexField
+    from quorate.client.fields.index_fields import IndexField
 
 _CODECS_CACHED_MAX: Final = 256
 
@@ -127,7 +127,7 @@ class TypedCodec:
         return codec
 
     def find_field(self, path: str) -> IndexField:
-        from quorate.client import index_fields  # noqa: PLC0415 - few programs need it
+        from quorate.client.fields import index_fields  # noqa: PLC0415 - few programs need it
 
         if self._names is None:
             return index_fields.find_in_struct(self._value_type, path)
@@ -138,7 +138,7 @@ class TypedCodec:
         return "text" if form == "base64" else form
 
     def stored_form(self, field: str) -> str:
-        from quorate.client.index_types import stored_form  # noqa: PLC0415 - few programs need it
+        from quorate.client.fields.index_types import stored_form  # noqa: PLC0415 - few programs need it
 
         return stored_form(self._value_type, self._adapter, self.find_field(field).declared)
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
-from quorate.client.unknown_fields import decode_document
+from quorate.client.fields.unknown_fields import decode_document
 
 Schema = dict[str, Any]
 Spelling = tuple[Any, ...]
@@ -17,8 +17,6 @@ Spelling = tuple[Any, ...]
 ABSENT: Final = object()
 _RECORDS: Final = ("model-fields", "dataclass-args", "typed-dict")
 _WRAPPED: Final = ("schema", "json_schema", "lax_schema")
-_CONTAINED: Final = ("items_schema", "values_schema", "fields")
-"""The keys under which the schemas of a sequence, a dictionary and a named tuple describe their items."""
 
 
 class ModelField(NamedTuple):
@@ -121,6 +119,8 @@ class SchemaReader:
         if "config" in schema:
             by_alias = bool(schema["config"].get("serialize_by_alias"))
             self.heeds_extras |= schema["config"].get("extra_fields_behavior", "ignore") != "ignore"
+        if schema["type"] == "named-tuple":
+            items += schema["fields"]
         if schema["type"] == "call":  # A named tuple, in older versions of Pydantic.
             items += [one["schema"] for one in schema["arguments_schema"].get("arguments_schema", ())]
         if schema["type"] in _RECORDS:
@@ -128,7 +128,7 @@ class SchemaReader:
             return
         shape.literals += schema.get("expected", ())
         shape.is_embedded |= schema["type"] == "json"
-        inner: Any = next(filter(None, map(schema.get, _CONTAINED)), [])
+        inner = schema.get("items_schema") or schema.get("values_schema") or []
         items += inner if isinstance(inner, list) else [inner]
         choices = schema.get("choices", ())
         wrapped = [*(choices.values() if isinstance(choices, dict) else choices), *map(schema.get, _WRAPPED)]

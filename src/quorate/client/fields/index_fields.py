@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 
 from msgspec import NODEFAULT, inspect
 
-from quorate.client.model_fields import Shape
+from quorate.client.fields.model_fields import Shape
 
 
 class IndexField(NamedTuple):

@@ -16,8 +16,8 @@ from collections.abc import Callable, Iterable
 from operator import attrgetter
 from typing import Any
 
-from quorate.client.model_fields import ABSENT, ModelField, SchemaReader, Shape, Spelling, value_at
-from quorate.client.unknown_fields import decode_document, encode_document
+from quorate.client.fields.model_fields import ABSENT, ModelField, SchemaReader, Shape, Spelling, value_at
+from quorate.client.fields.unknown_fields import decode_document, encode_document
 
 
 class Naming:
