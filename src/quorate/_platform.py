@@ -305,19 +305,42 @@ def deleted_open_file(path: Path) -> Path | None:
     return None
 
 
-def control_group_limits(root: Path = _CGROUP_ROOT, own_groups: Path = _OWN_CGROUPS_FILE) -> list[Path]:
-    """The files that may limit this process's memory: those of its control group, and of all groups above that."""
-    groups = {"": "/", "memory": "/"}
+def _control_groups(controller: str, root: Path, own_groups: Path) -> list[Path]:
+    """The folders of this process's control group, and of all groups above that. `controller` is "" for cgroup v2."""
+    own = Path()
     with suppress(OSError, ValueError):
         for line in own_groups.read_text().splitlines():
             _, controllers, group = line.split(":", 2)
-            groups.update(dict.fromkeys(groups.keys() & controllers.split(","), group))
-    found = []
-    # The files for cgroup v2 and v1.
-    for controller, name in (("", "memory.max"), ("memory", "memory.limit_in_bytes")):
-        own = Path(groups[controller].lstrip("/"))
-        found += [root / controller / folder / name for folder in (own, *own.parents)]
-    return found
+            if controller in controllers.split(","):
+                own = Path(group.lstrip("/"))
+    return [root / controller / folder for folder in (own, *own.parents)]
+
+
+def control_group_limits(root: Path = _CGROUP_ROOT, own_groups: Path = _OWN_CGROUPS_FILE) -> list[Path]:
+    """The files that may limit this process's memory, in cgroup v2 and v1."""
+    files = (("", "memory.max"), ("memory", "memory.limit_in_bytes"))
+    return [group / name for controller, name in files for group in _control_groups(controller, root, own_groups)]
+
+
+def allowed_cores(root: Path = _CGROUP_ROOT, own_groups: Path = _OWN_CGROUPS_FILE) -> int:
+    """The number of cores that this process can keep busy within the quotas of its control groups, at least 1."""
+    cores = usable_cores()
+    for controller, names in (("", ["cpu.max"]), ("cpu", ["cpu.cfs_quota_us", "cpu.cfs_period_us"])):
+        for group in _control_groups(controller, root, own_groups):
+            with suppress(OSError, ValueError):  # There is no such group, or no limit ("max").
+                quota, period = [int(word) for name in names for word in (group / name).read_text().split()]
+                if quota > 0:
+                    cores = min(cores, quota // period)
+    return max(1, cores)
+
+
+def processor_ticks(pid: int | None) -> int | None:
+    """The processor time that a process has used, in clock ticks (proc_pid_stat(5)). None if that is unknown."""
+    try:
+        fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
+        return int(fields[11]) + int(fields[12])
+    except (OSError, IndexError):
+        return None
 
 
 def memory_bytes(limits: Iterable[Path] | None = None) -> int:

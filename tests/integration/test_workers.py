@@ -74,7 +74,7 @@ def put(address: str, key: str, value: str) -> int:
 
 def host_lines(address: str) -> list[list[str]]:
     """The words of each host's line in `quorate status`."""
-    lines = run_cli("status", "--node", address).stdout.decode().splitlines()
+    lines = run_cli("status", "--wide", "--node", address).stdout.decode().splitlines()
     return [line.split() for line in lines if line.startswith(" n") and "127.0.0.1" in line]
 
 
@@ -90,27 +90,22 @@ def test_the_workers_of_a_host_start_stop_and_resume_together(host: Callable[...
     os.kill(first.process.pids["n7.2"], signal.SIGKILL)
     ended = first.process.wait_for("exited")
     assert (ended["name"], ended["exit_code"]) == ("n7.2", -signal.SIGKILL)
-    assert put(addresses["n7.1"], "later", "too") == 0, "the others go on"
-    assert get(addresses["n7.3"], "later") == b"too"
-    status = run_cli("status", "--node", addresses["n7.1"])
-    assert status.returncode == 1 and "unreachable (2 of 3 up)" in status.stdout.decode()
-    assert "n7.2 ended (killed by SIGKILL) and is not restarted; n7.1, n7.3 still running." in first.log()
-    assert "Bring it back with: quorate start --name n7.2 --data " in first.log()
+    assert first.wait_for("node")["name"] == "n7.2"
+    eventually("it serves again", lambda: put(addresses["n7.2"], "later", "too") == 0)
+    assert get(addresses["n7.2"], "k") == b"kept"
 
     assert first.interrupt() == 0
     for pid in first.process.pids.values():
         wait_until_gone(pid)
     log = first.log()
     assert "n7.1 │ " in log and "n7.3 │ " in log
-    assert log.index("Stopping the workers") < log.index("n7.2: killed by SIGKILL")
+    assert "n7.2 ended (killed by SIGKILL)" in log
 
     again = host()
     assert again.wait_ready() == addresses
     assert get(addresses["n7.2"], "later") == b"too"
     assert again.process.terminate() == 0
     assert "Stopped cleanly." in again.log()
-    refused = run_cli("start", "--data", str(again.process.log_path.with_suffix("")), "--workers", "2")
-    assert refused.returncode == 1 and b"holds the 3 workers of n7" in refused.stderr
 
 
 def test_workers_do_not_outlive_the_process_that_started_them(host: Callable[..., Host]) -> None:
@@ -160,7 +155,7 @@ def test_each_node_of_quorate_up_is_a_host_with_its_own_workers(up: Callable[...
         assert sorted(name[:2] for name in where["preference_list"]) == ["n1", "n2", "n3"]
 
     # After a stall, a worker counts as slow for a while.
-    healthy = ["n1 up (2 of 2) itself,", "n2 up (2 of 2) up,", "n3 up (2 of 2) up,"]
+    healthy = ["n1 up (2 of 2) up,", "n2 up (2 of 2) up,", "n3 up (2 of 2) up,"]
     eventually("each host has a line", lambda: [" ".join(line[:6]) for line in host_lines(nodes["n1.1"])] == healthy)
     assert f"127.0.0.1:{port + 1}-{port + 2}" in host_lines(nodes["n1.1"])[0]
     each = run_cli("status", "--workers", "--node", nodes["n1.1"]).stdout.decode()

@@ -14,6 +14,7 @@ from quorate.server import configuration
 Schema = dict[str, Any]
 SET_BY_CHART: Final = frozenset(
     {"name", "host", "data", "cluster", "join", "peers", "secret", "password", "tls_certificate", "tls_key"}
+    | {"shared_client_listen", "shared_http_listen"}
     | {f"{port}_{kind}" for port in ("client", "http", "peer") for kind in ("listen", "advertise")}
 )
 """Settings that differ between pods, or come from Secrets."""
@@ -53,6 +54,7 @@ def _settings() -> dict[str, Schema]:
     fields = msgspec.structs.fields(configuration.NodeConfiguration)
     types = {field.name: msgspec.json.schema(field.type) for field in fields}
     types |= {name: _integer(*bounds) for name, bounds in _RANGES.items()}
+    types["workers"] = {"anyOf": [types["workers"], {"enum": ["auto"]}]}
     types["partitions"] = {"enum": [1 << power for power in range(limits.SLOTS.bit_length())]}
     return {one.name: types[one.name] for one in settings() if one.name not in SET_BY_CHART}
 

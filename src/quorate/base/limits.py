@@ -570,6 +570,29 @@ CLOCK_CHECK_INTERVAL_MS: Final = 250
 """How often a node checks whether its wall clock has jumped."""
 CLOCK_SKEW_MAX_MS: Final = 60_000
 
+# A host and its workers.
+AUTO_WORKERS_MAX: Final = 16
+AUTO_MEMBERS_MAX: Final = 100
+"""`--workers auto` founds no larger cluster than the simulator has tested."""
+WORKER_SILENT_S: Final = 3
+"""After this long without a heartbeat, a worker gets no new clients."""
+WORKER_HUNG_S: Final = 15
+"""After this long without a heartbeat, a serving worker is killed and restarted."""
+WORKER_STALLED_S: Final = 60
+"""A worker that starts or stops is killed after this long without using any processor time."""
+WORKER_RESTART_DELAY_MAX_S: Final = 30
+WORKER_STABLE_S: Final = 30
+"""After serving for this long, a worker's earlier exits no longer count."""
+WORKER_FAILING_EXITS: Final = 3
+WORKER_UNREADY_S: Final = 60
+"""A worker counts as failing once it has been unready for this long, or after `WORKER_FAILING_EXITS` in a row."""
+WORKER_SCRAPE_TIMEOUT_S: Final = 3
+HOST_OPEN_WAIT_S: Final = 5
+"""How long the shared Redis port waits for the other workers, once the first one serves."""
+HOST_SCRAPES_MAX: Final = 8
+"""The most scrapes that wait for one worker, or for its supervisor."""
+HOST_MESSAGE_BYTES_MAX: Final = 64 * MIB
+
 # The ring.
 SLOTS: Final = 16_384
 PARTITIONS_DEFAULT: Final = 1_024

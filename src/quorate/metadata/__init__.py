@@ -17,5 +17,5 @@ Rejected alternatives:
 - A version for each partition. It takes thousands of decisions instead of three.
 - Elect a founder among the hosts that are up. Two sides of a partition would create two clusters.
 - Recognise copies by a machine fingerprint. A clone keeps it, and moving a disk changes it.
-- Several workers behind one port. Most requests would need another hop.
+- Only one port for all workers of a host. Cluster clients could not reach a key's replica directly.
 """

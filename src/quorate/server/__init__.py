@@ -3,5 +3,5 @@
 A start that is refused changes nothing on the disk.
 
 From the bottom up, each importing only earlier ones: `addresses`, `directory/`, `backups/`, `configuration`,
-`settings/`, `runtime/`, `network/`, `cluster/`, `process`, `doctor`.
+`settings/`, `runtime/`, `network/`, `cluster/`, `host/`, `process`, `doctor`.
 """

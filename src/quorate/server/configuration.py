@@ -105,6 +105,12 @@ class NodeConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
     """Address that HTTP clients connect to. Default: `http_listen`."""
     peer_advertise: str = ""
     """Address that other nodes connect to. Default: `peer_listen`."""
+    shared_client_listen: str = ""
+    """Address and port that spreads Redis clients over the host's ready workers. Default: `client_listen` with port
+    7400 if its port is 7401, otherwise none."""
+    shared_http_listen: str = ""
+    """The same for HTTP. There, `/readyz` and `/metrics` cover all workers. Default: `http_listen` with port 7500 if
+    its port is 7501, otherwise none."""
     http_hosts: list[str] = []
     """Other host names that HTTP requests without the password may use, such as that of a proxy."""
     host: str = ""
@@ -117,8 +123,9 @@ class NodeConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
     weight: int | None = None
     """Share of the data, relative to other nodes. With several workers, the weight of each. Default: unchanged,
     or 1 for a new node."""
-    workers: int = 0
-    """Number of worker processes on this host, one for each core to use. Default: unchanged, or 1 on a new host."""
+    workers: int | Literal["auto"] = 0
+    """Number of worker processes on this host, one for each core to use. `"auto"` gives a new host as many as its cores
+    and memory allow, up to 16, and leaves an existing one unchanged. Default: unchanged, or 1 on a new host."""
     secret: str = ""
     """Secret of the cluster, at least 16 bytes: make one with `openssl rand -hex 32`. It lets a new node ask to join. A
     member does not need it. Default: as in the cluster file; a new cluster generates one."""
@@ -206,7 +213,7 @@ def load_configuration(path: Path | None, flags: Mapping[str, Any]) -> NodeConfi
     for name in ("join", "peers"):
         if isinstance(text := settings.get(name), str):
             settings[name] = [address.strip() for address in text.split(",") if address.strip()]
-    for name in ("engine", "conflicts", "log_format", "log_level"):
+    for name in ("engine", "conflicts", "log_format", "log_level", "workers"):
         if isinstance(choice := settings.get(name), str):
             settings[name] = choice.lower()
     unknown = [name for name in settings if name not in NodeConfiguration.__struct_fields__]
@@ -242,7 +249,7 @@ def check_exposure(listen: Mapping[str, str], password: str, secret: bytes, inse
 
 def clear_text_warning(listen: Mapping[str, str], tls: bool, optional: bool) -> str | None:
     """Return a warning if clients on other machines can reach a port in `listen` without TLS, or else None."""
-    addresses = [listen[what] for what in ("client", "http")]
+    addresses = [address for what, address in listen.items() if what != "peer"]
     exposed = [address for address in addresses if not is_loopback(parse_address(address)[0])]
     if not exposed or (tls and not optional):
         return None
@@ -335,7 +342,7 @@ def _describe_unknown_keys(unknown: list[str]) -> str:
 def check_configuration(configuration: NodeConfiguration) -> None:
     """Raise `StartupError` if a setting has an invalid value."""
     names = [f"{what}_{kind}" for what in ("client", "http", "peer") for kind in ("listen", "advertise")]
-    for name in names:
+    for name in (*names, "shared_client_listen", "shared_http_listen"):
         if text := getattr(configuration, name):
             parse_address(text, name)
     _check_join_and_peers(configuration)
@@ -418,7 +425,7 @@ def _check_labels(configuration: NodeConfiguration) -> None:
         raise StartupError(f"a region name must not contain a comma; got '{configuration.region}'")
     if configuration.weight is not None and not 1 <= configuration.weight <= MEMBER_WEIGHT_MAX:
         raise StartupError(f"weight must be from 1 to {MEMBER_WEIGHT_MAX}; got {configuration.weight}")
-    if not 0 <= configuration.workers <= WORKERS_MAX:
+    if configuration.workers != "auto" and not 0 <= configuration.workers <= WORKERS_MAX:
         raise StartupError(f"workers must be from 1 to {WORKERS_MAX}; got {configuration.workers}")
 
 

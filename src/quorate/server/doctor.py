@@ -26,7 +26,14 @@ from msgspec.structs import replace
 
 from quorate import __version__
 from quorate._compiled import BUILD, COMPILED
-from quorate._platform import allow_open_files, clock_is_synchronised, file_system_type, memory_bytes, sync_data
+from quorate._platform import (
+    allow_open_files,
+    allowed_cores,
+    clock_is_synchronised,
+    file_system_type,
+    memory_bytes,
+    sync_data,
+)
 from quorate.adapters.transport.candidate import fetch_hello
 from quorate.adapters.transport.tls import PeerTls
 from quorate.base.errors import PeerError, StartupError
@@ -51,6 +58,8 @@ from quorate.server.network.certificates import ClientTls, peer_tls
 from quorate.server.network.client_ports import check_addresses_free
 from quorate.server.process import OPEN_FILES_WANTED
 from quorate.server.settings.own_addresses import with_derived_addresses
+from quorate.server.settings.shared_addresses import configured_shared_addresses, default_shared_addresses
+from quorate.server.settings.worker_count import worker_count, workers_that_fit
 
 State = Literal["ok", "warning", "problem"]
 
@@ -106,13 +115,14 @@ def run_checks(configuration: NodeConfiguration) -> Iterator[Finding]:
         yield Finding("node", "problem", str(error))
     yield check_software()
     yield check_open_files()
+    yield check_cores(configuration, workers, allowed_cores(), memory_bytes())
     yield check_memory(configuration.cache_bytes_max, workers)
     yield check_disk(Path(configuration.data))
     if prospect is None:
         yield check_clock([], configuration.clock_skew_max_ms)
         return
     if prospect.listen:
-        yield _check_ports(prospect.listen, workers)
+        yield _check_ports(configuration, prospect.listen, workers)
     if configuration.tls_certificate:
         yield _check_certificate(configuration, prospect.told)
     others = prospect.others[:PEERS_MAX]
@@ -128,11 +138,12 @@ def _first_worker(configuration: NodeConfiguration) -> tuple[NodeConfiguration, 
     """Return the configuration of the host's first or only node, and the number of its workers."""
     path = Path(configuration.data)
     host = read_host_file(path)
-    workers = host.workers if host is not None else configuration.workers or 1
-    if workers == 1:
-        return configuration, 1
+    workers = worker_count(configuration)
+    if host is None and (workers == 1 or (path / "identity.json").exists()):
+        return configuration, workers
     name = worker_name(host.name if host is not None else configuration.name or NAME_DEFAULT, 1)
-    return replace(configuration, name=name, data=str(path / name), workers=1), workers
+    data = path if (path / "identity.json").exists() else path / name
+    return replace(configuration, name=name, data=str(data), workers=1), workers
 
 
 def _expected_setup(configuration: NodeConfiguration) -> _ExpectedSetup:
@@ -181,7 +192,7 @@ def _check_certificate(configuration: NodeConfiguration, told: dict[str, str]) -
     return Finding("certificate", "warning" if tls.certificate.expires_soon() else "ok", tls.certificate.validity())
 
 
-def _check_ports(listen: dict[str, str], workers: int) -> Finding:
+def _check_ports(configuration: NodeConfiguration, listen: dict[str, str], workers: int) -> Finding:
     """Check that the ports of all workers are free. Each worker has the ports after those of the previous one."""
     for what, address in listen.items():
         host, port = split_address(address)
@@ -190,6 +201,12 @@ def _check_ports(listen: dict[str, str], workers: int) -> Finding:
                 check_addresses_free({what: join_address(host, port + index)})
             except StartupError as error:
                 return Finding("ports", "problem", str(error))
+    configured = configured_shared_addresses(configuration)
+    for what, address in (default_shared_addresses(listen) | configured).items():
+        try:
+            check_addresses_free({what: address})
+        except StartupError as error:
+            return Finding("ports", "problem" if what in configured else "warning", f"shared_{what}_listen: {error}")
     return Finding(
         "ports", "ok", f"free: {', '.join(listen.values())}" + (f" and {workers - 1} more of each" * (workers > 1))
     )
@@ -215,6 +232,17 @@ def check_disk(path: Path) -> Finding:
     if sync_ms > SYNC_WARNING_MS:
         return Finding("disk", "warning", f"{text}. Each write with durability=fsync takes that long")
     return Finding("disk", "ok", text)
+
+
+def check_cores(configuration: NodeConfiguration, workers: int, cores: int, memory: int) -> Finding:
+    """Compare the number of workers with the cores and memory of the machine or its control group."""
+    text = f"{cores} available, for {workers} {'worker' if workers == 1 else 'workers'}"
+    fitting = workers_that_fit(configuration, cores, memory)
+    if workers > cores:
+        return Finding("cores", "warning", f"{text}. Workers that share a core slow each other down")
+    if workers < fitting:
+        return Finding("cores", "warning", f"{text}: {cores - workers} unused. To use more, set workers to {fitting}")
+    return Finding("cores", "ok", text + (f": {cores - workers} unused" if workers < cores else ""))
 
 
 def check_memory(cache_bytes_max: int, workers: int) -> Finding:

@@ -25,7 +25,7 @@ import os
 import socket
 import time
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import AsyncExitStack, ExitStack, closing
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -80,13 +80,16 @@ from quorate.server.directory.data_directory import (
     set_private_umask,
     workers_on_host,
 )
+from quorate.server.host.worker_link import WorkerLink
 from quorate.server.network.certificates import ClientTls, PeerCertificate, peer_tls
 from quorate.server.network.client_ports import (
     LISTEN_BACKLOG,
+    AcceptedClients,
     Port,
     bind,
     drain,
     finish_pipelines,
+    free_shared_addresses,
     open_port,
     wind_down,
 )
@@ -99,6 +102,7 @@ from quorate.server.runtime.supervision import Supervision
 from quorate.server.runtime.watched_node import WatchedNode, wait_for_peers
 from quorate.server.settings.own_addresses import with_derived_addresses
 from quorate.server.settings.reloading import ConfigurationReloader
+from quorate.server.settings.shared_addresses import configured_shared_addresses
 
 if TYPE_CHECKING:
     from quorate.adapters.storage.rocksdb import RocksDbEngine
@@ -106,6 +110,9 @@ if TYPE_CHECKING:
 
 OPEN_FILES_WANTED = CLIENT_CONNECTIONS_MAX + HTTP_CONNECTIONS_MAX + PEER_CONNECTIONS_MAX + 2_048
 """The number of file descriptors that a node asks for: all allowed connections, and plenty for the store."""
+
+Listeners = list[tuple[str, socket.socket]]
+"""The sockets on which a node listens for clients, each with its kind: `client` or `http`."""
 
 log = logging.getLogger("quorate.server")
 
@@ -121,13 +128,14 @@ def run_node(
     clock: Clock | None = None,
     supervised: bool = False,
     load: Callable[[], NodeConfiguration] | None = None,
+    host_link: tuple[int, int] | None = None,
 ) -> int:
     """Run one node in the foreground until it is stopped; returns the exit code.
 
     `attached`: also stop when stdin ends, so that the node does not outlive its parent, and report changes of the
     connected peers on stdout. `wrap_engine` and `clock` let tests observe the store and skew the time. `supervised`:
     the parent handles clients' requests about local nodes (see `supervision`). `load` reads the configuration file
-    again; None if there is no file.
+    again; None if there is no file. `host_link` has a worker's sockets to its supervisor (see `host.worker_link`).
     """
     if not configuration.data:
         raise StartupError("a node needs a data directory. Add --data DIR")
@@ -139,7 +147,7 @@ def run_node(
             configure_node_log(configuration, identity.name, attached)
         upgrade_directory(configuration, locked)
 
-    options = (attached, wrap_engine, clock or SystemClock(), supervised, load)
+    options = (attached, wrap_engine, clock or SystemClock(), supervised, load, host_link)
     healing: StoreHealing | None = None
     with closing(DataDirectory.open(Path(configuration.data), prepare=upgrade)) as directory:
         while True:
@@ -165,6 +173,7 @@ class NodeProcess:
     supervised: bool
     load: Callable[[], NodeConfiguration] | None
     """Reads the node's configuration again, for a reload."""
+    host_link: tuple[int, int] | None
     healing: StoreHealing | None
     """Detects and repairs damage to the store, and outlives restarts of the node. None with the memory engine."""
     _supervision: Supervision | None = None
@@ -194,7 +203,8 @@ class NodeProcess:
         # Only check that the peer port is free. If it stayed open before the transport starts, peers would connect and
         # get no answer.
         bind(standing.listen["peer"], "peer").close()
-        with bind(standing.listen["client"], "client") as clients, bind(standing.listen["http"], "HTTP client") as web:
+        with ExitStack() as stack:
+            listeners = self._bind_client_ports(stack)
             for warning in standing.warnings:
                 log.warning("%s", warning)
             if tls is not None and (fault := tls.fault(standing.own.client_address, standing.own.http_address)):
@@ -207,7 +217,17 @@ class NodeProcess:
             self._cache_bytes = cache_bytes(configuration.cache_bytes_max, memory_bytes(), workers)
             self._events = EventWriter(standing.identity.name)
             with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-                return runner.run(self._run(clients, web))
+                return runner.run(self._run(listeners))
+
+    def _bind_client_ports(self, stack: ExitStack) -> Listeners:
+        listen = self._standing.listen
+        # The shared addresses belong to the parent, if there is one.
+        self._shared_addresses = {} if self.attached else free_shared_addresses(self.configuration, listen)
+        addresses = [("client", listen["client"]), ("http", listen["http"]), *self._shared_addresses.items()]
+        return [
+            (kind, stack.enter_context(bind(address, "HTTP client" if kind == "http" else kind)))
+            for kind, address in addresses
+        ]
 
     async def heal(self, damage: DamagedStore) -> None:
         """Rebuild the store. Health checks are answered in the meantime, or a liveness probe would kill a long
@@ -215,11 +235,14 @@ class NodeProcess:
         """
         assert self.healing is not None, "only a store on a disk can be damaged"
         async with serve_health_checks(
-            self._standing.listen["http"], self._tls, lambda: "rebuilding its damaged store"
+            self._standing.listen["http"],
+            self._tls,
+            lambda: "rebuilding its damaged store",
+            self._shared_addresses.get("http", ""),
         ):
             await asyncio.to_thread(self.healing.rebuild, damage)
 
-    async def _run(self, clients: socket.socket, web: socket.socket) -> int:
+    async def _run(self, listeners: Listeners) -> int:
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(_log_exception)
         watch_stop(loop, self._stopping, self.attached, self._on_supervisor_line, self._reloading.reload)
@@ -232,7 +255,7 @@ class NodeProcess:
         if self.wrap_engine is not None:
             engine = self.wrap_engine(engine)
         try:
-            await self._serve(engine, clients, web)
+            await self._serve(engine, listeners)
         except DamagedBlock as error:
             raise damaged_store_error(self.directory.store_path, str(error.__cause__ or error)) from None
         finally:
@@ -253,7 +276,7 @@ class NodeProcess:
         self._events.emit("stopped")
         return self._exit_code
 
-    async def _serve(self, engine: Engine, clients: socket.socket, web: socket.socket) -> None:
+    async def _serve(self, engine: Engine, listeners: Listeners) -> None:
         rng = SystemRng()
         transport = self._make_transport(rng)
         node = self._make_node(engine, transport, rng)
@@ -288,22 +311,39 @@ class NodeProcess:
         transport.set_members(node.ring().members, node.ring().departed)
         await transport.start()
         await wait_for_peers(node, self._stopping)
-        connect = cast(Callable[[], asyncio.Protocol], resp.connect)
-        waiting = min(LISTEN_BACKLOG, self._open_files_max // 4)
-        client_server = await open_port("redis", clients, connect, waiting, self._tls, node.count)
-        waiting = min(LISTEN_BACKLOG, self._open_files_max // 32)
-        web_server = await open_port("http", web, http, waiting, self._tls, node.count)
-        node.ports.tasks.add("readiness", node.admin.readiness.check_until_ready, 0)
-        node.ports.tasks.add("huge-pages", _move_to_huge_pages, _HUGE_PAGES_AFTER_MS)
-        self._report_ready()
-        await self._stopping.wait()
-        await _stop_serving_clients((client_server, web_server), resp, http, node)
+        await self._serve_clients(node, resp, http, listeners)
         recorder.stop()
         await transport.stop()
         if backups is not None:
             backups.stop()
         await copy.written()
         node.stop()  # Stop the node last, so that no write changes the store after it has saved its hash trees.
+
+    async def _serve_clients(self, node: Node, resp: RespServer, http: HttpServer, listeners: Listeners) -> None:
+        """Serve clients until the node must stop, and then finish their requests."""
+        connect = cast(Callable[[], asyncio.Protocol], resp.connect)
+        redis_options = (min(LISTEN_BACKLOG, self._open_files_max // 4), self._tls, node.count)
+        http_options = (min(LISTEN_BACKLOG, self._open_files_max // 32), self._tls, node.count)
+        ports = []
+        for kind, listener in listeners:
+            if kind == "http":
+                ports.append(await open_port("http", listener, http, *http_options))
+            else:
+                ports.append(await open_port("redis", listener, connect, *redis_options))
+        node.ports.tasks.add("readiness", node.admin.readiness.check_until_ready, 0)
+        node.ports.tasks.add("huge-pages", _move_to_huge_pages, _HUGE_PAGES_AFTER_MS)
+        async with AsyncExitStack() as stack:
+            if self.host_link is not None:
+                link = WorkerLink(node, http)
+                shared = {
+                    "client": AcceptedClients("redis", connect, *redis_options),
+                    "http": AcceptedClients("http", link.connect_http, *http_options),
+                }
+                ports += shared.values()
+                await stack.enter_async_context(link.serving(self.host_link, shared))
+            self._report_ready()
+            await self._stopping.wait()
+        await _stop_serving_clients(ports, resp, http, node)
 
     def _watch_store(self, node: Node) -> None:
         """Start the tasks that check a RocksDB store for damage, and throttle writes if it falls behind."""
@@ -425,7 +465,7 @@ class NodeProcess:
     def _make_interfaces(self, node: Node, backups: BackupService | None) -> tuple[RespServer, HttpServer]:
         """Create the Redis and HTTP servers."""
         own = self._standing.own
-        clock = self.clock
+        clock = node.ports.clock
         scheduler = self._scheduler
         logins = make_logins(node, clock, scheduler, self._standing.cluster.password)
         resp = RespServer(
@@ -455,7 +495,13 @@ class NodeProcess:
             clock,
             scheduler,
             logins=logins,
-            addresses=[self._standing.listen["http"], own.http_address, own.client_address, own.peer_address],
+            addresses=[
+                self._standing.listen["http"],
+                *configured_shared_addresses(self.configuration).values(),
+                own.http_address,
+                own.client_address,
+                own.peer_address,
+            ],
             names=self.configuration.http_hosts,
             assets=load_assets(),
             local=self._supervision,
@@ -611,7 +657,7 @@ class NodeProcess:
         self._events.emit("peers", connected=connected)
 
 
-async def _stop_serving_clients(ports: tuple[Port, Port], resp: RespServer, http: HttpServer, node: Node) -> None:
+async def _stop_serving_clients(ports: list[Port], resp: RespServer, http: HttpServer, node: Node) -> None:
     resp.sentinel.keep_role()
     node.admin.readiness.is_stopping = True
     await wind_down(resp, node.consensus.groups.hand_over)

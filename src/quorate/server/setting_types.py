@@ -23,6 +23,8 @@ def explain_type_error(error: msgspec.ValidationError, settings: type[msgspec.St
 
 def _describe_type(kind: inspect.Type) -> str:
     match kind:
+        case inspect.UnionType(types=(inspect.IntType(), inspect.LiteralType(values=(word,)))):
+            return f'a whole number without quotes, or "{word}"'
         case inspect.UnionType():
             return _describe_type(kind.types[0])  # The union's second type only stands for "not set".
         case inspect.LiteralType():

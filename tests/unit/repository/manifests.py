@@ -46,7 +46,7 @@ def configuration_from_arguments(arguments: list[str], monkeypatch: pytest.Monke
     monkeypatch.setenv("QUORATE_PASSWORD", "password")
     assert arguments[0] == "start"
     flags: dict[str, Any] = start_command.make_context("start", arguments[1:]).params
-    for hidden in ("attached", "supervised", "as_json"):
+    for hidden in ("attached", "supervised", "host_link", "added", "as_json"):
         flags.pop(hidden)
     return configuration_of(flags.pop("config"), flags)
 

@@ -40,6 +40,7 @@ from quorate.base import limits
 from quorate.base.admission.client_memory import ClientMemory
 from quorate.base.ports import Clock, Scheduler
 from quorate.data.database import Database
+from quorate.interface.host import Host
 from quorate.interface.local_control import LocalControl
 from quorate.interface.reports.activity import Activity
 from quorate.interface.reports.command_log import CommandLog
@@ -72,6 +73,8 @@ class HttpConnection(web.RequestHandler):
         self.login: Login | None = None
         """The user of the latest request that was authenticated."""
         self.address = ""
+        self.host: Host | None = None
+        """Set if the client has connected to the shared address of a host with workers."""
         self.user_counts = UserCounts()
         """The counts of the user of the latest authenticated request."""
         self.head_bytes = 0

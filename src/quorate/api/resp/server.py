@@ -14,6 +14,7 @@ from quorate.api.resp.leader.runner import ProgramRunner
 from quorate.api.resp.listener import RespListener
 from quorate.api.resp.peers import replica_roles, sentinel, subscriber_counts
 from quorate.api.resp.rights import ARGUMENT_BYTES_SHOWN
+from quorate.api.resp.scripting import host_cache
 from quorate.api.resp.tracking import IDS_PER_NODE
 from quorate.api.resp.traffic.client import Client
 from quorate.api.resp.traffic.pipeline import NO_KEYS, Ticket
@@ -85,11 +86,13 @@ class RespServer(RespListener):
         dispatch(cast(RespConnection, connection), arguments)
 
     def answer(self, question: list[bytes]) -> list[bytes]:
-        """Answer another node's query about this node's readiness, clients or subscribers."""
+        """Answer another node's query about this node's readiness, scripts, clients or subscribers."""
         if question[:1] == sentinel.PROBE_QUESTION:
             return self.sentinel.answer(question)
         if question[:1] == [replica_roles.READER_QUESTION]:
             return self.sentinel.roles.expect_reader(question[-1])
+        if question[:1] == [host_cache.SCRIPT_QUESTION]:
+            return host_cache.answer_worker(self.scripts, question[1:])
         try:
             if question[:1] == [subscriber_counts.UPDATE_COMMAND]:
                 return self.subscriber_counts.on_update(question[1:])

@@ -150,7 +150,7 @@ class AttachedCluster(Supervisor):
         await super()._start(spec)
         self._send_partition(self._children[spec.name])
 
-    async def _spawn(self, command: list[str]) -> ForkedNode:
+    async def _spawn(self, command: list[str], descriptors: tuple[int, ...]) -> ForkedNode:
         return await ForkedNode.start(command[command.index("start") :])
 
     def _report_end(self, child: Child, code: int) -> None:

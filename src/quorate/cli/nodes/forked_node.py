@@ -7,12 +7,15 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import logging
 import os
 import signal
 import socket
 import sys
-from collections.abc import Sequence
+import threading
+from collections.abc import Mapping, Sequence
 from importlib import import_module
+from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final
 
 from quorate._platform import start_method
@@ -45,6 +48,12 @@ def prepare_forks() -> None:
         gc.enable()
 
 
+def can_fork() -> bool:
+    import multiprocessing  # noqa: PLC0415 - see `ForkedNode.start`
+
+    return start_method() == "fork" and threading.active_count() == 1 and not multiprocessing.current_process().daemon
+
+
 class ForkedNode:
     """A node's process, with the parts of `asyncio.subprocess.Process` that the supervisor uses."""
 
@@ -54,17 +63,28 @@ class ForkedNode:
         self.stdin, self.stdout, self.stderr = streams[0][1], streams[1][0], streams[2][0]
 
     @classmethod
-    async def start(cls, arguments: list[str]) -> ForkedNode:
-        """Run `quorate` with these arguments."""
+    async def start(
+        cls, arguments: list[str], descriptors: Sequence[int] = (), environment: Mapping[str, str] | None = None
+    ) -> ForkedNode:
+        """Run `quorate` with these arguments.
+
+        A host's worker also inherits `descriptors`, which needs `can_fork`, and gets its own process group.
+        """
         import multiprocessing  # noqa: PLC0415 - slow to import, and `quorate up` does not need it
 
         ours, theirs = zip(*(socket.socketpair() for _ in range(3)), strict=True)
         context: Any = multiprocessing.get_context(start_method())
-        process = context.Process(target=_run_node_in_child, args=(arguments, theirs), daemon=True)
+        process = context.Process(
+            target=_run_node_in_child, args=(arguments, theirs, descriptors, environment or {}), daemon=True
+        )
         process.start()
         for end in theirs:
             end.close()
         return cls(process, [await asyncio.open_connection(sock=end) for end in ours])
+
+    @property
+    def pid(self) -> int | None:
+        return self._process.pid
 
     @property
     def returncode(self) -> int | None:
@@ -86,16 +106,23 @@ class ForkedNode:
         return code
 
 
-def _run_node_in_child(arguments: list[str], standard_streams: Sequence[socket.socket]) -> None:
+def _run_node_in_child(
+    arguments: list[str], standard_streams: Sequence[socket.socket], kept: Sequence[int], environment: Mapping[str, str]
+) -> None:
     """Run in the child: drop the parent's signal handlers and descriptors, and start the node."""
     # Inherited objects must never be collected: they would close descriptors whose numbers the node has reused.
     gc.freeze()
+    logging.root.handlers.clear()  # Close the parent's log now, for the same reason.
+    os.environ.update(environment)
+    if kept:
+        os.setpgid(0, 0)
     signal.set_wakeup_fd(-1)
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_DFL)
     for descriptor, stream in enumerate(standard_streams):
         os.dup2(stream.fileno(), descriptor)
         stream.close()
-    os.closerange(len(standard_streams), _DESCRIPTORS_MAX)
+    for below, above in pairwise([len(standard_streams) - 1, *sorted(kept), _DESCRIPTORS_MAX]):
+        os.closerange(below + 1, above)
     sys.stdin = os.fdopen(0)  # multiprocessing has replaced stdin with the null device.
     import_module("quorate.cli.main").main(arguments)

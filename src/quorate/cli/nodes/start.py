@@ -6,6 +6,7 @@ import json
 import os
 import shutil
 import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -15,9 +16,21 @@ from quorate.base.limits import WORKERS_MAX
 from quorate.cli.common.options import Duration, LocalPath, cluster_password_option, json_option, new_cluster_options
 from quorate.cli.exit_codes import ERROR, OK
 from quorate.server.configuration import NodeConfiguration, load_configuration
-from quorate.server.directory.data_directory import WORKERS_FILE
+from quorate.server.settings.worker_count import has_workers
 
 _COLOURS_BY_STATE = {"ok": "green", "warning": "yellow", "problem": "red"}
+
+_FOUNDING_DEFAULTS = {"peers": [], "partitions": 0, "grace_s": 0, "conflicts": "", "secret": ""}
+"""A worker that is added to a running host ignores these settings. The cluster may have changed its secret, too."""
+
+
+def _parse_workers(text: str) -> int | str:
+    if text.lower() == "auto":
+        return "auto"
+    with suppress(ValueError):
+        if 1 <= int(text) <= WORKERS_MAX:
+            return int(text)
+    raise click.BadParameter(f"expected auto, or a number from 1 to {WORKERS_MAX}; got {text!r}")
 
 
 @click.command(
@@ -28,7 +41,7 @@ _COLOURS_BY_STATE = {"ok": "green", "warning": "yellow", "problem": "red"}
     "  quorate start --data quorate-data/n2                    one node of `quorate up`\n"
     "  quorate start --name n2 --data /srv/n2 --cluster cluster.json --config n2.toml\n"
     "  quorate start --name n4 --data /srv/n4 --cluster cluster.json --join 10.0.0.1:7601\n"
-    "  quorate start --name n4 --workers 4 --data /srv/n4 --config n4.toml --join 10.0.0.1:7601",
+    "  quorate start --name n4 --workers auto --data /srv/n4 --config n4.toml --join 10.0.0.1:7601",
 )
 @click.option("--name", help="The node's name.")
 @click.option("--data", type=LocalPath(path_type=str), help="The node's data directory.")
@@ -51,6 +64,16 @@ _COLOURS_BY_STATE = {"ok": "green", "warning": "yellow", "problem": "red"}
     "--http-listen", metavar="HOST:PORT", help="Listen for HTTP here.  [default: 127.0.0.1, client port + 100]"
 )
 @click.option("--peer-listen", metavar="HOST:PORT", help="Listen for other nodes here.")
+@click.option(
+    "--shared-client-listen",
+    metavar="HOST:PORT",
+    help="Spread the clients of this address over all workers.  [default: port 7400, if the client port is 7401]",
+)
+@click.option(
+    "--shared-http-listen",
+    metavar="HOST:PORT",
+    help="The same for HTTP, with the host's readiness and metrics.  [default: port 7500, if the HTTP port is 7501]",
+)
 @click.option("--client-advertise", metavar="HOST:PORT", help="Address that clients connect to, if different.")
 @click.option("--http-advertise", metavar="HOST:PORT", help="Address for HTTP clients, if different.")
 @click.option(
@@ -69,8 +92,10 @@ _COLOURS_BY_STATE = {"ok": "green", "warning": "yellow", "problem": "red"}
 @click.option("--weight", type=int, help="Its share of the data, relative to other nodes.")
 @click.option(
     "--workers",
-    type=click.IntRange(1, WORKERS_MAX),
-    help="Number of worker processes on this host.  [default: as the directory has, or 1]",
+    type=_parse_workers,
+    metavar="N|auto",
+    help="Number of worker processes on this host. auto fits a new host to its cores and memory.  "
+    "[default: as the directory has, or 1]",
 )
 @cluster_password_option
 @click.option("--tls-certificate", metavar="FILE", help="Certificate: clients then need TLS.")
@@ -92,8 +117,18 @@ _COLOURS_BY_STATE = {"ok": "green", "warning": "yellow", "problem": "red"}
 )  # fmt: skip
 @click.option("--attached", is_flag=True, hidden=True, help="Stop when stdin ends; report peers on stdout.")
 @click.option("--supervised", is_flag=True, hidden=True, help="The parent answers what clients ask of local nodes.")
+@click.option("--host-link", type=(int, int), hidden=True, help="Run as a worker, with these sockets to its host.")
+@click.option("--added", is_flag=True, hidden=True, help="Join the cluster of the host's other workers.")
 @click.option("--json", "as_json", is_flag=True, hidden=True, help="Events are JSON anyway.")
-def start_command(config: Path | None, attached: bool, supervised: bool, as_json: bool, **flags: Any) -> int:
+def start_command(
+    config: Path | None,
+    attached: bool,
+    supervised: bool,
+    host_link: tuple[int, int] | None,
+    added: bool,
+    as_json: bool,
+    **flags: Any,
+) -> int:
     """Run one node until Ctrl-C or SIGTERM.
 
     If the data directory belongs to a node, that node resumes. If the directory does not exist, the node starts
@@ -106,21 +141,23 @@ def start_command(config: Path | None, attached: bool, supervised: bool, as_json
     from --cluster (the cluster.json of any member), `secret` in --config, or QUORATE_SECRET.
 
     --workers K runs K processes n4.1, n4.2, … on one host, for several cores. Each has its own directory in --data, and
-    uses the ports that follow those given. If one ends, the others continue.
+    uses the ports that follow those given. A worker that exits or hangs is restarted. To change their number, start
+    with another K, and run the `quorate join` or `quorate leave` that the log shows.
 
     Prints a JSON line on stdout when the node is ready. The log goes to stderr.
     """
+    if added:
+        flags |= _FOUNDING_DEFAULTS
     configuration = configuration_of(config, flags)
-    if configuration.workers > 1 or (configuration.data and (Path(configuration.data) / WORKERS_FILE).exists()):
-        from quorate.cli.nodes.worker_host import has_workers, run_host  # noqa: PLC0415 - only for workers
+    if host_link is None and has_workers(configuration):
+        from quorate.cli.nodes.host_supervisor import run_host  # noqa: PLC0415 - only for workers
 
-        if has_workers(configuration):
-            return run_host(configuration, config, flags)
+        return run_host(configuration, config, flags)
     # This import is late, so that a configuration error is reported without loading RocksDB.
     from quorate.server.process import run_node  # noqa: PLC0415
 
     load = None if config is None else lambda: load_configuration(config, flags)
-    return run_node(configuration, attached, supervised=supervised, load=load)
+    return run_node(configuration, attached, supervised=supervised, load=load, host_link=host_link)
 
 
 def configuration_of(config: Path | None, flags: dict[str, Any]) -> NodeConfiguration:
@@ -130,7 +167,7 @@ def configuration_of(config: Path | None, flags: dict[str, Any]) -> NodeConfigur
     """
     flags["http_hosts"] = list(flags.get("http_hosts") or ()) or None
     # The secret has no flag, because other users of the machine can read command lines.
-    flags["secret"] = os.environ.get("QUORATE_SECRET") or None
+    flags.setdefault("secret", os.environ.get("QUORATE_SECRET") or None)
     return load_configuration(config, flags)
 
 
@@ -143,8 +180,8 @@ def configuration_of(config: Path | None, flags: dict[str, Any]) -> NodeConfigur
 def doctor_command(config: Path | None, as_json: bool, **flags: Any) -> int:
     """Check this host for a node that you will start on it, or that runs there.
 
-    Pass the options of its `quorate start`. The command checks the software, open files, memory, disk, ports, names,
-    the other nodes and the clock. It starts nothing and changes nothing.
+    Pass the options of its `quorate start`. The command checks the software, open files, cores, memory, disk, ports,
+    names, the other nodes and the clock. It starts nothing and changes nothing.
 
     Exits with 1 if there is a problem, and with 0 if there are only warnings.
     """

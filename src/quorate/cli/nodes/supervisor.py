@@ -4,8 +4,8 @@ The supervisor starts the nodes, relays their output, and stops them. It holds n
 
 - Each node has its own process group, so Ctrl-C reaches only the supervisor, which stops the nodes in order.
 - Each node watches its stdin, a pipe from the supervisor, and ends when the supervisor ends.
-- A node that ends is not restarted, because a restart loop would hide the fault. The supervisor reports how it ended
-  and how to start it again, and the other nodes keep running.
+- `quorate up` does not restart a node that ends, so that developers can try failures. It reports how the node ended
+  and how to start it again. `host_supervisor` adds restarts.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ import signal
 import sys
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
@@ -56,8 +57,10 @@ class NodeSpec(msgspec.Struct, frozen=True):
     command: list[str]
     """The command line that starts the node's process."""
     data_path: Path
-    restart_command: str
+    restart_command: str = ""
     """The shell command that the user can run to restart the node."""
+    descriptors: tuple[int, ...] = ()
+    """The file descriptors that the process inherits."""
 
 
 class Child:
@@ -79,6 +82,10 @@ class Child:
         """True while the node is cut off from its peers on request."""
         self.killed = False
         """True if the process was killed on request."""
+
+    def send_signal(self, number: int) -> None:
+        with suppress(ProcessLookupError):  # The process has ended, and its last output is still being read.
+            self.process.send_signal(number)
 
 
 @dataclass(repr=False)
@@ -119,12 +126,11 @@ class Supervisor:
             loop.add_signal_handler(number, self._on_stop_signal)
         terminal_closed = watch_terminal()
         loop.add_signal_handler(signal.SIGHUP, lambda: self._on_hangup(terminal_closed()))
-        specs = self.nodes_to_start()
         async with asyncio.TaskGroup() as self._group:
-            for spec in specs:
-                await self._start(spec)
-            announced = announced_waiting = False
-            while not self._stop_requests and self._running_children():
+            await self._start_all()
+            announced = False
+            announced_waiting: list[Child] = []
+            while not self._stop_requests and self._has_nodes():
                 await self._changed.wait()
                 self._changed.clear()
                 if not announced and self._are_all_connected():
@@ -133,10 +139,18 @@ class Supervisor:
                         "ready", nodes={child.spec.name: child.listen["client"] for child in self._running_children()}
                     )
                     self.announce(self._running_children())
-                if not announced_waiting and self._nodes_waiting_to_join():
-                    announced_waiting = True
-                    self.announce_waiting(self._nodes_waiting_to_join())
+                if any(child not in announced_waiting for child in self._nodes_waiting_to_join()):
+                    announced_waiting = self._nodes_waiting_to_join()
+                    self.announce_waiting(announced_waiting)
             return await self._stop_nodes()
+
+    async def _start_all(self) -> None:
+        for spec in self.nodes_to_start():
+            await self._start(spec)
+
+    def _has_nodes(self) -> bool:
+        """True while any node runs, or will run again."""
+        return bool(self._running_children())
 
     def nodes_to_start(self) -> list[NodeSpec]:
         """Return the nodes that have not left the cluster, and report those that have."""
@@ -167,11 +181,11 @@ class Supervisor:
         return [child for child in living if not child.ready]
 
     async def _start(self, spec: NodeSpec) -> None:
-        process = await self._spawn([*spec.command, *(["--supervised"] if self.controlled else [])])
+        process = await self._spawn([*spec.command, *(["--supervised"] if self.controlled else [])], spec.descriptors)
         child = self._children[spec.name] = Child(spec, process, self._log_prefix(spec))
         self._group.create_task(self._relay_output(child))
 
-    async def _spawn(self, command: list[str]) -> asyncio.subprocess.Process | ForkedNode:
+    async def _spawn(self, command: list[str], descriptors: tuple[int, ...]) -> asyncio.subprocess.Process | ForkedNode:
         return await asyncio.create_subprocess_exec(
             *command,
             stdin=asyncio.subprocess.PIPE,
@@ -179,13 +193,14 @@ class Supervisor:
             stderr=asyncio.subprocess.PIPE,
             limit=LINE_BYTES_MAX,
             process_group=0,
+            pass_fds=descriptors,
             env=self.environment,
         )
 
     def _log_prefix(self, spec: NodeSpec) -> str:
         if self.log_format == "json":
             return ""
-        colour = _PREFIX_COLOURS[self.specs.index(spec) % len(_PREFIX_COLOURS)]
+        colour = _PREFIX_COLOURS[[*self._children, spec.name].index(spec.name) % len(_PREFIX_COLOURS)]
         return (click.style(f"{spec.name} │", fg=colour) if _uses_colour() else f"{spec.name} │") + " "
 
     async def _restart_child(self, name: str) -> None:
@@ -257,7 +272,7 @@ class Supervisor:
             return
         for child in self._running_children():
             if child.ready or child.join_address:  # Skip a node that is still starting, because SIGHUP would end it.
-                child.process.send_signal(signal.SIGHUP)
+                child.send_signal(signal.SIGHUP)
 
     async def _stop_nodes(self) -> int:
         """Stop the nodes that are still running, and return the exit code."""
@@ -269,7 +284,7 @@ class Supervisor:
             return ERROR
         self._print_notice(f"Stopping the {self.what}s; Ctrl-C again kills them.", "yellow")
         for child in self._running_children():
-            child.process.send_signal(signal.SIGTERM)
+            child.send_signal(signal.SIGTERM)
             if child.paused:
                 child.process.send_signal(signal.SIGCONT)
         try:
@@ -281,7 +296,7 @@ class Supervisor:
             late = ", ".join(child.spec.name for child in self._running_children())
             self._print_notice(f"{late} did not stop within {STOP_TIMEOUT_S:.0f} s and is killed.", "red")
             self._kill_all()
-        for child in self._children.values():
+        for child in list(self._children.values()):
             await child.process.wait()
         failed = [child for child in self._children.values() if child.process.returncode]
         for child in failed:
@@ -293,7 +308,7 @@ class Supervisor:
 
     def _kill_all(self) -> None:
         for child in self._running_children():
-            child.process.kill()
+            child.send_signal(signal.SIGKILL)
 
     def _print_notice(self, text: str, colour: str) -> None:
         if self.log_format == "json":

@@ -1,92 +1,85 @@
-"""Runs a host with several workers (`quorate start --workers K`), and builds their command lines.
+"""Decides which workers a host has (`quorate start --workers K`), and builds their command lines.
 
-Each worker is an ordinary `quorate start` with its own name, directory and ports. This module decides their number,
-which never changes, and their consecutive addresses. It also decides how a new directory becomes a member:
+Each worker is an ordinary `quorate start` with its own name, directory and consecutive ports. A new directory becomes
+a member in one of these ways:
 
     a new host                          founds a cluster of its workers, as `quorate up` does
     --cluster FILE                      becomes the members n4.1, n4.2, … of that file, if the host is n4
     --join HOST:PORT                    each worker waits; `quorate join n4` adds all of them in one plan
-    --peers HOST:PORT,…                 the workers of all these hosts, equally many on each, found a cluster
+    --peers HOST:PORT,…                 the workers of all these hosts found a cluster
     a worker that lost its directory    resumes its identity from the other workers' cluster file, and is refilled
+    a worker that is added later        asks the members in that file, and waits for `quorate join n4`
 
-The last rule takes precedence over --join, because a service repeats the same command at every start.
+The last two rules take precedence, because a service repeats the same command at every start.
 
-Workers cannot share a port through `SO_REUSEPORT`, because clients must be able to address a key's replica.
+Changing K moves no data, and stops no member: that takes an operator's plan. A node n4 that gets workers keeps its id,
+files and ports, and is renamed to n4.1.
 """
 
 from __future__ import annotations
 
-import asyncio
 import os
-import shlex
 import socket
 import sys
 from collections.abc import Mapping
-from contextlib import closing
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
-import click
+from msgspec.structs import replace
 
 from quorate.base.errors import StartupError
-from quorate.base.plain_text import quote_shell_word
-from quorate.cli.nodes.supervisor import Child, NodeSpec, Supervisor, program_name
-from quorate.cli.output.hosts import host_lines
+from quorate.base.feature_level import LEVEL_0_14
+from quorate.base.limits import WORKERS_MAX
+from quorate.base.members import Member
+from quorate.cli.nodes.supervisor import NodeSpec
 from quorate.metadata.workers import worker_name
 from quorate.net.address import PORT_MAX, join_address
 from quorate.server.addresses import parse_address
-from quorate.server.cluster.cluster_file import mark_served, read_cluster_file, write_cluster_file
+from quorate.server.cluster.cluster_file import read_cluster_file, write_cluster_file
 from quorate.server.cluster.identity import (
     NAME_DEFAULT,
     addresses_of_new_node,
+    determine_identity,
     empty_directory_error,
     given_cluster,
     make_cluster,
     refuse_new_cluster_if_used,
+    refuse_retired_directory,
 )
-from quorate.server.configuration import NAME_LENGTH_MAX, NodeConfiguration
+from quorate.server.configuration import NAME_LENGTH_MAX, NodeConfiguration, load_configuration
 from quorate.server.directory.data_directory import (
+    RETIRED_FILE_NAME,
     DataDirectory,
-    HostFile,
+    Identity,
+    erase_node,
     read_host_file,
-    refuse_newer,
-    set_private_umask,
     write_host_file,
 )
-from quorate.server.network.client_ports import bind
+from quorate.server.network.client_ports import bind, free_shared_addresses
 from quorate.server.settings.own_addresses import with_derived_addresses
+from quorate.server.settings.shared_addresses import configured_shared_addresses
+from quorate.server.settings.worker_count import worker_count
 
 PORT_KINDS = ("client", "http", "peer")
+_ALL_INDEXES = range(1, WORKERS_MAX + 1)
 _UNINHERITED_SETTINGS = frozenset(
     {"name", "data", "workers", "cluster", "join", "peers", "new_cluster", "password", "secret"}
     | {f"{kind}_{what}" for kind in PORT_KINDS for what in ("listen", "advertise")}
 )
 """Settings that are not copied to a worker's command line, because they differ for each worker or are secret."""
+_FIRST_START_SETTINGS = ("restored", "accept_partial_transactions")
+"""An operator's decisions for one start, which an automatic restart must not repeat."""
 
 
-def has_workers(configuration: NodeConfiguration) -> bool:
-    """True if the host runs several workers. Raises `StartupError` if `workers=1` contradicts its data directory."""
-    known = read_host_file(Path(configuration.data)) if configuration.data else None
-    if known is not None and configuration.workers == 1:
-        raise _worker_count_error(Path(configuration.data), known.name, known.workers)
-    return known is not None or configuration.workers > 1
+class _KnownCluster(NamedTuple):
+    """A cluster file on this host."""
 
-
-def run_host(configuration: NodeConfiguration, config_path: Path | None, flags: Mapping[str, Any]) -> int:
-    """Run the workers until they are stopped, and return the exit code. `flags` has the settings from the command
-    line."""
-    if not configuration.data:
-        raise StartupError("a host with workers needs a data directory. Add --data DIR")
-    set_private_umask()
-    refuse_newer(Path(configuration.data))
-    with closing(DataDirectory.open(Path(configuration.data))) as directory:
-        host = WorkerHost(directory, configuration, config_path, flags)
-        host.prepare()
-        secrets = {f"QUORATE_{name.upper()}": flags[name] for name in ("password", "secret") if flags.get(name)}
-        announcers, log_format = (host.announce, host.announce_waiting), configuration.log_format
-        supervisor = Supervisor(host.specs(), "worker", {**os.environ, **secrets}, *announcers, log_format=log_format)
-        return asyncio.run(supervisor.run())
+    path: Path
+    members: list[Member]
+    workers: dict[int, Member]
+    """The members that are this host's workers, by index."""
 
 
 @dataclass(repr=False)
@@ -97,73 +90,124 @@ class WorkerHost:
     configuration: NodeConfiguration
     config_path: Path | None
     flags: Mapping[str, Any]
+    served: set[int] = field(default_factory=set)
+    """The indexes of the workers that have ended after a successful start."""
 
     def __post_init__(self) -> None:
         self._path = self.directory.path
-        self.name, self.workers = self.configuration.name, self.configuration.workers
-        self.configuration = with_derived_addresses(self.configuration, is_new=read_host_file(self._path) is None)
+        self.name = self.configuration.name
+        self.workers = worker_count(self.configuration)
+        self.shared_addresses: dict[str, str] = {}
+        self._former_node = self.directory.identity()
+        """The identity of the first worker, if the host began as one node."""
+        is_new = read_host_file(self._path) is None and self._former_node is None
+        self.configuration = with_derived_addresses(self.configuration, is_new)
 
     def prepare(self) -> None:
-        """Determine the workers, and record them if the host is new. Raises `StartupError`."""
+        """Determine the workers and their addresses, and record their number. Raises `StartupError`."""
         known = read_host_file(self._path)
-        if known is None:
-            self._set_up_new_host()
+        if known is not None:
+            self._resume_as(known.name)
+        elif self._former_node is not None:
+            self._check_node_can_get_workers(self._former_node)
         else:
-            self._resume_known_host(known)
+            self._set_up_new_host()
+        self._listen, self._advertised = self._first_worker_addresses()
+        before = known.workers if known is not None else int(self._former_node is not None)
+        self._check_new_workers(before, self.workers)
+        self.shared_addresses = free_shared_addresses(self.configuration, self._listen)
         founds = self._must_found_cluster()
         if founds and not (self.configuration.new_cluster or self.directory.made):
             raise empty_directory_error(self._path)
         if self.configuration.new_cluster:
             refuse_new_cluster_if_used(self.directory, not founds)
-        if known is None:
-            write_host_file(self._path, self.name, self.workers)
+        self._record_count(before, self.workers)
+        if self._former_node is not None and self._former_node.name == self.name:
+            self.directory.reassign(replace(self._former_node, name=worker_name(self.name, 1)))
         if founds:
             self._write_new_cluster_file()
 
+    def reload(self) -> None:
+        """Adopt the number of workers in the configuration file. Raises `StartupError`."""
+        wanted = worker_count(load_configuration(self.config_path, self.flags))
+        if wanted == self.workers:
+            return
+        if self._newest_cluster() is None:
+            raise StartupError("this host is not in a cluster yet. Restart it instead")
+        self._check_new_workers(self.workers, wanted)
+        self._record_count(self.workers, wanted)
+        self.workers = wanted
+
+    def indexes(self) -> list[int]:
+        """Return the indexes of the configured workers, and of any higher ones that have not left the cluster yet."""
+        newest = self._newest_cluster()
+        surplus = [
+            index
+            for index in range(self.workers + 1, WORKERS_MAX + 1)
+            if (self._is_member(index) or (newest and index in newest.workers)) and not self.is_retired(index)
+        ]
+        return [*range(1, self.workers + 1), *surplus]
+
     def specs(self) -> list[NodeSpec]:
-        """Return a description of each worker's process for the supervisor."""
-        specs = []
-        for index in range(1, self.workers + 1):
-            options = self.options(index)
-            command = [sys.executable, "-m", "quorate.cli.main", "start", *options, "--attached"]
-            restart = shlex.join([program_name(), "start", *options])
-            specs.append(NodeSpec(worker_name(self.name, index), command, self._worker_path(index), restart))
-        return specs
+        """Return a description of each worker's process. Raises `StartupError` if one of them cannot start."""
+        return [self.spec(index) for index in self.indexes()]
+
+    def spec(self, index: int, link: tuple[int, ...] = ()) -> NodeSpec:
+        """Describe the next process of a worker. `link` has the descriptors of its sockets to the supervisor."""
+        command = [sys.executable, "-m", "quorate.cli.main", "start", *self.options(index), "--attached"]
+        command += ["--host-link", *map(str, link)] if link else []
+        return NodeSpec(worker_name(self.name, index), command, self.worker_path(index), descriptors=link)
 
     def options(self, index: int) -> list[str]:
         """Return the options of `quorate start` for the worker `index`."""
-        options = ["--name", worker_name(self.name, index), "--data", str(self._worker_path(index)), "--workers", "1"]
-        if self.config_path is not None:
-            options += ["--config", str(self.config_path)]
-        for name, setting in self.flags.items():
-            if name not in _UNINHERITED_SETTINGS and setting is not None:
-                options += _as_option(name, setting)
-        for name, text in {**self._worker_addresses(index), **self._membership_options(index)}.items():
-            options += _as_option(name, text)
-        return options
+        settings = {"name": worker_name(self.name, index), "data": self.worker_path(index), "workers": 1}
+        settings |= {"config": self.config_path}
+        settings |= {name: setting for name, setting in self.flags.items() if name not in _UNINHERITED_SETTINGS}
+        membership = self._membership_options(index)
+        settings |= self._configured_addresses(index)
+        if membership.get("join") and not self._is_member(index):
+            for kind in PORT_KINDS:
+                settings[f"{kind}_listen"] = _worker_address(self._listen[kind], index, kind)
+                settings[f"{kind}_advertise"] = _worker_address(self._advertised[kind], index, kind)
+        settings |= membership
+        if index in self.served:
+            settings |= dict.fromkeys(_FIRST_START_SETTINGS)
+        return [word for name, setting in settings.items() if setting is not None for word in _as_option(name, setting)]
 
-    def announce(self, children: list[Child]) -> None:
-        """Print the workers' addresses on stderr."""
-        mark_served(self.directory.cluster_path)
-        (line,) = host_lines([(self.name, [child.listen for child in children])])
-        self._print_notice(f"{line}  ({len(children)} of {self.workers} workers)", "ready")
+    def worker_path(self, index: int) -> Path:
+        if index == 1 and self._former_node is not None:
+            return self._path
+        return self._path / worker_name(self.name, index)
 
-    def announce_waiting(self, children: list[Child]) -> None:
-        names = ", ".join(child.spec.name for child in children)
-        command = f"{program_name()} join {quote_shell_word(self.name)} --node {children[0].join_address}"
-        self._print_notice(f"{names}: to add them all to the cluster in one step, run: {command}", "waiting")
+    def is_retired(self, index: int) -> bool:
+        return os.path.exists(self.worker_path(index) / RETIRED_FILE_NAME)  # noqa: PTH110 - see `_is_member`
 
-    def _print_notice(self, text: str, what: str) -> None:
-        if self.configuration.log_format == "text":
-            click.echo(click.style(f"{what}: ", bold=True) + text, err=True)
+    def was_removed(self, index: int) -> bool:
+        """True if the worker was a member, and the other workers' ring no longer lists it."""
+        return self._is_member(index) and self.needs_join(index)
+
+    def needs_join(self, index: int) -> bool:
+        """True if the host is in a cluster that does not list this worker."""
+        newest = self._newest_cluster()
+        return newest is not None and index not in newest.workers
+
+    def _check_node_can_get_workers(self, node: Identity) -> None:
+        refuse_retired_directory(self._path)
+        if read_host_file(self._path.parent) is not None:
+            raise StartupError(f"{node.name} is a worker. Use its host's directory: --data {self._path.parent}")
+        if node.feature_level < LEVEL_0_14:
+            raise StartupError(
+                f"{node.name} can get workers only at feature level {LEVEL_0_14}. Start it without --workers, finish "
+                "the upgrade with `quorate level raise`, and try again"
+            )
+        self._resume_as(node.name)
 
     def _set_up_new_host(self) -> None:
         """Set up a new directory for this host's workers, after checking that it can be used for that."""
-        if self.directory.identity() is not None or self.directory.candidate() is not None:
+        if self.directory.candidate() is not None:
             raise StartupError(
-                f"{self._path} is the data directory of one node, which cannot be split among workers: leave "
-                "--workers out to resume it, or start a host with another name and an empty --data, and then run "
-                "`quorate replace`"
+                f"{self._path} belongs to one node that is waiting to join: leave --workers out to resume it, or give "
+                "an empty --data directory"
             )
         others = sorted(entry.parent.name for entry in self._path.glob("*/identity.json"))
         if others or self.directory.cluster_path.exists():
@@ -175,22 +219,22 @@ class WorkerHost:
         if not self.name and self.configuration.cluster and not joins:
             raise StartupError("with a cluster file, workers need a host name. Add --name")
         self.name = self.name or (socket.gethostname() if joins else NAME_DEFAULT)
-        if Path(self.name).name != self.name or len(worker_name(self.name, self.workers)) > NAME_LENGTH_MAX:
-            raise StartupError(
-                f"'{self.name}' is not a valid host name. It must be usable as a directory name, and its workers' "
-                f"names can have at most {NAME_LENGTH_MAX} characters"
-            )
-        self._check_ports()
 
-    def _resume_known_host(self, known: HostFile) -> None:
-        if self.workers not in (0, known.workers):
-            raise _worker_count_error(self._path, known.name, known.workers)
-        if self.name not in ("", known.name):
+    def _resume_as(self, name: str) -> None:
+        if self.name not in ("", name):
             raise StartupError(
-                f"data directory {self._path} belongs to the workers of {known.name}, not to those of {self.name}; "
+                f"data directory {self._path} belongs to the workers of {name}, not to those of {self.name}; "
                 "give each host its own --data directory"
             )
-        self.name, self.workers = known.name, known.workers
+        self.name = name
+
+    def _record_count(self, before: int, workers: int) -> None:
+        """Store a changed number of workers. An added worker replaces the directory of a retired one with its index."""
+        for index in range(before + 1, workers + 1):
+            if self.is_retired(index):
+                erase_node(self.worker_path(index))
+        if workers != before:
+            write_host_file(self._path, self.name, workers)
 
     def _must_found_cluster(self) -> bool:
         """True if the workers must found a new cluster, because no option or file names an existing one."""
@@ -198,97 +242,131 @@ class WorkerHost:
         if configuration.join or configuration.peers or configuration.cluster or self.directory.cluster_path.exists():
             return False
         names = ("identity.json", "candidate.json", "cluster.json")
-        paths = [self._worker_path(index) / name for index in range(1, self.workers + 1) for name in names]
+        paths = [self.worker_path(index) / name for index in _ALL_INDEXES for name in names]
         return not any(path.exists() for path in paths)
 
     def _write_new_cluster_file(self) -> None:
-        _, told = self._first_worker_addresses()
+        told = self._advertised
         nodes = [
             (worker_name(self.name, index), {kind: _worker_address(told[kind], index, kind) for kind in PORT_KINDS})
             for index in range(1, self.workers + 1)
         ]
         write_cluster_file(self.directory.cluster_path, make_cluster(self.configuration, nodes))
 
-    def _check_ports(self) -> None:
-        """Raise `StartupError` unless the ports of all workers are distinct and free."""
-        listen, _ = self._first_worker_addresses()
-        taken: dict[str, str] = {}
-        for index in range(1, self.workers + 1):
+    def _check_new_workers(self, before: int, workers: int) -> None:
+        """Raise `StartupError` unless the workers have valid names and distinct ports, and the new ones' are free."""
+        if Path(self.name).name != self.name or len(worker_name(self.name, workers)) > NAME_LENGTH_MAX:
+            raise StartupError(
+                f"'{self.name}' is not a valid host name. It must be usable as a directory name, and its workers' "
+                f"names can have at most {NAME_LENGTH_MAX} characters"
+            )
+        shared = configured_shared_addresses(self.configuration)
+        taken = {address: f"shared_{kind}_listen" for kind, address in shared.items()}
+        # A new host with only --cluster gets its addresses from that file.
+        knows_addresses = before or not self.configuration.cluster or self.configuration.join
+        for index in range(1, workers + 1):
+            is_new = index > before and (self.is_retired(index) or not self._is_member(index))
             for kind in PORT_KINDS:
-                address = _worker_address(listen[kind], index, kind)
+                address = _worker_address(self._listen[kind], index, kind)
                 if address in taken:
                     raise StartupError(
-                        f"{taken[address]} and {kind}_listen would both use {address}: {self.workers} workers need "
-                        f"that many consecutive ports of each kind. Choose ports that are at least {self.workers} "
-                        "apart"
+                        f"{taken[address]} and {kind}_listen would both use {address}: {workers} workers need "
+                        f"that many consecutive ports of each kind. Choose ports that are at least {workers} apart"
                     )
                 taken[address] = f"{kind}_listen"
-                if not self.configuration.cluster or self.configuration.join:
+                if is_new and knows_addresses:
                     bind(address, kind).close()
 
     def _first_worker_addresses(self) -> tuple[dict[str, str], dict[str, str]]:
-        """Return the addresses on which a new host's first worker listens, and those that it advertises."""
-        cluster = given_cluster(self.configuration)
-        return addresses_of_new_node(
-            self.configuration, self.configuration.password or (cluster.password if cluster else "")
-        )
+        """Return the addresses on which the first worker listens, and those that it advertises.
 
-    def _worker_addresses(self, index: int) -> dict[str, str]:
-        configuration = self.configuration
-        given = {
-            f"{kind}_{what}": getattr(configuration, f"{kind}_{what}")
-            for kind in PORT_KINDS
-            for what in ("listen", "advertise")
-        }
-        if self._membership_options(index).get("join") and not self._is_member(index):
-            listen, _ = self._first_worker_addresses()
-            given |= {f"{kind}_listen": listen[kind] for kind in PORT_KINDS}
+        Members remember their addresses, so any member shows them even if the configuration no longer does.
+        """
+        errors = []
+        for index in filter(self._is_member, _ALL_INDEXES):
+            settings = replace(self.configuration, name="", new_cluster=False, **self._configured_addresses(index))
+            try:
+                standing = determine_identity(settings, DataDirectory.open_read_only(self.worker_path(index))[0])
+            except StartupError as error:
+                errors.append(error)
+                continue
+            told = {kind: getattr(standing.own, f"{kind}_address") for kind in PORT_KINDS}
+            return _of_first_worker(standing.listen, index), _of_first_worker(told, index)
+        cluster = given_cluster(self.configuration) or read_cluster_file(self.directory.cluster_path)
+        password = self.configuration.password or (cluster.password if cluster else "")
+        try:
+            return addresses_of_new_node(self.configuration, password)
+        except StartupError as error:
+            raise next(iter(errors), error) from None
+
+    def _configured_addresses(self, index: int) -> dict[str, str]:
+        names = [f"{kind}_{what}" for kind in PORT_KINDS for what in ("listen", "advertise")]
+        given = {name: getattr(self.configuration, name) for name in names}
         return {name: _worker_address(text, index, name) for name, text in given.items() if text}
 
-    def _membership_options(self, index: int) -> dict[str, str]:
+    def _membership_options(self, index: int) -> dict[str, Any]:
         """Return the options by which the worker `index` becomes a member, following the table at the top of this
         module."""
-        path, configuration = self._worker_path(index), self.configuration
-        joins = {"join": ",".join(configuration.join)} if configuration.join else {}
-        if configuration.peers:
-            workers = range(1, self.workers + 1)
-            joins = {
-                "peers": ",".join(
-                    _worker_address(peer, worker, "peers") for peer in configuration.peers for worker in workers
-                )
-            }
+        configuration = self.configuration
         given = {"cluster": configuration.cluster} if configuration.cluster else {}
+        if configuration.join:
+            given["join"] = ",".join(configuration.join)
+        if configuration.peers:
+            workers = range(1, max(index, self.workers) + 1)
+            peers = [_worker_address(peer, worker, "peers") for peer in configuration.peers for worker in workers]
+            given["peers"] = ",".join(dict.fromkeys(peers))
         if self._is_member(index):
             kept = {"cluster": str(self.directory.cluster_path)} if self.directory.cluster_path.exists() else {}
-            return {**kept, **given, **joins}
-        if not (path / "candidate.json").exists():
-            name = worker_name(self.name, index)
-            if (known_by := self._member_cluster_file(name)) is not None:
+            return {**kept, **given}
+        is_candidate = (self.worker_path(index) / "candidate.json").exists()
+        if (newest := self._newest_cluster()) is not None:
+            if index in newest.workers and not is_candidate:
                 # The empty strings override `join` and `peers` in the configuration file.
-                return {"cluster": str(known_by), "join": "", "peers": ""}
-            if not joins and not given:
-                raise StartupError(
-                    f"{name} is not a member yet, but the host's other workers are. Add --join HOST:PORT with any "
-                    "member's peer address"
-                )
-        return {**given, **joins}
+                return {"cluster": str(newest.path), "join": "", "peers": ""}
+            return _added_worker_options(newest)
+        if not given and not is_candidate:
+            raise StartupError(
+                f"{worker_name(self.name, index)} is not a member yet, but the host's other workers are. Add --join "
+                "HOST:PORT with any member's peer address"
+            )
+        return given
 
-    def _member_cluster_file(self, name: str) -> Path | None:
-        """Return the host's newest cluster file that lists the member `name`. Older ones may have outdated secrets."""
-        paths = [self.directory.cluster_path]
-        paths += [self._worker_path(index) / "cluster.json" for index in range(1, self.workers + 1)]
-        versions = {
-            path: cluster.ring.version
-            for path in paths
-            if (cluster := read_cluster_file(path)) and any(member.name == name for member in cluster.ring.members)
-        }
-        return max(versions, key=versions.__getitem__, default=None)
+    def _newest_cluster(self) -> _KnownCluster | None:
+        """Return the host's newest cluster file. Older ones may have outdated members and secrets."""
+        files = {}
+        for folder in (self._path, *map(self.worker_path, _ALL_INDEXES)):
+            with suppress(StartupError):  # A damaged file stops only its own worker.
+                if cluster := read_cluster_file(folder / "cluster.json"):
+                    files[folder / "cluster.json"] = cluster
+        if not files:
+            return None
+        path = max(files, key=lambda path: files[path].ring.version)
+        members = files[path].ring.members
+        indexes = {worker_name(self.name, index): index for index in _ALL_INDEXES}
+        if self._former_node is not None:
+            indexes[self.name] = 1  # The ring has that name until the worker has announced its new one.
+        return _KnownCluster(path, members, {indexes[one.name]: one for one in members if one.name in indexes})
 
     def _is_member(self, index: int) -> bool:
-        return (self._worker_path(index) / "identity.json").exists()
+        # `Path.exists` raises if a directory is unreadable, and that must stop only its own worker.
+        return os.path.exists(self.worker_path(index) / "identity.json")  # noqa: PTH110
 
-    def _worker_path(self, index: int) -> Path:
-        return self._path / worker_name(self.name, index)
+
+def _added_worker_options(cluster: _KnownCluster) -> dict[str, Any]:
+    """Return the options with which a worker asks to join its host's cluster.
+
+    It takes the other workers' labels from the ring. With another `host`, one machine could get two replicas of a key.
+    """
+    addresses = ",".join(dict.fromkeys(member.peer_address for member in cluster.members))
+    sibling = next(iter(cluster.workers.values()), None)
+    labels = {label: getattr(sibling, label) for label in ("host", "zone", "region", "weight")} if sibling else {}
+    return {**labels, "cluster": str(cluster.path), "join": addresses, "added": True}
+
+
+def _of_first_worker(addresses: Mapping[str, str], index: int) -> dict[str, str]:
+    """Convert the addresses of the worker `index` to those of worker 1."""
+    parsed = {kind: parse_address(address, kind) for kind, address in addresses.items()}
+    return {kind: join_address(host, port - index + 1) for kind, (host, port) in parsed.items()}
 
 
 def _worker_address(address: str, index: int, what: str) -> str:
@@ -310,11 +388,3 @@ def _as_option(name: str, setting: Any) -> list[str]:
     if isinstance(setting, list):
         return [text for each in setting for text in (option, str(each))]
     return [option, str(setting)]
-
-
-def _worker_count_error(path: Path, name: str, workers: int) -> StartupError:
-    return StartupError(
-        f"{path} holds the {workers} workers of {name}, and their number cannot be changed in place: leave --workers "
-        "out to resume them. To change the number, start a host with another name and an empty --data, and then run "
-        f"`quorate replace {quote_shell_word(name)} --by NAME`"
-    )

@@ -46,6 +46,7 @@ from quorate.server.configuration import (
 )
 from quorate.server.directory.data_directory import DataDirectory, Identity, new_id, read_retirement
 from quorate.server.settings.own_addresses import client_listen_for
+from quorate.server.settings.shared_addresses import with_shared_addresses
 
 NAME_DEFAULT = "n1"
 HTTP_PORT_OFFSET = 100
@@ -68,7 +69,8 @@ class StartupIdentity(msgspec.Struct, frozen=True):
     cluster: ClusterFile
     """The cluster file that the node starts with and stores, with the configured password and addresses applied."""
     own: Member
-    """This node as a member. Its addresses come from the configuration, and its host, zone and weight from the ring."""
+    """This node as a member. Its addresses come from the configuration, its name from its identity, and its host, zone
+    and weight from the ring."""
     listen: dict[str, str]
     """The host:port to listen on for `client`, `http` and `peer`."""
     warnings: list[str]
@@ -112,13 +114,14 @@ def determine_identity(
     listen = {what: getattr(configuration, f"{what}_listen") or getattr(moved, what) for what in LISTEN_DEFAULT}
     listen["client"] = configuration.client_listen or client_listen_for(moved.client, configuration)
     warnings = _address_warnings(member, own)
-    exposed = check_exposure(listen, cluster.password, decode_secret(cluster.secret), configuration.insecure)
-    clear_text = clear_text_warning(listen, bool(configuration.tls_certificate), configuration.tls_optional)
+    reachable = with_shared_addresses(configuration, listen)
+    exposed = check_exposure(reachable, cluster.password, decode_secret(cluster.secret), configuration.insecure)
+    clear_text = clear_text_warning(reachable, bool(configuration.tls_certificate), configuration.tls_optional)
     warnings += filter(None, (exposed, clear_text))
     return StartupIdentity(
         identity=identity,
         cluster=msgspec.structs.replace(cluster, addresses=moved if own != member else None),
-        own=own,
+        own=msgspec.structs.replace(own, name=identity.name),
         listen=listen,
         warnings=warnings,
         is_new=known is None,
@@ -278,7 +281,7 @@ def addresses_of_new_node(configuration: NodeConfiguration, password: str) -> tu
     listen = {what: getattr(configuration, f"{what}_listen") or text for what, text in LISTEN_DEFAULT.items()}
     if not configuration.http_listen:
         listen["http"] = http_default(listen["client"])
-    check_exposure(listen, password, b"there is one", configuration.insecure)
+    check_exposure(with_shared_addresses(configuration, listen), password, b"there is one", configuration.insecure)
     told = {
         what: check_advertised(text, getattr(configuration, f"{what}_advertise"), what) for what, text in listen.items()
     }

@@ -7,20 +7,21 @@ hangs. All other requests get the same 503 as /readyz, because a 404 would wrong
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import ExitStack, asynccontextmanager, contextmanager
+from functools import partial
 from typing import Final, cast
 
 from aiohttp import web
 from msgspec.structs import replace
 
 from quorate.adapters.runtime.system import LoopScheduler, SystemClock
-from quorate.api.http.call import Call
+from quorate.api.http.call import Call, Handler
 from quorate.api.http.handlers.health import readyz
 from quorate.api.http.routes import HEALTH, ROUTES
 from quorate.api.http_server import HttpServer
 from quorate.interface.store import Store
-from quorate.server.network.certificates import ClientTls
+from quorate.server.network.certificates import CHECK_INTERVAL_MS, ClientTls
 from quorate.server.network.client_ports import bind, open_port
 
 CONNECTIONS_MAX: Final = 64
@@ -30,42 +31,53 @@ CONNECTIONS_MAX: Final = 64
 class _NoStore:
     """Takes the place of the node in the HTTP server, until the node exists."""
 
-    def __init__(self, doing: Callable[[], str]) -> None:
-        self._activity = doing
-
-    def lacking(self) -> str:
-        """Return why this node is not ready."""
-        return f"this node is {self._activity()}"
+    def __init__(self, lacking: Callable[[], str]) -> None:
+        self.lacking = lacking
 
     def count(self, event: str) -> None:
         """Ignore the event, because a waiting node has no metrics."""
 
 
-async def _answer_not_ready(call: Call) -> web.StreamResponse:
-    return await readyz(call)
+async def _answer_and_close(handler: Handler, call: Call) -> web.StreamResponse:
+    """Close the connection after each response, so that the client's next request can reach a node that serves."""
+    response = await handler(call)
+    response.force_close()
+    return response
 
 
 _ROUTES: Final = tuple(
-    route if route in HEALTH else replace(route, handler=_answer_not_ready, open=True) for route in ROUTES
+    replace(route, handler=partial(_answer_and_close, route.handler if route in HEALTH else readyz), open=True)
+    for route in ROUTES
 )
 
 
+@contextmanager
+def health_server(tls: ClientTls | None, lacking: Callable[[], str]) -> Iterator[HttpServer]:
+    """Provide an HTTP server that is alive, but not ready for the reason that `lacking` returns."""
+    scheduler = LoopScheduler(asyncio.get_running_loop())
+    store = cast(Store, _NoStore(lacking))
+    http = HttpServer(store, SystemClock(), scheduler, connections_max=CONNECTIONS_MAX, routes=_ROUTES)
+    if tls is not None:
+        # This starts a thread, so give a supervisor the time to fork its workers first.
+        scheduler.call_later(CHECK_INTERVAL_MS, partial(tls.follow_files, http.tasks))
+    try:
+        yield http
+    finally:
+        http.abort()
+        scheduler.close()
+
+
 @asynccontextmanager
-async def serve_health_checks(address: str, tls: ClientTls | None, doing: Callable[[], str]) -> AsyncIterator[None]:
-    """Serve health checks on the HTTP port `address` while the block runs. Raises `StartupError`.
+async def serve_health_checks(
+    address: str, tls: ClientTls | None, doing: Callable[[], str], shared_address: str = ""
+) -> AsyncIterator[None]:
+    """Serve health checks on the HTTP port `address`, and any shared one, while the block runs. Raises `StartupError`.
 
     `doing` returns the end of the sentence "This node is …".
     """
-    scheduler = LoopScheduler(asyncio.get_running_loop())
-    store = cast(Store, _NoStore(doing))
-    http = HttpServer(store, SystemClock(), scheduler, connections_max=CONNECTIONS_MAX, routes=_ROUTES)
-    if tls is not None:
-        tls.follow_files(http.tasks)
-    with bind(address, "HTTP client") as listener:
-        server = await open_port("http", listener, http, CONNECTIONS_MAX, tls, store.count)
-        try:
-            yield
-        finally:
-            server.close()
-            http.abort()
-            scheduler.close()
+    with health_server(tls, lambda: f"this node is {doing()}") as http, ExitStack() as stack:
+        for each in filter(None, (address, shared_address)):
+            listener = stack.enter_context(bind(each, "HTTP client"))
+            port = await open_port("http", listener, http, CONNECTIONS_MAX, tls, http.store.count)
+            stack.callback(port.close)
+        yield

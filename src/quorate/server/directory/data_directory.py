@@ -8,11 +8,12 @@
     DIR/store/          the storage engine's files
 
 A host with several workers has such a directory for each (DIR/n4.1), its own lock, DIR/workers.json, which is written
-before anything else, and DIR/cluster.json if the host founded its cluster.
+before anything else, and DIR/cluster.json if the host founded its cluster. If the host began as one node, that
+is its first worker, whose files stay in DIR.
 
 Invariants:
 - A node's identity is its UUID, and stays with its data. Names and addresses may change.
-- Only `quorate detach` changes a directory's identity. Data without an identity is never adopted.
+- Only `quorate detach` changes a directory's ids. Data without an identity is never adopted.
 - Other users of the machine cannot read the directory.
 - The lock is an `flock`, so it ends with the process. The process id in the file is only for error messages.
 """
@@ -270,14 +271,12 @@ def _unusable_directory_error(path: Path, error: OSError) -> StartupError:
 
 
 class HostFile(msgspec.Struct, frozen=True):
-    """The content of workers.json: the name and number of a host's workers.
-
-    The number is permanent, because each worker has its own identity and part of the data.
-    """
+    """The content of workers.json: the name and number of a host's workers."""
 
     name: str
     """The host's name, with which its workers' names begin: "n4" for n4.1 and n4.2."""
     workers: int
+    """The configured number. Workers with a higher index keep running until they have left the cluster."""
 
 
 def read_host_file(path: Path) -> HostFile | None:
@@ -288,7 +287,7 @@ def read_host_file(path: Path) -> HostFile | None:
 
 def workers_on_host(path: Path) -> int:
     """The number of workers on the host of the node whose data directory is `path`. Raises `StartupError`."""
-    host = read_host_file(path.parent)
+    host = read_host_file(path) or read_host_file(path.parent)
     return 1 if host is None else host.workers
 
 

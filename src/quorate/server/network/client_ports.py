@@ -24,8 +24,10 @@ from quorate.api.sockets import has_sent_all
 from quorate.base.errors import StartupError
 from quorate.base.limits import TLS_HANDSHAKES_MAX
 from quorate.server.addresses import parse_address
+from quorate.server.configuration import NodeConfiguration
 from quorate.server.network.certificates import ClientTls
 from quorate.server.network.tls_port import TlsPort
+from quorate.server.settings.shared_addresses import configured_shared_addresses, default_shared_addresses
 
 NO_TLS_ERRORS_BY_PROTOCOL: Final = {
     "redis": replies.error("NOTLS", "this port accepts TLS connections only"),
@@ -48,7 +50,41 @@ _TLS_FLUSH_WAIT_S: Final = 0.1
 log = logging.getLogger("quorate.server")
 
 
-Port = asyncio.Server | TlsPort
+class AcceptedClients:
+    """Serves connections that a host's supervisor has accepted. The arguments are those of `open_port`."""
+
+    def __init__(
+        self,
+        kind: Literal["redis", "http"],
+        make_protocol: Callable[[], asyncio.Protocol],
+        backlog: int,
+        tls: ClientTls | None,
+        count: Callable[[str], None],
+    ) -> None:
+        self._make_protocol = make_protocol
+        self._tls_port = None if tls is None else _open_tls_port(kind, None, make_protocol, backlog, tls, count)
+        self._arriving: set[asyncio.Task[None]] = set()
+
+    def serve(self, client: socket.socket) -> None:
+        if self._tls_port is not None:
+            self._tls_port.serve(client)
+            return
+        task = asyncio.create_task(self._serve_without_tls(client))
+        self._arriving.add(task)
+        task.add_done_callback(self._arriving.discard)
+
+    def close(self) -> None:
+        if self._tls_port is not None:
+            self._tls_port.close()
+
+    async def _serve_without_tls(self, client: socket.socket) -> None:
+        try:
+            await asyncio.get_running_loop().connect_accepted_socket(self._make_protocol, client)
+        except OSError:  # The client has already disconnected.
+            client.close()
+
+
+Port = asyncio.Server | TlsPort | AcceptedClients
 
 
 async def open_port(
@@ -62,6 +98,17 @@ async def open_port(
     """Serve the clients that connect to `listener`. At most `backlog` of them can be waiting to be served."""
     if tls is None:
         return await asyncio.get_running_loop().create_server(make_protocol, sock=listener, backlog=backlog)
+    return _open_tls_port(kind, listener, make_protocol, backlog, tls, count)
+
+
+def _open_tls_port(
+    kind: Literal["redis", "http"],
+    listener: socket.socket | None,
+    make_protocol: Callable[[], asyncio.Protocol],
+    backlog: int,
+    tls: ClientTls,
+    count: Callable[[str], None],
+) -> TlsPort:
     return TlsPort(
         listener,
         make_protocol,
@@ -90,6 +137,24 @@ def check_addresses_free(addresses: Mapping[str, str]) -> None:
     """Raise `StartupError` unless a node could listen on these `client`, `http` and `peer` addresses."""
     for kind, address in addresses.items():
         bind(address, "HTTP client" if kind == "http" else kind).close()
+
+
+def free_shared_addresses(configuration: NodeConfiguration, listen: Mapping[str, str]) -> dict[str, str]:
+    """Return the shared addresses of a host whose first worker, or only node, listens on `listen`.
+
+    Raises `StartupError` if a configured one is unavailable. An unavailable default is only logged and left out, so
+    that a host which ran without it still starts after an upgrade.
+    """
+    addresses = configured_shared_addresses(configuration)
+    check_addresses_free(addresses)
+    for kind, address in default_shared_addresses(listen).items():
+        if kind not in addresses:
+            try:
+                check_addresses_free({kind: address})
+                addresses[kind] = address
+            except StartupError as error:
+                log.warning("continuing without shared_%s_listen: %s", kind, error)
+    return addresses
 
 
 def _bind_error_text(error: OSError, port: int) -> str:

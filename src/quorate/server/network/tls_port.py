@@ -32,13 +32,13 @@ log = logging.getLogger("quorate.server")
 
 @dataclass
 class TlsPort:
-    """Serves the clients that connect to `listener`, until `close`.
+    """Serves the clients that connect to `listener`, or are passed to `serve`, until `close`.
 
     `context` returns the current TLS context. `plain` returns whether clients may connect without TLS, and `refusal` is
     sent to them if not. `count` counts an event. At most `handshakes_max` clients can be in their handshake.
     """
 
-    listener: socket.socket
+    listener: socket.socket | None
     make_protocol: Callable[[], asyncio.Protocol]
     context: Callable[[], ssl.SSLContext]
     plain: Callable[[], bool]
@@ -58,39 +58,43 @@ class TlsPort:
 
     def close(self) -> None:
         """Stop accepting clients, and close those that are still in their handshake. Safe to call twice."""
-        if self.listener.fileno() < 0:
-            return
         if self._pause is not None:
             self._pause.cancel()
-        self._loop.remove_reader(self.listener)
-        self.listener.close()
+        if self.listener is not None and self.listener.fileno() >= 0:
+            self._loop.remove_reader(self.listener)
+            self.listener.close()
         for task in self._arriving:
             task.cancel()
 
     def _start_accepting(self) -> None:
         self._pause = None
-        self._loop.add_reader(self.listener, self._accept)
+        if self.listener is not None:
+            self._loop.add_reader(self.listener, self._accept, self.listener)
 
-    def _accept(self) -> None:
+    def _accept(self, listener: socket.socket) -> None:
         for _ in range(_ACCEPTED_PER_ITERATION):
             try:
-                client, _ = self.listener.accept()
+                client, _ = listener.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
                 return
             # Usually there are too many open files. The client stays in the kernel's queue until the next try.
             except OSError as error:
                 log.warning("not accepting clients for one second: %s", error.strerror)
-                self._loop.remove_reader(self.listener)
+                self._loop.remove_reader(listener)
                 self._pause = self._loop.call_later(_PAUSE_S, self._start_accepting)
                 return
             client.setblocking(False)
-            if len(self._arriving) >= self.handshakes_max:
-                oldest = next(iter(self._arriving))
-                del self._arriving[oldest]
-                oldest.cancel()
-            task = self._loop.create_task(self._serve_client(client))
-            self._arriving[task] = None
-            task.add_done_callback(lambda done: self._arriving.pop(done, None))
+            self.serve(client)
+
+    def serve(self, client: socket.socket) -> None:
+        """Begin the handshake with an accepted client, whose socket must not block."""
+        if len(self._arriving) >= self.handshakes_max:
+            oldest = next(iter(self._arriving))
+            del self._arriving[oldest]
+            oldest.cancel()
+        task = self._loop.create_task(self._serve_client(client))
+        self._arriving[task] = None
+        task.add_done_callback(lambda done: self._arriving.pop(done, None))
 
     async def _serve_client(self, client: socket.socket) -> None:
         """Serve a new client with or without TLS, depending on its first byte, or refuse it."""

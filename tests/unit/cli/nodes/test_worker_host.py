@@ -14,11 +14,12 @@ from msgspec.structs import replace
 from quorate.base.errors import StartupError
 from quorate.base.limits import WORKERS_MAX
 from quorate.cli.nodes.local_cluster import plan_cluster
-from quorate.cli.nodes.worker_host import WorkerHost, has_workers
+from quorate.cli.nodes.worker_host import WorkerHost
 from quorate.server.cluster.cluster_file import mark_served, read_cluster_file, write_cluster_file
 from quorate.server.cluster.identity import determine_identity, write_identity
 from quorate.server.configuration import NodeConfiguration, load_configuration
-from quorate.server.directory.data_directory import Candidate, DataDirectory
+from quorate.server.directory.data_directory import Candidate, DataDirectory, Retirement
+from quorate.server.settings.worker_count import has_workers
 from tests.support.processes.cluster import plan_on_free_ports
 from tests.support.processes.free_ports import free_ports
 
@@ -52,7 +53,7 @@ def host_in(path: Path, made: list[WorkerHost], **flags: Any) -> WorkerHost:
 
 
 def worker_options(host: WorkerHost, index: int) -> dict[str, str]:
-    found = host.options(index)
+    found = [word for word in host.options(index) if word != "--added"]
     return dict(zip(found[::2], found[1::2], strict=True))
 
 
@@ -104,11 +105,7 @@ def test_a_host_restarts_with_its_existing_workers(tmp_path: Path, made: list[Wo
     assert (again.name, again.workers) == ("n4", 2)
     assert read_cluster_file(tmp_path / "cluster.json") == cluster, "and not made anew"
     assert "--client-listen" not in worker_options(again, 2), "it is where its cluster says"
-    for workers in (3, 4):
-        with pytest.raises(StartupError, match=r"holds the 2 workers of n4.*leave --workers out.*quorate replace n4"):
-            host_in(tmp_path, made, workers=workers)
-    with pytest.raises(StartupError, match="holds the 2 workers of n4"):
-        has_workers(NodeConfiguration(data=str(tmp_path), workers=1))
+    assert host_in(tmp_path, made, workers="auto").workers == 2
     with pytest.raises(StartupError, match="belongs to the workers of n4, not to those of n5"):
         host_in(tmp_path, made, name="n5")
     mark_served(tmp_path / "cluster.json")
@@ -194,6 +191,45 @@ def test_a_worker_that_is_not_a_member_yet_refuses_to_start_without_the_join_opt
         host_in(tmp_path, made).specs()
 
 
+def test_an_added_worker_joins_with_the_labels_and_next_ports_of_its_host(tmp_path, made) -> None:
+    listen = listen_addresses()
+    become_member(host_in(tmp_path, made, workers=2, new_cluster=True, host="box", zone="z", **listen), 2)
+    host = host_in(tmp_path, made, workers=3, host="renamed")
+    added = worker_options(host, 3)
+    assert (added["--host"], added["--zone"]) == ("box", "z")
+    assert listen["peer_listen"] in added["--join"].split(",")
+    assert port_of(added["--client-listen"]) == port_of(listen["client_listen"]) + 2
+    assert [host.needs_join(index) for index in host.indexes()] == [False, False, True]
+
+
+def test_a_host_does_not_grow_onto_a_port_that_is_in_use(tmp_path, made) -> None:
+    listen = listen_addresses()
+    become_member(host_in(tmp_path, made, workers=2, new_cluster=True, **listen), 1)
+    with socket.create_server(("127.0.0.1", port_of(listen["http_listen"]) + 2)), pytest.raises(StartupError):
+        host_in(tmp_path, made, workers=3)
+    assert host_in(tmp_path, made).workers == 2
+
+
+def test_a_lower_number_keeps_members_and_only_a_higher_one_replaces_a_retired_worker(tmp_path, made) -> None:
+    host = host_in(tmp_path, made, workers=3, new_cluster=True, **listen_addresses())
+    for index in (1, 2, 3):
+        become_member(host, index)
+    DataDirectory.open_read_only(tmp_path / "n1.3")[0].retire(Retirement("n1.3", "has left", "today"))
+    assert host_in(tmp_path, made, workers=3).is_retired(3)
+    assert host_in(tmp_path, made, workers=1).indexes() == [1, 2]
+    assert not host_in(tmp_path, made, workers=3).is_retired(3)
+    assert (tmp_path / "n1.2" / "identity.json").exists()
+
+
+def test_an_automatic_restart_does_not_repeat_the_options_for_one_start(tmp_path, made) -> None:
+    once = {"--restored", "--accept-partial-transactions"}
+    flags = {"restored": True, "accept_partial_transactions": True, **listen_addresses()}
+    host = host_in(tmp_path, made, workers=2, new_cluster=True, **flags)
+    host.served.add(1)
+    assert once.isdisjoint(host.options(1))
+    assert once.issubset(host.options(2))
+
+
 def test_directories_of_other_hosts_or_nodes_are_refused(tmp_path: Path, made: list[WorkerHost]) -> None:
     plan = plan_on_free_ports(tmp_path / "up", nodes=1, partitions=16)
     with pytest.raises(StartupError, match=r"holds a whole cluster .* `quorate up` starts it"):
@@ -201,7 +237,8 @@ def test_directories_of_other_hosts_or_nodes_are_refused(tmp_path: Path, made: l
     node = DataDirectory.open(tmp_path / "node")
     write_identity(determine_identity(NodeConfiguration(name="n1", cluster=str(plan.cluster_path)), node), node)
     node.close()
-    with pytest.raises(StartupError, match="is the data directory of one node, which cannot be split"):
+    node.reassign(replace(node.identity(), feature_level=12))
+    with pytest.raises(StartupError, match="quorate level raise"):
         host_in(tmp_path / "node", made, workers=2)
     host_in(tmp_path / "host", made, workers=2, new_cluster=True, **listen_addresses())
     with pytest.raises(StartupError, match="holds the workers of one host; start them with: quorate start --data"):
@@ -217,6 +254,9 @@ def test_directories_of_other_hosts_or_nodes_are_refused(tmp_path: Path, made: l
          "peer_listen and client_listen would both use 127.0.0.1:18003: 4 workers .* at least 4 apart"),
         ({"client_listen": "127.0.0.1:65535", "workers": 2}, "worker 2 would need port 65536, above 65535"),
         ({"cluster": "cluster.json", "workers": 2}, "Add --name"),
+        ({"shared_client_listen": "0.0.0.0:18000", "workers": 2}, "without a password"),
+        ({"shared_http_listen": "127.0.0.1:18002", "http_listen": "127.0.0.1:18001", "workers": 2}, "would both use"),
+        ({"workers": "all"}, 'a whole number without quotes, or "auto"'),
         ({"name": "a/b", "workers": 2}, "is not a valid host name"),
         ({"name": "n" * 63, "workers": 2}, "is not a valid host name"),
         ({"workers": WORKERS_MAX + 1}, "workers must be from 1 to 64; got 65"),

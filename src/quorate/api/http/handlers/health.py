@@ -3,6 +3,8 @@
 /healthz and /readyz need no password and accept any host name, because health probes are not configured with either.
 Liveness shows only that the event loop runs: a node in read-only mode is alive, since a restart would not repair its
 disk. Readiness shows whether clients should use this node.
+
+At a host's shared address, readiness and metrics cover all its workers.
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ import msgspec
 from aiohttp import web
 
 from quorate.api.http.call import Call, await_callback, json_response, problem_response
+from quorate.api.http.connection import ServerState
 from quorate.api.http.problems import Problem
 from quorate.interface.reports.usage import UsageTotals
 
@@ -28,18 +31,28 @@ async def healthz(call: Call) -> web.StreamResponse:
 
 
 async def readyz(call: Call) -> web.StreamResponse:
-    lacking = "this node is stopping" if call.server.closing else call.store.lacking()
+    lacking = "this node is stopping" if call.server.closing else (call.connection.host or call.store).lacking()
     if lacking:
         # Return the problem instead of raising it, which would log every probe.
         return problem_response(Problem("unavailable", lacking, {"Retry-After": "1"}), call.request_id)
     return json_response(HealthDocument("ok"))
 
 
-async def get_metrics(call: Call) -> web.StreamResponse:
+async def scrape_node(server: ServerState, with_usage: bool) -> tuple[str, bytes]:
+    """Return the content type and text of this node's metrics. `with_usage` includes those of buckets and users."""
     usage = UsageTotals()
+    if server.activity is not None and with_usage:
+        usage = await await_callback(server.activity.usage_totals)
+    return server.metrics(usage)
+
+
+async def get_metrics(call: Call) -> web.StreamResponse:
     # An application's user must not learn other teams' names. A user without any right exists only to monitor.
-    if call.server.activity is not None and (call.account.everything or not call.account.rights(False)):
-        usage = await await_callback(call.server.activity.usage_totals)
-    content_type, text = call.server.metrics(usage)
+    with_usage = call.account.everything or not call.account.rights(False)
+    host = call.connection.host
+    scrape = await (scrape_node(call.server, with_usage) if host is None else host.scrape(with_usage))
+    if scrape is None:
+        raise Problem("unavailable", "the host did not collect its workers' metrics in time", {"Retry-After": "1"})
+    content_type, text = scrape
     headers = {"Content-Type": content_type, "Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
     return web.Response(body=text, headers=headers)

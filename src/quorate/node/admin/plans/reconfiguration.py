@@ -206,20 +206,27 @@ class Reconfiguration(Component):
             raise CallerError(f"{text}. {advice}. To continue anyway, add --even-if-running")
 
     async def announce_address(self, own: Member) -> float | None:
-        """Update this node's addresses in the ring if they have changed, retrying until that is decided."""
+        """Update this node's addresses and name in the ring if they have changed, retrying until that is decided.
+
+        The name changes when a node n4 becomes the first worker of its host, n4.1.
+        """
         if not self._view.is_member:
             return None
         if not self._view.serves:
             return ADDRESS_RETRY_MS / 10
         told = self._view.ring.member(self._ports.number)
         wanted = replace(
-            told, peer_address=own.peer_address, client_address=own.client_address, http_address=own.http_address
+            told,
+            name=own.name,
+            peer_address=own.peer_address,
+            client_address=own.client_address,
+            http_address=own.http_address,
         )
         if wanted == told:
             return None
         failure = await self._decisions.decided(partial(_with_new_addresses, wanted))
         if failure is None:
-            log.info("the cluster now uses this node's new address %s", wanted.peer_address)
+            log.info("the cluster now uses this node's new address %s, as %s", wanted.peer_address, wanted.name)
             return None
         log.warning("the cluster has not accepted this node's new address yet: %s", failure.message)
         return ADDRESS_RETRY_MS

@@ -1,0 +1,56 @@
+"""Makes the script caches of a host's workers act as one, since a client's connections reach different workers.
+
+Publishing new scripts is not enough: a worker may have started later, or get EVALSHA before the publication.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from quorate.api.resp.scripting.scripts import Scripts
+from quorate.base import steps
+from quorate.base.failure import Failure
+from quorate.interface.store import Store
+from quorate.metadata.workers import by_host
+
+SCRIPT_QUESTION: Final = b"SCRIPT"
+_DIGEST_BYTES: Final = 40
+
+
+async def fetch_script(store: Store, scripts: Scripts, digest: bytes) -> None:
+    """Copy a missing script from the first other worker that has it."""
+    for worker in _other_workers(store) if len(digest) == _DIGEST_BYTES else ():
+        for body in await _ask_worker(store, worker, b"GET", digest):
+            scripts.receive(body)
+        if digest in scripts:
+            return
+
+
+async def flush_other_workers(store: Store) -> None:
+    for worker in _other_workers(store):
+        await _ask_worker(store, worker, b"FLUSH")
+
+
+def answer_worker(scripts: Scripts, question: list[bytes]) -> list[bytes]:
+    match question:
+        case [b"GET", digest] if (body := scripts.body_of(digest)) is not None:
+            return [body]
+        case [b"FLUSH"]:
+            scripts.clear()
+    return []
+
+
+async def _ask_worker(store: Store, worker: int, *words: bytes) -> list[bytes]:
+    ask = partial(store.notifications.ask, [SCRIPT_QUESTION, *words], member=worker)
+    answer = await steps.Wait[list[bytes] | Failure](ask)
+    return [] if isinstance(answer, Failure) else answer
+
+
+def _other_workers(store: Store) -> list[int]:
+    own = store.self_number()
+    for _, workers in by_host(store.ring().members, lambda member: (member.name, member.host)):
+        numbers = [worker.number for worker in workers]
+        if own in numbers:
+            return [number for number in numbers if number != own and store.reachable(number)]
+    return []

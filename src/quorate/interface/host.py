@@ -1,0 +1,16 @@
+"""What a worker reports for its whole host, to requests that arrive at the host's shared HTTP address."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+
+class Host(Protocol):
+    def lacking(self) -> str:
+        """The reason why clients should use another host; empty if this one is ready."""
+
+    async def scrape(self, with_usage: bool) -> tuple[str, bytes] | None:
+        """Return the content type and text of all workers' metrics, or None if the supervisor does not answer.
+
+        `with_usage` includes the series of buckets and users.
+        """

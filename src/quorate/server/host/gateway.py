@@ -1,0 +1,157 @@
+"""The supervisor's side of a host's shared addresses: deals connections to the ready workers, and merges their metrics.
+
+The supervisor accepts a connection, and passes its file descriptor to the next worker in turn. It never sees the
+client's bytes, so requests cost nothing extra, and TLS ends in the worker.
+
+If no worker is ready, the unready ones get the connections, because operators need them most then. If none serves at
+all, the Redis port refuses connections, so that clients try another host, and the supervisor answers health checks.
+
+`SO_REUSEPORT` would need no supervisor. But the kernel keeps choosing a worker that hangs, and resets the queued
+connections of one that stops. Here those go to another worker.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager, closing
+from functools import partial
+from typing import NamedTuple
+
+from quorate.adapters.host_metrics import WorkerFacts, merge_scrapes
+from quorate.base.limits import HOST_OPEN_WAIT_S, WORKER_SCRAPE_TIMEOUT_S
+from quorate.server.cluster.waiting_health import CONNECTIONS_MAX, health_server
+from quorate.server.host.channel import Channel, Heartbeat, HostHealth, Notice
+from quorate.server.host.client_queue import put_client, take_clients
+from quorate.server.host.health import WorkerHealth, judge_host
+from quorate.server.host.shared_port import SharedPort
+from quorate.server.network.certificates import ClientTls
+from quorate.server.network.client_ports import AcceptedClients
+
+
+class _Link(NamedTuple):
+    """The sockets to one worker's process."""
+
+    channel: Channel
+    queue: socket.socket
+    worker_channel: socket.socket
+    worker_queue: socket.socket
+    """The worker's end of `queue`, from which the supervisor takes back the clients of a failed worker."""
+
+
+class Gateway:
+    """Serves the shared `addresses`, which may have a `client` and an `http` one, while `serving` runs."""
+
+    def __init__(self, addresses: Mapping[str, str], tls: ClientTls | None) -> None:
+        self.workers: dict[str, WorkerHealth] = {}
+        """The workers that should run, by name."""
+        self._addresses = addresses
+        self._tls = tls
+        self._links: dict[str, _Link] = {}
+        self._ports: dict[str, SharedPort] = {}
+        self._dealt = dict.fromkeys(addresses, 0)
+        """How many connections each port has handed over."""
+        self._receivers: list[_Link] = []
+        """The workers that get new connections."""
+        self._health = HostHealth("this host is starting")
+        self._serving_s = 0
+        self._is_stopping = False
+        self._health_checks: AcceptedClients
+
+    @asynccontextmanager
+    async def serving(self) -> AsyncIterator[None]:
+        with (
+            health_server(self._tls, lambda: self._health.unready or "connect again to reach a worker") as http,
+            closing(AcceptedClients("http", http, CONNECTIONS_MAX, self._tls, http.store.count)) as self._health_checks,
+        ):
+            for kind, address in self._addresses.items():
+                self._ports[kind] = SharedPort(address, partial(self._hand_over, kind))
+            try:
+                yield
+            finally:
+                for port in self._ports.values():
+                    port.close()
+
+    async def connect(self, name: str) -> tuple[int, int]:
+        """Create the sockets for a new process of a worker. Returns the descriptors that it must inherit."""
+        ours, worker_channel = socket.socketpair()
+        queue, worker_queue = socket.socketpair()
+        queue.setblocking(False)
+        worker_queue.setblocking(False)
+        channel = Channel(partial(self._on_notice, name), self._scrape_workers)
+        await asyncio.get_running_loop().connect_accepted_socket(lambda: channel, ours)
+        self._links[name] = _Link(channel, queue, worker_channel, worker_queue)
+        return worker_channel.fileno(), worker_queue.fileno()
+
+    def disconnect(self, name: str) -> None:
+        """Close the sockets of a worker whose process has ended, and give its queued clients to the others."""
+        self.workers[name].on_stopping()
+        self._update()
+        for end in self._links.pop(name, ()):
+            end.close()
+
+    def tick(self) -> None:
+        """Call this once a second, after the workers' own ticks."""
+        self._serving_s = self._serving_s + 1 if self._receivers else 0
+        self._update()
+
+    def stop(self) -> None:
+        """Take no more clients, and report that the host is not ready."""
+        self._is_stopping = True
+        self._update()
+
+    def _on_notice(self, name: str, notice: Notice) -> None:
+        worker = self.workers[name]
+        is_unchanged = worker.is_responsive and notice == worker.heartbeat
+        if isinstance(notice, Heartbeat):
+            worker.on_heartbeat(notice)
+        else:
+            worker.on_stopping()
+        if not is_unchanged:
+            self._links[name].channel.send(self._health)
+            self._update()
+
+    def _update(self) -> None:
+        """Adapt the routing, the ports and the host's health to the state of the workers."""
+        serving = [worker for worker in self.workers.values() if worker.is_serving]
+        best = [one for one in serving if one.is_ready] or [one for one in serving if one.is_responsive] or serving
+        self._receivers = [] if self._is_stopping else [self._links[worker.name] for worker in best]
+        health = HostHealth("this host is stopping") if self._is_stopping else judge_host(list(self.workers.values()))
+        self._open_ports(is_ready=not health.unready)
+        health = next((HostHealth(port.fault) for port in self._ports.values() if port.fault), health)
+        if health != self._health:
+            self._health = health
+            for worker in serving:
+                self._links[worker.name].channel.send(health)
+        for link in self._links.values():
+            if link not in self._receivers:
+                for kind, client in take_clients(link.worker_queue):
+                    self._ports[kind].dispatch(client)
+
+    def _open_ports(self, is_ready: bool) -> None:
+        for kind, port in self._ports.items():
+            if kind == "client" and not self._receivers:
+                port.close()
+            # Wait a little for the other workers, or the first one would get all clients that are reconnecting.
+            elif kind == "http" or is_ready or self._serving_s >= HOST_OPEN_WAIT_S:
+                port.open()
+
+    def _hand_over(self, kind: str, client: socket.socket) -> bool:
+        if not self._receivers and kind == "http":
+            self._health_checks.serve(client)
+            return True
+        for _ in self._receivers:
+            self._dealt[kind] += 1
+            if put_client(self._receivers[self._dealt[kind] % len(self._receivers)].queue, kind, client):
+                return True
+        return False
+
+    async def _scrape_workers(self, with_usage: bool) -> str:
+        async def scrape(worker: WorkerHealth) -> WorkerFacts:
+            text = None
+            if worker.is_responsive:
+                text = await self._links[worker.name].channel.ask_for_metrics(with_usage, WORKER_SCRAPE_TIMEOUT_S)
+            return WorkerFacts(worker.name, text or "", worker.exits, bool(worker.fault()))
+
+        return merge_scrapes(await asyncio.gather(*map(scrape, self.workers.values())))

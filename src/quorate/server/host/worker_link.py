@@ -1,0 +1,95 @@
+"""A worker's side of its host: sends heartbeats, and serves the connections that the supervisor has accepted."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager, closing
+from itertools import islice
+from typing import Final
+
+from quorate.adapters.host_metrics import CONTENT_TYPE
+from quorate.api.http.connection import HttpConnection
+from quorate.api.http.handlers.health import scrape_node
+from quorate.api.http_server import HttpServer
+from quorate.base.limits import WORKER_SCRAPE_TIMEOUT_S
+from quorate.interface.store import Store
+from quorate.node.node import Node
+from quorate.server.host.channel import Channel, Heartbeat, HostHealth, Notice, Stopping
+from quorate.server.host.client_queue import take_clients
+from quorate.server.network.client_ports import AcceptedClients
+
+_HEARTBEAT_MS: Final = 1_000.0
+_TAKEN_PER_ITERATION: Final = 16
+
+
+class WorkerLink:
+    """Connects `node` to its supervisor. Implements `interface.host.Host`."""
+
+    def __init__(self, node: Node, http: HttpServer) -> None:
+        self._node = node
+        self._http = http
+        self._health = HostHealth("this host is starting")
+        self._channel = Channel(self._on_notice, self._scrape_node)
+
+    @asynccontextmanager
+    async def serving(self, descriptors: tuple[int, int], ports: Mapping[str, AcceptedClients]) -> AsyncIterator[None]:
+        """Serve the host's clients while the block runs. `descriptors` are those from `Gateway.connect`."""
+        loop = asyncio.get_running_loop()
+        # Use copies, because a node that has rebuilt its store serves again in the same process.
+        channel, queue = [socket.socket(fileno=os.dup(descriptor)) for descriptor in descriptors]
+
+        def serve_clients() -> None:
+            for kind, client in islice(take_clients(queue), _TAKEN_PER_ITERATION):
+                ports[kind].serve(client)
+
+        await loop.connect_accepted_socket(lambda: self._channel, channel)
+        with queue, closing(self._channel):
+            loop.add_reader(queue, serve_clients)
+            self._node.ports.tasks.add("heartbeat", self._send_heartbeat, 0)
+            try:
+                yield
+            finally:
+                loop.remove_reader(queue)
+                self._channel.send(Stopping())
+
+    def connect_http(self) -> HttpConnection:
+        """Create the protocol object of a connection to the host's HTTP address."""
+        connection = self._http()
+        connection.host = self
+        return connection
+
+    def lacking(self) -> str:
+        if self._health.degraded and not self._health.unready and not are_other_hosts_degraded(self._node):
+            return self._health.degraded
+        return self._health.unready
+
+    async def scrape(self, with_usage: bool) -> tuple[str, bytes] | None:
+        text = await self._channel.ask_for_metrics(with_usage, 2 * WORKER_SCRAPE_TIMEOUT_S)
+        return None if text is None else (CONTENT_TYPE, text.encode())
+
+    def _send_heartbeat(self) -> float:
+        self._channel.send(Heartbeat(self._node.lacking(), has_left=not self._node.view.is_member))
+        return _HEARTBEAT_MS
+
+    def _on_notice(self, notice: Notice) -> None:
+        if isinstance(notice, HostHealth):
+            self._health = notice
+
+    async def _scrape_node(self, with_usage: bool) -> str:
+        _, text = await scrape_node(self._http, with_usage)
+        return text.decode()
+
+
+def are_other_hosts_degraded(node: Store) -> bool:
+    """True if this region has other hosts, and each of them lacks a worker.
+
+    A degraded host then stays ready. Otherwise one failing worker on each host would leave a load balancer with none.
+    """
+    members = node.ring().members
+    own = next((member for member in members if member.number == node.self_number()), None)
+    others = [member for member in members if own and member.region == own.region and member.host != own.host]
+    degraded = {member.host for member in others if not node.reachable(member.number)}
+    return bool(others) and all(member.host in degraded for member in others)
