@@ -65,6 +65,7 @@ from quorate.net.waits import run
 from quorate.node.admin.plans.candidates import Candidates, as_member
 from quorate.node.admin.plans.progress import ProgressReports
 from quorate.node.admin.plans.reachable_members import find_reachable
+from quorate.node.admin.plans.transfer_size import copied_bytes, stored_bytes
 from quorate.node.common.component import Component, Reply, run_command
 from quorate.node.common.context import NodeContext
 from quorate.node.common.ring.decisions import RingDecisions
@@ -104,9 +105,10 @@ class Reconfiguration(Component):
         if failure := await wait_for_majority(self._node):
             return failure
         survey = await self._survey_traces_for(change)
+        stored = await stored_bytes(self._node.sizes)
         present = self._view.metadata
         found, buckets = self._plan(present, change)
-        document = self._plan_document(found, buckets)
+        document = self._plan_document(found, buckets, stored)
         begun = started(present, found, buckets)
         removal = _removal_options(change)
         apply_remedy(begun, removal.remedy)
@@ -309,7 +311,7 @@ class Reconfiguration(Component):
             raise CallerError(f"no member is named '{name}'. Members: {', '.join(one.name for one in members)}")
         return [member.number for member in found]
 
-    def _plan_document(self, plan: Plan, buckets: BucketTable) -> dict[str, Any]:
+    def _plan_document(self, plan: Plan, buckets: BucketTable, stored: dict[bytes, int]) -> dict[str, Any]:
         view = self._view
         after = {member.number: member for member in plan.after.members}
         before = {member.number: member for member in view.ring.members}
@@ -317,9 +319,6 @@ class Reconfiguration(Component):
         names = {number: member.name for number, member in all_members.items()}
         copies = sum(plan.copied.values())
         defaults = view.bucket(DEFAULTS)
-        # Like `copies`, `stored` counts a partition once for each replica placement that any bucket uses.
-        schemes = {quorum.scheme for quorum in view.quorums}
-        stored = sum(placement.stores for scheme in schemes for placement in view.placements_of(scheme))
         n_after = buckets.properties(DEFAULTS).n
         at_risk = losses(view.metadata, side_of(view.ring), plan.stopped)
         regional = consequences(view.metadata, plan.after, buckets) if before.keys() != after.keys() else []
@@ -334,7 +333,7 @@ class Reconfiguration(Component):
             "copies": copies,
             "n_before": defaults.n,
             "n_after": n_after,
-            "bytes": copies * self._ports.engine.data_bytes() // max(1, stored),
+            "bytes": copied_bytes(plan, view.metadata, buckets, stored),
             "flows": [
                 {"from": names[source], "to": names[target], "partitions": count}
                 for (source, target), count in plan.flows().items()
