@@ -152,6 +152,14 @@ groups:
         annotations:
           summary: "Bucket {{ $labels.bucket }} has reached {{ $value | humanizePercentage }} of its limit"
 
+      - alert: QuorateLittleLeftToEvict
+        expr: max by (job, bucket) (quorate_bucket_unevictable_bytes / quorate_bucket_limit_bytes) > 0.8
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Keys that cannot be evicted fill {{ $value | humanizePercentage }} of {{ $labels.bucket }}"
+
       - alert: QuorateBucketRefusesWrites
         expr: sum by (job, bucket) (rate(quorate_bucket_refusals_total[5m])) > 0
         labels:

@@ -225,6 +225,7 @@ SERIES: tuple[Series, ...] = (
     _bucket_gauge("quorate_bucket_live_bytes", "live_bytes", "One copy of the live keys in the whole cluster."),
     _bucket_gauge("quorate_bucket_dead_bytes", "dead_bytes", "One copy of the stored deleted and expired keys."),
     _bucket_gauge("quorate_bucket_limit_bytes", "max_size", "The bucket's `max_size`, or `maxmemory`."),
+    _bucket_gauge("quorate_bucket_unevictable_bytes", "unevictable_bytes", "Live keys that eviction spares."),
     Series("quorate_bucket_used_fraction", "gauge", "Live bytes as a share of the limit.", _read_used_fractions,
            ("bucket", "when_full")),
     _usage_counter("quorate_bucket_reads_total", "bucket", "reads", "Read commands, estimated from a sample."),

@@ -238,6 +238,19 @@ tests:
           - exp_labels: {severity: critical, job: quorate, instance: a}
             exp_annotations: {summary: 2% of the disk of a is left for writes}
 
+  - name: A cache alerts before the keys that it cannot evict fill it.
+    interval: 1m
+    input_series:
+      - {series: 'quorate_bucket_limit_bytes{job="quorate", instance="a", bucket=":maxmemory"}', values: 100x9}
+      - {series: 'quorate_bucket_unevictable_bytes{job="quorate", instance="a", bucket=":maxmemory"}', values: 70x4 85x4}
+    alert_rule_test:
+      - {alertname: QuorateLittleLeftToEvict, eval_time: 3m}
+      - alertname: QuorateLittleLeftToEvict
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate, bucket: ":maxmemory"}
+            exp_annotations: {summary: "Keys that cannot be evicted fill 85% of :maxmemory"}
+
   - name: A bucket alerts once for all nodes before it refuses writes, and a full cache does not.
     interval: 1m
     input_series:
