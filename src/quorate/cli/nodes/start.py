@@ -124,9 +124,9 @@ def start_command(
     config: Path | None,
     attached: bool,
     supervised: bool,
-    host_link: tuple[int, int] | None,
-    added: bool,
     as_json: bool,
+    host_link: tuple[int, int] | None = None,
+    added: bool = False,
     **flags: Any,
 ) -> int:
     """Run one node until Ctrl-C or SIGTERM.

@@ -14,8 +14,8 @@ from quorate.node.common.parts.sizes import Sizes, sizes_by_name
 
 
 async def stored_bytes(sizes: Sizes) -> dict[bytes, int]:
-    """Return the size of one copy of each bucket, including its tombstones, as far as members can count it now."""
-    replies = await sizes.survey(0, needs_all_partitions=False, may_estimate=True)
+    """Return the size of one copy of each bucket, including its tombstones. Empty if members cannot count now."""
+    replies = await sizes.survey(0, may_estimate=True)
     return {name: size.live_bytes + size.dead_bytes for name, size in sizes_by_name(replies.values()).items()}
 
 
