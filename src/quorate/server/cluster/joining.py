@@ -52,7 +52,7 @@ from quorate.server.cluster.waiting_health import serve_health_checks
 from quorate.server.configuration import EngineName, NodeConfiguration, decode_secret
 from quorate.server.directory.data_directory import Candidate, DataDirectory, Identity, new_id, workers_on_host
 from quorate.server.network.certificates import ClientTls, peer_tls
-from quorate.server.network.client_ports import check_addresses_free
+from quorate.server.network.client_ports import check_addresses_free, free_shared_addresses
 from quorate.server.runtime.output import EventWriter, configure_node_log
 from quorate.server.runtime.stopping import wait_unless_stopped, watch_stop
 
@@ -98,8 +98,11 @@ def wait_to_be_joined(
         stopping = asyncio.Event()
         watch_stop(asyncio.get_running_loop(), stopping, attached)
         waiting = JoinWaiter(application, EventWriter(candidacy.name).emit)
-        address = addresses_of_new_node(configuration, application.settings.password)[0]["http"]
-        async with serve_health_checks(address, tls, lambda: f"not yet a member of a cluster. It is {waiting.doing}"):
+        listen = addresses_of_new_node(configuration, application.settings.password)[0]
+        shared = {} if attached else free_shared_addresses(configuration, listen)
+        async with serve_health_checks(
+            listen["http"], tls, lambda: f"not yet a member of a cluster. It is {waiting.doing}", shared.get("http", "")
+        ):
             return await waiting.run(stopping)
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
