@@ -20,7 +20,7 @@ from quorate.api.resp.leader import programs
 from quorate.api.resp.leader.programs import Declined
 from quorate.api.resp.options import flag, parse_int64, parse_options
 from quorate.api.resp.pops import run_until_outcome_known
-from quorate.api.resp.scripting import libraries
+from quorate.api.resp.scripting import host_cache, libraries
 from quorate.api.resp.scripting.libraries import Library
 from quorate.api.resp.scripting.sandbox import Invocation
 from quorate.api.resp.scripting.scripts import NOSCRIPT_ERROR, SCRIPT_CHANNEL, Script, ScriptIsLong, parse_script_flags
@@ -74,6 +74,8 @@ def _eval_command(name: str, summary: str, read_only: bool, script: Script) -> C
                 raise CallerError("Can not execute a script with write flag using *_ro command.")
         else:
             digest = arguments[1].lower() if by_digest else await _load_script(call, arguments[1])
+            if by_digest and digest not in scripts and call.workspace is None:
+                await host_cache.fetch_script(call.server.store, scripts, digest)
             source = scripts.body_of(digest) if by_digest else arguments[1]
             if source is None:
                 return NOSCRIPT_ERROR
@@ -202,6 +204,8 @@ async def _run_script_subcommand(call: Call, arguments: list[bytes]) -> bytes:
         return replies.array([replies.integer(digest.lower() in scripts) for digest in rest])
     if action == b"FLUSH" and (not rest or (len(rest) == 1 and rest[0].upper() in (b"ASYNC", b"SYNC"))):
         scripts.clear()
+        if call.workspace is None:
+            await host_cache.flush_other_workers(call.server.store)
         return replies.OK
     if action == b"KILL" and not rest:
         return _kill_long_scripts(call)
