@@ -52,8 +52,11 @@ async def run(session: Session, source: Key, target: Key, body: Callable[[Sessio
         return await atomically_if_possible(session, [source, target], body)
     refuse_during_conversion(session.store, [source, target])
     require_writable(session.store, [source, target])
-    with session.store.quotas.moving(source, target):
+    end_exemption = session.store.quotas.begin_move(source, target)
+    try:
         return await _with_locks(session, source, [source, target], body)
+    finally:
+        end_exemption()
 
 
 async def with_lock(session: Session, key: Key, body: Callable[[Session], Operation[T]], ends_ms: float) -> T:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
-from contextlib import AbstractContextManager
 from typing import Protocol
 
 from quorate.base.failure import Failure
@@ -24,8 +23,9 @@ class QuotaState(Protocol):
     def reached_limits(self, bucket: bytes, key: bytes) -> list[bytes]:
         """The names in `full` that keep the key from growing."""
 
-    def moving(self, source: tuple[bytes, bytes], target: tuple[bytes, bytes]) -> AbstractContextManager[None]:
-        """Exempt the key `target` from the limits that also cover `source`, since a move does not change their size."""
+    def begin_move(self, source: tuple[bytes, bytes], target: tuple[bytes, bytes]) -> Callable[[], None]:
+        """Exempt the key `target` from the limits that also cover `source`, since a move does not change their size.
+        Returns a function that ends the exemption."""
 
     def refresh(self, done: Callable[[None], None]) -> None:
         """Call `done` once `full` reflects all earlier writes."""

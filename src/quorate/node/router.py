@@ -51,8 +51,6 @@ from quorate.node.common.parts.peers import NodePeers
 from quorate.node.common.requests.admission import Admission, came_from_peer
 from quorate.node.consistent.groups.path import GroupPath, change_register_expiry
 from quorate.replica.storage import NodeStorage
-from quorate.values.elements.changes import ASSIGN, Change
-from quorate.values.elements.elements import EXPIRY
 from quorate.values.requests import PutRequest
 
 
@@ -140,9 +138,8 @@ class Router(NodeContext):
         if self.view.has_bucket_epochs:
             request = replace(request, bucket=self.view.bucket_epochs.live(bucket_name(request.bucket)))
         bucket = self.view.bucket(request.bucket)
-        as_put = PutRequest(request.bucket, request.key, changes=(Change(ASSIGN, EXPIRY, request.expiry_ms),))
         refusal = self._plain_path.refusal("w", bucket.w, bucket.n_max)
-        refusal = refusal or self.gate.refusal(bucket, request.bucket, as_put, True)
+        refusal = refusal or self.gate.expiry_refusal(bucket, request)
         if request.conditions and not bucket.serialised:
             refusal = refusal or Failure("caller", needs_consensus_message(request.bucket), code=Code.NEEDS_CONSENSUS)
         timeout_ms = self._plain_path.time_limit_ms(request.timeout_ms)

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import nullcontext
 from types import SimpleNamespace
 from typing import Any
 
@@ -321,7 +320,7 @@ class FakeStore:
         self.admin = self
         self.gate = SimpleNamespace(refusal_by_name=lambda request, checks_quota: None)
         self.quotas = SimpleNamespace(
-            full={}, evictions=Counter(), refusals=Counter(), database_bytes=None, moving=lambda *keys: nullcontext()
+            full={}, evictions=Counter(), refusals=Counter(), database_bytes=None, begin_move=lambda *keys: lambda: None
         )
         self.data = data or FakeData([7401, 7402, 7403])
         self.number = number

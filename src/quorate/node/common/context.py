@@ -24,9 +24,7 @@ from quorate.metadata.grace import GracePeriods
 from quorate.metadata.view import NodeView
 from quorate.node.common.parts.cross_region import CrossRegionReplication
 from quorate.node.common.parts.key_queues import KeyQueues
-from quorate.node.common.parts.key_uses import KeyUses
 from quorate.node.common.parts.late_attempts import LateAttempts
-from quorate.node.common.parts.limit_survey import LimitSurvey
 from quorate.node.common.parts.peers import NodePeers
 from quorate.node.common.parts.pressure import NodePressure
 from quorate.node.common.parts.quotas import Quotas
@@ -75,8 +73,8 @@ class NodeContext:
         self.late_attempts = LateAttempts(ports, read_only_mode, view, peers, load, storage)
         self.recount = Recount(ports, view, load.background, storage, storage.sizes)
         self.sizes = Sizes(ports, view, peers, storage, bootstrap)
-        self.key_uses = KeyUses()
-        self.quotas = Quotas(ports, view, LimitSurvey(self.parts, view, storage, self.sizes), self.key_uses)
+        self.quotas = Quotas(self.parts, view, storage, self.sizes)
+        self.key_uses = self.quotas.uses
         self.gate = WriteGate(view, self.write_holds, self.quotas)
         self.on_second_round: Callable[[bytes, bytes, Context], None] | None = None
         """A hook for the simulator, called when a put writes again to replace versions that its coordinator missed."""

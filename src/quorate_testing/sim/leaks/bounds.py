@@ -64,6 +64,8 @@ CACHES: Final = {
     "Loads._loaded_keys": LOADED_KEYS_MAX,
     "PageCache._cache": limits.PAGE_CACHE_BYTES // _ENTRY_BYTES_MIN,
     "Ports.counters": _NAMES_MAX,
+    "Quotas.evictions": _NAMES_MAX,
+    "Quotas.refusals": _NAMES_MAX,
     "RecentOperations._digests_by_id": GENERATION_ENTRIES_MAX,
     "RecentOperations._gap_times_by_key": GENERATION_ENTRIES_MAX,
     "RecentRemovals._removed_rows": entries.KEPT_BYTES_MAX // _ENTRY_BYTES_MIN,

@@ -162,6 +162,7 @@ class LimitSimulation(Phases[LimitLoad]):
         self._repeat(f"SET {BUCKETS[0]}:0 probe", is_oom)
         self._repeat("CONFIG SET maxmemory-policy allkeys-lru")
         self.wait(lambda: self.load.judge.size_bytes(ALL_DATABASES) < 1.1 * LIMIT_BYTES_MIN, "the cache did not shrink")
+        self._repeat("CONFIG SET maxmemory 0")
 
     def _repeat(
         self, line: str, is_wanted: Callable[[object], bool] = lambda reply: not isinstance(reply, Exception)

@@ -8,17 +8,21 @@ from __future__ import annotations
 
 from typing import Final
 
-GENERATION_KEYS_MAX: Final = 80_000
+from quorate.base.limits import MIB
+
+GENERATION_BYTES_MAX: Final = 8 * MIB
+_ENTRY_OVERHEAD_BYTES: Final = 80
 
 
 class KeyUses:
-    """The times of the latest uses, by the hash of the storage key, so that long keys need no more memory."""
+    """The times of the latest uses, by storage key."""
 
     def __init__(self) -> None:
         self._time_ms: object = None
         """The time for new entries, or None while nothing evicts. As an `object`, it is not allocated for each."""
-        self._young: dict[int, object] = {}
-        self._old: dict[int, object] = {}
+        self._young: dict[bytes, object] = {}
+        self._young_bytes = 0
+        self._old: dict[bytes, object] = {}
 
     def set_time(self, time_ms: int) -> None:
         """Date further uses `time_ms`. That is cheaper than reading the clock for each."""
@@ -27,15 +31,21 @@ class KeyUses:
     def stop(self) -> None:
         self._time_ms = None
         self._young = {}
+        self._young_bytes = 0
         self._old = {}
 
     def note(self, key: bytes) -> None:
-        if self._time_ms is not None:
-            if len(self._young) >= GENERATION_KEYS_MAX:
+        if self._time_ms is None:
+            return
+        count = len(self._young)
+        self._young[key] = self._time_ms
+        if len(self._young) > count:
+            self._young_bytes += len(key) + _ENTRY_OVERHEAD_BYTES
+            if self._young_bytes > GENERATION_BYTES_MAX:
                 self._old = self._young
                 self._young = {}
-            self._young[hash(key)] = self._time_ms
+                self._young_bytes = 0
 
     def used_ms(self, key: bytes) -> int:
-        found = self._young.get(hash(key)) or self._old.get(hash(key))
+        found = self._young.get(key) or self._old.get(key)
         return found if isinstance(found, int) else 0

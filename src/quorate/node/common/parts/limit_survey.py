@@ -13,7 +13,6 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import dataclass, field
 from functools import partial
-from statistics import median_low
 from typing import Final
 
 from quorate.base.feature_level import LEVEL_0_14
@@ -67,14 +66,19 @@ def compare_replicas(counts: Counts, abstentions: dict[int, set[Replicas]], own:
             continue
         sizes = [by_member.get(one, (0, 0)) for one in counting]
         certain_bytes, evictable_bytes = min(sizes)
-        measure.live_bytes += median_low([live for live, _ in sizes])
-        measure.unevictable_bytes += median_low([live - evictable for live, evictable in sizes])
+        measure.live_bytes += _majority_size([live for live, _ in sizes])
+        measure.unevictable_bytes += _majority_size([live - evictable for live, evictable in sizes])
         measure.certain_bytes += certain_bytes
         measure.evictable_bytes += evictable_bytes
         if counting[0] == own:
             measure.own_bytes += evictable_bytes
             measure.own_replicas.add(replicas)
     return measure
+
+
+def _majority_size(sizes: list[int]) -> int:
+    """The largest size that more than half of `sizes` reach."""
+    return sorted(sizes)[(len(sizes) - 1) // 2]
 
 
 class LimitSurvey:

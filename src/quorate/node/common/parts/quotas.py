@@ -10,15 +10,14 @@ only if the keys that it cannot evict reach the limit, or if eviction is stuck.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from functools import partial
 from math import ceil
 from typing import Final, NamedTuple
 
 from quorate.base.failure import Code, Failure
 from quorate.base.keyspace import bucket_name
-from quorate.base.node_ports import Ports
+from quorate.dynamo.parts import Parts
 from quorate.dynamo.ring.preference import Replicas
 from quorate.metadata.redis_settings import NO_EVICTION
 from quorate.metadata.size_limits import ALL_DATABASES, SizeLimit, limit_names, size_limits
@@ -27,7 +26,9 @@ from quorate.metadata.view import NodeView
 from quorate.node.common.parts.cache_ceiling import CacheCeiling
 from quorate.node.common.parts.key_uses import KeyUses
 from quorate.node.common.parts.limit_survey import LimitSurvey, Measure
+from quorate.node.common.parts.sizes import Sizes
 from quorate.replica.sizes.counters import OTHERS
+from quorate.replica.storage import NodeStorage
 
 MEASURE_VALID_MS: Final = 3_000
 """A node whose poll is overdue by more, for example after a pause, neither evicts nor refuses."""
@@ -56,11 +57,11 @@ class Excess(NamedTuple):
 class Quotas:
     """Implements `interface.quotas.QuotaState`. Its task is idle while no limit is set."""
 
-    def __init__(self, ports: Ports, view: NodeView, survey: LimitSurvey, uses: KeyUses) -> None:
-        self._ports = ports
+    def __init__(self, parts: Parts, view: NodeView, storage: NodeStorage, sizes: Sizes) -> None:
+        self._ports = parts.ports
         self._view = view
-        self._survey = survey
-        self._uses = uses
+        self._survey = LimitSurvey(parts, view, storage, sizes)
+        self.uses = KeyUses()
         self.limits = size_limits(view.metadata)
         self.full: dict[bytes, Failure] = {}
         self.evictions: Counter[bytes] = Counter()
@@ -82,7 +83,7 @@ class Quotas:
         """What this node has evicted for each limit since the latest poll began, which may have missed it."""
         self._waiting_writes: list[Callable[[], None]] = []
         self._awaiting_poll: list[Callable[[None], None]] = []
-        self._task = ports.tasks.add("quotas", self._poll, 0 if self.limits else None)
+        self._task = parts.ports.tasks.add("quotas", self._poll, 0 if self.limits else None)
 
     def on_ring(self) -> None:
         """Forget what a new limit or a flush has outdated, so that the very next write finds room."""
@@ -116,14 +117,13 @@ class Quotas:
         reached = self.reached_limits(bucket, key)
         return self.full[reached[0]] if reached else None
 
-    @contextmanager
-    def moving(self, source: tuple[bytes, bytes], target: tuple[bytes, bytes]) -> Iterator[None]:
+    def begin_move(self, source: tuple[bytes, bytes], target: tuple[bytes, bytes]) -> Callable[[], None]:
+        def end() -> None:
+            self._moves -= exempt
+
         exempt = Counter([(one, *target) for one in limit_names(source[0])])
         self._moves.update(exempt)
-        try:
-            yield
-        finally:
-            self._moves -= exempt
+        return end
 
     def _is_current(self) -> bool:
         return self._ports.clock.monotonic_ms() < self._valid_until_ms
@@ -186,9 +186,9 @@ class Quotas:
             self._valid_until_ms = began_ms + interval_ms + MEASURE_VALID_MS
             self._compare_with_limits(measures)
         if evicts:  # Round up, so that a use ranks after the writes that came before it.
-            self._uses.set_time(clock.wall_ms() + interval_ms)
+            self.uses.set_time(clock.wall_ms() + interval_ms)
         else:
-            self._uses.stop()
+            self.uses.stop()
         for done in awaiting:
             self._ports.scheduler.call_soon(partial(done, None))
         return interval_ms if self.limits else None

@@ -19,10 +19,12 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name
 from quorate.dynamo.ring.buckets import read_only_message
 from quorate.dynamo.ring.view import BucketView
+from quorate.interface.store import ExpiryRequest
 from quorate.metadata.view import NodeView
 from quorate.node.common.parts.quotas import Quotas
 from quorate.node.common.parts.write_holds import WriteHolds
-from quorate.values.elements.changes import IF_UNCHANGED
+from quorate.values.elements.changes import ASSIGN, IF_UNCHANGED, Change
+from quorate.values.elements.elements import EXPIRY
 from quorate.values.leased_writes import takes_data
 from quorate.values.requests import PutRequest, may_grow
 from quorate.values.step_types import Commit, CommitAll, Prepare, RunBatch
@@ -53,6 +55,10 @@ class WriteGate:
         elif bucket.is_limited and checks_quota and self._quotas.full and may_grow(request):
             failure = self._quotas.refusal(stored, request.key)
         return failure if failure is not None and self._view.bucket_epochs.is_live(stored) else None
+
+    def expiry_refusal(self, bucket: BucketView, request: ExpiryRequest) -> Failure | None:
+        as_put = PutRequest(request.bucket, request.key, changes=(Change(ASSIGN, EXPIRY, request.expiry_ms),))
+        return self.refusal(bucket, request.bucket, as_put, True)
 
     def refusal_by_name(self, request: PutRequest, checks_quota: bool) -> Failure | None:
         """Like `refusal`, for a request that the router has not directed to an epoch."""
