@@ -30,7 +30,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} refuses {{ $value | humanize }} requests per second"
+          summary: "{{ or $labels.worker $labels.instance }} refuses {{ $value | humanize }} requests per second"
 
       # Nodes
       - alert: QuorateNodeDown
@@ -40,6 +40,14 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} does not respond"
+
+      - alert: QuorateWorkerFailing
+        expr: quorate_worker_failing == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The worker {{ $labels.worker }} of {{ $labels.instance }} keeps failing"
 
       - alert: QuorateMemberNotScraped
         expr: |
@@ -65,7 +73,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} runs, and accepts no writes"
+          summary: "{{ or $labels.worker $labels.instance }} runs, and accepts no writes"
 
       - alert: QuorateNodeNotReady
         expr: quorate_ready == 0 and quorate_up == 1
@@ -73,14 +81,14 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has not been ready for clients for 30 minutes"
+          summary: "{{ or $labels.worker $labels.instance }} has not been ready for clients for 30 minutes"
 
       - alert: QuorateNodeRestarts
         expr: changes(process_start_time_seconds{job="quorate"}[30m]) > 2
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has restarted {{ $value }} times in 30 minutes"
+          summary: "{{ or $labels.worker $labels.instance }} has restarted {{ $value }} times in 30 minutes"
 
       - alert: QuorateNodesDisconnected
         expr: |
@@ -90,16 +98,16 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} cannot reach {{ $labels.peer }}, which runs"
+          summary: "{{ or $labels.worker $labels.instance }} cannot reach {{ $labels.peer }}, which runs"
 
       - alert: QuorateEventLoopSlow
         expr: |
-          histogram_quantile(0.99, sum by (job, instance, le) (rate(quorate_loop_lag_seconds_bucket[5m]))) > 0.05
+          histogram_quantile(0.99, sum by (job, instance, worker, le) (rate(quorate_loop_lag_seconds_bucket[5m]))) > 0.05
         for: 10m
         labels:
           severity: warning
         annotations:
-          summary: "Requests to {{ $labels.instance }} wait {{ $value | humanizeDuration }} for the processor"
+          summary: "Requests to {{ or $labels.worker $labels.instance }} wait {{ $value | humanizeDuration }} for the processor"
 
       - alert: QuorateOpenFiles
         expr: process_open_fds{job="quorate"} / process_max_fds{job="quorate"} > 0.8
@@ -107,10 +115,10 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has opened {{ $value | humanizePercentage }} of the files that it may"
+          summary: "{{ or $labels.worker $labels.instance }} has opened {{ $value | humanizePercentage }} of the files that it may"
 
       - alert: QuorateClockWrong
-        expr: abs(quorate_time_seconds - timestamp(quorate_time_seconds)) > 1
+        expr: min without (worker) (abs(quorate_time_seconds - timestamp(quorate_time_seconds))) > 1
         for: 5m
         labels:
           severity: warning
@@ -119,8 +127,8 @@ groups:
 
       - alert: QuorateCertificateExpires
         expr: |
-          quorate_certificate_expires_seconds - time() < 7 * 86400
-            or quorate_peer_certificate_expires_seconds - time() < 7 * 86400
+          min without (worker) (quorate_certificate_expires_seconds) - time() < 7 * 86400
+            or min without (worker) (quorate_peer_certificate_expires_seconds) - time() < 7 * 86400
         for: 1h
         labels:
           severity: warning
@@ -129,7 +137,7 @@ groups:
 
       # Disks
       - alert: QuorateDiskSpaceLow
-        expr: quorate_disk_writable_fraction < 0.15 or quorate_disk_free_fraction < 0.2
+        expr: min without (worker) (quorate_disk_writable_fraction < 0.15 or quorate_disk_free_fraction < 0.2)
         for: 10m
         labels:
           severity: warning
@@ -137,7 +145,7 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} is left for writes"
 
       - alert: QuorateDiskAlmostFull
-        expr: quorate_disk_writable_fraction < 0.03 or quorate_disk_free_fraction < 0.05
+        expr: min without (worker) (quorate_disk_writable_fraction < 0.03 or quorate_disk_free_fraction < 0.05)
         for: 1m
         labels:
           severity: critical
@@ -172,7 +180,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has found a damaged file in its store"
+          summary: "{{ or $labels.worker $labels.instance }} has found a damaged file in its store"
 
       - alert: QuorateRecordsDamaged
         expr: quorate_damaged_records > 0
@@ -180,7 +188,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value }} damaged records on {{ $labels.instance }} are not restored"
+          summary: "{{ $value }} damaged records on {{ or $labels.worker $labels.instance }} are not restored"
 
       - alert: QuorateBackupOverdue
         expr: time() - max by (job) (quorate_last_backup_seconds) > 26 * 3600
@@ -202,19 +210,19 @@ groups:
       - alert: QuorateHintsStay
         expr: |
           quorate_hints > 0
-            and on (job, instance, home) label_replace(quorate_peer_up == 1, "home", "$1", "peer", "(.+)")
+            and on (job, instance, worker, home) label_replace(quorate_peer_up == 1, "home", "$1", "peer", "(.+)")
         for: 30m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has not delivered {{ $value }} hints to {{ $labels.home }}, which is up"
+          summary: "{{ or $labels.worker $labels.instance }} has not delivered {{ $value }} hints to {{ $labels.home }}, which is up"
 
       - alert: QuorateHintsLost
         expr: increase(quorate_hints_lost_total[10m]) > 0
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} could not keep {{ $value | humanize }} hints"
+          summary: "{{ or $labels.worker $labels.instance }} could not keep {{ $value | humanize }} hints"
 
       - alert: QuorateRegionBehind
         expr: max by (job, region) (quorate_region_lag_seconds) > 60
@@ -232,7 +240,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Some replicas on {{ $labels.instance }} were not compared for {{ $value | humanizeDuration }}"
+          summary: "Some replicas on {{ or $labels.worker $labels.instance }} were not compared for {{ $value | humanizeDuration }}"
 
       - alert: QuorateRemovalBacklog
         expr: quorate_removal_backlog_records > 10000
@@ -240,7 +248,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value | humanize }} deleted or expired keys are overdue for removal on {{ $labels.instance }}"
+          summary: "{{ $value | humanize }} deleted or expired keys are overdue for removal on {{ or $labels.worker $labels.instance }}"
 
       # Changes of members and buckets
       - alert: QuorateChangeStuck
@@ -254,7 +262,7 @@ groups:
           severity: warning
         annotations:
           summary: >-
-            {{ with $labels.instance }}{{ . }} has received nothing for the current change in 30 minutes
+            {{ with or $labels.worker $labels.instance }}{{ . }} has received nothing for the current change in 30 minutes
             {{- else }}A change of members or buckets waits for a node{{ end }}
 
       - alert: QuorateRingsDiffer
@@ -272,4 +280,4 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} refuses {{ $value | humanize }} logins per second"
+          summary: "{{ or $labels.worker $labels.instance }} refuses {{ $value | humanize }} logins per second"

@@ -1,7 +1,7 @@
 # A cluster of three nodes on one machine. docs/operate/containers.md shows how to start it.
 #
 # For three machines, run one of these services on each, with `network_mode: host` and the addresses of the machines in
-# --peers.
+# --peers. Add --workers=auto there. The ports 7400 and 7500 of a container lead to all its workers.
 #
 # To encrypt the connections of clients, mount a certificate and add --tls-certificate: see docs/operate/tls.md.
 
@@ -39,17 +39,17 @@ services:
       context: ..
       dockerfile: deploy/Containerfile
     hostname: n1
-    ports: ["127.0.0.1:7401:7401", "127.0.0.1:7501:7501"]
+    ports: ["127.0.0.1:7401:7400", "127.0.0.1:7501:7500"]
     volumes: ["n1:/var/lib/quorate"]
   n2:
     <<: *node
     hostname: n2
-    ports: ["127.0.0.1:7402:7401", "127.0.0.1:7502:7501"]
+    ports: ["127.0.0.1:7402:7400", "127.0.0.1:7502:7500"]
     volumes: ["n2:/var/lib/quorate"]
   n3:
     <<: *node
     hostname: n3
-    ports: ["127.0.0.1:7403:7401", "127.0.0.1:7503:7501"]
+    ports: ["127.0.0.1:7403:7400", "127.0.0.1:7503:7500"]
     volumes: ["n3:/var/lib/quorate"]
   # Backs up to BACKUP_TO when it starts, and then daily. After a failed backup, it tries again in ten minutes.
   backup:
@@ -65,7 +65,7 @@ services:
           case $$? in 0 | 5 | 8) sleep 86400 ;; *) sleep 600 ;; esac
         done
     environment:
-      QUORATE_NODE: n1:7401,n2:7401,n3:7401
+      QUORATE_NODE: n1:7400,n2:7400,n3:7400
       QUORATE_PASSWORD: ${QUORATE_PASSWORD:?set it in deploy/.env, see docs/operate/containers.md}
       BACKUP_TO: ${BACKUP_TO:-}
       BACKUP_KEEP: ${BACKUP_KEEP:-7}

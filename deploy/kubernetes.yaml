@@ -51,8 +51,9 @@ spec:
   ipFamilyPolicy: PreferDualStack
   selector: {app.kubernetes.io/name: quorate}
   ports:
-    - {name: redis, port: 7401}
-    - {name: http, port: 7501}
+    # The targets have names, because their numbers differ in pods of 0.13, which serve during an upgrade.
+    - {name: redis, port: 7401, targetPort: redis}
+    - {name: http, port: 7501, targetPort: http}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -111,6 +112,8 @@ spec:
             - --peer-listen=[::]:7601
             - --client-listen=[::]:7401
             - --http-listen=[::]:7501
+            - --shared-client-listen=[::]:7400
+            - --shared-http-listen=[::]:7500
             - --config=/etc/quorate/quorate.toml
             - "--http-host=quorate-client"
             - "--http-host=quorate-client.$(NAMESPACE)"
@@ -126,7 +129,7 @@ spec:
             - name: DOMAIN
               value: quorate.$(NAMESPACE).svc
             - name: QUORATE_NODE
-              value: quorate-0.$(DOMAIN):7401,quorate-1.$(DOMAIN):7401,quorate-2.$(DOMAIN):7401
+              value: quorate-0.$(DOMAIN):7400,quorate-0.$(DOMAIN):7401,quorate-1.$(DOMAIN):7400,quorate-1.$(DOMAIN):7401,quorate-2.$(DOMAIN):7400,quorate-2.$(DOMAIN):7401
             - name: QUORATE_PASSWORD
               valueFrom: {secretKeyRef: {name: quorate, key: QUORATE_PASSWORD}}
             - name: POD
@@ -136,8 +139,9 @@ spec:
           envFrom:
             - secretRef: {name: quorate}
           ports:
-            - {name: redis, containerPort: 7401}
-            - {name: http, containerPort: 7501}
+            # These two ports lead to all workers of the pod.
+            - {name: redis, containerPort: 7400}
+            - {name: http, containerPort: 7500}
             - {name: peers, containerPort: 7601}
           # Opening a large store after a crash takes time.
           startupProbe:

@@ -27,6 +27,8 @@ zones: false
 # Settings of every node: see docs/reference/configuration.md. A change restarts the pods.
 # The chart itself sets names, addresses, secrets and the certificate for clients.
 #   {cache_bytes_max: 536870912, request_timeout_ms: 2000, http_hosts: [quorate.example.com]}
+# For production, set `workers: auto` at the first installation, with `resources.limits` of 1 cpu and 1Gi for each worker.
+# A higher number later adds workers. Before you lower it, run `quorate leave` for each pod's last workers.
 settings: {}
 
 storage:

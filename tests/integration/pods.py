@@ -10,9 +10,8 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.processes.certificates import Authority
-from tests.support.processes.cluster import ENVIRONMENT, EVENT_TIMEOUT_S
+from tests.support.processes.cluster import ENVIRONMENT, EVENT_TIMEOUT_S, free_base_port
 from tests.support.processes.forked import Forked, run_forked
-from tests.support.processes.free_ports import free_ports
 from tests.unit.repository.manifests import Container
 
 POD_COUNT = 5
@@ -25,8 +24,10 @@ class Pods:
 
     def __init__(self, path: Path, stack: ExitStack) -> None:
         self._path, self._stack = path, stack
-        ports = iter(free_ports(3 * POD_COUNT))
-        self._ports = {(str(pod), port): next(ports) for pod in range(POD_COUNT) for port in ("7401", "7501", "7601")}
+        # Each pod has room for nine workers.
+        base = free_base_port() - 7400
+        ports = (7400, 7401, 7500, 7501, 7601)
+        self._ports = {(str(pod), str(port)): base + 10 * pod + port for pod in range(POD_COUNT) for port in ports}
         (path / "tls").mkdir()
         self._authority = Authority(path / "tls" / "ca.crt")
         self._authority.issue(path / "tls" / "tls.crt", "127.0.0.1")
@@ -45,7 +46,7 @@ class Pods:
         return run_forked(arguments or own, environment, b"", EVENT_TIMEOUT_S)
 
     def http_address(self, ordinal: int) -> str:
-        return f"127.0.0.1:{self._ports[str(ordinal), '7501']}"
+        return f"127.0.0.1:{self._ports[str(ordinal), '7500']}"
 
     def passes(self, pod: Any, ordinal: int, probe: str) -> bool:
         get = pod["spec"]["containers"][0][probe]["httpGet"]

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import re
 import socket
 import subprocess
 import sys
+import threading
+from collections import Counter
 from collections.abc import Iterator
-from contextlib import ExitStack, closing
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 import pytest
@@ -16,11 +20,13 @@ from redis import Redis, RedisError
 from redis.backoff import ConstantBackoff
 from redis.retry import Retry
 
+from quorate.api.resp.tracking import member_of_client
 from tests.foreign.installing import install_packages
 from tests.foreign.job_queues import PROGRAMS
 from tests.foreign.software import DJANGO_PACKAGES
-from tests.support.processes.cluster import Cluster, MakeCluster
+from tests.support.processes.cluster import Cluster, MakeCluster, free_base_port
 from tests.support.processes.free_ports import free_ports
+from tests.support.processes.hosts import PASSWORD, ServiceHost
 from tests.support.processes.settled import eventually
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("haproxy")]
@@ -71,13 +77,16 @@ def cluster(make_cluster: MakeCluster) -> Cluster:
 @pytest.fixture
 def port(cluster: Cluster, tmp_path: Path) -> Iterator[int]:
     """The port of an HAProxy that has our configuration, with the addresses of `cluster`."""
+    servers = [f"{one.client_address} port {one.http_address.rpartition(':')[2]}" for one in cluster.members]
+    with running_haproxy(servers, tmp_path) as port:
+        yield port
+
+
+@contextmanager
+def running_haproxy(servers: list[str], tmp_path: Path) -> Iterator[int]:
     (port,) = free_ports(1)
-
-    def server(match: re.Match[str]) -> str:
-        member = cluster.members[int(match[1]) - 1]
-        return f"{member.client_address} port {member.http_address.rpartition(':')[2]}"
-
-    text = re.sub(r"h(\d):7401", server, HAPROXY_CONFIG_PATH.read_text()).replace(
+    lines = "".join(f"    server h{number} {server}\n" for number, server in enumerate(servers, 1))
+    text = re.sub(r"( +server h\d h\d:7400\n)+", lines, HAPROXY_CONFIG_PATH.read_text()).replace(
         "bind :6379", f"bind 127.0.0.1:{port}"
     )
     (tmp_path / "haproxy.cfg").write_text(text)
@@ -167,3 +176,84 @@ def test_django_serves_every_request_while_each_node_is_killed(cluster: Cluster,
             site.kill()
     assert [page for page in pages() if not page.isdigit()] == []
     assert list(map(int, pages())) == list(range(1, len(pages()) + 1))
+
+
+@contextmanager
+def writing_without_loss(port: int) -> Iterator[None]:
+    """Write new keys to both kinds of bucket while the block runs, and then check all that were acknowledged."""
+    acknowledged, failed, stop = [], [], threading.Event()
+
+    def write() -> None:
+        for number in itertools.takewhile(lambda _: not stop.wait(0.1), itertools.count()):
+            key = f"{('carts', 'orders')[number % 2]}:{number}"
+            try:
+                with Redis("127.0.0.1", port, password=PASSWORD, retry=Retry(ConstantBackoff(0), 0)) as client:
+                    client.set(key, key)
+                acknowledged.append(key)
+            except RedisError as error:
+                failed.append(error)
+
+    with ThreadPoolExecutor(1) as pool:
+        writer = pool.submit(write)
+        try:
+            yield
+        finally:
+            stop.set()
+        writer.result()
+    print(f"{len(acknowledged)} writes were acknowledged, and {len(failed)} failed: {failed[:5]}")
+    with Redis("127.0.0.1", port, password=PASSWORD) as client:
+        assert [key for key in acknowledged if client.get(key) != key.encode()] == []
+    assert len(acknowledged) > max(100, 20 * len(failed))
+
+
+def check_spread(port: int, workers: int) -> None:
+    def connect(count: int) -> Counter[int]:
+        with ExitStack() as stack:
+            clients = [stack.enter_context(Redis("127.0.0.1", port, password=PASSWORD)) for _ in range(count)]
+            return Counter(member_of_client(client.client_id()) for client in clients)
+
+    eventually("HAProxy uses all hosts", lambda: len(connect(3 * workers)) == workers)
+    shares = connect(500)
+    print(f"connections of {workers} workers: {sorted(shares.values())}")
+    assert len(shares) == workers and max(shares.values()) < 2 * 500 / workers
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_hosts_grow_and_shrink_under_load_and_spread_their_connections(tmp_path: Path) -> None:
+    ports = [*range(base := free_base_port(), base + 40, 10)]
+    peers = [f"127.0.0.1:{port + 201}" for port in ports[:3]]
+    hosts = [ServiceHost(tmp_path, f"h{at + 1}", ports[at], workers=2, peers=peers, partitions=128) for at in range(3)]
+    fourth = ServiceHost(tmp_path, "h4", ports[3], workers=4, join=peers)
+
+    def join(host: ServiceHost, count: int) -> None:
+        eventually("the workers wait", lambda: f"join {host.name} --node" in host.process.log())
+        assert len(hosts[0].names("candidates")) == count
+        hosts[0].cli("join", host.name, "--yes")
+        host.wait_ready(workers=4)
+
+    with ExitStack() as stack:
+        for host in hosts:
+            stack.enter_context(closing(host)).process.start()
+        for host in hosts:
+            host.wait_ready()
+        hosts[0].cli("bucket", "set", "orders", "conflicts=none")
+        port = stack.enter_context(running_haproxy([f"127.0.0.1:{one} port {one + 100}" for one in ports], tmp_path))
+        with writing_without_loss(port):
+            for host in hosts:
+                host.set_workers(4)
+                join(host, 2)
+            check_spread(port, 12)
+            stack.enter_context(closing(fourth)).process.start()
+            join(fourth, 4)
+            check_spread(port, 16)
+            hosts[0].cli("leave", "h4", "--yes")
+            assert fourth.process.wait_until_gone() == 0
+            for host in hosts:
+                host.set_workers(2)
+                for index in (3, 4):
+                    host.cli("leave", f"{host.name}.{index}", "--yes")
+            check_spread(port, 6)
+        for host in hosts:
+            host.wait_ready(workers=2)
+            assert not any(host.metric("quorate_worker_restarts_total").values())

@@ -72,7 +72,12 @@ def test_the_chart_schema_names_a_mistyped_value(values: dict[str, Any], named: 
 
 
 def test_chart_settings_reach_the_node_and_restart_its_pod(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    settings = ALL_FEATURES["settings"] | {"log_format": "text", "sentinel_name": 'a"b', "value_bytes_max": 1 << 24}
+    settings = ALL_FEATURES["settings"] | {
+        "workers": "auto",
+        "log_format": "text",
+        "sentinel_name": 'a"b',
+        "value_bytes_max": 1 << 24,
+    }
     manifests = render_chart(settings=settings)
     found = configuration_from_arguments(manifests.node(0).with_settings_in(tmp_path / "quorate.toml"), monkeypatch)
     hosts = {*settings.pop("http_hosts"), "quorate-client", "quorate-client.shop.svc.cluster.local"}

@@ -107,6 +107,14 @@ def test_a_helm_release_on_one_machine_grows_and_shrinks_without_restarts(releas
     assert len(release.members()) == 3 and release.exec("get", "carts", "alice") == b"milk"
 
 
+def test_a_higher_number_of_workers_joins_them(release: Release) -> None:
+    release.apply()
+    release.exec("put", "carts", "alice", "milk")
+    release.apply(settings=NODE_SETTINGS | {"workers": 2})
+    assert sorted(release.members()) == [f"quorate-{pod}.{worker}" for pod in range(3) for worker in (1, 2)]
+    assert release.exec("get", "carts", "alice") == b"milk"
+
+
 def test_an_upgrade_stops_no_pod_while_another_is_down(release: Release) -> None:
     kubelet = release.kubelet
     release.apply()

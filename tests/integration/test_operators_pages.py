@@ -39,7 +39,7 @@ def adapt_command(command: str, cluster: Cluster, etc: Path) -> str:
     def address(found: re.Match[str]) -> str:
         return str(getattr(cluster.members[int(found[1] or 1) - 1], ADDRESS_FIELD_BY_DIGIT[found[2]]))
 
-    command = re.sub(r"\b(?:10\.0\.0\.(\d)|127\.0\.0\.1):7([456])01\b", address, command)
+    command = re.sub(r"\b(?:10\.0\.0\.(\d)|127\.0\.0\.1):7([456])0[01]\b", address, command)
     command = command.replace("/etc/quorate", str(etc)).replace("/backups", str(etc / "backups"))
     return command.replace("/var/lib/quorate", str(cluster.plan.path / "n1"))
 

@@ -1,8 +1,10 @@
 """A node works under the system call filter of the shipped systemd unit."""
 
 import re
+import signal
 import subprocess
 import sys
+import time
 from contextlib import closing
 from pathlib import Path
 
@@ -10,7 +12,8 @@ import pytest
 import redis
 
 from tests.support.processes import system_call_filter
-from tests.support.processes.cluster import Cluster, plan_on_free_ports
+from tests.support.processes.cluster import Cluster, free_base_port, plan_on_free_ports
+from tests.support.processes.hosts import ServiceHost
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("systemd-analyze")]
 
@@ -57,3 +60,20 @@ def test_a_node_serves_backs_up_compacts_and_stops_under_the_filter(killing_unit
                 cluster.output("compact", node=number)
                 assert {key: client.get(key) for key in values} == values
         assert [cluster.node(number).terminate() for number in units] == [0, 0]
+
+
+@pytest.mark.slow
+def test_a_killed_worker_serves_again_within_15_s_under_the_filter(killing_unit, tmp_path):
+    with closing(ServiceHost(tmp_path, "h1", free_base_port(), workers=2)) as host:
+        host.process.command = confined(killing_unit, *host.process.command)
+        host.process.start()
+        host.wait_ready(workers=2)
+        with host.redis() as client:
+            assert all(client.set(f"key{number}", number) for number in range(20))
+        killed_s = time.monotonic()
+        host.signal_worker(2, signal.SIGKILL)
+        host.process.wait_for("exited")
+        host.wait_ready(workers=2)
+        with host.redis(2) as client:
+            assert [int(client.get(f"key{number}")) for number in range(20)] == list(range(20))
+        assert time.monotonic() - killed_s < 15

@@ -61,12 +61,13 @@ class Cluster:
 
             wait_until("the cluster reports no problems", is_healthy)
 
-    def start_services(self) -> None:
+    def start_services(self, workers: int = 1) -> None:
+        """Start the cluster. All hosts share this machine's cores, so `workers` replaces the manual's "auto"."""
         self.on_each(block("hosts", "useradd"))
         self.desk.run(block("hosts", "umask 077"))
         self.desk.run("for host in h1 h3; do scp -p /etc/quorate/secrets $host:/etc/quorate/; done")
         self._password = self.desk.attempt(". /etc/quorate/secrets; printf $QUORATE_PASSWORD").stdout
-        self._configure(block("hosts", "peers = "))
+        self._configure(block("hosts", "peers = ").replace('"auto"', str(workers)))
         self.on_each(quoted("hosts", "systemctl enable --now quorate"))
         self.wait_until_healthy()
 

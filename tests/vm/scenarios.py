@@ -10,7 +10,7 @@ import traceback
 from functools import partial
 
 import quorate
-from tests.vm.cluster import Cluster
+from tests.vm.cluster import CONFIGURATION, Cluster
 from tests.vm.hosts import Container, Host, VirtualMachine, create_network, create_ssh_key, report
 from tests.vm.images import FOLDER, wheel_installation
 from tests.vm.load import Load
@@ -55,6 +55,22 @@ def upgrade(cluster: Cluster) -> None:
         load.wait_for_writes(20)
     load.check_stored()
     assert not load.errors, load.errors
+
+
+def workers(cluster: Cluster) -> None:
+    """Under the shipped unit, a killed worker serves again within 15 s, and a reload adds another."""
+    cluster.start_services(workers=2)
+    load = Load(cluster.connect, "carts")
+    with load.running():
+        load.wait_for_writes(20)
+        cluster.desk.run("kill -KILL $(head -1 /var/lib/quorate/h2.2/lock)")
+        cluster.desk.run("time timeout 15 sh -c 'until curl -fs http://127.0.0.1:7502/readyz; do sleep 0.2; done'")
+        cluster.desk.run(f"sed -i 's/^workers = 2/workers = 3/' {CONFIGURATION}; systemctl reload quorate")
+        cluster.operate("until quorate members | grep h2.3; do sleep 1; done; quorate join h2 --yes")
+        cluster.desk.run("systemctl restart quorate; until curl -fs http://127.0.0.1:7500/readyz; do sleep 1; done")
+    load.check_stored()
+    cluster.h1.run(block("backup", "systemctl enable"))
+    back_up_by_timer(cluster.h1)
 
 
 def renew_certificate(cluster: Cluster) -> None:
@@ -123,6 +139,8 @@ def run_scenario(name: str, options: argparse.Namespace) -> None:
         cluster.power_on()
         if name == "upgrade":
             upgrade(cluster)
+        elif name == "workers":
+            workers(cluster)
         else:
             install(cluster, options.minutes)
         check_no_crash(cluster)
@@ -140,13 +158,13 @@ def run_scenario(name: str, options: argparse.Namespace) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--only", choices=["install", "upgrade"], help="Run one scenario.")
+    parser.add_argument("--only", choices=["install", "upgrade", "workers"], help="Run one scenario.")
     parser.add_argument("--minutes", type=float, default=10, help="Duration of the steady load.")
     parser.add_argument("--containers", action="store_true", help="Make h1 a container too, which is much faster.")
     parser.add_argument("--hold", action="store_true", help="After a failure, open a debugger while the hosts run.")
     options = parser.parse_args()
     create_network()
-    for name in [options.only] if options.only else ["install", "upgrade"]:
+    for name in [options.only] if options.only else ["install", "upgrade", "workers"]:
         run_scenario(name, options)
 
 

@@ -7,14 +7,14 @@ from typing import Any
 
 _COLUMNS = 3
 _WIDTH, _HEIGHT = 8, 8
-_BY_NODE = "{{instance}}"
+_BY_NODE = "{{instance}} {{worker}}"
 
 
 def _quantile(share: str, series: str, by: str) -> str:
     return f"histogram_quantile({share}, sum by (le, {by}) (rate({series}_bucket[$__rate_interval])))"
 
 
-def _rate(series: str, by: str = "instance") -> str:
+def _rate(series: str, by: str = "instance, worker") -> str:
     return f"sum by ({by}) (rate({series}[$__rate_interval]))"
 
 
@@ -32,7 +32,7 @@ PANELS: tuple[tuple[str, str, tuple[tuple[str, str], ...]], ...] = (
     ("Latency, p99.9", "s", ((_quantile("0.999", "quorate_request_seconds", "kind"), "{{kind}}"),)),
     ("Waiting for a quorum", "short", (("quorate_requests_in_flight", _BY_NODE), ("quorate_requests_in_flight_max",
       "max " + _BY_NODE))),
-    ("Loop lag, p99", "s", ((_quantile("0.99", "quorate_loop_lag_seconds", "instance"), _BY_NODE),)),
+    ("Loop lag, p99", "s", ((_quantile("0.99", "quorate_loop_lag_seconds", "instance, worker"), _BY_NODE),)),
     ("Hedges, retries, fallbacks", "ops", (
         (_rate("quorate_reads_hedged_total"), "hedged " + _BY_NODE),
         (_rate("quorate_reads_retried_total"), "retried " + _BY_NODE),
@@ -68,6 +68,7 @@ PANELS: tuple[tuple[str, str, tuple[tuple[str, str], ...]], ...] = (
         _top_rates("quorate_user_sent_bytes_total", "user", "out"),
     )),
     ("Users: waiting connections", "short", (_top_rates("quorate_user_wait_seconds_total", "user"),)),
+    ("Workers up", "short", (("sum by (instance) (quorate_worker_up)", "{{instance}}"),)),
     ("Ring version", "short", (("quorate_ring_version", _BY_NODE),)),
 )  # fmt: skip
 """The dashboard's panels. Each has a title, a unit, and pairs of a query expression and its legend."""

@@ -6,6 +6,7 @@ from typing import Final
 
 from tools.reference.markdown import document, table
 
+from quorate.adapters.host_metrics import WORKER_SERIES
 from quorate.adapters.metrics import SERIES, Series
 
 _INTRODUCTION: Final = """
@@ -22,6 +23,7 @@ Every node serves these series at `GET /metrics` on its HTTP port, in the Promet
   so take their `max`. Counters are for one node, so take their `sum`.
 - Histograms have four buckets for each power of two, from 31 µs to a minute, so a quantile is at most 25% too high.
 """
+_WORKERS: Final = "A host's shared HTTP port serves the series of all its workers, with the label `worker`, and these:"
 
 
 def page() -> str:
@@ -30,6 +32,8 @@ def page() -> str:
     for kind in ("gauge", "counter", "histogram"):
         rows = [(_selector(row), f"{row.help} {row.advice}".strip()) for row in SERIES if row.kind == kind]
         sections += [f"## {kind.capitalize()}s", table(("series and labels", "meaning, and what to watch for"), rows)]
+    rows = [(f"`{row.name}{{worker}}`", row.help) for row in WORKER_SERIES]
+    sections += ["## Workers", _WORKERS, table(("series and labels", "meaning"), rows)]
     return document("Metrics", _INTRODUCTION, *sections)
 
 

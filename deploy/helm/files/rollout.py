@@ -1,6 +1,6 @@
 """The job that Helm runs around each change of a release. Usage: rollout.py before|after RELEASE REPLICAS
 
-Before a change, it refuses to remove pods that are still members. Afterwards, it joins new pods to the cluster, and
+Before a change, it refuses to remove pods that are still members. Afterwards, it joins new pods and workers, and
 restarts outdated pods one at a time. Kubernetes's own rolling update would stop a pod while a lower one is down.
 
 It runs in the nodes' image, of any version, so it uses only the standard library and the command line.
@@ -106,11 +106,14 @@ def step(release: str) -> str:
         if others_are_up or not is_running(pods[name]):
             stop(pods[name])
             return f"restarting {name}"
-    if not down:
-        return "waiting for all pods to stay ready" if outdated or available < len(names) else ""
-    if len(down) < len(names) and (new := [name for name in sorted(pods_listed_as("candidates")) if name in down]):
+    if not down and (outdated or available < len(names)):
+        return "waiting for all pods to stay ready"
+    # A new pod is down until it has joined. A pod with added workers is ready, and joins them after all restarts.
+    if len(down) < len(names) and (new := sorted(pods_listed_as("candidates").intersection(down or names))):
         failed = subprocess.run(["quorate", "join", "--yes", *new], check=False).returncode
         return f"{'could not join' if failed else 'joined'} {', '.join(new)}"
+    if not down:
+        return ""
     return f"waiting for {', '.join(down)} to be ready. `kubectl describe pod {down[0]}` and its log show the cause"
 
 

@@ -34,14 +34,15 @@ securityContext:
   capabilities: {drop: [ALL]}
 {{- end }}
 
-{{/* The variables with which `quorate` commands reach the cluster, through the first pod that answers. */}}
+{{/* The variables with which `quorate` commands reach the cluster, through the first pod that answers.
+Pods of 0.13 have only port 7401. */}}
 {{- define "quorate.clientEnv" -}}
 - name: NAMESPACE
   valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
 - name: DOMAIN
   value: {{ .Release.Name }}.$(NAMESPACE).svc
 - name: QUORATE_NODE
-  value: {{ range $pod := until 3 }}{{ if $pod }},{{ end }}{{ $.Release.Name }}-{{ $pod }}.$(DOMAIN):7401{{ end }}
+  value: {{ range $pod := until 3 }}{{ if $pod }},{{ end }}{{ $.Release.Name }}-{{ $pod }}.$(DOMAIN):7400,{{ $.Release.Name }}-{{ $pod }}.$(DOMAIN):7401{{ end }}
 - name: QUORATE_PASSWORD
   valueFrom: {secretKeyRef: {name: {{ .Values.secret | default .Release.Name }}, key: QUORATE_PASSWORD}}
 {{- if .Values.tls.secret }}

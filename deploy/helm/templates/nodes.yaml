@@ -94,6 +94,8 @@ spec:
             - --peer-listen=[::]:7601
             - --client-listen=[::]:7401
             - --http-listen=[::]:7501
+            - --shared-client-listen=[::]:7400
+            - --shared-http-listen=[::]:7500
             - --config=/etc/quorate/quorate.toml
             {{- range $hosts }}
             - {{ printf "--http-host=%s" . | quote }}
@@ -130,12 +132,10 @@ spec:
             - secretRef: {name: {{ . }}}
             {{- end }}
           ports:
-            - {name: redis, containerPort: 7401}
-            - {name: http, containerPort: 7501}
+            # These two ports lead to all workers of the pod.
+            - {name: redis, containerPort: 7400}
+            - {name: http, containerPort: 7500}
             - {name: peers, containerPort: 7601}
-            {{- range untilStep 1 (int $settings.workers) 1 }}
-            - {name: http-{{ add1 . }}, containerPort: {{ add 7501 . }}}
-            {{- end }}
           # Opening a large store after a crash takes time.
           startupProbe:
             httpGet: {path: /healthz, port: http, scheme: {{ $scheme }}}

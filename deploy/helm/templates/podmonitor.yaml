@@ -9,12 +9,10 @@ spec:
   selector:
     matchLabels: {{ include "quorate.labels" $ }}
   podMetricsEndpoints:
-    {{- $secret := .secret }}
-    {{- range until (int (($.Values.settings).workers | default 1)) }}
-    - port: http{{ if . }}-{{ add1 . }}{{ end }}
+    - port: http
       basicAuth:
-        username: {name: {{ $secret }}, key: username}
-        password: {name: {{ $secret }}, key: password}
+        username: {name: {{ .secret }}, key: username}
+        password: {name: {{ .secret }}, key: password}
       {{- with $.Values.tls.secret }}
       scheme: https
       tlsConfig:
@@ -25,6 +23,5 @@ spec:
       # deploy/alerts.yaml expects this job name.
       relabelings:
         - {action: replace, targetLabel: job, replacement: quorate}
-    {{- end }}
 {{- end }}
 {{- end }}

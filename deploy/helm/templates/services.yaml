@@ -26,5 +26,6 @@ spec:
   ipFamilyPolicy: PreferDualStack
   selector: {{ include "quorate.labels" . }}
   ports:
-    - {name: redis, port: 7401}
-    - {name: http, port: 7501}
+    # The targets have names, because their numbers differ in pods of 0.13, which serve during an upgrade.
+    - {name: redis, port: 7401, targetPort: redis}
+    - {name: http, port: 7501, targetPort: http}

@@ -18,6 +18,26 @@ tests:
           - exp_labels: {severity: critical, job: quorate, kind: put}
             exp_annotations: {summary: 5% of all put requests fail}
 
+  - name: One worker keeps failing, and the disk of all workers fills up.
+    interval: 1m
+    input_series:
+      - {series: 'quorate_worker_failing{job="quorate", instance="a", worker="a.1"}', values: 0x10}
+      - {series: 'quorate_worker_failing{job="quorate", instance="a", worker="a.2"}', values: 0x3 1x7}
+      - {series: 'quorate_disk_free_fraction{job="quorate", instance="a", worker="a.1"}', values: 0.01x10}
+      - {series: 'quorate_disk_free_fraction{job="quorate", instance="a", worker="a.2"}', values: 0.01x10}
+    alert_rule_test:
+      - {alertname: QuorateWorkerFailing, eval_time: 3m}
+      - alertname: QuorateWorkerFailing
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate, instance: a, worker: a.2}
+            exp_annotations: {summary: The worker a.2 of a keeps failing}
+      - alertname: QuorateDiskAlmostFull
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: quorate, instance: a}
+            exp_annotations: {summary: 1% of the disk of a is left for writes}
+
   - name: A node does not respond.
     interval: 1m
     input_series:

@@ -13,6 +13,7 @@ import pytest
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 from tools.reference import FILES, ROOT, configuration, grafana
 
+from quorate.adapters.host_metrics import WORKER_SERIES
 from quorate.adapters.metrics import SERIES
 from quorate.base.limits import GRACE_DEFAULT_MS, PARTITIONS_DEFAULT
 from quorate.server.configuration import NodeConfiguration, load_configuration
@@ -52,7 +53,7 @@ def test_the_configurations_in_the_manual_are_accepted(tmp_path: Path) -> None:
 def test_every_metric_that_the_manual_names_exists(path: Path) -> None:
     processes = CollectorRegistry()
     ProcessCollector(registry=processes)
-    known = {series.name for series in SERIES} | set(
+    known = {series.name for series in (*SERIES, *WORKER_SERIES)} | set(
         re.findall(r"^process_\w+", generate_latest(processes).decode(), re.M)
     )
     known |= {f"{series.name}_bucket" for series in SERIES if series.kind == "histogram"}

@@ -348,7 +348,7 @@ class WorkerHost:
         return _KnownCluster(path, members, {indexes[one.name]: one for one in members if one.name in indexes})
 
     def _is_member(self, index: int) -> bool:
-        # `Path.exists` raises if a directory is unreadable, and that must stop only its own worker.
+        # pathlib raises if a directory is unreadable, and that must stop only its own worker.
         return os.path.exists(self.worker_path(index) / "identity.json")  # noqa: PTH110
 
 

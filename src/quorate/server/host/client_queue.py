@@ -1,4 +1,4 @@
-"""Passes accepted connections from the supervisor to a worker, as file descriptors on a socket pair (`SCM_RIGHTS`).
+"""Passes accepted connections from the supervisor to a worker, as file descriptors on a socket pair (see unix(7)).
 
 Each descriptor travels with one byte, which names the port. The socket's buffer bounds the queue.
 """
