@@ -37,7 +37,8 @@ async def back_off(
     server.queue.note_busy()
     connection.pipeline.slow_down()
     await session.pause(delay_ms)
-    return connection.open
+    waited_ms = server.clock.monotonic_ms() - (pending.started_ms or began_ms)
+    return connection.open and not connection.flow.has_timed_out(waited_ms, False)
 
 
 class FastPathSession(Session):
