@@ -115,9 +115,6 @@ class Transport(Protocol):
     def heard_ms(self, member: int) -> float:
         """The monotonic time at which bytes last arrived from `member`, or minus infinity if it is not connected."""
 
-    def final_silence_ms(self, member: int) -> float:
-        """For how long `member` had sent nothing when its last connection ended. That is short if its process died."""
-
     def exchanged(self, member: int) -> tuple[int, int]:
         """Return the numbers of frames sent to and received from `member` since this process started."""
 

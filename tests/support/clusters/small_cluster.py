@@ -13,7 +13,6 @@ import msgspec
 from quorate.base import node_ports
 from quorate.base.failure import Failure
 from quorate.base.feature_level import FEATURE_LEVEL_MAX
-from quorate.base.limits import PEER_SILENCE_TIMEOUT_MS
 from quorate.base.members import Departed, Member
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
@@ -99,10 +98,6 @@ class Wire:
     def heard_ms(self, member: int) -> float:
         cluster = self._cluster
         return cluster.world.now_ms if member in cluster.talking else cluster.heard_ms.get((self._number, member), 0.0)
-
-    def final_silence_ms(self, member: int) -> float:
-        is_frozen = self._cluster.ports[member].paused_until_us > self._cluster.world.loop.now_us
-        return PEER_SILENCE_TIMEOUT_MS if is_frozen else 0
 
     def exchanged(self, member: int) -> tuple[int, int]:
         """Return how many messages were sent to this member, and how many were received from it."""

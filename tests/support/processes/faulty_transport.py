@@ -55,9 +55,6 @@ class FaultyTransport:
     def heard_ms(self, member: int) -> float:
         return self._inner.heard_ms(member)
 
-    def final_silence_ms(self, member: int) -> float:
-        return self._inner.final_silence_ms(member)
-
     def exchanged(self, member: int) -> tuple[int, int]:
         return self._inner.exchanged(member)
 

@@ -65,8 +65,6 @@ class PeerCounters:
     def __init__(self) -> None:
         self.frames_in = 0
         self.frames_out = 0
-        self.final_silence_ms = 0.0
-        """See `base.ports.Transport.final_silence_ms`."""
 
 
 class ConnectionOwner(Protocol):

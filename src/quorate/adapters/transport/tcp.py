@@ -198,10 +198,6 @@ class TcpTransport:
         connection = self._ready.get(member)
         return -inf if connection is None else connection.received_ms
 
-    def final_silence_ms(self, member: int) -> float:
-        counters = self._counters_by_member.get(member)
-        return 0.0 if counters is None else counters.final_silence_ms
-
     def exchanged(self, member: int) -> tuple[int, int]:
         counters = self._counters_by_member.get(member)
         return (0, 0) if counters is None else (counters.frames_out, counters.frames_in)
@@ -285,7 +281,6 @@ class TcpTransport:
         was_ready = self._ready.get(number) is connection
         if was_ready:
             del self._ready[number]
-            connection.counters.final_silence_ms = self._clock.monotonic_ms() - connection.received_ms
         if self._running:
             self._log_connection_end(connection, cause, was_ready)
         if was_ready:

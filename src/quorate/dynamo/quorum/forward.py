@@ -182,7 +182,7 @@ class ForwardOperation:
         policy = self.policy
         detector = self.parts.peers.detector
         has_stopped = self.target in detector.silent or self.target in detector.suspects
-        if remaining_ms <= 0 and policy.keeps_waiting(self.parts, self.job.timeout_ms - remaining_ms):
+        if remaining_ms <= 0 and policy.keeps_waiting(self.parts, self.target, self.job.timeout_ms - remaining_ms):
             requests.remind(self.id, self.parts.ports.options.retry_ms)
         elif (
             (has_stopped and policy.abandon(self.target, self.request))

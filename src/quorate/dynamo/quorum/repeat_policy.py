@@ -50,7 +50,7 @@ class RepeatPolicy:
         """True for a put that cannot be repeated and has no deadline. Only its target can report its outcome."""
         return False
 
-    def keeps_waiting(self, parts: Parts, waited_ms: float) -> bool:
+    def keeps_waiting(self, parts: Parts, target: int, waited_ms: float) -> bool:
         """True if the target's answer is still awaited although the time limit has passed."""
         return False
 

@@ -304,7 +304,6 @@ class Network:
             )
             if was_open:
                 assert transport.handler is not None
-                transport.final_silences_ms[peer] = transport.clock.monotonic_ms() - connection.heard_ms[member]
                 transport.handler.on_disconnected(peer)
 
         if transport.process.alive:

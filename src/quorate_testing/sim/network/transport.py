@@ -72,7 +72,6 @@ class SimTransport:
         self.process = process
         self.clock = clock
         self.handler: PeerHandler | None = None
-        self.final_silences_ms: dict[int, float] = {}
         self.connections: dict[int, Connection] = {}
         self.peers: list[int] = []
         self.removed: dict[int, bool] = {}
@@ -109,9 +108,6 @@ class SimTransport:
     def heard_ms(self, member: int) -> float:
         connection = self.connections.get(member)
         return -inf if connection is None else connection.heard_ms[self._member]
-
-    def final_silence_ms(self, member: int) -> float:
-        return self.final_silences_ms.get(member, 0.0)
 
     def exchanged(self, member: int) -> tuple[int, int]:
         return self.sent.get(member, 0), self.received.get(member, 0)

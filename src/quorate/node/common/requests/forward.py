@@ -16,7 +16,7 @@ from quorate.dynamo.quorum.repeat_policy import RepeatPolicy
 from quorate.dynamo.requests import PutResult
 from quorate.net.messages import PeerMessage
 from quorate.node.common.parts.pressure import NodePressure, is_patient
-from quorate.node.common.requests.inquiries import ForwardResults, Inquiry, may_inquire
+from quorate.node.common.requests.inquiries import ForwardResults, Inquiry
 from quorate.values.crdt.messages import EarlyResult
 from quorate.values.requests import FIRST_ATTEMPT, ForwardPut, PutRequest
 
@@ -35,14 +35,16 @@ class RepeatById(RepeatPolicy):
     def is_patient(self) -> bool:
         return is_patient(self._request)
 
-    def keeps_waiting(self, parts: Parts, waited_ms: float) -> bool:
+    def keeps_waiting(self, parts: Parts, target: int, waited_ms: float) -> bool:
         if self._inquiry is not None and self._inquiry.is_futile():
             return False
-        return self.is_patient() and NodePressure(parts).may_keep_waiting(waited_ms)
+        pressure = NodePressure(parts)
+        is_silent = pressure.is_quiet(target) and not pressure.is_reconnecting()
+        return self.is_patient() and not is_silent and pressure.may_keep_waiting(waited_ms)
 
     def awaits_return(self, parts: Parts, target: int, number: int, sent_ms: float) -> bool:
         if self._inquiry is None:
-            if not (self.is_patient() and may_inquire(parts, target)):
+            if not (self.is_patient() and NodePressure(parts).is_reconnecting()):
                 return False
             self._inquiry = Inquiry(parts, target, number, sent_ms)
             self.target_may_wait = True

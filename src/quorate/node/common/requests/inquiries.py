@@ -1,4 +1,4 @@
-"""Learns the outcome of a forwarded write whose connection has ended because one of the two nodes was stalled.
+"""Learns the outcome of a forwarded write whose connection has ended because its sender was stalled.
 
 An INCR of an always-writable bucket cannot be sent again, and only its target knows whether it has run. So the sender
 waits for the target to return, and sends an *inquiry*. The target refuses a write that it has not begun, repeats the
@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from typing import Final, cast
 
-from quorate.base.limits import KIB, PEER_SILENCE_TIMEOUT_MS
+from quorate.base.limits import KIB
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.forward import ForwardTarget
 from quorate.dynamo.quorum.messages import ForwardReply
@@ -18,19 +18,13 @@ from quorate.dynamo.requests import GetResult, PutResult
 from quorate.net.codec import weigh_elements
 from quorate.node.common.parts.messages import ForwardInquiry
 from quorate.node.common.parts.peers import NodePeers
-from quorate.node.common.parts.pressure import RECHECK_MS, NodePressure
+from quorate.node.common.parts.pressure import RECHECK_MS
 
 RESULTS_KEPT_MAX: Final = 4_096
 _RESULT_BYTES_MAX: Final = 4 * KIB
 _OUTCOME_BYTES: Final = 8
 _AGE_ERROR_MS_MAX: Final = 1_000
 """A message's age leaves out the network's usual delay (`net.age`)."""
-
-
-def may_inquire(parts: Parts, target: int) -> bool:
-    """True if a stall may have ended the connection to `target`. If its process has died, waiting is useless."""
-    was_silent = parts.ports.transport.final_silence_ms(target) > PEER_SILENCE_TIMEOUT_MS - RECHECK_MS
-    return was_silent or NodePressure(parts).is_reconnecting()
 
 
 class Inquiry:
