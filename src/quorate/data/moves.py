@@ -19,6 +19,7 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from quorate.base import steps
+from quorate.base.admission.limit import never_gives_up
 from quorate.base.failure import Code, Failure
 from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
 from quorate.data.keys import Key, refuse_during_conversion, require_writable
@@ -123,6 +124,8 @@ async def _send_lock_request(session: Session, key: Key, change: Change) -> PutR
     """Send a lock request. It uses a separate session, because it does not count as a write of the command."""
     apart = session.fork()
     apart.move = session.move._replace(lock_token=0)
+    if change.action == RELEASE:
+        apart.gave_up = never_gives_up
     return await apart.outcome(apart.put(PutRequest(*key, changes=(change,))))
 
 

@@ -18,6 +18,7 @@ from typing import Any, Final, NamedTuple, Self, TypeVar, cast
 from msgspec.structs import replace
 
 from quorate.base import steps
+from quorate.base.admission.limit import ABANDONED, GaveUp, never_gives_up
 from quorate.base.errors import CallerError, WrongType
 from quorate.base.failure import Code, Failure, error_code
 from quorate.base.keyspace import ALL_BUCKETS
@@ -156,6 +157,8 @@ class Session:
         """Returns True once the running script has used up its time."""
         self.has_reader_left: Callable[[], bool] = _ALWAYS_FALSE
         """A front end sets this if the command only reads, or it overrides `is_abandoned`."""
+        self.gave_up: GaveUp = never_gives_up
+        """A front end sets this. The command then begins no write once its client has given up."""
         self.has_written = False
         self.progress = ""
         """Describes the part of the command that is done, for the error message if the rest fails."""
@@ -246,6 +249,8 @@ class Session:
         session.in_script = self.in_script
         session.script_is_late = self.script_is_late
         session.has_reader_left = self.has_reader_left
+        # A transaction is abandoned as a whole, and never between its commands.
+        session.gave_up = self._gave_up_before_writing() if workspace is None else never_gives_up
         session.patience.copy_from(self.patience)
         session.move = self.move
         session.read_before_write = self.read_before_write
@@ -334,13 +339,14 @@ class Session:
                     await self.pause()
         request = self._with_options(request)
         self.hold(size)
+        gave_up = self._gave_up_before_writing()
         answer: PutResult | Failure
         if self.workspace is not None:
             answer = self.workspace.apply(request)
         else:
-            answer = await steps.Wait(partial(self._choose_put_method(request), request))
+            answer = await steps.Wait(partial(self._send_put, gave_up, request))
         if type(answer) is Failure:
-            answer = await self.retry(self._choose_put_method(request), request, answer)
+            answer = await self.retry(partial(self._send_put, gave_up), request, answer)
             if type(answer) is Failure and answer.code is Code.NO_OBSERVED_RESETS:
                 # The bucket became `conflicts=none` after the command had chosen this kind of write. Report that,
                 # instead of blaming the client's input.
@@ -361,8 +367,9 @@ class Session:
                 await self.await_waiters()
         return result
 
-    def _choose_put_method(self, request: PutRequest) -> Callable[[PutRequest, PutReply], None]:
-        return self._send_pop if self.patience.has_left is not _ALWAYS_FALSE and request.changes else self.store.put
+    def _gave_up_before_writing(self) -> GaveUp:
+        """A command that is partly done, such as a RENAME that has copied its key, finishes without its client."""
+        return never_gives_up if self.has_written else self.gave_up
 
     def _with_options(self, request: PutRequest) -> PutRequest:
         options = self._options
@@ -412,15 +419,16 @@ class Session:
             if len(self._writes) >= events.ANNOUNCED_WRITES_MAX:
                 self._announce_writes()
 
-    def _send_pop(self, request: PutRequest, reply: Callable[[PutResult | Failure], None]) -> None:
-        """Send the put of a pop or GETDEL, which the store abandons if the client gives up."""
-        if not self.is_register((request.bucket, request.key)):
+    def _send_put(self, gave_up: GaveUp, request: PutRequest, reply: PutReply) -> None:
+        is_pop = self.patience.has_left is not _ALWAYS_FALSE and bool(request.changes)
+        if is_pop and not self.is_register((request.bucket, request.key)):
             request, reply = self.store.attend(request, reply, self.patience.has_left)
-        self.store.put(request, reply)
+        send_write(self.store.put, gave_up, request, reply)
 
     async def change_expiry(self, request: ExpiryRequest) -> ExpiryResult:
         require(self.account, Need.WRITE, request.bucket)
-        result: ExpiryResult = await self.ask(self.store.change_expiry, request)
+        send = partial(send_write, self.store.change_expiry, self._gave_up_before_writing())
+        result: ExpiryResult = await self.ask(send, request)
         refused = request.strings_only and result.collection is not None
         self.has_written = self.has_written or (result.done and not refused)
         if result.done and not refused:
@@ -489,6 +497,14 @@ class Session:
     def left_ms(self) -> int:
         """Return the milliseconds left of the client's time limit, or 0 if it has set none."""
         return max(1, ceil(self._deadline_ms - self.database.clock.monotonic_ms() - 1e-6)) if self._deadline_ms else 0
+
+
+def send_write(send: Callable[[Any, Any, GaveUp], None], gave_up: GaveUp, request: Any, reply: Any) -> None:
+    """Pass a write to the store's method `send`, unless its client has given up while it waited."""
+    if gave_up(0.0):
+        reply(ABANDONED)
+    else:
+        send(request, reply, gave_up)
 
 
 async def _give_up() -> bool:

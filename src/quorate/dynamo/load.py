@@ -23,6 +23,9 @@ RETRY_FRACTION: Final = 0.05
 ROUND_TRIPS_MAX: Final = 2
 """The maximum number of consecutive round trips between nodes that an ordinary request needs."""
 LONG_STALL_MS: Final = 1_000.0
+STALL_MS: Final = 400.0
+"""After a gap this long between two ticks, the senders of unread requests may have given up."""
+_READING_BACKLOG_MS: Final = 250.0
 BUSY_SAMPLING_PERIOD: Final = 8
 BUSY_REQUESTS_PER_TICK: Final = 100
 """If more requests than this arrive between two calls of `Load.tick`, the node is busy. It then measures the latency of
@@ -38,6 +41,7 @@ class Load:
         self._clock = ports.clock
         self._ticked_ms = float("inf")
         self._resumed_ms = float("-inf")
+        self._backlog_ends_ms = float("-inf")
         self.in_flight = 0
         """The number of clients' requests that have not been answered yet."""
         self.in_flight_bytes = 0
@@ -89,12 +93,18 @@ class Load:
         now_ms = self._clock.monotonic_ms()
         if now_ms - self._ticked_ms > LONG_STALL_MS:
             self._resumed_ms = now_ms
+        if now_ms - self._ticked_ms > STALL_MS:
+            self._backlog_ends_ms = now_ms + _READING_BACKLOG_MS
         self._ticked_ms = now_ms
         self.concurrency.tick(now_ms, self.in_flight)
         busy = self.requests_made - self._requests_at_last_tick > BUSY_REQUESTS_PER_TICK
         self.transfers.share.has_clients = self.requests_made > self._requests_at_last_tick
         self._requests_at_last_tick = self.requests_made
         self.sampling_period = BUSY_SAMPLING_PERIOD if busy else 1
+
+    def has_just_stalled(self, now_ms: float) -> bool:
+        """True while this node may be reading requests that arrived during a stall."""
+        return now_ms - self._ticked_ms > STALL_MS or now_ms < self._backlog_ends_ms
 
     def ms_since_long_stall(self) -> float:
         now_ms = self._clock.monotonic_ms()

@@ -9,6 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from quorate import __version__
+from quorate.base.admission.limit import (
+    Limit,
+)
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.node_ports import Ports
@@ -76,11 +79,13 @@ class DynamoNode:
         self.parts.ports.tasks.start()
         self.parts.storage.epochs.start(ready)
 
-    def get(self, request: GetRequest, reply: GetReply, remaining_ms: int = 0) -> None:
-        self._coordinator.get(Get(self.parts.view.bucket(request.bucket), request, reply, remaining_ms))
+    def get(self, request: GetRequest, reply: GetReply, limit: Limit | None = None) -> None:
+        limit = limit or Limit(self.parts.ports.clock)
+        self._coordinator.get(Get(self.parts.view.bucket(request.bucket), request, reply, limit))
 
-    def put(self, request: PlainPutRequest, reply: PutReply, remaining_ms: int = 0) -> None:
-        self._coordinator.put(Put(self.parts.view.bucket(request.bucket), request, reply, remaining_ms))
+    def put(self, request: PlainPutRequest, reply: PutReply, limit: Limit | None = None) -> None:
+        limit = limit or Limit(self.parts.ports.clock)
+        self._coordinator.put(Put(self.parts.view.bucket(request.bucket), request, reply, limit))
 
     def on_connected(self, member: int) -> None:
         self.parts.peers.on_connected(member)
@@ -95,16 +100,14 @@ class DynamoNode:
         peers.detector.on_disconnected(member, now_ms)
         peers.requests.on_disconnected(member)
 
-    def _serve_forwarded(
-        self, member: int, number: int, request: GetRequest | PlainPutRequest, remaining_ms: int
-    ) -> None:
+    def _serve_forwarded(self, member: int, number: int, request: GetRequest | PlainPutRequest, limit: Limit) -> None:
         def reply(result: GetResult | PutResult | Failure) -> None:
             self.parts.ports.transport.send(member, ForwardReply(number, result))
 
         if isinstance(request, GetRequest):
-            self.get(request, reply, remaining_ms)
+            self.get(request, reply, limit)
         else:
-            self.put(request, reply, remaining_ms)
+            self.put(request, reply, limit)
 
     def _on_disk_failed(self, error: StorageError) -> None:
         self.parts.storage.commits.failed = True

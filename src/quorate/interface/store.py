@@ -14,6 +14,9 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Protocol
 
 import msgspec
 
+from quorate.base.admission.limit import (
+    GaveUp,
+)
 from quorate.base.admission.pressure import Pressure
 from quorate.base.failure import Code, Failure
 from quorate.base.ranges import Bucket, Count, Key, Small, WaitMs
@@ -170,9 +173,13 @@ class KeyStore(Protocol):
 
     def get(self, request: GetRequest, reply: Callable[[GetResult | Failure], None]) -> None: ...
 
-    def put(self, request: PutRequest, reply: Callable[[PutResult | Failure], None]) -> None: ...
+    def put(
+        self, request: PutRequest, reply: Callable[[PutResult | Failure], None], gave_up: GaveUp | None = None
+    ) -> None: ...
 
-    def change_expiry(self, request: ExpiryRequest, reply: Callable[[ExpiryResult | Failure], None]) -> None: ...
+    def change_expiry(
+        self, request: ExpiryRequest, reply: Callable[[ExpiryResult | Failure], None], gave_up: GaveUp | None = None
+    ) -> None: ...
 
     def keys(self, request: KeysRequest, reply: Callable[[KeysPage | Failure], None]) -> None:
         """Reply with one page of a bucket's keys."""

@@ -13,6 +13,10 @@ from functools import partial
 from msgspec.structs import replace
 
 from quorate import __version__
+from quorate.base.admission.limit import (
+    GaveUp,
+    Limit,
+)
 from quorate.base.admission.pressure import Pressure
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
@@ -57,7 +61,7 @@ from quorate.node.common.introductions.introductions import Introductions
 from quorate.node.common.introductions.messages import Introduction, IntroductionReply, StoreState
 from quorate.node.common.parts.messages import FarWrite, ForwardInquiry
 from quorate.node.common.parts.peers import NodePeers
-from quorate.node.common.parts.pressure import is_patient
+from quorate.node.common.parts.pressure import may_outlast_limit
 from quorate.node.common.requests.forward import Forwarder
 from quorate.node.common.requests.inquiries import ForwardResults
 from quorate.node.common.ring.confirmation import confirm_ring
@@ -147,7 +151,7 @@ class Node:
         # Requests use these all the time. A forwarding method would add an interpreted call between compiled modules.
         self.on_message: Callable[[int, PeerMessage, float], None] = peers.dispatch.deliver
         self.get: Callable[[GetRequest, GetReply], None] = router.get
-        self.put: Callable[[PutRequest, PutReply], None] = router.put
+        self.put = router.put
         self.count: Callable[[str], None] = ports.count
         self.notifications = self.queries.notifications
         self.quotas = router.quotas
@@ -281,8 +285,10 @@ class Node:
 
     # --- Store ---
 
-    def change_expiry(self, request: ExpiryRequest, reply: Callable[[ExpiryResult | Failure], None]) -> None:
-        self.router.change_expiry(request, reply)
+    def change_expiry(
+        self, request: ExpiryRequest, reply: Callable[[ExpiryResult | Failure], None], gave_up: GaveUp | None = None
+    ) -> None:
+        self.router.change_expiry(request, reply, gave_up)
 
     def keys(self, request: KeysRequest, reply: Callable[[KeysPage | Failure], None]) -> None:
         self.queries.keys(request, reply)
@@ -450,15 +456,17 @@ def _serve_forwarded(
     member: int,
     number: int,
     request: GetRequest | PutRequest | ExpiryRequest,
-    remaining_ms: int,
+    limit: Limit,
 ) -> None:
     reply = Forwarder(router.ports.transport.send, member, number)
     if isinstance(request, GetRequest):
-        router.get(request, reply, remaining_ms)
-    elif isinstance(request, PutRequest):
-        if request.delivery is None and is_patient(request):
-            reply.results = results
-        router.put(request, reply, remaining_ms)
-    else:
+        router.get(request, reply, limit)
+        return
+    limit.may_extend = not isinstance(request, PutRequest) or may_outlast_limit(request)
+    if limit.may_extend:
         reply.results = results
-        serve_forwarded_expiry(router, request, remaining_ms, reply)
+        results.running[member, number] = limit
+    if isinstance(request, PutRequest):
+        router.route_put(request, reply, limit)
+    else:
+        serve_forwarded_expiry(router, request, limit, reply)

@@ -22,6 +22,11 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from quorate.base.admission.limit import (
+    CLIENT,
+    GaveUp,
+    Limit,
+)
 from quorate.base.failure import Code, Failure
 from quorate.base.keyspace import bucket_name
 from quorate.base.node_ports import Ports
@@ -48,14 +53,15 @@ from quorate.node.common.buckets.lone_writes import LoneWrites
 from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.key_queues import KeyQueues, WaitingRequest
 from quorate.node.common.parts.peers import NodePeers
-from quorate.node.common.requests.admission import Admission, came_from_peer
+from quorate.node.common.parts.pressure import may_outlast_limit
+from quorate.node.common.requests.admission import Admission
 from quorate.node.consistent.groups.path import GroupPath, change_register_expiry
 from quorate.replica.storage import NodeStorage
 from quorate.values.requests import PutRequest
 
 
 class Router(NodeContext):
-    """Implements the entry points of `NodeContext`. `remaining_ms` is above 0 for a request that a peer forwarded."""
+    """Implements the entry points of `NodeContext`."""
 
     def __init__(
         self,
@@ -82,19 +88,19 @@ class Router(NodeContext):
         self._cold_reads = storage.cold_reads
         self.cold_requests = ColdRequests(self)
 
-    def get(self, request: GetRequest, reply: GetReply, remaining_ms: int = 0) -> None:
-        if self._cold_reads.is_on and not remaining_ms and self.cold_requests.parks(request, reply, self.get):
-            return
-        traffic = self.load.traffic
-        # Skip forwarded requests: the client's node has already counted them for the hot-key report.
-        if not remaining_ms:
+    def get(self, request: GetRequest, reply: GetReply, limit: Limit | None = None) -> None:
+        if limit is None:
+            if self._cold_reads.is_on and self.cold_requests.parks(request, reply, self.get):
+                return
+            limit = Limit(self.ports.clock)
+            traffic = self.load.traffic
             traffic.countdown -= 1
             if traffic.countdown <= 0:
                 traffic.sample(request.bucket, request.key, False)
         if self.view.has_bucket_epochs:
             request = self.live_buckets.direct_get_to_live_epoch(request)
         bucket = self.view.bucket(request.bucket)
-        get = Get(bucket, request, reply, remaining_ms)
+        get = Get(bucket, request, reply, limit)
         if bucket.is_limited:
             self.key_uses.note(get.key)
         if bucket.serialised:
@@ -102,38 +108,51 @@ class Router(NodeContext):
         else:
             self._plain_path.get(get)
 
-    def put(self, request: PutRequest, reply: PutReply, remaining_ms: int = 0, caught_up: bool = False) -> None:
-        """Route a put. `caught_up` is True if it has already waited for the disk and has read the other replicas."""
-        if (
-            self._cold_reads.is_on
-            and not (remaining_ms or caught_up)
-            and self.cold_requests.parks(request, reply, self.put)
-        ):
-            return
+    def put(self, request: PutRequest, reply: PutReply, gave_up: GaveUp | None = None) -> None:
         traffic = self.load.traffic
-        if not remaining_ms:
-            traffic.countdown -= 1
-            if traffic.countdown <= 0:
-                traffic.sample(request.bucket, request.key, True)
+        traffic.countdown -= 1
+        if traffic.countdown <= 0:
+            traffic.sample(request.bucket, request.key, True)
+        limit = Limit(self.ports.clock, CLIENT, 0, gave_up)
+        limit.may_extend = may_outlast_limit(request)
+        if self._cold_reads.is_on:
+            self.route_put(request, reply, limit)
+        else:
+            self._choose_path(request, reply, limit, False)
+
+    def route_put(self, request: PutRequest, reply: PutReply, limit: Limit, caught_up: bool = False) -> None:
+        may_be_cold = self._cold_reads.is_on and limit.origin == CLIENT and not caught_up
+        if may_be_cold and self.cold_requests.parks(request, reply, partial(self.route_put, limit=limit)):
+            return
+        if limit.may_write(self.pressure):
+            self._choose_path(request, reply, limit, caught_up)
+        else:
+            reply(self.load.count_failed_put(limit.failure()))
+
+    def _choose_path(self, request: PutRequest, reply: PutReply, limit: Limit, caught_up: bool) -> None:
         if self.view.has_bucket_epochs:
-            is_forwarded = came_from_peer(reply, remaining_ms)
-            live = self.live_buckets.direct_put_to_live_epoch(request, reply, remaining_ms, is_forwarded)
+            live = self.live_buckets.direct_put_to_live_epoch(request, reply, limit)
             if live is None:
                 return
             request, reply = live
         bucket = self.view.bucket(request.bucket)
         if bucket.serialised:
-            self.group_path.put(Put(bucket, request, reply, remaining_ms))
+            self.group_path.put(Put(bucket, request, reply, limit))
         elif request.changes:
-            self._merging_path.put(Put(bucket, request, reply, remaining_ms))
+            self._merging_path.put(Put(bucket, request, reply, limit))
         else:
-            self._plain_path.put(PlainPut(bucket, request, reply, remaining_ms, caught_up))
+            self._plain_path.put(PlainPut(bucket, request, reply, limit, caught_up))
 
     def pause_leaders(self, members: list[int]) -> Awaitable[None]:
         return self.group_path.groups.pause.everywhere(members)
 
-    def change_expiry(self, request: ExpiryRequest, reply: ExpiryReply) -> None:
-        if self._cold_reads.is_on and self.cold_requests.parks(request, reply, self.change_expiry):
+    def change_expiry(self, request: ExpiryRequest, reply: ExpiryReply, gave_up: GaveUp | None = None) -> None:
+        limit = Limit(self.ports.clock, CLIENT, 0, gave_up)
+        limit.may_extend = not request.timeout_ms
+        self.route_expiry(request, reply, limit)
+
+    def route_expiry(self, request: ExpiryRequest, reply: ExpiryReply, limit: Limit) -> None:
+        if self._cold_reads.is_on and self.cold_requests.parks(request, reply, partial(self.route_expiry, limit=limit)):
             return
         if self.view.has_bucket_epochs:
             request = replace(request, bucket=self.view.bucket_epochs.live(bucket_name(request.bucket)))
@@ -142,13 +161,15 @@ class Router(NodeContext):
         refusal = refusal or self.gate.expiry_refusal(bucket, request)
         if request.conditions and not bucket.serialised:
             refusal = refusal or Failure("caller", needs_consensus_message(request.bucket), code=Code.NEEDS_CONSENSUS)
-        timeout_ms = self._plain_path.time_limit_ms(request.timeout_ms)
+        limit.start(self._plain_path.time_limit_ms(request.timeout_ms))
+        if refusal is None and not limit.may_write(self.pressure):
+            refusal = limit.failure()
         if refusal is not None:
             reply(self.load.count_failed_put(refusal))
         elif bucket.serialised:
-            change_register_expiry(partial(self.put, caught_up=True), request, request.timeout_ms, reply)
+            change_register_expiry(partial(self.route_put, limit=limit.branch(CLIENT), caught_up=True), request, reply)
         else:
-            ExpiryOperation(self, self.leases.grantor, request, timeout_ms, reply).start()
+            ExpiryOperation(self, self.leases.grantor, request, limit, reply).start()
 
     def new_get(self, bucket: BucketView, placement: Placement, key: bytes, r: int, timeout_ms: int) -> GetOperation:
         return (self.group_path if bucket.serialised else self._plain_path).new_get(

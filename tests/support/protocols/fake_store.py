@@ -13,6 +13,9 @@ from collections.abc import Callable, Mapping, Sequence
 from types import SimpleNamespace
 from typing import Any
 
+from quorate.base.admission.limit import (
+    GaveUp,
+)
 from quorate.base.errors import CallerError, WrongType
 from quorate.base.failure import Failure, error_code
 from quorate.base.feature_level import FEATURE_LEVEL_MAX
@@ -304,6 +307,9 @@ class FakePressure:
     def may_keep_waiting(self, waited_ms):
         return False
 
+    def has_just_stalled(self, now_ms):
+        return False
+
     def is_transient(self, failure, duration_ms):
         return failure.kind == "overloaded"
 
@@ -353,10 +359,14 @@ class FakeStore:
     def get(self, request: GetRequest, reply: Callable[[GetResult | Failure], None]) -> None:
         self._answer(request, reply, lambda: self._get(request))
 
-    def put(self, request: PutRequest, reply: Callable[[PutResult | Failure], None]) -> None:
+    def put(
+        self, request: PutRequest, reply: Callable[[PutResult | Failure], None], gave_up: GaveUp | None = None
+    ) -> None:
         self._answer(request, reply, lambda: self._put(request))
 
-    def change_expiry(self, request: ExpiryRequest, reply: Callable[[ExpiryResult | Failure], None]) -> None:
+    def change_expiry(
+        self, request: ExpiryRequest, reply: Callable[[ExpiryResult | Failure], None], gave_up: GaveUp | None = None
+    ) -> None:
         self._answer(request, reply, lambda: self._change_lifetime(request))
 
     def keys(self, request: KeysRequest, reply: Callable[[KeysPage | Failure], None]) -> None:

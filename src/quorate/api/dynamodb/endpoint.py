@@ -185,6 +185,7 @@ class Endpoint:
         server.mark_authenticated(connection, login)
         reservation = Reservation(connection)
         session = ClientSession(server, connection, login, reservation.add)
+        session.gave_up = connection.watch_client()
         counts = connection.user_counts
         counts.received_bytes += len(body)
         weight = counts.count_command()

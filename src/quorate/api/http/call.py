@@ -100,6 +100,8 @@ class Call:
         session = Session(self.server.database, self.account, options)
         if self.request.method in ("GET", "HEAD"):
             session.has_reader_left = self.has_client_left
+        else:
+            session.gave_up = self.connection.watch_client()
         result: Result | Failure = await await_callback(lambda reply: session.run(operation(session), reply))
         if isinstance(result, Failure):
             raise problem_of_failure(result)

@@ -22,6 +22,7 @@ import logging
 import random
 import secrets
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from types import MappingProxyType
 from typing import Any, Protocol, cast
 
@@ -35,9 +36,10 @@ from quorate.api.http.guard import HostGuard
 from quorate.api.http.problems import PROBLEM_TYPE, Problem, encode_raw_response
 from quorate.api.logins import Login, Logins
 from quorate.api.resp.server import RespServer
-from quorate.api.sockets import Timeouts, enlarge_receive_buffer, lacks_certificate
+from quorate.api.sockets import Timeouts, enlarge_receive_buffer, has_peer_closed, lacks_certificate
 from quorate.base import limits
 from quorate.base.admission.client_memory import ClientMemory
+from quorate.base.admission.limit import GaveUp
 from quorate.base.ports import Clock, Scheduler
 from quorate.data.database import Database
 from quorate.interface.host import Host
@@ -49,6 +51,7 @@ from quorate.interface.reports.user_counts import UserCounts
 from quorate.interface.store import Store
 from quorate.net.address import unmapped
 
+_PROMPT_MS = 100
 _END_OF_HEAD = b"\r\n\r\n"
 _CONTINUE_RESPONSE = b"HTTP/1.1 100 Continue\r\n\r\n"
 log = logging.getLogger("quorate.http")
@@ -163,6 +166,18 @@ class HttpConnection(web.RequestHandler):
             data, self._unhandled_bytes = self._unhandled_bytes, None
             transport.resume_reading()
             self._hand_to_aiohttp(data)
+
+    def watch_client(self) -> GaveUp:
+        """Return a function that tells whether the client of the request that begins now has given up. One that hangs
+        up without waiting is still served, unless the request is delayed, or has lain in the socket during a stall."""
+        now_ms = self._server.clock.monotonic_ms()
+        is_late = self._server.store.pressure.has_just_stalled(now_ms)
+        return partial(self._gave_up, now_ms if is_late else now_ms + _PROMPT_MS)
+
+    def _gave_up(self, late_ms: float, waited_ms: float) -> bool:
+        if self._server.clock.monotonic_ms() < late_ms:
+            return False
+        return self.transport is None or has_peer_closed(self.transport)
 
     def close(self) -> None:
         self._is_closing = True

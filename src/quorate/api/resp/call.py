@@ -102,6 +102,7 @@ class ClientCall(Call):
     def __init__(self, connection: RespConnection, pending: PendingReply | None = None) -> None:
         super().__init__(connection.state)
         self.client = connection.number
+        self.gave_up = connection.gave_up
         self._connection = connection
         self._pending = connection.pending_reply() if pending is None else pending
         self._login = connection.state.login
@@ -164,8 +165,6 @@ async def until_served(call: Call, run: Callable[[Call, A], Operation[T]], argum
         if not await call.back_off(failure, began_ms, attempt_began_ms):
             raise Failed(failure)
         attempt_began_ms = call.server.clock.monotonic_ms()
-        if connection.flow.has_timed_out(attempt_began_ms - began_ms, False):
-            raise Failed(failure)
         call.progress = ""
         call.renew_rights()
 

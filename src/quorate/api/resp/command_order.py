@@ -11,6 +11,7 @@ from quorate.api.resp.options import LATE_REPLY, QUEUE_TIMEOUT_MESSAGE, TimeoutP
 from quorate.api.resp.rights import is_known_allowed
 from quorate.api.resp.traffic.pipeline import ALL_KEYS, CHANGES, IN_SEQUENCE, NO_KEYS, READS, SETS, PendingReply, Ticket
 from quorate.base import limits
+from quorate.base.admission.limit import ABANDONED
 from quorate.base.errors import CallerError, Overloaded
 from quorate.base.failure import Failure
 
@@ -207,7 +208,9 @@ def start(connection: RespConnection, command: Command, arguments: list[bytes]) 
                 usage.rejected += 1
                 connection.reply(denied)
                 return
-        command.handler(connection, arguments)
+        is_abandoned = connection.flow.has_given_up and "write" in command.flags
+        handler = _refuse_abandoned if is_abandoned else command.handler
+        handler(connection, arguments)
         if memory.reading_bytes > read_before:
             pipeline.pending[-1].hold(memory.reading_bytes - read_before)
     except CallerError as error:
@@ -228,6 +231,10 @@ def start(connection: RespConnection, command: Command, arguments: list[bytes]) 
         elif not usage.waits:
             connection.measure(usage, arguments, started_ms, pending.body)
         usage.calls += 1
+
+
+def _refuse_abandoned(connection: RespConnection, arguments: list[bytes]) -> None:
+    connection.reply(replies.failure(ABANDONED))
 
 
 def _total_argument_bytes(arguments: list[bytes]) -> int:

@@ -34,6 +34,7 @@ from quorate.api.resp.traits import Pops
 from quorate.api.sockets import enlarge_receive_buffer, lacks_certificate
 from quorate.base import limits
 from quorate.base.admission.fair_queue import Seat
+from quorate.base.admission.limit import GaveUp
 from quorate.base.failure import Failure
 from quorate.base.ports import Cancellable
 from quorate.data.keys import Key
@@ -72,6 +73,8 @@ class RespConnection(Client):
         self.prepared: deque[bytes | Callable[[RespConnection], None]] = deque()
         """The replies of a finished transaction, which `batches` sends in order among the other replies of its MULTI.
         An entry can also be a function that starts the transaction."""
+        self.gave_up: GaveUp = flow.gave_up  # Bound once, to save an allocation for each write.
+        self._active_tick = 0  # When the connection last read a command or finished one.
         self._seat = Seat()
         self._user_counts = UserCounts()
         self._abort_timer: Cancellable | None = None  # Set by `kill`.
@@ -97,6 +100,7 @@ class RespConnection(Client):
     def connection_lost(self, exc: Exception | None) -> None:
         if self._abort_timer is not None:
             self._abort_timer.cancel()
+        self._on_hang_up()
         self.flow.on_lost()
         self.server.queue.leave(self._seat)
         self.pipeline.pending.clear()
@@ -124,7 +128,14 @@ class RespConnection(Client):
             self._process_input()
 
     def eof_received(self) -> bool:
+        self._on_hang_up()
         return self.flow.eof_received()
+
+    def _on_hang_up(self) -> None:
+        """Note that a client has given up if it has first waited in vain."""
+        is_unanswered = bool(self.pipeline.pending) or self.flow.waiting_command is not None
+        if is_unanswered and not self.flow.closing and self.server.ticks.has_waited_since(self._active_tick):
+            self.flow.has_given_up = True
 
     def pause_writing(self) -> None:
         self.flow.pause_writing(self.server.now_ms)
@@ -188,6 +199,7 @@ class RespConnection(Client):
     def on_first_reply(self) -> None:
         """Handle the first reply since the last flush: schedule a flush, and refresh the cached time for statistics."""
         self.flush_due = True
+        self._active_tick = self.server.ticks.mark()
         self.clock_ms = self.server.clock.monotonic_ms()
         self.server.flush_soon(self)
 
@@ -226,6 +238,8 @@ class RespConnection(Client):
         usage.total_ms += duration_ms
         if duration_ms >= HALF_CLOSED_MS:
             self.flow.has_timed_out(duration_ms, False)  # Record a timeout, so that later pipelined pops see it.
+            if body.startswith(b"-") or self.store.pressure.has_just_stalled(self.clock_ms):
+                self.flow.gave_up(duration_ms)
         if len(body) > 0 and body[0] == _ERROR_PREFIX:
             usage.failed += 1
         log = self.server.command_log
@@ -344,6 +358,9 @@ class RespConnection(Client):
     def _process_input(self, admitted: list[bytes] | None = None) -> None:
         """Run the commands that have arrived, as far as the limits allow. `admitted` has waited, and runs first."""
         self.read_clock()
+        self._active_tick = self.server.ticks.mark()
+        if self.store.pressure.has_just_stalled(self.clock_ms):
+            self.flow.gave_up(HALF_CLOSED_MS)  # The commands may have lain in the socket.
         pipeline = self.pipeline
         load = pipeline.load()
         unanswered = len(pipeline.pending)
@@ -461,8 +478,7 @@ class RespConnection(Client):
         assert arguments is not None
         waited_ms = self.server.clock.monotonic_ms() - self._seat.waiting_since_ms
         self._user_counts.waited_ms += waited_ms
-        # Record a timeout of the client, so that no element is popped for it.
-        flow.has_timed_out(waited_ms, False)
+        flow.gave_up(waited_ms)
         if not is_admitted:
             self._refuse_waiting_command(_BUSY_MESSAGE)
             return

@@ -4,11 +4,13 @@ Only an attempt that has certainly done nothing is retried. A session retries a 
 command can continue after its first write. `call.until_served` runs a whole command again, such as a transaction that
 has lost its races. A command on the fast path gets a session only when its request fails.
 
-A request with a deadline is never retried, because its client may have switched to another node.
+A request with a deadline is never retried, because its client may have switched to another node. Nor is one whose
+client has given up, unless its command is partly done.
 """
 
 from __future__ import annotations
 
+from functools import partial
 from typing import cast
 
 from quorate.api.resp.connection import RespConnection
@@ -16,7 +18,7 @@ from quorate.api.resp.traffic.pipeline import PendingReply
 from quorate.base import steps
 from quorate.base.admission.pressure import retry_delay_ms
 from quorate.base.failure import Failure
-from quorate.data.session import DEFAULTS, Operation, Options, Session
+from quorate.data.session import DEFAULTS, Operation, Options, Session, send_write
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.metadata.users import ADMIN_ACCOUNT, Account
 from quorate.values.requests import PutRequest
@@ -38,7 +40,7 @@ async def back_off(
     connection.pipeline.slow_down()
     await session.pause(delay_ms)
     waited_ms = server.clock.monotonic_ms() - (pending.started_ms or began_ms)
-    return connection.open and not connection.flow.has_timed_out(waited_ms, False)
+    return connection.open and (not connection.gave_up(waited_ms) or session.has_written)
 
 
 class FastPathSession(Session):
@@ -47,6 +49,7 @@ class FastPathSession(Session):
     def __init__(self, pending: PendingReply, account: Account = ADMIN_ACCOUNT, options: Options = DEFAULTS) -> None:
         super().__init__(cast(RespConnection, pending.connection).server.database, account, options)
         self._pending = pending
+        self.gave_up = cast(RespConnection, pending.connection).gave_up
 
     def twin(self) -> Session:
         return FastPathSession(self._pending)
@@ -81,7 +84,10 @@ class PendingWrite(PendingReply):
             self.on_result(result)
         else:
             session = FastPathSession(self)
-            steps.run(session.retry(session.store.put, self.request, result), self.on_result)
+            steps.run(
+                session.retry(partial(send_write, session.store.put, session.gave_up), self.request, result),
+                self.on_result,
+            )
 
     def on_result(self, result: PutResult | Failure) -> None:
         raise NotImplementedError

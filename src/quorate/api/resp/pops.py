@@ -22,11 +22,11 @@ from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.leader import programs
 from quorate.api.resp.leader.programs import Declined
 from quorate.base import limits, steps
+from quorate.base.admission.limit import ABANDONED
 from quorate.base.failure import Failure
 from quorate.data.failures import Failed
 from quorate.data.keys import Key
 from quorate.data.session import Operation, Session
-from quorate.data.transactions.outbox import LEFT
 from quorate.data.transactions.runner import atomically
 from quorate.data.types import queues, strings
 from quorate.dynamo.versions.record_types import Context
@@ -145,7 +145,7 @@ class _NonBlockingPop(Generic[R]):
         async def unless_left(inside: Call) -> R | None:
             taken = await take(inside)
             if taken is not None and self._has_client_left():
-                raise Failed(LEFT)
+                raise Failed(ABANDONED)
             return taken
 
         self._pop.start(unless_left, there, self._on_result)
@@ -241,7 +241,7 @@ async def _wait_until_reply_is_next(call: Call) -> None:
     call.patience.has_left = partial(_has_client_given_up, call.connection, call.database.clock.monotonic_ms())
     await steps.Wait[None](partial(call.connection.when_reply_is_next, call.pending))
     if call.patience.has_left():
-        raise Failed(LEFT)
+        raise Failed(ABANDONED)
     call.renew_rights()
 
 
@@ -315,7 +315,7 @@ async def run_getdel(call: Call, key: Key) -> bytes | None:
     async def unless_left(inside: Call) -> bytes | None:
         """Take the value unless the client has gone, which it may have while the transaction waited or retried."""
         if call.patience.has_left():
-            raise Failed(LEFT)
+            raise Failed(ABANDONED)
         return await take(inside)
 
     await _wait_until_reply_is_next(call)

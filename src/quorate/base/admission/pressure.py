@@ -20,6 +20,9 @@ class Pressure(Protocol):
     def may_keep_waiting(self, waited_ms: float) -> bool:
         """True if a request without a deadline should go on, because the cluster is slow but not down."""
 
+    def has_just_stalled(self, now_ms: float) -> bool:
+        """True while the node may be reading requests that arrived during a stall."""
+
     def is_transient(self, failure: Failure, duration_ms: float) -> bool:
         """True if an attempt that took `duration_ms` has done nothing, and failed only because of load or a stall."""
 

@@ -14,6 +14,7 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from quorate.base import limits, steps
+from quorate.base.admission.limit import ABANDONED
 from quorate.base.failure import Code, Failure
 from quorate.data.failures import BECAME_ALWAYS_WRITABLE
 from quorate.data.fan_out import for_each, get_each
@@ -244,6 +245,8 @@ class Attempts:
 
     async def write_all(self, writes: Sequence[PutRequest], reads: Mapping[Key, Context]) -> CommitResult:
         """Commit a transaction that has used several keys (`values.transactions.protocol`)."""
+        if self._session.gave_up(0.0):
+            raise Failed(ABANDONED)
         is_labelled = self._session.patience.resolve_ms and not self._session.patience.commit_record_suffices
         result = await (self._commit_labelled if is_labelled else self._commit)(writes, reads)
         if result.done:

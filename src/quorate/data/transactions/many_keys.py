@@ -21,6 +21,7 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from quorate.base import limits
+from quorate.base.admission.limit import ABANDONED
 from quorate.base.failure import Failure
 from quorate.data.events import effects_of
 from quorate.data.fan_out import for_each, get_each
@@ -152,6 +153,8 @@ async def write_all(session: Session, writes: Sequence[PutRequest]) -> int:
         return sum([(await session.put(write)).outcomes == (1,) for write in writes])
 
     async def write_alone(write: PutRequest) -> bool:
+        if session.gave_up(0.0):
+            raise Failed(ABANDONED)
         session.hold(-len(write.value))  # The put accounts for the value's memory from here on.
         return (await session.put(write)).outcomes == (1,)
 

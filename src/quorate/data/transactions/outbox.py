@@ -16,6 +16,7 @@ from heapq import heappop, heappush
 from typing import Any, Final
 
 from quorate.base import limits, steps
+from quorate.base.admission.limit import ABANDONED, GaveUp, never_gives_up
 from quorate.base.admission.pressure import Pressure, retry_delay_ms
 from quorate.base.failure import Failure
 from quorate.base.ports import Clock
@@ -33,8 +34,6 @@ PROGRAM_COMMITS: Final = 2
 """The kinds of program: read-only, writing, or writing several keys with a sync (`PROGRAM_COMMITS`). Each kind is
 batched separately, because replies to writes must be stored, and only commits should wait for the disk."""
 
-LEFT: Final = Failure("unavailable", "not done: the client has closed its side of the connection")
-"""The failure of a command whose client has left."""
 _TOO_LATE: Final = Failure("overloaded", "the command reached its leader too late; try again")
 
 Result = bytes | Failure | None
@@ -51,6 +50,7 @@ class Submission:
         """`session` decides how long to keep asking about an unknown outcome. Without a session, the limit is
         `ISOLATED_MS_MAX`."""
         self.session = session
+        self.gave_up: GaveUp = never_gives_up if session is None or kind == PROGRAM_READS else session.gave_up
         self.keys = keys
         self.program = program
         self.is_complete = True
@@ -157,6 +157,10 @@ class _Batch:
         self.count = self.size_bytes = 0
         self.sent_ms = 0.0
 
+    def gave_up(self, waited_ms: float) -> bool:
+        """True if any client has given up. The batch then fails, and the other clients' programs are sent again."""
+        return any(one.gave_up(waited_ms) for _, taken in self.parts for one in taken)
+
 
 class Outbox:
     """Collects this node's programs into batches, and sends each batch to its group's leader."""
@@ -217,8 +221,8 @@ class Outbox:
         taken: list[Submission] = []
         while waiting and waiting[0].is_complete and len(taken) < limits.BATCH_PROGRAMS_MAX and refusal is None:
             one = waiting[0]
-            if one.session is not None and one.session.patience.has_left():
-                refusal = LEFT
+            if one.gave_up(0.0) or (one.session is not None and one.session.patience.has_left()):
+                refusal = ABANDONED
                 break
             group: Group = one.group or group_for(one.keys)
             one.group = ()
@@ -248,6 +252,7 @@ class Outbox:
 
     def _release_held(self, _: None) -> None:
         for sequence in self._held_sequences:
+            _note_wait(sequence, sequence.waiting[0])
             sequence.advanced_ms = self.clock.monotonic_ms()
             sequence.resume([], [])
         self._held_sequences.clear()
@@ -273,7 +278,9 @@ class Outbox:
     ) -> PutResult | Failure:
         request, close = labelled
         batch.sent_ms = self.clock.monotonic_ms()
-        result: PutResult | Failure = await steps.Wait(partial(self._database.store.put, request))
+        result: PutResult | Failure = await steps.Wait(
+            partial(self._database.store.put, request, gave_up=batch.gave_up)
+        )
         if isinstance(result, Failure) and result.kind == "unknown" and batch.kind != PROGRAM_READS:
             is_wanted = partial(self._is_wanted, batch, result)
             resolved = await InDoubtCommit(self._database, request, batch.sent_ms, close, result).resolve(is_wanted)
@@ -336,7 +343,13 @@ class Outbox:
         return retry_delay_ms(self._pressure, failure, waited_ms, now_ms - batch.sent_ms)
 
 
+def _note_wait(sequence: Sequence, first: Submission) -> None:
+    """Let the front end find out whether the client of a delayed sequence has given up."""
+    first.gave_up(sequence.outbox.clock.monotonic_ms() - sequence.advanced_ms)
+
+
 def _resend(sequence: Sequence, taken: list[Submission]) -> None:
+    _note_wait(sequence, taken[0])
     sequence.resume(taken, [] if taken[0].is_patient() else [None])
 
 

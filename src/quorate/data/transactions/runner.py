@@ -12,6 +12,7 @@ from functools import partial, wraps
 from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, TypeVar
 
 from quorate.base import limits, steps
+from quorate.base.admission.limit import ABANDONED
 from quorate.base.errors import CallerError
 from quorate.base.failure import INTERNAL_ERROR, Failure
 from quorate.data.database import TransactionTooLarge
@@ -117,6 +118,10 @@ class _Transaction(NamedTuple):
     reply: Callable[[Any], None]
 
 
+def _have_all_given_up(transactions: list[_Transaction], waited_ms: float) -> bool:
+    return all(one.session.gave_up(waited_ms) and not one.session.has_written for one in transactions)
+
+
 class _Batch:
     """Transactions that commit together."""
 
@@ -186,6 +191,8 @@ class _Batch:
                 del self._database.batch_waiting_for_key[key]
         self._was_shared = len(self._transactions) > 1
         self._session.patience.resolve_ms = max([one.session.patience.resolve_ms for one in self._transactions])
+        if self._was_shared:
+            self._session.gave_up = partial(_have_all_given_up, self._transactions)
         self._attempts = Attempts(self._session, self._began_ms, speculates=True)
         try:
             return await self._session.outcome(self._attempt_until_committed())
@@ -410,6 +417,9 @@ class _Batch:
                 self._move_to_new_batch(self._transactions[len(outcomes) :])
                 del self._transactions[len(outcomes) :]
                 break
+            if self._was_shared and transaction.session.gave_up(0.0) and not transaction.session.has_written:
+                outcomes.append(ABANDONED)
+                continue
             inside = transaction.session.fork(workspace)
             outcomes.append(await inside.outcome(transaction.body(inside)))
         self._last_run_ms = clock.monotonic_ms() - began_ms

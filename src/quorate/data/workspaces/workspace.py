@@ -13,6 +13,9 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from quorate.base.admission.limit import (
+    GaveUp,
+)
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.limits import CHANGES_PER_STEP_MAX, PAGE_FANOUT
@@ -299,10 +302,14 @@ class Workspace:
     def get(self, request: GetRequest, reply: Callable[[GetResult | Failure], None]) -> None:
         reply(self.apply(request))
 
-    def put(self, request: PutRequest, reply: Callable[[PutResult | Failure], None]) -> None:
+    def put(
+        self, request: PutRequest, reply: Callable[[PutResult | Failure], None], gave_up: GaveUp | None = None
+    ) -> None:
         reply(self.apply(request))
 
-    def change_expiry(self, request: ExpiryRequest, reply: Callable[[ExpiryResult | Failure], None]) -> None:
+    def change_expiry(
+        self, request: ExpiryRequest, reply: Callable[[ExpiryResult | Failure], None], gave_up: GaveUp | None = None
+    ) -> None:
         found = self.apply(GetRequest(request.bucket, request.key))
         if isinstance(found, Failure):
             reply(found)

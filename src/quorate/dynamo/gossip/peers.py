@@ -57,6 +57,10 @@ class Peers:
             return not self._read_only_mode.reason
         return member not in self.disconnected and member not in self.detector.suspects
 
+    def has_stopped(self, member: int) -> bool:
+        """True if `member` has stopped responding, or is suspected to have failed."""
+        return member in self.detector.silent or member in self.detector.suspects
+
     def unusable(self) -> list[int]:
         """Return the other members that are disconnected, or suspected to have failed."""
         return [member for member in self._view.other_numbers if not self.usable(member)]

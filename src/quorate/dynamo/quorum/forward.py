@@ -14,20 +14,25 @@ from functools import partial
 from math import inf
 from typing import Any, ClassVar, Final
 
+from quorate.base.admission.limit import (
+    EXPIRED,
+    PEER,
+    Limit,
+)
 from quorate.base.errors import CallerError, PeerError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name, check_bucket_name, check_key
 from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.load import STALL_MS
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.jobs import Get, Put, partition_of
 from quorate.dynamo.quorum.messages import ForwardGet, ForwardReply
-from quorate.dynamo.quorum.repeat_policy import GIVE_UP, HANDLE_AS_USUAL, RESTART, RepeatPolicy
+from quorate.dynamo.quorum.repeat_policy import GIVE_UP, HANDLE_AS_USUAL, REPORT, RESTART, RepeatPolicy
 from quorate.dynamo.requests import PlainPutRequest
 
 FORWARDS_SEEN_MAX: Final = 32_768
 """How many forwarded writes each of two generations remembers, to detect duplicates. It exceeds the number that can
 arrive within one request's time limit."""
-_EXPIRED: Final = Failure("overloaded", "the write reached its coordinator too late; try again", [], 10)
 
 
 def reachable_replicas(peers: Peers, replicas: list[int], or_suspects: bool) -> list[int]:
@@ -71,11 +76,11 @@ class ForwardOperation:
         """The error text from the last replica that answered "outcome unknown"; empty if none has."""
         self.id = 0
 
-    def start(self, as_fallback: Callable[[Any], None], restart: Callable[[Any, Any], None]) -> None:
+    def start(self, as_fallback: Callable[[Any], None], restart: Callable[[Any, Any, Limit], None]) -> None:
         """Send the request to the first target.
 
-        If no replica accepts it, `as_fallback(job)` is called. If the ring changes, `restart(request, reply)` is
-        called.
+        If no replica accepts it, `as_fallback(job)` is called. If the ring changes, `restart` routes the request
+        again.
         """
         self.as_fallback = as_fallback
         self.restart = restart
@@ -113,7 +118,7 @@ class ForwardOperation:
         elif step == RESTART:
             self._note_unanswered_attempt()
             self._restart()
-        elif self.candidates or self.policy.may_take_over:
+        elif step != REPORT and (self.candidates or self.policy.may_take_over):
             self.earlier_failure = failure
             self._note_unanswered_attempt()
             self._send_to_next_target()
@@ -123,15 +128,20 @@ class ForwardOperation:
     def _on_usual_failure(self, failure: Failure) -> None:
         """Handle a failure for which the `RepeatPolicy` has no special rule."""
         kind = failure.kind
-        is_late_refusal = kind != "stale" and self.may_have_arrived and self.is_only_attempt
-        if kind == "unknown" or (is_late_refusal and self.policy.is_patient()):
+        may_move_on = bool(self.candidates) and self._remaining_ms() > 0
+        if self.is_only_attempt and not self.policy.is_repeatable:
+            self.may_have_arrived = False  # However late it is, the only target's answer tells what it has done.
+        if kind == "unknown":
             self._finish(failure)
+        elif failure == EXPIRED and self.is_only_attempt and self._remaining_ms() > 0:
+            self.may_have_arrived = False
+            self._restart()
         elif kind == "stale" and self._may_be_repeated():
             self.parts.rings.when_newer(self.version, self._restart)
         elif kind == "stale":
             self._stop_forwarding()
         # Retries after an overload have a budget. Otherwise the load that one replica sheds would overload the others.
-        elif self.candidates and (kind == "unavailable" or (kind == "overloaded" and self.parts.load.retries.take())):
+        elif may_move_on and (kind == "unavailable" or (kind == "overloaded" and self.parts.load.retries.take())):
             self._send_to_next_target()
         elif kind == "overloaded" and self.is_only_attempt and self.policy.measures_load:
             self._finish(failure)  # Even a late refusal proves that the request was not served.
@@ -139,8 +149,8 @@ class ForwardOperation:
             self._stop_forwarding()  # An earlier target may have stored the put, so the outcome is unknown.
         elif not self.is_put and failure.is_worth_retrying_within(self._remaining_ms()):
             self._close()
-            request = self._request_to_restart(int(self._remaining_ms()) - failure.retry_after_ms)
-            self.parts.ports.scheduler.call_later(failure.retry_after_ms, partial(self.restart, request, self.reply))
+            again = partial(self.restart, self.request, self.reply, self.job.limit)
+            self.parts.ports.scheduler.call_later(failure.retry_after_ms, again)
         else:
             self._finish(failure)
 
@@ -149,7 +159,8 @@ class ForwardOperation:
             self._note_unanswered_attempt()
             if self._may_be_repeated():
                 self._send_to_next_target()
-            elif not self.policy.awaits_return(self.parts, member, self.id, self.sent_ms):
+            elif not self.policy.awaits_return(self.parts):
+                self.policy.on_quiet(member)
                 self._stop_forwarding()
 
     def owed(self) -> Iterable[tuple[int, float]]:
@@ -160,7 +171,10 @@ class ForwardOperation:
 
     def on_silent(self, member: int) -> None:
         """Handle an unresponsive target. A get tries the next replica. A put waits, as the target may be storing it."""
-        if member != self.target or self.is_put or not self.candidates:
+        if member != self.target:
+            return
+        self.policy.on_quiet(member)
+        if self.is_put or not self.candidates:
             return
         if self.candidates[0] not in self.parts.peers.detector.silent and self.parts.load.retries.take():
             self._send_to_next_target()
@@ -172,6 +186,7 @@ class ForwardOperation:
             self.is_target_reported = True
             now_ms = self.parts.ports.clock.monotonic_ms()
             self.parts.peers.detector.on_timeout(self.target, now_ms - self.sent_ms, now_ms)
+        self.policy.on_quiet(self.target)
         self._on_late_target()
 
     def _on_late_target(self) -> None:
@@ -180,10 +195,9 @@ class ForwardOperation:
         requests = self.parts.peers.requests
         is_last_third = remaining_ms < 1.5 * self.attempt_ms
         policy = self.policy
-        detector = self.parts.peers.detector
-        has_stopped = self.target in detector.silent or self.target in detector.suspects
-        if remaining_ms <= 0 and policy.keeps_waiting(self.parts, self.target, self.job.timeout_ms - remaining_ms):
-            requests.remind(self.id, self.parts.ports.options.retry_ms)
+        has_stopped = self.parts.peers.has_stopped(self.target)
+        if remaining_ms <= 0 and policy.extend_limit(self.parts, self.target, self.id, self.sent_ms):
+            requests.remind(self.id, self._remaining_ms())
         elif (
             (has_stopped and policy.abandon(self.target, self.request))
             or remaining_ms <= 0
@@ -206,15 +220,14 @@ class ForwardOperation:
     def _may_be_repeated(self) -> bool:
         return self.policy.is_repeatable or not self.may_have_arrived
 
-    def _request_to_restart(self, left_ms: int) -> Any:
-        return self.policy.to_restart(self.request, left_ms, self.job.timeout_ms - left_ms)
-
-    def _remaining_ms(self) -> float:
-        return self.job.timeout_ms - (self.parts.ports.clock.monotonic_ms() - self.started_ms)
+    def _remaining_ms(self) -> int:
+        return self.job.limit.left_ms()
 
     def _send_to_next_target(self) -> None:
         ports = self.parts.ports
-        remaining_ms = max(1, int(self._remaining_ms()))
+        remaining_ms = max(1, self._remaining_ms())
+        if self.target and self.job.limit.is_abandoned():
+            self.candidates.clear()
         while self.candidates:
             self.target = self.candidates.pop(0)
             self.is_only_attempt = not self.may_have_arrived
@@ -233,8 +246,9 @@ class ForwardOperation:
             self.policy.on_unanswered()
         parts = self.parts
         job = self.job
-        remaining_ms = int(self._remaining_ms())
-        if remaining_ms > 0 and (not self.may_have_arrived or self.policy.may_take_over):
+        remaining_ms = self._remaining_ms()
+        is_safe = not self.may_have_arrived or self.policy.may_take_over
+        if remaining_ms > 0 and is_safe and not job.limit.is_abandoned():
             self._close()
             parts.ports.count("forwards_taken_over", int(self.may_have_arrived))
             job.request = self.request
@@ -254,11 +268,10 @@ class ForwardOperation:
         self._finish(parts.load.count_failed_put(failure) if self.is_put else parts.load.count_failed_get(failure))
 
     def _restart(self) -> None:
-        left_ms = int(self._remaining_ms())
-        if self.id in self.parts.peers.requests.pending and left_ms > 0:
+        if self.id in self.parts.peers.requests.pending and self._remaining_ms() > 0:
             self._close()
             self.parts.ports.count("requests_begun_again")
-            self.restart(self._request_to_restart(left_ms), self._reply_callback_for_retry())
+            self.restart(self.policy.to_restart(self.request), self._reply_callback_for_retry(), self.job.limit)
 
     def _reply_callback_for_retry(self) -> Callable[[Any], None]:
         return self._reply_or_unknown if self.may_have_arrived and self.is_put else self.reply
@@ -285,9 +298,9 @@ class ForwardOperation:
 
 class ForwardTarget:
     """Receives the requests that other nodes forward to this one. It passes each valid one to
-    `serve(member, id, request, remaining_ms)`, which must send the reply."""
+    `serve(member, id, request, limit)`, which must send the reply."""
 
-    def __init__(self, parts: Parts, serve: Callable[[int, int, Any, int], None]) -> None:
+    def __init__(self, parts: Parts, serve: Callable[[int, int, Any, Limit], None]) -> None:
         self._parts = parts
         self._serve = serve
         self._seen_requests: dict[tuple[int, int], bool] = {}
@@ -300,11 +313,7 @@ class ForwardTarget:
         parts = self._parts
         request = message.request
         remaining_ms = int(message.remaining_ms - age_ms)
-        if remaining_ms <= 0:
-            parts.ports.count("expired_requests_dropped")
-            has_id = isinstance(request, PlainPutRequest) and request.operation != 0
-            if type(message) is not ForwardGet and not (request.timeout_ms or has_id):
-                self.refuse(member, message, _EXPIRED)  # The sender may still be waiting for the outcome.
+        if (remaining_ms <= 0 or age_ms > STALL_MS) and self._drop_if_too_old(member, message, remaining_ms):
             return
         if message.ring_version != parts.view.version:
             if parts.rings.admits(member, message, age_ms) is None:
@@ -323,7 +332,21 @@ class ForwardTarget:
             check_key(request.key)
         except CallerError as error:
             raise PeerError(f"a peer forwarded a bad request: {error}") from error
-        self._serve(member, message.id, request, remaining_ms)
+        self._serve(member, message.id, request, Limit(parts.ports.clock, PEER, remaining_ms))
+
+    def _drop_if_too_old(self, member: int, message: Any, remaining_ms: int) -> bool:
+        """Drop an expired request. Also return a write without a deadline that has lain unread during a stall: only its
+        sender knows whether the client still waits, and sends it again if so."""
+        parts = self._parts
+        request = message.request
+        has_id = isinstance(request, PlainPutRequest) and request.operation != 0
+        is_returned = type(message) is not ForwardGet and not (request.timeout_ms or has_id)
+        if remaining_ms > 0 and not (is_returned and parts.load.has_just_stalled(parts.ports.clock.monotonic_ms())):
+            return False
+        parts.ports.count("expired_requests_dropped")
+        if is_returned:
+            self.refuse(member, message, EXPIRED)
+        return True
 
     def refuse(self, member: int, message: Any, failure: Failure) -> None:
         """Refuse a request without serving it. A duplicate gets no reply, because the original may have run."""
@@ -338,7 +361,7 @@ class ForwardTarget:
             self._seen_requests[name] = False
         if self._seen_requests.get(name, self._older_requests.get(name, True)):
             return False
-        self._parts.ports.transport.send(member, ForwardReply(number, _EXPIRED))
+        self._parts.ports.transport.send(member, ForwardReply(number, EXPIRED))
         return True
 
     def _is_new(self, member: int, number: int) -> bool:

@@ -40,7 +40,7 @@ class BatchedGet(BatchedRequest):
     def separate(self, batch: Batch, outcomes: RequestOutcomes) -> int:
         job = self.job
         get = batch.operations.new_get(job.bucket, job.placement, job.key, _BATCH_READ_QUORUM, job.timeout_ms, outcomes)
-        get.may_wait = not job.is_forwarded
+        get.may_wait = not job.is_routed
         get.take_over(batch.version, batch.member, self.digest, self.body, self.reply)
         return get.id
 

@@ -15,6 +15,10 @@ from typing import ClassVar, Final
 
 import msgspec
 
+from quorate.base.admission.limit import (
+    CLIENT,
+    Limit,
+)
 from quorate.base.errors import DamagedRecord, PeerError, StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import key_hash, split_storage_key
@@ -59,7 +63,7 @@ class GetOperation:
     def __init__(
         self,
         parts: Parts,
-        restart: Callable[[GetRequest, GetReply], None],
+        restart: Callable[[GetRequest, GetReply, Limit], None],
         bucket: BucketView,
         placement: Placement,
         key: bytes,
@@ -309,7 +313,9 @@ class GetOperation:
         parts = self.parts
         hedging = waited_ms < retry_ms
         budget = parts.load.hedges if hedging else parts.load.retries
-        if not self.answered and waited_ms >= hedge_ms and self._can_ask_another(hedging) and budget.take():
+        is_due = not self.answered and waited_ms >= hedge_ms and self._can_ask_another(hedging)
+        # The budget protects busy replicas. A get that awaits only stopped ones would fail without another.
+        if is_due and (budget.take() or (not hedging and all(map(parts.peers.has_stopped, self.tally.awaited)))):
             parts.ports.count("reads_hedged" if hedging else "reads_retried")
             self._send_read(self.tally.take_unasked(), True)
         next_ms = (hedge_ms if waited_ms < hedge_ms else retry_ms) - waited_ms if hedging else retry_ms
@@ -421,8 +427,9 @@ class GetOperation:
         )
         if self.may_wait and failure.is_worth_retrying_within(left_ms):
             _, bucket, key = split_storage_key(self.key)
-            request = GetRequest(bucket, key, self.tally.needed, left_ms - failure.retry_after_ms)
-            parts.ports.scheduler.call_later(failure.retry_after_ms, partial(self.restart, request, self.reply))
+            limit = Limit(parts.ports.clock, CLIENT, left_ms)
+            again = partial(self.restart, GetRequest(bucket, key, self.tally.needed), self.reply, limit)
+            parts.ports.scheduler.call_later(failure.retry_after_ms, again)
         else:
             self.reply(parts.load.count_failed_get(failure))
 
@@ -441,7 +448,8 @@ class GetOperation:
         parts.ports.count("requests_begun_again")
         _, bucket, key = split_storage_key(self.key)
         r = parts.view.bucket(bucket).r_after_restart(self.tally.needed, self.bucket)
-        self.restart(GetRequest(bucket, key, r, max(1, int(self._remaining_ms()))), self.reply)
+        limit = Limit(parts.ports.clock, CLIENT, max(1, int(self._remaining_ms())))
+        self.restart(GetRequest(bucket, key, r), self.reply, limit)
 
     def _abandon(self) -> None:
         """End this operation without a reply."""

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from quorate.base.admission.limit import (
+    CLIENT,
+    Limit,
+)
 from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
 from quorate.base.limits import SLOTS
 from quorate.dynamo.requests import GetReply, GetRequest, PlainPutRequest, PutReply
@@ -16,16 +20,18 @@ def partition_of(bucket: BucketView, name: bytes, key: bytes) -> int:
 class Job:
     """The fields that gets and puts share: the bucket, the storage key, its partition and that partition's replicas."""
 
-    __slots__ = ("bucket", "is_forwarded", "key", "partition", "placement", "timeout_ms")
+    __slots__ = ("bucket", "is_routed", "key", "limit", "partition", "placement", "timeout_ms")
 
-    def __init__(self, bucket: BucketView, name: bytes, key: bytes, remaining_ms: int) -> None:
-        """`remaining_ms` is the time left for a request that another node has forwarded, and otherwise 0."""
+    def __init__(self, bucket: BucketView, name: bytes, key: bytes, limit: Limit) -> None:
         self.bucket = bucket
         self.partition = partition_of(bucket, name, key)
         self.placement = bucket.placements[self.partition]
         self.key = storage_key(self.partition, name, key)
-        self.is_forwarded = remaining_ms > 0
-        self.timeout_ms = remaining_ms
+        self.limit = limit
+        self.is_routed = limit.origin != CLIENT
+        """True if this node has already been chosen as the coordinator."""
+        self.timeout_ms = 0
+        """The time that was left of `limit` when the current step began."""
 
 
 class Get(Job):
@@ -33,8 +39,8 @@ class Get(Job):
 
     __slots__ = ("r", "reply", "request")
 
-    def __init__(self, bucket: BucketView, request: GetRequest, reply: GetReply, remaining_ms: int = 0) -> None:
-        super().__init__(bucket, request.bucket, request.key, remaining_ms)
+    def __init__(self, bucket: BucketView, request: GetRequest, reply: GetReply, limit: Limit) -> None:
+        super().__init__(bucket, request.bucket, request.key, limit)
         self.request = request
         self.reply = reply
         self.r = request.r or bucket.r
@@ -45,8 +51,8 @@ class Put(Job):
 
     __slots__ = ("reply", "request", "size_bytes", "w")
 
-    def __init__(self, bucket: BucketView, request: PlainPutRequest, reply: PutReply, remaining_ms: int = 0) -> None:
-        super().__init__(bucket, request.bucket, request.key, remaining_ms)
+    def __init__(self, bucket: BucketView, request: PlainPutRequest, reply: PutReply, limit: Limit) -> None:
+        super().__init__(bucket, request.bucket, request.key, limit)
         self.request = request
         self.reply = reply
         self.w = request.w or bucket.w

@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
+from quorate.base.admission.limit import (
+    Limit,
+)
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.get_operation import GetOperation, live_result
 from quorate.dynamo.quorum.jobs import Put
@@ -23,8 +26,8 @@ class Operations:
     def __init__(
         self,
         parts: Parts,
-        restart_get: Callable[[GetRequest, GetReply], None],
-        restart_put: Callable[[Any, PutReply], None],
+        restart_get: Callable[[GetRequest, GetReply, Limit], None],
+        restart_put: Callable[[Any, PutReply, Limit], None],
     ) -> None:
         """`restart_get` and `restart_put` serve a request again from the beginning, after a change of the ring."""
         self.parts: Final = parts

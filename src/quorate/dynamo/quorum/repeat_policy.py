@@ -5,8 +5,6 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from msgspec.structs import replace
-
 from quorate.base.failure import Failure
 from quorate.dynamo.load import Load
 from quorate.dynamo.parts import Parts
@@ -22,6 +20,8 @@ RESTART: Final = 2
 """Route the failed request again from the beginning, although a replica may already have served it."""
 GIVE_UP: Final = 3
 """Forward the failed request to no other replica. Serve it on this node if that is safe."""
+REPORT: Final = 4
+"""End the request with its failure."""
 
 
 class RepeatPolicy:
@@ -46,33 +46,32 @@ class RepeatPolicy:
             return ForwardPlainPut(number, remaining_ms, ring_version, request)
         return ForwardGet(number, remaining_ms, ring_version, request)
 
-    def is_patient(self) -> bool:
-        """True for a put that cannot be repeated and has no deadline. Only its target can report its outcome."""
+    def extend_limit(self, parts: Parts, target: int, number: int, sent_ms: float) -> bool:
+        """Extend the limit of the request `number`, which `target` has not answered. Returns False if it must end."""
         return False
 
-    def keeps_waiting(self, parts: Parts, target: int, waited_ms: float) -> bool:
-        """True if the target's answer is still awaited although the time limit has passed."""
+    def awaits_return(self, parts: Parts) -> bool:
+        """True if the answer is still awaited although the target has disconnected."""
         return False
 
-    def awaits_return(self, parts: Parts, target: int, number: int, sent_ms: float) -> bool:
-        """True if the answer to the request `number` is still awaited although `target` has disconnected."""
-        return False
+    def on_quiet(self, target: int) -> None:
+        """Called when `target` has stopped responding, is late, or has disconnected."""
 
     def as_repeat(self, request: Any) -> Any:
         """Return the form of `request` to resend if an earlier attempt may already have been served."""
         return request
 
-    def to_restart(self, request: Any, left_ms: int, waited_ms: int) -> Any:
-        """Return the request for a restart from the beginning, with `left_ms` as its time limit."""
-        return replace(request, timeout_ms=left_ms)
+    def to_restart(self, request: Any) -> Any:
+        """Return the form of `request` to route again from the beginning."""
+        return request
 
     def step_after(self, failure: Failure) -> int:
-        """The next step after a target has reported `failure`: HANDLE_AS_USUAL, REPEAT, RESTART or GIVE_UP."""
+        """The step after a target's `failure`: HANDLE_AS_USUAL, REPEAT, RESTART, GIVE_UP or REPORT."""
         return HANDLE_AS_USUAL
 
     def may_retry(self, load: Load, has_target_stopped: bool) -> bool:
-        """True if the request may move on from a slow target to the next. This takes a token from the retry budget."""
-        return load.retries.take()
+        """True if the request may move on to the next target. Leaving a merely slow one takes from the retry budget."""
+        return load.retries.take() or has_target_stopped
 
     def stops_waiting(self, is_last_third: bool, has_target_stopped: bool) -> bool:
         """True if this node should stop waiting for a slow target and serve the request itself.

@@ -55,7 +55,7 @@ class Routing:
         if refusal is not None:
             get.reply(self.load.count_failed_get(refusal))
             return
-        get.timeout_ms = get.timeout_ms or self.time_limit_ms(get.request.timeout_ms)
+        get.timeout_ms = get.limit.start(self.time_limit_ms(get.request.timeout_ms))
         if get.placement.coordinates:
             self._coordinate_get(get)
         else:
@@ -66,11 +66,11 @@ class Routing:
 
     def _coordinate_get(self, get: Get) -> None:
         operation = self.new_get(get.bucket, get.placement, get.key, get.r, get.timeout_ms)
-        operation.may_wait = not get.is_forwarded
+        operation.may_wait = not get.is_routed
         operation.start(get.reply)
 
     def _forward_get(self, get: Get) -> None:
-        if get.is_forwarded:
+        if get.is_routed:
             get.reply(self._cannot_serve_failure(get))
             return
         replicas = self.peers.nearest_first(get.placement.other_read_replicas, self.peers.requests.next_rotation())
@@ -120,7 +120,7 @@ class Routing:
         if refusal is not None:
             self.refuse(put, refusal)
             return False
-        put.timeout_ms = put.timeout_ms or self.time_limit_ms(put.request.timeout_ms, put.size_bytes)
+        put.timeout_ms = put.limit.start(self.time_limit_ms(put.request.timeout_ms, put.size_bytes))
         return True
 
     def _count_write(self, put: Put) -> None:
@@ -136,14 +136,14 @@ class Routing:
         bootstrap = self.parts.bootstrap
         if put.partition not in bootstrap.partitions:
             return put.placement.coordinates
-        needs_stored_versions = put.request.context is None and not put.is_forwarded
+        needs_stored_versions = put.request.context is None and not put.is_routed
         return put.placement.coordinates and not needs_stored_versions and put.partition not in bootstrap.held_back
 
     def _is_read_only_for(self, put: Put) -> bool:
         return bool(self.parts.read_only_mode.no_growth_reason)
 
     def _forward_put(self, put: Put) -> None:
-        if put.is_forwarded:
+        if put.is_routed:
             put.reply(self._cannot_serve_failure(put))
         else:
             self._new_forward(put).start(self._put_as_fallback, self.restart_put)

@@ -12,6 +12,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
+from quorate.base.admission.limit import (
+    BACKGROUND,
+    CLIENT,
+    Limit,
+)
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name, key_hash, split_storage_key
@@ -39,10 +44,9 @@ async def delete_if_unchanged(node: NodeContext, key: bytes, digest: int, cause_
     context = _context_of_all(node, key, found.record)
     cause = cause_of(found.record)
     request = PutRequest(bucket_name(stored_bucket), name, b"", cause, context, delete=True, condition=IF_UNCHANGED)
-    # A put with a remaining time counts as forwarded, so it stays on this node.
-    left_ms = 0 if node.view.bucket(stored_bucket).serialised else node.ports.options.request_timeout_ms
+    limit = Limit(node.ports.clock, CLIENT if node.view.bucket(stored_bucket).serialised else BACKGROUND)
     node.on_conditional_delete(key, found.record)
-    result = await Wait[PutResult | Failure](partial(node.put, request, remaining_ms=left_ms, caught_up=True))
+    result = await Wait[PutResult | Failure](partial(node.route_put, request, limit=limit, caught_up=True))
     return isinstance(result, PutResult) and result.done
 
 

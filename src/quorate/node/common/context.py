@@ -5,6 +5,10 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from quorate.base.admission.limit import (
+    GaveUp,
+    Limit,
+)
 from quorate.base.limits import BYTES_PER_MS_MIN, REQUEST_TIMEOUT_DEFAULT_MS, REQUEST_TIMEOUT_MAX_MS
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
@@ -106,11 +110,16 @@ class NodeContext:
         """Prepare a get that this node coordinates, for callers that need each replica's answer."""
         raise NotImplementedError
 
-    def get(self, request: GetRequest, reply: Callable[[Any], None], remaining_ms: int = 0) -> None:
+    def get(self, request: GetRequest, reply: Callable[[Any], None], limit: Limit | None = None) -> None:
         raise NotImplementedError
 
-    def put(self, request: PutRequest, reply: PutReply, remaining_ms: int = 0, caught_up: bool = False) -> None:
-        """Coordinate or forward a write. `caught_up` is True if this node has just read the key from other replicas."""
+    def put(self, request: PutRequest, reply: PutReply, gave_up: GaveUp | None = None) -> None:
+        """Coordinate or forward a new write."""
+        raise NotImplementedError
+
+    def route_put(self, request: PutRequest, reply: PutReply, limit: Limit, caught_up: bool = False) -> None:
+        """Like `put`, for a write that already has a limit, if that still allows it. `caught_up` is True if it has
+        waited for the disk, and has read the other replicas."""
         raise NotImplementedError
 
     def pause_leaders(self, members: list[int]) -> Awaitable[None]:
@@ -118,5 +127,5 @@ class NodeContext:
         (`node.consistent.groups.pause`)."""
         raise NotImplementedError
 
-    def change_expiry(self, request: ExpiryRequest, reply: Callable[[Any], None]) -> None:
+    def route_expiry(self, request: ExpiryRequest, reply: Callable[[Any], None], limit: Limit) -> None:
         raise NotImplementedError

@@ -104,8 +104,8 @@ class LockTable:
         That is shortly before `write` would time out, but late enough to give a new transaction time to finish.
         """
         timeout_ms: int = write.request.timeout_ms or self._node.ports.options.request_timeout_ms
-        least_ms = min(since_ms, write.ends_ms - timeout_ms) + INTENT_PATIENCE_MS
-        return max(least_ms, write.ends_ms - min(INTENT_PATIENCE_MS, timeout_ms // 2))
+        least_ms = min(since_ms, write.limit.ends_ms - timeout_ms) + INTENT_PATIENCE_MS
+        return max(least_ms, write.limit.ends_ms - min(INTENT_PATIENCE_MS, timeout_ms // 2))
 
     def _passes_backup_freeze(self, one: WaitingRequest, step: Step) -> bool:
         """True if `step` may run. Otherwise a backup has paused transactions, and `one` is answered with a failure."""

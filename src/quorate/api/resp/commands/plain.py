@@ -103,7 +103,7 @@ def _start_put(connection: RespConnection, pending: PendingWrite, is_in_sequence
     if is_in_sequence:
         put_in_sequence(connection, pending)
     else:
-        connection.store.put(pending.request, pending.on_first_attempt)
+        connection.store.put(pending.request, pending.on_first_attempt, connection.gave_up)
 
 
 def fast_set_handler(general: Handler, is_in_sequence: bool) -> Handler:

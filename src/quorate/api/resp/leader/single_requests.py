@@ -14,6 +14,7 @@ import msgspec
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.overload_retries import PendingRead, PendingWrite
 from quorate.data.keys import Key
+from quorate.data.session import send_write
 from quorate.data.transactions.outbox import PROGRAM_READS, PROGRAM_WRITES, Result, Submission
 from quorate.dynamo.requests import GetRequest, GetResult, Outcomes, PutResult
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT, Sibling
@@ -45,7 +46,9 @@ def put_in_sequence(connection: RespConnection, pending: PendingWrite) -> None:
     request = pending.request
     keys = [(request.bucket, request.key)]
     resume = partial(_on_put_result, connection, pending)
-    connection.pipeline.sequence.submit(Submission(None, keys, PUT_MARKER + _encode(request), PROGRAM_WRITES, resume))
+    submission = Submission(None, keys, PUT_MARKER + _encode(request), PROGRAM_WRITES, resume)
+    submission.gave_up = connection.gave_up
+    connection.pipeline.sequence.submit(submission)
 
 
 def _on_get_result(connection: RespConnection, key: Key, pending: PendingRead, result: Result) -> None:
@@ -58,7 +61,7 @@ def _on_get_result(connection: RespConnection, key: Key, pending: PendingRead, r
 
 def _on_put_result(connection: RespConnection, pending: PendingWrite, result: Result) -> None:
     if result is None:
-        connection.store.put(pending.request, pending.on_first_attempt)
+        send_write(connection.store.put, connection.gave_up, pending.request, pending.on_first_attempt)
     else:
         pending.on_result(
             PutResult(EMPTY_CONTEXT, 0, _decode_outcomes(result)) if isinstance(result, bytes) else result

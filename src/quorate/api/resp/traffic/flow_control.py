@@ -52,7 +52,8 @@ class FlowControl:
         self._has_keepalive = False
         self._command_age = FrameAge()  # Estimates the age of commands that carry the client's clock.
         self._input_ended = False  # The client has half-closed the connection, or this node has aborted it.
-        self._timed_out = False  # True once the client is known to have given up waiting.
+        self._timed_out = False  # True once the client may have stopped reading, so that a pop could lose its element.
+        self.has_given_up = False  # True once the client may have sent its unanswered writes again elsewhere.
         self._socket_paused = False
         self._read_ahead = bytearray()  # Bytes that have arrived while reading was paused.
         self._partial_command_since_ms: float | None = None
@@ -262,7 +263,14 @@ class FlowControl:
         """
         if (duration_ms >= HALF_CLOSED_MS or has_stalled) and self.hung_up():
             self._timed_out = True
-        return self._timed_out
+        return self._timed_out or self.has_given_up
+
+    def gave_up(self, waited_ms: float) -> bool:
+        """Implement `base.admission.limit.GaveUp`. A client that hangs up without waiting, like `nc`, has given up
+        only if the node has held up one of its requests. Unlike in `has_timed_out`, a long command does not count."""
+        if waited_ms >= HALF_CLOSED_MS and not self.has_given_up:
+            self.has_given_up = self.hung_up()
+        return self.has_given_up
 
     # Closing.
 

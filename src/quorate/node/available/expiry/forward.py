@@ -11,10 +11,13 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from quorate.base.admission.limit import (
+    Limit,
+)
 from quorate.base.failure import Failure
 from quorate.dynamo.quorum.forward import ForwardOperation, reachable_replicas
 from quorate.dynamo.quorum.jobs import Put
-from quorate.dynamo.requests import GetResult, PlainPutRequest, PutReply
+from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
 from quorate.interface.store import ExpiryRequest, ExpiryResult
 from quorate.net.messages import PeerMessage
@@ -37,7 +40,7 @@ class _ExpiryRepeatPolicy(RepeatById):
 
 
 def forward_expiry(
-    node: NodeContext, request: ExpiryRequest, timeout_ms: int, reply: Callable[[ExpiryResult | Failure], None]
+    node: NodeContext, request: ExpiryRequest, limit: Limit, reply: Callable[[ExpiryResult | Failure], None]
 ) -> None:
     """Forward the TTL change to a replica, in the same way as a put of its key, but never to a fallback."""
     peers = node.peers
@@ -49,19 +52,20 @@ def forward_expiry(
         why = "no replica of this key can be reached. Check `quorate status`"
         reply(node.load.count_failed_put(peers.failure("unavailable", why, list(job.placement.read_replicas))))
 
-    def restart(again: PlainPutRequest, _: PutReply) -> None:
-        node.change_expiry(replace(request, timeout_ms=again.timeout_ms), reply)
+    def restart(*_: object) -> None:
+        node.route_expiry(request, reply, limit)
 
     as_put = PutRequest(request.bucket, request.key, timeout_ms=request.timeout_ms)
-    put = Put(node.view.bucket(request.bucket), as_put, done, timeout_ms)
+    put = Put(node.view.bucket(request.bucket), as_put, done, limit)
+    put.timeout_ms = max(1, limit.left_ms())
     targets = reachable_replicas(peers, peers.in_order(put.placement.read_replicas), False)
     ForwardOperation(node.parts, put, targets, _ExpiryRepeatPolicy(put, as_put, request)).start(fail, restart)
 
 
 def serve_forwarded_expiry(
-    node: NodeContext, request: ExpiryRequest, remaining_ms: int, reply: Callable[[Any], None]
+    node: NodeContext, request: ExpiryRequest, limit: Limit, reply: Callable[[Any], None]
 ) -> None:
     def done(result: ExpiryResult | Failure) -> None:
         reply(result if isinstance(result, Failure) else GetResult(EMPTY_CONTEXT, result.siblings, result.collection))
 
-    node.change_expiry(replace(request, timeout_ms=remaining_ms), done)
+    node.route_expiry(request, done, limit)

@@ -18,6 +18,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.base.admission.limit import (
+    CLIENT,
+    Limit,
+)
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
@@ -51,12 +55,12 @@ class ExpiryOperation:
     """One change of a TTL. Its read and its write are separate requests that share the timeout."""
 
     def __init__(
-        self, node: NodeContext, grantor: Grantor, request: ExpiryRequest, timeout_ms: int, reply: ExpiryReply
+        self, node: NodeContext, grantor: Grantor, request: ExpiryRequest, limit: Limit, reply: ExpiryReply
     ) -> None:
         self._node = node
         self._grantor = grantor
         self._request = request
-        self._ends_ms = node.ports.clock.monotonic_ms() + timeout_ms
+        self._limit = limit
         self._reply = reply
 
     def start(self) -> None:
@@ -70,7 +74,7 @@ class ExpiryOperation:
             if node.view.is_retired(key):
                 return await self._route_again()
             if not node.view.is_near(placement.read_replicas[0]):
-                return await Wait[ExpiryResult | Failure](partial(forward_expiry, node, request, self._left_ms()))
+                return await Wait[ExpiryResult | Failure](partial(forward_expiry, node, request, self._limit))
             lease = QuorumLease(self._grantor, key, EXPIRE)
             await lease.wait_acquire(self._left_ms())
             result = (
@@ -87,7 +91,7 @@ class ExpiryOperation:
     def _route_again(self) -> Wait[ExpiryResult | Failure]:
         """Hand the request back to the router, because the request's bucket was deleted or has changed to
         `conflicts=none`."""
-        return Wait(partial(self._node.change_expiry, replace(self._request, timeout_ms=self._left_ms())))
+        return Wait(partial(self._node.route_expiry, self._request, limit=self._limit))
 
     async def _read_and_change_ttl(self, key: bytes, lease: QuorumLease) -> ExpiryResult | Failure | None:
         """Read the key and change its TTL. Returns None if the ring has changed during the read."""
@@ -114,10 +118,12 @@ class ExpiryOperation:
         changed = change_expiry(record, self._request.expiry_ms, node.ports.clock.wall_ms(), bucket.ttl_ms > 0)
         if changed is record:
             return found
+        if not self._limit.may_write(node.pressure):
+            return node.load.count_failed_put(self._limit.failure())
         written: PutResult | Failure = await Wait(partial(self._write_record, bucket, get.placement, key, changed))
         if isinstance(written, Failure):
             return written
-        left_ms = confirmation_wait_ms(node, self._left_ms(), is_patient=not self._request.timeout_ms)
+        left_ms = confirmation_wait_ms(node, [self._limit])
         return found if await lease.wait_end(left_ms) else LEASE_LOST_FAILURE
 
     def _new_get(self, key: bytes, bucket: BucketView, lease: QuorumLease) -> GetOperation:
@@ -144,10 +150,8 @@ class ExpiryOperation:
         request = self._request
         action = GET_AND_EXPIRE if request.strings_only else SWAP_EXPIRY
         change = Change(action, EXPIRY, request.expiry_ms, IF_KEY_PRESENT)
-        put = PutRequest(
-            request.bucket, request.key, changes=(change,), timeout_ms=request.timeout_ms and self._left_ms()
-        )
-        result: PutResult | Failure = await Wait(partial(self._node.put, put))
+        put = PutRequest(request.bucket, request.key, changes=(change,), timeout_ms=request.timeout_ms)
+        result: PutResult | Failure = await Wait(partial(self._node.route_put, put, limit=self._limit.branch(CLIENT)))
         if isinstance(result, Failure):
             return result
         is_gone = result.outcomes == (None,)
@@ -173,7 +177,7 @@ class ExpiryOperation:
         result = PutResult(context_of(record), len(without_losers(record.siblings)))
         new = NewRecord(bucket, placement, key, body, NO_PREVIOUS)
         operation = ExtendedPut(node, new, plan, bucket.w, self._left_ms(), result, reply)
-        operation.is_patient = not self._request.timeout_ms
+        operation.limits = [self._limit]
         if as_hint:
             operation.start(0, NO_PREVIOUS)
             return
@@ -188,7 +192,7 @@ class ExpiryOperation:
             operation.refuse(Failure("unavailable", f"this node's disk failed: {error}"))
 
     def _left_ms(self) -> int:
-        return max(1, int(self._ends_ms - self._node.ports.clock.monotonic_ms()))
+        return max(1, self._limit.left_ms())
 
 
 def _acts_as_fallback(node: NodeContext, bucket: BucketView, placement: Placement, quorum: int) -> bool:

@@ -15,6 +15,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from quorate.base.admission.limit import (
+    Limit,
+)
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.limits import CHANGES_WAITING_MAX
@@ -37,7 +40,7 @@ from quorate.node.available.leases.quorum_lease import (
     first_region_replicas,
     no_majority_failure,
 )
-from quorate.node.common.parts.key_queues import WaitingRequest, are_patient
+from quorate.node.common.parts.key_queues import WaitingRequest
 from quorate.node.common.parts.messages import FarWrite
 from quorate.replica.lease_table import HOLD_MS, TAKE
 from quorate.storage.commit_queue import no_waiter
@@ -215,8 +218,8 @@ class FirstRegion:
         self._node = grantor.node
         self._waiting_by_key: dict[bytes, list[WaitingRequest]] = {}
 
-    def submit(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: Callable[..., None]) -> None:
-        self.add(key, WaitingRequest(self._node.parts, request, w, timeout_ms, reply))
+    def submit(self, key: bytes, request: PutRequest, w: int, limit: Limit, reply: Callable[..., None]) -> None:
+        self.add(key, WaitingRequest(self._node.parts, request, w, limit, reply))
 
     def add(self, key: bytes, one: WaitingRequest) -> None:
         """Queue a request for the key's lease. The request must not have written anything yet."""
@@ -265,9 +268,7 @@ class FirstRegion:
             if not self._waiting_by_key[key] or ports.clock.monotonic_ms() >= closes_ms:
                 break
         served = [one for one in written if not one.answered]
-        lasted = bool(served) and await session.end(
-            confirmation_wait_ms(self._node, self._left_ms(served), are_patient(served))
-        )
+        lasted = bool(served) and await session.end(confirmation_wait_ms(self._node, [one.limit for one in served]))
         session.release(any(isinstance(one.outcome, PutResult) and _has_removed_data(one.outcome) for one in written))
         for one in served:
             one.answer(one.outcome if lasted else LEASE_LOST_FAILURE)
@@ -284,10 +285,10 @@ class FirstRegion:
             done(None)
 
         one.begun = True
-        self._node.queues.do(key, one.request, one.w, self._left_ms([one]), on_result, has_first_region_lease=True)
+        self._node.queues.do(key, one.request, one.w, one.limit, on_result, has_first_region_lease=True)
 
     def _left_ms(self, requests: list[WaitingRequest]) -> int:
-        return max(1, int(max([one.ends_ms for one in requests]) - self._node.ports.clock.monotonic_ms()))
+        return max(1, int(max([one.limit.ends_ms for one in requests]) - self._node.ports.clock.monotonic_ms()))
 
 
 def _has_removed_data(result: PutResult) -> bool:

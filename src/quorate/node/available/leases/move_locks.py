@@ -27,8 +27,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from msgspec.structs import replace
-
+from quorate.base.admission.limit import (
+    CLIENT,
+    Limit,
+)
 from quorate.base.errors import CallerError, StorageError
 from quorate.base.failure import Code, Failure, error_code
 from quorate.base.keyspace import storage_key
@@ -40,7 +42,7 @@ from quorate.dynamo.versions.record import EMPTY_CONTEXT
 from quorate.net.messages import ABSENT_DIGEST, NO_PREVIOUS
 from quorate.net.waits import run
 from quorate.node.available.leases.first_region import FirstRegion, FirstRegionSession
-from quorate.node.available.leases.quorum_lease import QuorumLease, no_majority_failure
+from quorate.node.available.leases.quorum_lease import QuorumLease, confirmation_wait_ms, no_majority_failure
 from quorate.node.common.context import NodeContext
 from quorate.replica.lease_table import FIRST_REGION_ROUND_TRIPS, LOCK_EXPIRED_ERROR, MOVE
 from quorate.values.collections.puts import trees_of, trees_to_keep_as_resets
@@ -185,22 +187,20 @@ class MoveLocks:
         self._locks: dict[bytes, _MoveLock] = {}
         """The locks by storage key, oldest first."""
 
-    def following_up(self, request: PutRequest, timeout_ms: int, reply: PutReply) -> PutReply:
+    def following_up(self, request: PutRequest, limit: Limit, reply: PutReply) -> PutReply:
         """Wrap `reply` so that a request that meets a lock is retried, and a request to unlock that finds no lock is
         sent to all replicas. Runs on the node that the client is connected to."""
         if may_wait(request):
-            return self._with_retries(request, timeout_ms, reply)
+            return self._with_retries(request, limit, reply)
         return self._with_release_on_all_replicas(request, reply) if request.changes[0].action == RELEASE else reply
 
-    def _with_retries(self, request: PutRequest, timeout_ms: int, reply: PutReply) -> PutReply:
+    def _with_retries(self, request: PutRequest, limit: Limit, reply: PutReply) -> PutReply:
         """Wrap `reply` so that the request is retried as long as the coordinator answers `_MUST_WAIT_RESULT`."""
         ports = self._node.ports
-        ends_ms = ports.clock.monotonic_ms() + timeout_ms
 
         def again() -> None:
-            left_ms = int(ends_ms - ports.clock.monotonic_ms())
-            if left_ms > ASK_AGAIN_MS:
-                self._node.put(replace(request, timeout_ms=left_ms), reply)
+            if limit.left_ms() > ASK_AGAIN_MS:
+                self._node.route_put(request, reply, limit)
             else:
                 reply(_LOCK_BUSY_FAILURE)
 
@@ -229,7 +229,7 @@ class MoveLocks:
             partition, placement = node.place(bucket, request.bucket, request.key)
             key = storage_key(partition, request.bucket, request.key)
             if key in self._locks and self._locks[key].token == request.changes[0].value:
-                self.handle_if_lock_related(key, request, bucket.w, LEASE_MS, reply)
+                self.handle_if_lock_related(key, request, bucket.w, Limit(node.ports.clock, CLIENT, LEASE_MS), reply)
             else:
                 release = partial(ForwardPut, remaining_ms=LEASE_MS, ring_version=view.version, request=request)
                 ask(node.peers, placement.other_read_replicas, release, LEASE_MS, on_answers)
@@ -250,13 +250,13 @@ class MoveLocks:
         """True if the caller should go on with the write. False if the request has been handled here, because it locks
         or unlocks its key, or conflicts with a lock.
         """
-        if self.handle_if_lock_related(put.key, request, put.w, put.timeout_ms, put.reply):
+        if self.handle_if_lock_related(put.key, request, put.w, put.limit, put.reply):
             return False
         if request.lock_token:
             put.reply = self.extend_during_write(put.key, put.timeout_ms, put.reply)
         return True
 
-    def handle_if_lock_related(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: PutReply) -> bool:
+    def handle_if_lock_related(self, key: bytes, request: PutRequest, w: int, limit: Limit, reply: PutReply) -> bool:
         """Handle `request` if it takes, releases or conflicts with a lock. Returns False if the caller should write it
         as usual.
         """
@@ -265,7 +265,8 @@ class MoveLocks:
         is_held = lock is not None and is_lock_request(request) and lock.token == change.value
         if change.action == RELEASE:
             if is_held:
-                run(self._locks.pop(key).end(timeout_ms), lambda lasted: reply(_YES_RESULT if lasted else _NO_RESULT))
+                ending = self._locks.pop(key).end(confirmation_wait_ms(self._node, [limit]))
+                run(ending, lambda lasted: reply(_YES_RESULT if lasted else _NO_RESULT))
             else:
                 reply(_NO_RESULT)
             return True
@@ -279,7 +280,7 @@ class MoveLocks:
             self._drop_lock(key)
         if not is_lock_request(request):
             return False
-        self._grant_lock(key, request, w, timeout_ms, reply)
+        self._grant_lock(key, request, w, limit, reply)
         return True
 
     def extend_during_write(self, key: bytes, timeout_ms: int, reply: PutReply) -> PutReply:
@@ -295,7 +296,7 @@ class MoveLocks:
         lock.holds_ms = int(clock.monotonic_ms() - lock.since_ms) + timeout_ms
         return on_result
 
-    def _grant_lock(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: PutReply) -> None:
+    def _grant_lock(self, key: bytes, request: PutRequest, w: int, limit: Limit, reply: PutReply) -> None:
         node = self._node
         change = request.changes[0]
         now_ms = node.ports.clock.monotonic_ms()
@@ -313,7 +314,7 @@ class MoveLocks:
         queued_request = PutRequest(request.bucket, request.key, changes=(change,))
 
         def left_ms() -> int:
-            return max(1, int(now_ms + timeout_ms - node.ports.clock.monotonic_ms()))
+            return max(1, limit.left_ms())
 
         def on_acquired(refusal: Failure | None) -> None:
             if self._locks.get(key) is not lock:
@@ -324,7 +325,7 @@ class MoveLocks:
             elif result := self._grant_reply(key, lock):
                 reply(result)
             else:
-                node.queues.do(key, queued_request, w, left_ms(), reply)
+                node.queues.do(key, queued_request, w, limit, reply)
 
         if not node.view.bucket_of(key).serialised:
             lock.holds_ms += first_region_extra_ms(node, request, node.view.placement_of(key))

@@ -5,7 +5,7 @@ origin node a *prepare* with the data to be taken, and waits for the answer. If 
 cases:
 
 - The origin node has no prepare. Nothing was taken, and the node refuses any prepare that arrives later. If there is
-  time, it tries the command once more.
+  time, it tries the command again.
 - It has a prepare. It finds out whether another client has received the data (`node.available.leases.in_doubt`). If it
   cannot find out, the outcome is unknown, and the error carries the data (`Failure.taken`).
 
@@ -21,10 +21,14 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.base.admission.limit import (
+    Limit,
+)
 from quorate.base.errors import PeerError
 from quorate.base.failure import Code, Failure
 from quorate.base.steps import Wait, run
 from quorate.dynamo.requests import Outcome, PutReply, PutResult
+from quorate.net.waits import pause
 from quorate.node.available.leases.completions import Completions
 from quorate.node.available.leases.in_doubt import HasClientLeft, InDoubtTake, PreparedTake, TakeAttempt
 from quorate.node.available.leases.messages import TakePrepare, TakePrepareReply
@@ -34,6 +38,7 @@ from quorate.values.elements.elements import decode_score
 from quorate.values.leased_writes import takes_data
 from quorate.values.requests import OriginNode, PutRequest
 
+_RETRY_PAUSE_MS: Final = 10
 _NOTHING_REMOVED_TEXT: Final = "the command timed out, and nothing was removed; try again"
 _UNRESOLVED_FAILURE: Final = Failure(
     "unknown", "the replicas could not determine whether another client received the same data"
@@ -74,7 +79,7 @@ class PendingTakes:
 
         return replace(request, origin_node=ticket), close
 
-    def open(self, asked: PutRequest, reply: PutReply, timeout_ms: int) -> tuple[PutRequest, PutReply]:
+    def open(self, asked: PutRequest, reply: PutReply, limit: Limit) -> tuple[PutRequest, PutReply]:
         """Begin an attempt at a pop or GETDEL, unless the request `asked` already belongs to one. Returns the request
         with the attempt's id, and a `reply` that tries to resolve an unknown outcome."""
         if asked.origin_node in self._attempts or not self._needs_prepare(asked):
@@ -84,6 +89,7 @@ class PendingTakes:
             return asked, reply
         node, origin_node = self._node, self._new_attempt_id()
         request = replace(asked, origin_node=origin_node)
+        limit.may_extend = False  # `_recover_failed_attempt` finds the outcome instead.
         attempt = self._attempts[origin_node] = TakeAttempt(
             request, has_left, node.ports.clock.monotonic_ms(), node.view.ring
         )
@@ -93,12 +99,12 @@ class PendingTakes:
             if isinstance(result, PutResult):
                 reply(result)
             else:
-                run(self._recover_failed_attempt(attempt, result, asked, timeout_ms), reply)
+                run(self._recover_failed_attempt(attempt, result, asked, limit), reply)
 
         return request, close
 
     async def _recover_failed_attempt(
-        self, attempt: TakeAttempt, failure: Failure, asked: PutRequest, timeout_ms: int
+        self, attempt: TakeAttempt, failure: Failure, asked: PutRequest, limit: Limit
     ) -> PutResult | Failure:
         """Handle a failed attempt whose outcome may be unknown. If the coordinator has announced no data to remove,
         retry the request. Otherwise find out which data it removed.
@@ -107,10 +113,10 @@ class PendingTakes:
         if failure.kind != "unknown" and (prepared is None or failure.code is not Code.KEEPS_CHANGING):
             return failure
         if prepared is None:
-            if asked.timeout_ms or node.ports.clock.monotonic_ms() >= attempt.since_ms + timeout_ms * 2 / 3:
+            if asked.timeout_ms or limit.left_ms() < limit.waited_ms() / 2:
                 return Failure("unavailable", _NOTHING_REMOVED_TEXT, failure.missing)
-            # Only a request without an explicit timeout is retried, so setting a timeout makes this the last attempt.
-            return await Wait[PutResult | Failure](partial(node.put, replace(asked, timeout_ms=timeout_ms)))
+            await pause(node.ports, _RETRY_PAUSE_MS)
+            return await Wait[PutResult | Failure](partial(node.route_put, asked, limit=limit))
         node.ports.count("takes_in_doubt")
         result = await InDoubtTake(node, self._completions, attempt).resolve()
         if result is None:

@@ -16,6 +16,9 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
 from typing import ClassVar, Final
 
+from quorate.base.admission.limit import (
+    Limit,
+)
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.limits import PEER_SILENCE_TIMEOUT_MS
@@ -84,10 +87,12 @@ def no_majority_failure(
     return node.peers.no_majority(text, replicas)
 
 
-def confirmation_wait_ms(node: NodeContext, left_ms: int, is_patient: bool) -> int:
-    """How long a stored write waits to learn whether its lease has lasted. A patient one outlasts its `left_ms`, until
-    a stalled replica has either answered or lost its connection."""
-    return node.ports.options.request_timeout_ms + PEER_SILENCE_TIMEOUT_MS if is_patient else left_ms
+def confirmation_wait_ms(node: NodeContext, limits: list[Limit]) -> int:
+    """How long stored writes wait to learn whether their lease has lasted. If their `limits` allow it, that is until a
+    stalled replica has either answered or lost its connection."""
+    if all(limit.may_extend for limit in limits):
+        return node.ports.options.request_timeout_ms + PEER_SILENCE_TIMEOUT_MS
+    return max([1, *[limit.left_ms() for limit in limits]])
 
 
 def are_majorities(sides: Iterable[tuple[int, ...]], members: Collection[int]) -> bool:

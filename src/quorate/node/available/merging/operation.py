@@ -29,6 +29,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+from quorate.base.admission.limit import (
+    Limit,
+)
 from quorate.base.errors import CallerError, Overloaded, PeerError, StorageError
 from quorate.base.failure import NOW_CONFLICTS_NONE_ERROR, Code, Failure, error_code
 from quorate.base.keyspace import key_hash, split_storage_key
@@ -66,7 +69,7 @@ from quorate.node.available.plain.put import (
 )
 from quorate.node.common.buckets.live_buckets import BUCKET_REPLACED
 from quorate.node.common.pages.incremental_writes import precompute_write, select_in_background
-from quorate.node.common.parts.key_queues import WaitingRequest, are_patient
+from quorate.node.common.parts.key_queues import WaitingRequest
 from quorate.node.common.requests.rules import rules_of
 from quorate.storage.commit_queue import no_waiter
 from quorate.values.crdt.missed_writes import can_skip_read, put_writers
@@ -98,11 +101,27 @@ class ElementOperation(PendingWrite):
         try:
             if after_step is not None and self._requests:
                 after_step(result)
+                self._refuse_late_requests()
             while self._requests and self._attempt_write():
                 pass
         except Exception:  # End the operation even after a bug, or later writes of this key would wait forever.
             self._fail_requests(Failure("unknown", _INTERNAL_ERROR_TEXT))
             raise
+
+    def _refuse_late_requests(self) -> None:
+        """After a wait, drop the requests whose limits allow no more writes. A pop's prepare has the same effect."""
+        node = self._node
+        if self._peer_records:
+            if not all(limit.may_write(node.pressure) for limit in self._limits_of_overwrites()):
+                self._fail_requests(Failure("unknown", MISSED_WRITES_TEXT))
+            return
+        for one in self._requests:
+            if one.request.origin_node is None and not one.limit.may_write(node.pressure):
+                self._refuse_requests(([one], node.load.count_failed_put(one.limit.failure())))
+
+    def _limits_of_overwrites(self) -> list[Limit]:
+        """The limits of the requests whose second round could replace a later write. That of an increment cannot."""
+        return [one.limit for one in self._requests if any(change.action != ADD for change in one.request.changes)]
 
     def _attempt_write(self) -> bool:
         """Make one attempt at the write. Returns True if some requests were dropped, and the write should be tried
@@ -306,10 +325,10 @@ class ElementOperation(PendingWrite):
 
     def _on_error(self, error: StorageError | CallerError) -> bool:
         """Handle an error from computing the record. Returns True if the remaining requests should try again."""
-        if self._node.storage.cold_pages.warms(error, partial(self.advance, None)):
+        if self._node.storage.cold_pages.warms(error, partial(self.advance, _ignore)):
             return False
         if isinstance(error, LongSelection):
-            select_in_background(self._node, error, self._ends_ms, partial(self.advance, self._after_pages))
+            select_in_background(self._node, error, self._ends_ms(), partial(self.advance, self._after_pages))
             return False
         if isinstance(error, CallerError):
             self._refuse_requests((self._requests_to_fail(), Failure("caller", str(error), code=error_code(error))))
@@ -341,7 +360,7 @@ class ElementOperation(PendingWrite):
         put = new_element_put(
             self._node, bucket, placement, plan, self._key, record, previous, w, self._left_ms(), self._on_put
         )
-        put.take_patience_from(requests)
+        put.limits = [one.limit for one in requests]
         put.push, put.element_coordinator = self._pages_push, self._usual_coordinator
         self._ask_for_missed_writes(put)
         witnessed = (
@@ -408,7 +427,12 @@ class ElementOperation(PendingWrite):
             self._fail_requests(Failure("unknown", f"{_NOT_COMPARED_TEXT}: {error}"))
             return
         self._is_current = True
-        if writers := [one for held in self._peer_records for one in self._missed_put_writers(held)]:
+        self._node.pressure.when_decided(self._limits_of_overwrites(), self._begin_second_round)
+
+    def _begin_second_round(self, is_allowed: bool) -> None:
+        if not is_allowed:
+            self._fail_requests(Failure("unknown", MISSED_WRITES_TEXT))
+        elif writers := [one for held in self._peer_records for one in self._missed_put_writers(held)]:
             self._wait_for_puts(writers)
         else:
             self.advance()
@@ -478,8 +502,14 @@ class ElementOperation(PendingWrite):
             elif get.tally.answers.get(self._node.ports.number) != get.digest or not get.merged:
                 records.merge(self._key, body, get.bucket.last_write_wins, False, no_waiter, None)
 
+    def _ends_ms(self) -> float:
+        ends_ms = 0.0
+        for one in self._requests:
+            ends_ms = max(ends_ms, one.limit.ends_ms)
+        return ends_ms
+
     def _left_ms(self) -> int:
-        return max(1, int(self._ends_ms - self._node.ports.clock.monotonic_ms()))
+        return max(1, int(self._ends_ms() - self._node.ports.clock.monotonic_ms()))
 
     def _answer_requests(self, result: PutResult) -> None:
         self._node.load.measures.puts["ok"] += len(self._requests) - 1
@@ -501,7 +531,7 @@ class ElementOperation(PendingWrite):
         self._end_operation(result)
 
     def _confirmation_wait_ms(self) -> int:
-        return confirmation_wait_ms(self._node, self._left_ms(), are_patient(self._requests))
+        return confirmation_wait_ms(self._node, [one.limit for one in self._requests])
 
     def _fail_requests(self, failure: Failure) -> None:
         if self._peer_records and failure.kind != "unknown":
@@ -526,3 +556,7 @@ class ElementOperation(PendingWrite):
         finally:
             if requests:
                 self._on_done(self._key)
+
+
+def _ignore(result: object) -> None:
+    """Stands for the end of a step that has no result."""

@@ -36,15 +36,17 @@ class MergingPath(Path):
         self.leases: Final = leases
 
     def _admit(self, put: Put, refusal: Failure | None) -> bool:
+        is_new = not put.limit.ends_ms
         if not self.admission.admit(put, refusal, False):
             return False
-        if not put.is_forwarded:
+        if not put.is_routed:
             request, reply = request_of(put), put.reply
-            if not request.timeout_ms:
+            if is_new and put.placement.first_sides and not request.timeout_ms:
                 put.timeout_ms += first_region_extra_ms(self.node, request, put.placement)
+                put.limit.last_for(put.timeout_ms)
             if takes_data(request.changes):
-                request, reply = self.leases.pending_takes.open(request, reply, put.timeout_ms)
-            put.request, put.reply = request, self.leases.locks.following_up(request, put.timeout_ms, reply)
+                request, reply = self.leases.pending_takes.open(request, reply, put.limit)
+            put.request, put.reply = request, self.leases.locks.following_up(request, put.limit, reply)
         return True
 
     def _is_good_coordinator(self, put: Put) -> bool:
@@ -54,7 +56,7 @@ class MergingPath(Path):
         if not super()._is_good_coordinator(put):
             return False
         own, replicas = self.ports.number, put.placement.read_replicas
-        if put.is_forwarded or replicas[0] == own:
+        if put.is_routed or replicas[0] == own:
             return True
         if needs_one_coordinator(request_of(put)):
             return next((one for one in replicas if one == own or self.peers.usable(one)), 0) == own
@@ -62,7 +64,7 @@ class MergingPath(Path):
 
     def _forward_put(self, put: Put) -> None:
         request = request_of(put)
-        if request.is_requeue and not put.is_forwarded:
+        if request.is_requeue and not put.is_routed:
             run(self.leases.requeuer.put(put.key, request), put.reply)
         else:
             super()._forward_put(put)
@@ -84,9 +86,9 @@ class MergingPath(Path):
         if are_out_of_reach(node, witnesses, placement) and not is_targeted(request.changes):
             put.reply(too_few_replicas_failure(node, placement))
         elif placement.first_sides and takes_data(request.changes):
-            self.leases.first_region.submit(put.key, request, put.w, put.timeout_ms, put.reply)
+            self.leases.first_region.submit(put.key, request, put.w, put.limit, put.reply)
         else:
-            node.queues.do(put.key, request, put.w, put.timeout_ms, put.reply)
+            node.queues.do(put.key, request, put.w, put.limit, put.reply)
 
     def serve_queued(self, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]) -> None:
         """Apply the waiting writes together. Those that were queued while the bucket had `conflicts=none` fail."""

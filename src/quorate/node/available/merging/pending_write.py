@@ -64,9 +64,6 @@ class PendingWrite:
         self._pages = node.storage.pages.of(key, may_wait=True)
         self._pages.selections = {}
         self._pages_push: PagesPush | None = None
-        self._ends_ms = requests[0].ends_ms
-        for one in requests:
-            self._ends_ms = max(self._ends_ms, one.ends_ms)
         self._uncorrected_write: UncorrectedWrite | None = None
         """The write as it was first sent, kept in case replicas report writes that it has missed. None if it cannot be
         corrected afterwards.

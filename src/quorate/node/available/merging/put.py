@@ -30,7 +30,6 @@ from quorate.node.available.plain.put import ExtendedPut, witnesses_for
 from quorate.node.available.witnesses import Witnesses
 from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.key_queues import WaitingRequest
-from quorate.node.common.parts.pressure import is_patient
 from quorate.node.common.requests.forward import Forwarder
 from quorate.storage.envelope import digest_of
 from quorate.values.crdt.edits import edits_between
@@ -75,13 +74,6 @@ class ElementPut(ExtendedPut):
         """Have replicas return their records if they hold changes that this put lacks."""
         self.flags |= FLAG_CHANGES_ELEMENTS
         self.on_conflicts = on_conflicts
-
-    def take_patience_from(self, requests: list[WaitingRequest]) -> None:
-        """Allow resends after a timeout, if all `requests` do."""
-        self.is_patient = True
-        for one in requests:
-            self.is_patient = self.is_patient and is_patient(one.request)
-            self.is_forwarded = self.is_forwarded or isinstance(one.reply, Forwarder)
 
     def offer_early_result(self, request: WaitingRequest) -> None:
         """Let the forwarding node reply to its client directly, if the copies on that node and on this one are enough
@@ -139,7 +131,7 @@ class ElementPut(ExtendedPut):
     def _may_repeat(self) -> bool:
         return self.on_conflicts is not None and not self._may_be_answered
 
-    def _begin_second_round(self, body: bytes, left_ms: int) -> None:
+    def _begin_second_round(self, body: bytes) -> None:
         assert self.on_conflicts is not None
         self.on_conflicts(self.conflicts)
 

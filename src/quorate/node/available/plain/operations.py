@@ -15,7 +15,6 @@ from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Record
 from quorate.node.available.plain.replacing import ReplacingPut
 from quorate.node.common.context import NodeContext
-from quorate.node.common.requests.admission import request_of
 from quorate.node.common.requests.get import ExtendedGet, result_of, without_expired_in_context
 from quorate.replica.retries.deduplication import attempts_in_doubt
 
@@ -25,7 +24,7 @@ class PlainOperations(Operations):
 
     def __init__(self, node: NodeContext) -> None:
         # Restart through the router, because the bucket may have been converted and need another path.
-        super().__init__(node.parts, node.get, node.put)
+        super().__init__(node.parts, node.get, node.route_put)
         self._node: Final = node
 
     def new_get(
@@ -43,7 +42,7 @@ class PlainOperations(Operations):
         self, put: Put, record: NewRecord, plan: PutPlan, result: PutResult, outcomes: RequestOutcomes | None
     ) -> PutOperation:
         operation = ReplacingPut(self._node, record, plan, put.w, put.timeout_ms, result, put.reply, outcomes)
-        operation.set_patience(request_of(put), put.is_forwarded)
+        operation.limits = [put.limit]
         return operation
 
     def must_resolve(self, bucket: BucketView, record: Record) -> bool:

@@ -74,7 +74,7 @@ class PlainPath(Path):
             found = self.quorum.local_record(put.key, placement, plan)
             # 4. A SET or DEL of a collection moves to the merging path, which orders it with the key's other writes.
             if plain.first_round is None and _holds_elements(found.record) and _is_set_or_del(request):
-                node.put(as_element_changes(request, node.ports.clock.wall_ms(), put.timeout_ms), put.reply, 0, True)
+                node.route_put(as_element_changes(request, node.ports.clock.wall_ms()), put.reply, put.limit, True)
                 return
             # 5. Add the new version, unless an earlier attempt has.
             made = self._build_record(plain, request, found)
@@ -108,7 +108,7 @@ class PlainPath(Path):
 
     def _forward_put(self, put: Put) -> None:
         request = request_of(put)
-        if request.is_requeue and not put.is_forwarded:
+        if request.is_requeue and not put.is_routed:
             run(self._requeuer.put(put.key, request), put.reply)
         else:
             super()._forward_put(put)
@@ -139,20 +139,20 @@ class PlainPath(Path):
             run(repeat_reads.check_not_replaced(node, question, put.timeout_ms), partial(self._continue_put, put))
         return bool(question)
 
-    def _continue_put(self, put: PlainPut, left_ms: int | Failure) -> None:
-        if isinstance(left_ms, Failure):
-            self.refuse(put, left_ms)
+    def _continue_put(self, put: PlainPut, failure: Failure | None) -> None:
+        if failure is not None or not put.limit.may_write(self.node.pressure):
+            self.refuse(put, failure or put.limit.failure())
         else:
-            put.timeout_ms = left_ms
+            put.timeout_ms = max(1, put.limit.left_ms())
             put.has_caught_up = True
             self.coordinate_put(put)
 
-    def _route_again(self, put: Put, left_ms: int | Failure) -> None:
+    def _route_again(self, put: Put, failure: Failure | None) -> None:
         """Route a put again after it has waited, because the ring or the bucket may have changed in the meantime."""
-        if isinstance(left_ms, Failure):
-            self.refuse(put, left_ms)
+        if failure is not None:
+            self.refuse(put, failure)
         else:
-            self.node.put(request_of(put), put.reply, left_ms, True)
+            self.node.route_put(request_of(put), put.reply, put.limit, True)
 
     def _build_record(self, put: PlainPut, request: PutRequest, found: PreviousRecord) -> PreparedPut | Failure:
         node = self.node
@@ -189,18 +189,15 @@ class PlainPath(Path):
 
     def _restart_after(self, selection: LongSelection, put: PlainPut) -> None:
         """Run the long scan that replacing a large collection needs, in steps, and then restart the put."""
-        clock = self.ports.clock
         first = put.first_round
-        ends_ms = clock.monotonic_ms() + put.timeout_ms
 
         def again(failure: Failure | None) -> None:
-            left_ms = max(1, int(ends_ms - clock.monotonic_ms()))
             if first is None or failure is not None:
-                self._route_again(put, failure or left_ms)
+                self._route_again(put, failure)
             else:
-                begin_second_round(self.node, put.key, first, put.w, left_ms, put.request.strict, put.reply)
+                begin_second_round(self.node, put.key, first, put.w, put.limit, put.request.strict, put.reply)
 
-        select_in_background(self.node, selection, ends_ms, again)
+        select_in_background(self.node, selection, put.limit.ends_ms, again)
 
     def _send(self, put: PlainPut, plan: PutPlan, found: PreviousRecord, made: PreparedPut) -> None:
         """Replicate the new record, normally with the paper's put. A `ReplacingPut` is used instead if specific
@@ -219,7 +216,7 @@ class PlainPath(Path):
         record = NewRecord(put.bucket, put.placement, put.key, made.body, made.previous_digest)
         record.flags = flags
         operation = ReplacingPut(node, record, plan, put.w, put.timeout_ms, made.result, put.reply)
-        operation.set_patience(request_of(put), put.is_forwarded)
+        operation.limits = [put.limit]
         operation.uncertain_copies = int(uncertain)
         operation.witnesses = witnesses
         if replaces_elements:

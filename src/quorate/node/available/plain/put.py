@@ -8,6 +8,9 @@ from __future__ import annotations
 
 from typing import ClassVar, Final
 
+from quorate.base.admission.limit import (
+    Limit,
+)
 from quorate.base.errors import StorageError
 from quorate.base.failure import NOW_CONFLICTS_NONE_ERROR, Code, Failure
 from quorate.base.limits import CATCH_UP_PAUSE_MS
@@ -23,7 +26,7 @@ from quorate.net.messages import PeerReply, Status
 from quorate.node.available.witnesses import Witnesses, witnesses_of
 from quorate.node.common.buckets.live_buckets import BUCKET_REPLACED
 from quorate.node.common.context import NodeContext
-from quorate.node.common.parts.pressure import RECHECK_MS, RESENT_BYTES_MAX, is_patient
+from quorate.node.common.parts.pressure import RECHECK_MS, RESENT_BYTES_MAX
 from quorate.replica.pages.messages import PagesPush
 from quorate.values.crdt.removals import NEEDS_REPLICA_ERROR, needs_replica
 from quorate.values.requests import PutRequest
@@ -95,23 +98,10 @@ class ExtendedPut(PutOperation):
         """The new pages of a large collection, which are sent with the record."""
         self._regions_awaited = len(record.placement.far) if record.bucket.every_region else 0
         self._regions_missed = 0
-        self.is_patient = False
-        """True if the record is sent again after a timeout, while the cluster is merely slow. It keeps its version, so
-        the write takes effect once."""
-        self.is_forwarded = False
-        self._earlier_attempts_ms = 0.0
+        self.limits: list[Limit] = []
+        """The limits of the requests that this put serves. While they allow it, the record is sent again after a
+        timeout. It keeps its version, so the write takes effect once."""
         self._is_resend_due = False
-
-    def set_patience(self, request: PutRequest, is_forwarded: bool) -> None:
-        self.is_patient = is_patient(request)
-        self.is_forwarded = is_forwarded
-
-    def on_disconnected(self, member: int) -> None:
-        # The client's node waits for a stalled coordinator (`inquiries`). Otherwise it may have given up, and its
-        # client may have written the key again.
-        if self.is_forwarded and not self.node.pressure.is_reconnecting():
-            self.is_patient = False
-        super().on_disconnected(member)
 
     def on_time(self) -> None:
         if not self._is_resend_due:
@@ -123,9 +113,11 @@ class ExtendedPut(PutOperation):
 
     def _will_resend(self, is_deadline: bool) -> bool:
         pressure = self.node.pressure
-        if not (self.is_patient and ((is_deadline and self.sent) or pressure.is_reconnecting())):
+        if not ((is_deadline and self.sent) or pressure.is_reconnecting()):
             return False
-        if len(self.body) > RESENT_BYTES_MAX or not pressure.may_keep_waiting(self._waited_ms()):
+        if len(self.body) > RESENT_BYTES_MAX or not all(limit.may_extend for limit in self.limits):
+            return False
+        if not any(limit.may_wait(pressure) for limit in self.limits):
             return False
         self._is_resend_due = True
         self.replicas_needing_hints += [self._replica_of(member) for member in self.tally.awaited]
@@ -135,16 +127,13 @@ class ExtendedPut(PutOperation):
 
     def _resend(self) -> None:
         self._is_resend_due = False
-        if self.is_patient and self.sent and self.body:
+        if self.sent and self.body:
             self.timeout_ms += self.node.ports.options.request_timeout_ms - self._left_ms()
             self.waits = False  # Only the next attempt may reply, even if another region answers this one.
             self._send_again()
         else:
-            self.is_patient = False
+            self.limits = []
             self._apply_verdict(FAIL)
-
-    def _waited_ms(self) -> float:
-        return self._earlier_attempts_ms + self.node.ports.clock.monotonic_ms() - self.outcomes.started_ms
 
     def _send(self) -> None:
         super()._send()
@@ -201,11 +190,11 @@ class ExtendedPut(PutOperation):
             return
         is_unknown = lacks_witnesses or (bool(self.conflicts) and not self._may_repeat())
         if self.conflicts and not is_unknown:
-            body, left_ms = self.body, self._left_ms()
+            body = self.body
             self.tally.awaited.clear()
             self.node.load.in_flight -= 1
             self._close()
-            self._begin_second_round(body, left_ms)
+            self._begin_second_round(body)
             return
         self.waits = self._regions_awaited > 0 and not self._regions_missed and not is_deadline
         if self.waits:
@@ -236,7 +225,7 @@ class ExtendedPut(PutOperation):
         """True if the put may be written again (a *second round*), to replace versions that it has missed."""
         return False
 
-    def _begin_second_round(self, body: bytes, left_ms: int) -> None:
+    def _begin_second_round(self, body: bytes) -> None:
         raise NotImplementedError
 
     def _awaits_replica(self, even_suspected: bool) -> bool:
@@ -277,9 +266,7 @@ class ExtendedPut(PutOperation):
         record.flags |= self.flags & (FLAG_REPLACES_ALL | FLAG_KEEPS_ELEMENTS | FLAG_CHANGES_ELEMENTS)
         successor = type(self)(self.node, record, plan, w, timeout_ms, self.result, self.reply)
         successor.uncertain_copies, successor.conflicts = self.uncertain_copies, self.conflicts
-        successor.is_patient = self.is_patient
-        successor.is_forwarded = self.is_forwarded
-        successor._earlier_attempts_ms = self._waited_ms()
+        successor.limits = self.limits
         if self._is_paused:  # Count only this node: the peers will report again whether they are bootstrapping.
             successor.uncertain_copies = int(
                 self.uncertain_copies > self._uncertain_peers and self._may_lack_writes(record)

@@ -6,11 +6,14 @@ The first round has already stored the put, so any failure of the second is repo
 
 from __future__ import annotations
 
-from functools import reduce
+from functools import partial, reduce
 from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.base.admission.limit import (
+    Limit,
+)
 from quorate.base.errors import PeerError
 from quorate.base.failure import NOW_CONFLICTS_NONE_ERROR, Failure
 from quorate.base.keyspace import split_storage_key
@@ -41,9 +44,9 @@ class PlainPut(Put):
     """A put or delete of a whole value in an always-writable bucket."""
 
     def __init__(
-        self, bucket: BucketView, request: PutRequest, reply: PutReply, remaining_ms: int, has_caught_up: bool
+        self, bucket: BucketView, request: PutRequest, reply: PutReply, limit: Limit, has_caught_up: bool
     ) -> None:
-        super().__init__(bucket, request, reply, remaining_ms)
+        super().__init__(bucket, request, reply, limit)
         self.has_caught_up = has_caught_up
         """True if the coordinator has already read the other replicas for this put."""
         self.first_round: FirstRound | None = None
@@ -66,39 +69,37 @@ class ReplacingPut(ExtendedPut):
         self.node.storage.pages.fetch(self.key, roots_of(copy.elements), member, lambda fetched: None)
         return False
 
-    def _begin_second_round(self, body: bytes, left_ms: int) -> None:
+    def _begin_second_round(self, body: bytes) -> None:
+        self.node.pressure.when_decided(self.limits, partial(self._prepare_second_round, body))
+
+    def _prepare_second_round(self, body: bytes, is_allowed: bool) -> None:
         """Begin the second round once this node has the pages of the large collections that the put replaces."""
         node = self.node
         sent = decode_record(body)
-        clock = self.node.ports.clock
         reported = merge_conflict_reports(sent, [message.others for message in self.conflicts])
         copies = [decode_record(message.held) for message in self.conflicts if message.held]
-        is_patient = self.is_patient and (not self.is_forwarded or node.pressure.is_reconnecting())
-        if is_patient and left_ms <= 0:
-            left_ms = node.ports.options.request_timeout_ms
-        ends_ms = clock.monotonic_ms() + left_ms
         waiting = [self.reply]
 
         def fail(text: str) -> None:
             if waiting:
                 waiting.pop()(node.load.count_failed_put(Failure("unknown", text)))
 
-        def go_on(reset: Record | None, rest_ms: int) -> None:
-            if rest_ms <= 0:
-                fail(_TIMED_OUT_TEXT)
-            elif waiting:
+        def go_on(reset: Record | None) -> None:
+            if waiting:
                 first = FirstRound(body, reported, reset)
-                begin_second_round(
-                    node, self.key, first, self.tally.needed, rest_ms, self.plan.strict, waiting.pop(), is_patient
-                )
+                begin_second_round(node, self.key, first, self.tally.needed, limit, self.plan.strict, waiting.pop())
 
-        if not copies or left_ms <= 0:
-            go_on(None, left_ms)
+        if not (is_allowed and self.limits):
+            fail(_TIMED_OUT_TEXT)
+            return
+        limit = self.limits[0]
+        if not copies:
+            go_on(None)
             return
         reset = make_follow_up_record(sent, reported, copies)
-        node.ports.scheduler.call_later(left_ms, lambda: fail(_TIMED_OUT_TEXT))
+        node.ports.scheduler.call_later(max(1, limit.left_ms()), lambda: fail(_TIMED_OUT_TEXT))
         node.storage.page_merges.fetched(0, self.key, encode_record(reset)).start(
-            lambda fetched: go_on(reset, int(ends_ms - clock.monotonic_ms())) if fetched else fail(_NOT_FETCHED_TEXT)
+            lambda fetched: go_on(reset) if fetched else fail(_NOT_FETCHED_TEXT)
         )
 
 
@@ -118,10 +119,9 @@ def begin_second_round(
     key: bytes,
     first: FirstRound,
     w: int,
-    timeout_ms: int,
+    limit: Limit,
     strict: bool,
     reply: PutReply,
-    is_patient: bool = False,
 ) -> None:
     def or_unknown(result: PutResult | Failure) -> None:
         if isinstance(result, Failure) and result.kind != "unknown":
@@ -137,14 +137,17 @@ def begin_second_round(
         obstacle = Failure("unavailable", NOW_CONFLICTS_NONE_ERROR)
     elif node.view.is_retired(key):
         obstacle = BUCKET_REPLACED
+    elif not limit.may_write(node.pressure):
+        obstacle = limit.failure()
     if obstacle is not None:
         or_unknown(node.load.count_failed_put(obstacle))
         return
     node.ports.count("puts_in_two_rounds")
     if node.on_second_round is not None:
         node.on_second_round(key, first.body, first.told)
-    request = PutRequest(name, own_key, strict=strict, timeout_ms=0 if is_patient else timeout_ms)
-    put = PlainPut(bucket, request, or_unknown, timeout_ms, False)
+    request = PutRequest(name, own_key, strict=strict)
+    put = PlainPut(bucket, request, or_unknown, limit, False)
+    put.timeout_ms = max(1, limit.left_ms())
     put.w = w
     put.first_round = first
     node.coordinator.coordinate_put(put)

@@ -21,7 +21,7 @@ _WOULD_REVIVE_TEXT: Final = (
 )
 
 
-def as_element_changes(request: PutRequest, now_ms: int, timeout_ms: int) -> PutRequest:
+def as_element_changes(request: PutRequest, now_ms: int) -> PutRequest:
     """Rewrite a SET or DEL of a counter or collection as changes of elements. `node.available.merging.path` then orders
     it with the key's increments."""
     changes = [Change(CLEAR, b"")]
@@ -30,7 +30,12 @@ def as_element_changes(request: PutRequest, now_ms: int, timeout_ms: int) -> Put
         if request.ttl_ms >= 0 or request.expiry_ms:
             changes.append(Change(ASSIGN, EXPIRY, resolve_expiry(request, 0, now_ms)[1]))
     return PutRequest(
-        request.bucket, request.key, w=request.w, timeout_ms=timeout_ms, strict=request.strict, changes=tuple(changes)
+        request.bucket,
+        request.key,
+        w=request.w,
+        timeout_ms=request.timeout_ms,
+        strict=request.strict,
+        changes=tuple(changes),
     )
 
 

@@ -47,11 +47,10 @@ _ReadOutcome = tuple[list[bytes], list[int]]
 """The records that were read, and the replicas whose answers were needed but did not arrive."""
 
 
-async def catch_up(node: NodeContext, put: Put, request: PutRequest) -> int | Failure:
-    """Merge the other replicas' records into this node's. Returns the time that the put has left, or a failure."""
+async def catch_up(node: NodeContext, put: Put, request: PutRequest) -> Failure | None:
+    """Merge the other replicas' records into this node's. Returns a failure if the put must end."""
     bucket, placement, key, timeout_ms = put.bucket, put.placement, put.key, put.timeout_ms
-    clock, version = node.ports.clock, node.view.version
-    ends_ms = clock.monotonic_ms() + timeout_ms
+    version = node.view.version
     optional = not is_repeat(request) or is_within_call(request)
     # Give the read only part of the timeout. If the network has just split, the read times out, and the put still needs
     # time to write to fallbacks.
@@ -64,7 +63,7 @@ async def catch_up(node: NodeContext, put: Put, request: PutRequest) -> int | Fa
     await together([node.storage.page_merges.fetched(0, key, body) for body in paged])
     # Discard the other replicas' records if their pages took too long to fetch. The key may have been deleted and its
     # tombstone purged since, and those records would revive it.
-    if paged and clock.monotonic_ms() > ends_ms:
+    if paged and put.limit.left_ms() < 0:
         return Failure("unknown", f"{_LOOKUP_FAILED_TEXT}: fetching the key's collection took too long")
     try:
         for bodies, _ in found if node.view.version == version else ():
@@ -75,7 +74,7 @@ async def catch_up(node: NodeContext, put: Put, request: PutRequest) -> int | Fa
     silent = [member for _, members in found for member in members]
     if silent and not optional:
         return node.peers.failure("unknown", _LOOKUP_FAILED_TEXT, silent)
-    return max(1, int(ends_ms - clock.monotonic_ms()))
+    return None
 
 
 def _lacks_version(node: NodeContext, key: bytes, request: PutRequest) -> bool:
@@ -144,15 +143,13 @@ def build_retry_question(
     return None
 
 
-async def check_not_replaced(node: NodeContext, question: ReplacementQuestion, timeout_ms: int) -> int | Failure:
-    """Ask the members whether the put's first attempt was replaced. Returns the time left if it was not."""
-    clock, version = node.ports.clock, node.view.version
-    ends_ms = clock.monotonic_ms() + timeout_ms
+async def check_not_replaced(node: NodeContext, question: ReplacementQuestion, timeout_ms: int) -> Failure | None:
+    """Ask the members whether the put's first attempt was replaced. Returns None if it was not."""
+    version = node.view.version
     await node.late_attempts.ask(question, timeout_ms)
     try:
         if covered_entries(node.storage.deduplication.of(question.key, question.operations[0]), question.clock):
             return OUTCOME_FORGOTTEN
     except StorageError:
         return _INTERRUPTED_FAILURE
-    left_ms = int(ends_ms - clock.monotonic_ms())
-    return left_ms if left_ms > 0 and node.view.version == version else _INTERRUPTED_FAILURE
+    return None if node.view.version == version else _INTERRUPTED_FAILURE

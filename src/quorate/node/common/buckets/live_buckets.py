@@ -20,6 +20,10 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from quorate.base.admission.limit import (
+    CLIENT,
+    Limit,
+)
 from quorate.base.failure import Code, Failure
 from quorate.base.keyspace import bucket_name, bucket_of_storage_key, is_same_key, key_hash, storage_key
 from quorate.dynamo.requests import GetRequest
@@ -67,7 +71,7 @@ class LiveBuckets(Component):
         return request if stored is request.bucket else replace(request, bucket=stored)
 
     def direct_put_to_live_epoch(
-        self, request: PutRequest, reply: Reply, remaining_ms: int, is_forwarded: bool
+        self, request: PutRequest, reply: Reply, limit: Limit
     ) -> tuple[PutRequest, Reply] | None:
         """Direct a put to its bucket's live epoch, and return the put and the callback to use. None if the put has been
         refused, or will start again later."""
@@ -75,45 +79,46 @@ class LiveBuckets(Component):
         if not _needs_live_epoch(request):
             return request, reply
         if table.closed and table.is_closed(request.bucket):
-            self._delay_until_reopened(request, reply, remaining_ms)
+            self._delay_until_reopened(request, reply, limit)
             return None
         if not table.is_retired(request.bucket):
             return self.without_outdated_context(request), reply
+        is_routed = limit.origin != CLIENT
         may_be_done = request.delivery is not None and request.delivery.attempt > 0
         is_table = request.bucket.startswith(BUCKET_PREFIX)
-        stays = may_be_done or (is_table and (is_forwarded or request.delivery is not None))
+        stays = may_be_done or (is_table and (is_routed or request.delivery is not None))
         if stays or not is_ordinary(request.step) or request.bucket != bucket_name(request.bucket):
             reply(BUCKET_REPLACED)
             return None
-        if self._sender_may_have_repeated(request, is_forwarded):
+        if self._sender_may_have_repeated(request, is_routed):
             reply(_SENDER_MUST_RESTART)
             return None
         live = replace(request, bucket=table.live(request.bucket))
         if not is_table:
-            reply = partial(self._on_put_result, request, live.bucket, reply, remaining_ms, True)
+            reply = partial(self._on_put_result, request, live.bucket, reply, limit, True)
         return self.without_outdated_context(live), reply
 
-    def _sender_may_have_repeated(self, request: PutRequest, is_forwarded: bool) -> bool:
+    def _sender_may_have_repeated(self, request: PutRequest, is_routed: bool) -> bool:
         """True if another node forwarded the put, and may since have sent it to a second replica. If that one
         acknowledged it before the bucket was deleted, moving this copy to the live epoch would bring the value back."""
         if request.delivery is not None:
             return request.delivery.member != self._ports.number
-        return is_forwarded and request.operation != 0
+        return is_routed and request.operation != 0
 
-    def _delay_until_reopened(self, request: PutRequest, reply: Reply, remaining_ms: int) -> None:
+    def _delay_until_reopened(self, request: PutRequest, reply: Reply, limit: Limit) -> None:
         """Delay a write to a closed bucket until the next ring arrives, for at most `CLOSED_BUCKET_WAIT_MS`. Forwarded
         writes and steps of transactions fail immediately instead."""
 
         def end(is_newer: bool) -> None:
             if is_newer:
-                self._node.put(request, reply)
+                self._node.route_put(request, reply, limit)
             else:
                 reply(BUCKET_REPLACED)
 
         # A write to a DynamoDB table does not wait either. The table was deleted, and the next ring may remove the
         # `conflicts=none` setting that the write relies on.
         is_table = request.bucket.startswith(BUCKET_PREFIX)
-        if remaining_ms or request.delivery is not None or not is_ordinary(request.step) or is_table:
+        if limit.origin != CLIENT or request.delivery is not None or not is_ordinary(request.step) or is_table:
             end(False)
         else:
             self._node.rings.newer(self._view.version, CLOSED_BUCKET_WAIT_MS).start(end)
@@ -132,26 +137,26 @@ class LiveBuckets(Component):
             return False
         ended = [one for one in waiting if _needs_live_epoch(one.request)]
         for one in ended:
-            one.reply = partial(self._retry_if_refused, one.request, one.reply)
+            one.reply = partial(self._retry_if_refused, one.request, one.reply, one.limit)
         return bool(ended)
 
-    def _retry_if_refused(self, request: GetRequest | PutRequest, reply: Reply, result: object) -> None:
+    def _retry_if_refused(self, request: GetRequest | PutRequest, reply: Reply, limit: Limit, result: object) -> None:
         if not is_replaced_bucket_failure(result):
             reply(result)
         elif isinstance(request, GetRequest):
-            self._node.get(request, reply)
+            self._node.get(request, reply, limit)
         elif request.bucket.startswith(BUCKET_PREFIX):
             reply(result)
         else:
-            self._node.put(request, reply)
+            self._node.route_put(request, reply, limit)
 
     def _on_put_result(
-        self, request: PutRequest, tried: bytes, reply: Reply, remaining_ms: int, may_wait: bool, result: object
+        self, request: PutRequest, tried: bytes, reply: Reply, limit: Limit, may_wait: bool, result: object
     ) -> None:
         if is_replaced_bucket_failure(result) and self.has_ended(tried):
-            self._node.put(request, reply, remaining_ms)
+            self._node.route_put(request, reply, limit)
         elif is_replaced_bucket_failure(result) and may_wait:
-            again = partial(self._on_put_result, request, tried, reply, remaining_ms, False, result)
+            again = partial(self._on_put_result, request, tried, reply, limit, False, result)
             self._node.ports.scheduler.call_later(RING_DELAY_MS, again)
         else:
             reply(result)

@@ -9,10 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
-from msgspec.structs import replace
-
+from quorate.base.admission.limit import (
+    Limit,
+)
 from quorate.base.errors import Overloaded
 from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS
@@ -32,16 +33,6 @@ WAITING_MAX: Final = 1_024
 Reply = Callable[[Any], None]
 
 
-class _WaitingWrite(NamedTuple):
-    """A w=1 write that waits until another member of the region answers."""
-
-    request: PutRequest
-    reply: Reply
-    is_forwarded: bool
-    caught_up: bool
-    ends_ms: float
-
-
 class LoneWrites(Component):
     """Tracks whether another member of the region has answered recently. If none has, w=1 writes wait for an answer."""
 
@@ -52,7 +43,7 @@ class LoneWrites(Component):
         self._contact_until_ms = self._renew_due_ms = self._next_ask_ms = float("-inf")
         self._has_stopped_waiting = False
         """True if this node has given up waiting for an answer. Writes then run without delay until contact returns."""
-        self._waiting_writes: list[_WaitingWrite] = []
+        self._waiting_writes: list[Callable[[], None]] = []
         self.on_lone_write: Callable[[], None] = lambda: None
 
     def neighbours(self) -> tuple[int, ...]:
@@ -85,7 +76,7 @@ class LoneWrites(Component):
             asked = answer(self._node.peers, member, partial(ContactAsk, bucket=ALL_BUCKETS), CONTACT_MS)
             asked.start(partial(self._on_answer, member, now_ms))
 
-    def delays(self, request: PutRequest, reply: Reply, is_forwarded: bool, caught_up: bool, timeout_ms: int) -> bool:
+    def delays(self, request: PutRequest, reply: Reply, limit: Limit, caught_up: bool) -> bool:
         """Check that a member has answered recently, before a w=1 write. Returns True if the caller must not run the
         write, because it has been refused, or queued until a member answers.
         """
@@ -96,9 +87,9 @@ class LoneWrites(Component):
         if now_ms < self._contact_until_ms:
             return False
         if not self._has_stopped_waiting and len(self._waiting_writes) < WAITING_MAX and self.members_to_ask():
-            self._waiting_writes.append(_WaitingWrite(request, reply, is_forwarded, caught_up, now_ms + timeout_ms))
+            self._waiting_writes.append(partial(self._node.route_put, request, reply, limit, caught_up))
             give_up = partial(self._give_up_waiting, self._waiting_writes)
-            self._node.ports.scheduler.call_later(min(WAIT_MS_MAX, timeout_ms / 2), give_up)
+            self._node.ports.scheduler.call_later(min(WAIT_MS_MAX, max(0, limit.left_ms()) / 2), give_up)
             return True
         self._give_up_waiting(self._waiting_writes)
         try:
@@ -127,21 +118,13 @@ class LoneWrites(Component):
             self._has_stopped_waiting = False
             self._run_waiting_writes()
 
-    def _give_up_waiting(self, waiting: list[_WaitingWrite]) -> None:
+    def _give_up_waiting(self, waiting: list[Callable[[], None]]) -> None:
         if waiting is self._waiting_writes and not self.has_contact():
             self._has_stopped_waiting = True
             self._run_waiting_writes()
 
     def _run_waiting_writes(self) -> None:
-        node = self._node
-        waiting, self._waiting_writes = self._waiting_writes, []
-        for one in waiting:
-            left_ms = int(one.ends_ms - self._clock.monotonic_ms())
-            if left_ms <= 0:
-                one.reply(
-                    node.load.count_failed_put(Failure("unavailable", "the write timed out before it began; try again"))
-                )
-            elif one.is_forwarded:
-                node.put(one.request, one.reply, left_ms, one.caught_up)
-            else:
-                node.put(replace(one.request, timeout_ms=left_ms), one.reply, 0, one.caught_up)
+        waiting = self._waiting_writes
+        self._waiting_writes = []
+        for route_again in waiting:
+            route_again()

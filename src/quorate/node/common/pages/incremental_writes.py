@@ -68,7 +68,7 @@ def precompute_write(
     def end(result: Failure | LongSelection | None) -> None:
         if isinstance(result, LongSelection):
             assert one is not None, "only writes of always-writable buckets wait for selections"
-            select_in_background(node, result, one.ends_ms, then)
+            select_in_background(node, result, one.limit.ends_ms, then)
         else:
             then(result)
 
@@ -85,7 +85,7 @@ async def _precompute(
     base_roots = [] if base is None else roots_of(base.elements)
     pages.upcoming = {} if node.storage.cold_reads.is_on else None
     for roots in precompute_in_steps(pages, base, incremental, rules, ports.options.page_fanout):
-        if one is not None and (one.answered or ports.clock.monotonic_ms() > one.ends_ms):
+        if one is not None and (one.answered or ports.clock.monotonic_ms() > one.limit.ends_ms):
             return _TIMED_OUT_FAILURE
         if len(pages.made) > _UNSAVED_PAGES_MAX:
             node.storage.pages.save(pages, _WRITE_HOLDER, [*roots, *base_roots])

@@ -8,11 +8,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any, ClassVar, Final
 
+from quorate.base.admission.limit import (
+    Limit,
+)
 from quorate.base.failure import Failure
 from quorate.base.limits import CHANGES_WAITING_MAX
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.requests import GetRequest
-from quorate.node.common.parts.pressure import RECHECK_MS, NodePressure, is_patient
+from quorate.node.common.parts.pressure import RECHECK_MS, NodePressure
 from quorate.values.elements.changes import ASSIGN, CLEAR, EXCHANGE, PATCH, adopts_tree, is_long
 from quorate.values.leased_writes import takes_data
 from quorate.values.requests import PutRequest
@@ -31,12 +34,12 @@ class WaitingRequest:
 
     reply_kinds: ClassVar[tuple[type, ...]] = ()
 
-    def __init__(self, parts: Parts, request: Any, w: int, timeout_ms: int, reply: Callable[[Any], None]) -> None:
+    def __init__(self, parts: Parts, request: Any, w: int, limit: Limit, reply: Callable[[Any], None]) -> None:
         self._parts = parts
         self.request = request
         self.w = w
         self.arrived_ms = parts.ports.clock.monotonic_ms()
-        self.ends_ms = self.arrived_ms + timeout_ms
+        self.limit = limit
         self.reply = reply
         self.outcome: Any = ()
         self.begun = False
@@ -61,7 +64,7 @@ class WaitingRequest:
         """Mark the request as not begun, and start its timer, so that it can wait outside the queue."""
         self.begun = False
         if not self._timer_id and not self.answered:  # Only `answer` removes the timer.
-            self.wait(max(1, int(self.ends_ms - self._parts.ports.clock.monotonic_ms())))
+            self.wait(max(1, self.limit.left_ms()))
 
     def answer(self, result: Any) -> None:
         """Send the reply, unless the request has already timed out."""
@@ -72,9 +75,12 @@ class WaitingRequest:
 
     def may_await_outcome(self) -> bool:
         """True if this write should wait for its acknowledgements although its time is up."""
-        if not isinstance(self.request, PutRequest) or not is_patient(self.request):
-            return False
-        return NodePressure(self._parts).may_keep_waiting(self._parts.ports.clock.monotonic_ms() - self.arrived_ms)
+        return self.limit.may_wait(NodePressure(self._parts))
+
+    def refuse_if_abandoned(self) -> None:
+        """End a request that has stored nothing, if its client has given up."""
+        if not self.answered and self.limit.is_abandoned():
+            self.answer(self._parts.load.count_failed_put(self.limit.failure()))
 
     def on_time(self) -> None:
         load = self._parts.load
@@ -102,11 +108,6 @@ class WaitingRequest:
         pass
 
 
-def are_patient(requests: list[WaitingRequest]) -> bool:
-    """True if all these writes may outlast their time limit."""
-    return all(is_patient(one.request) for one in requests)
-
-
 class KeyQueues:
     """Runs one operation at a time for each key, and queues the requests that arrive during it."""
 
@@ -126,12 +127,12 @@ class KeyQueues:
         key: bytes,
         request: Any,
         w: int,
-        timeout_ms: int,
+        limit: Limit,
         reply: Callable[[Any], None],
         has_first_region_lease: bool = False,
     ) -> None:
         """Serve the request now, or queue it if an operation is running for its key."""
-        one = WaitingRequest(self._parts, request, w, timeout_ms, reply)
+        one = WaitingRequest(self._parts, request, w, limit, reply)
         one.has_first_region_lease = has_first_region_lease
         waiting = self.waiting.get(key)
         if waiting is None:
@@ -139,7 +140,7 @@ class KeyQueues:
             self._begin_operation(key, [one], self._start_next_operation)
         elif len(waiting) < CHANGES_WAITING_MAX:
             waiting.append(one)
-            one.wait(timeout_ms)
+            one.wait(max(1, limit.left_ms()))
         else:
             reply(self._parts.load.count_failed_put(Failure("overloaded", _QUEUE_FULL_TEXT, [], 100)))
 
@@ -164,11 +165,13 @@ class KeyQueues:
         self._begin_operation(key, waiting, self._start_next_operation)
 
     def _fail_overdue(self, waiting: list[WaitingRequest]) -> None:
-        """Fail the requests whose deadlines have passed. After a process pause, their timers may not have fired yet."""
+        """Fail the requests that are late or abandoned. After a process pause, their timers may not have fired yet."""
         if waiting:
             now_ms = self._parts.ports.clock.monotonic_ms()
-            for one in [one for one in waiting if one.ends_ms < now_ms and not one.answered]:
+            for one in [one for one in waiting if one.limit.ends_ms < now_ms and not one.answered]:
                 one.on_time()
+            for one in waiting.copy():
+                one.refuse_if_abandoned()
 
 
 def _count_batchable_requests(waiting: list[WaitingRequest]) -> int:

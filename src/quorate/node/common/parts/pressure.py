@@ -2,8 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
 from typing import Final
 
+from quorate.base.admission.limit import (
+    EXTENSION_MS,
+    Limit,
+)
 from quorate.base.failure import Code, Failure
 from quorate.base.limits import COMMAND_WAIT_MS_MAX, KIB, PEER_PING_INTERVAL_MS, REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.dynamo.load import ROUND_TRIPS_MAX
@@ -21,7 +27,7 @@ _TIMED_OUT_MS: Final = 0.3 * REQUEST_TIMEOUT_DEFAULT_MS
 """An attempt that fails after this long has probably timed out: some steps get only a third of the time limit."""
 
 
-def is_patient(request: PutRequest) -> bool:
+def may_outlast_limit(request: PutRequest) -> bool:
     """True if a write may outlast its time limit. It has no deadline, and no other way to resolve its outcome."""
     has_own_rules = request.operation or request.lock_token or not is_ordinary(request.step)
     return not (request.timeout_ms or has_own_rules) and request.origin_node is None and request.delivery is None
@@ -56,6 +62,19 @@ class NodePressure:
         is_slow = duration_ms >= _TIMED_OUT_MS or self.is_reconnecting() or self._suspects_live_peer()
         return is_slow and self.may_keep_waiting(0.0)
 
+    def when_decided(self, limits: list[Limit], then: Callable[[bool], None], waited_ms: int = 0) -> None:
+        """Call `then` with whether all `limits` allow another write. It is for stored writes, which cannot simply be
+        refused and retried. So a forwarded one first waits briefly for its sender to extend the limit."""
+        late = [limit for limit in limits if not limit.may_write(self)]
+        if late and waited_ms < 2 * EXTENSION_MS and all(limit.may_wait(self) for limit in late):
+            again = partial(self.when_decided, limits, then, waited_ms + RECHECK_MS)
+            self._parts.ports.scheduler.call_later(RECHECK_MS, again)
+        else:
+            then(not late)
+
+    def has_just_stalled(self, now_ms: float) -> bool:
+        return self._parts.load.has_just_stalled(now_ms)
+
     def is_reconnecting(self) -> bool:
         """True shortly after a stall so long that peers may have closed their connections to this node."""
         return self._parts.load.ms_since_long_stall() < _RECONNECTING_MS
@@ -63,11 +82,11 @@ class NodePressure:
     def _suspects_live_peer(self) -> bool:
         return not all(map(self.is_quiet, self._parts.peers.detector.suspects))
 
-    def is_quiet(self, member: int) -> bool:
-        """True if `member` is disconnected, or has not even sent pings while this node was running."""
+    def is_quiet(self, member: int, period_ms: float = _QUIET_MS) -> bool:
+        """True if `member` is disconnected, or has sent nothing for `period_ms` while this node was running."""
         ports = self._parts.ports
         peers = self._parts.peers
         if not peers.connected(member):
             return True
         now_ms = ports.clock.monotonic_ms()
-        return min(now_ms - ports.transport.heard_ms(member), peers.detector.ms_since_last_stall(now_ms)) > _QUIET_MS
+        return min(now_ms - ports.transport.heard_ms(member), peers.detector.ms_since_last_stall(now_ms)) > period_ms

@@ -16,7 +16,6 @@ from quorate.node.common.buckets.live_buckets import LiveBuckets
 from quorate.node.common.buckets.lone_writes import LoneWrites
 from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.quotas import EVICTION_BEHIND
-from quorate.node.common.requests.forward import Forwarder
 from quorate.values.elements.changes import IF_KEY_PRESENT
 from quorate.values.elements.elements import EXPIRY
 from quorate.values.requests import PutRequest
@@ -36,11 +35,6 @@ def is_for_register(request: PutRequest) -> bool:
     # was made for a `conflicts=none` bucket.
     changes = request.changes
     return len(changes) == 1 and changes[0].name == EXPIRY and not changes[0].conditions & IF_KEY_PRESENT
-
-
-def came_from_peer(reply: object, remaining_ms: int) -> bool:
-    """True for a forwarded put. One that has waited on this node is routed again without its `remaining_ms`."""
-    return remaining_ms > 0 or isinstance(reply, Forwarder)
 
 
 class Admission:
@@ -63,7 +57,7 @@ class Admission:
         if refusal is not None:
             self._refuse(put, refusal)
             return False
-        checks_quota = bucket.is_limited and not put.is_forwarded and request.step is None and request.delivery is None
+        checks_quota = bucket.is_limited and not put.is_routed and request.step is None and request.delivery is None
         refusal = node.gate.refusal(bucket, request.bucket, request, checks_quota)
         if refusal is not None:
             self._delay_or_refuse(put, request, refusal)
@@ -75,21 +69,22 @@ class Admission:
             node.key_uses.note(put.key)
         if changes:
             put.size_bytes = sum([len(change.value) for change in changes if isinstance(change.value, bytes)])
-        put.timeout_ms = put.timeout_ms or node.put_limit_ms(request, put.size_bytes, len(changes))
+        put.timeout_ms = put.limit.start(node.put_limit_ms(request, put.size_bytes, len(changes)))
         if put.w == 1 and node.view.other_numbers and not bucket.serialised:
-            return not self._lone_writes.delays(request, put.reply, put.is_forwarded, has_caught_up, put.timeout_ms)
+            return not self._lone_writes.delays(request, put.reply, put.limit, has_caught_up)
         return True
 
     def _delay_or_refuse(self, put: Put, request: PutRequest, refusal: Failure) -> None:
         """Let `put` wait if eviction or the disk is only behind. Otherwise answer it with the gate's `refusal`."""
         node = self.node
+        route_again = partial(node.route_put, limit=put.limit)
         if refusal is EVICTION_BEHIND:
             may_wait = not (request.timeout_ms or request.operation)
-            if may_wait and node.quotas.delay(partial(node.put, request, put.reply)):
+            if may_wait and node.quotas.delay(partial(route_again, request, put.reply)):
                 return
         elif refusal.code is Code.BUCKET_FULL:
             node.quotas.count_refusal(request.bucket)
-        elif not put.is_forwarded and node.write_holds.delays(node.put, request, put.reply):
+        elif not put.is_routed and node.write_holds.delays(route_again, request, put.reply):
             return
         self._refuse(put, refusal)
 
@@ -99,7 +94,7 @@ class Admission:
 
 def _wrong_mode_failure(put: Put, request: PutRequest) -> Failure | None:
     """The failure for a write that needs `conflicts=none` but has reached an always-writable bucket; else None."""
-    if request.condition and not put.is_forwarded:
+    if request.condition and not put.is_routed:
         return Failure("caller", needs_consensus_message(request.bucket), code=Code.NEEDS_CONSENSUS)
     if (request.condition and not _is_own_delete(request)) or is_for_register(request):
         return Failure("unavailable", NOW_ALWAYS_WRITABLE_ERROR)

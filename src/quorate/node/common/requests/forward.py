@@ -15,8 +15,8 @@ from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.dynamo.quorum.repeat_policy import RepeatPolicy
 from quorate.dynamo.requests import PutResult
 from quorate.net.messages import PeerMessage
-from quorate.node.common.parts.pressure import NodePressure, is_patient
-from quorate.node.common.requests.inquiries import ForwardResults, Inquiry
+from quorate.node.common.parts.pressure import NodePressure
+from quorate.node.common.requests.inquiries import ForwardResults, extend_at_target
 from quorate.values.crdt.messages import EarlyResult
 from quorate.values.requests import FIRST_ATTEMPT, ForwardPut, PutRequest
 
@@ -29,26 +29,15 @@ class RepeatById(RepeatPolicy):
         super().__init__(True)
         self.is_repeatable = request.operation != 0
         self.may_take_over = self.is_repeatable and not (put.bucket.strict or request.strict)
-        self._request = request
-        self._inquiry: Inquiry | None = None
+        self._limit = put.limit
 
-    def is_patient(self) -> bool:
-        return is_patient(self._request)
+    def extend_limit(self, parts: Parts, target: int, number: int, sent_ms: float) -> bool:
+        return not self.is_repeatable and extend_at_target(parts, self._limit, target, number, sent_ms)
 
-    def keeps_waiting(self, parts: Parts, target: int, waited_ms: float) -> bool:
-        if self._inquiry is not None and self._inquiry.is_futile():
+    def awaits_return(self, parts: Parts) -> bool:
+        if not (self._limit.may_extend and NodePressure(parts).is_reconnecting()):
             return False
-        pressure = NodePressure(parts)
-        is_silent = pressure.is_quiet(target) and not pressure.is_reconnecting()
-        return self.is_patient() and not is_silent and pressure.may_keep_waiting(waited_ms)
-
-    def awaits_return(self, parts: Parts, target: int, number: int, sent_ms: float) -> bool:
-        if self._inquiry is None:
-            if not (self.is_patient() and NodePressure(parts).is_reconnecting()):
-                return False
-            self._inquiry = Inquiry(parts, target, number, sent_ms)
-            self.target_may_wait = True
-        self._inquiry.send_when_connected()
+        self.target_may_wait = True
         return True
 
     def message(self, number: int, remaining_ms: int, ring_version: int, request: Any) -> PeerMessage:
@@ -57,13 +46,10 @@ class RepeatById(RepeatPolicy):
 
     def as_repeat(self, request: Any) -> Any:
         """Return `request`, marked as a retry."""
+        if not self.is_repeatable:
+            return request
         age_ms = request.age_ms if request.repeated and request.age_ms != FIRST_ATTEMPT else 0
         return replace(request, repeated=True, age_ms=age_ms)
-
-    def to_restart(self, request: Any, left_ms: int, waited_ms: int) -> Any:
-        """Return `request` with its remaining time limit and its new age, so that it can be routed again."""
-        age_ms = request.age_ms
-        return replace(request, timeout_ms=left_ms, age_ms=age_ms + waited_ms if age_ms >= 0 else age_ms)
 
 
 class Forwarder:
@@ -78,6 +64,8 @@ class Forwarder:
         """Set if the result must be kept for an inquiry."""
 
     def __call__(self, result: Any) -> None:
+        if self.results is not None:
+            self.results.running.pop((self.member, self.number), None)
         if not self.has_result:
             reply = ForwardReply(self.number, result)
             self._send(self.member, reply)

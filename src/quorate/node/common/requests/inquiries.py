@@ -1,8 +1,8 @@
-"""Learns the outcome of a forwarded write whose connection has ended because its sender was stalled.
+"""Lets a forwarded write that cannot be repeated, such as an INCR, outlast a stall.
 
-An INCR of an always-writable bucket cannot be sent again, and only its target knows whether it has run. So the sender
-waits for the target to return, and sends an *inquiry*. The target refuses a write that it has not begun, repeats the
-result of one that has ended, and answers one in progress as usual. It remembers nothing across a restart.
+Each time that the sender extends the write's limit, it sends the target an *inquiry*. The target refuses a write that
+it has not begun, extends the limit of one in progress, and repeats the result of one that has ended, since the stall
+may have ended their connection. It remembers nothing across a restart.
 """
 
 from __future__ import annotations
@@ -10,6 +10,10 @@ from __future__ import annotations
 from collections import deque
 from typing import Final, cast
 
+from quorate.base.admission.limit import (
+    EXTENSION_MS,
+    Limit,
+)
 from quorate.base.limits import KIB
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.forward import ForwardTarget
@@ -18,7 +22,7 @@ from quorate.dynamo.requests import GetResult, PutResult
 from quorate.net.codec import weigh_elements
 from quorate.node.common.parts.messages import ForwardInquiry
 from quorate.node.common.parts.peers import NodePeers
-from quorate.node.common.parts.pressure import RECHECK_MS
+from quorate.node.common.parts.pressure import NodePressure
 
 RESULTS_KEPT_MAX: Final = 4_096
 _RESULT_BYTES_MAX: Final = 4 * KIB
@@ -27,26 +31,19 @@ _AGE_ERROR_MS_MAX: Final = 1_000
 """A message's age leaves out the network's usual delay (`net.age`)."""
 
 
-class Inquiry:
-    """Asks `target` about the write `number`, which was sent at `sent_ms`. The answer is that write's usual reply."""
-
-    def __init__(self, parts: Parts, target: int, number: int, sent_ms: float) -> None:
-        self._parts = parts
-        self._target = target
-        self._number = number
-        self._sent_ms = sent_ms
-
-    def is_futile(self) -> bool:
-        return cast(NodePeers, self._parts.peers).has_restarted_since(self._target, self._sent_ms)
-
-    def send_when_connected(self) -> None:
-        ports = self._parts.ports
-        peers = self._parts.peers
-        if self._number not in peers.requests.pending or self.is_futile():
-            return
-        message = ForwardInquiry(self._number, int(ports.clock.monotonic_ms() - self._sent_ms))
-        if not (peers.connected(self._target) and ports.transport.send(self._target, message)):
-            ports.scheduler.call_later(RECHECK_MS, self.send_when_connected)
+def extend_at_target(parts: Parts, limit: Limit, target: int, number: int, sent_ms: float) -> bool:
+    """Extend the limit of the write `number`, which was sent to `target` at `sent_ms`. False if the write must end."""
+    peers = cast(NodePeers, parts.peers)
+    pressure = NodePressure(parts)
+    now_ms = parts.ports.clock.monotonic_ms()
+    if pressure.is_quiet(target) and not pressure.is_reconnecting():
+        peers.detector.suspect(target, now_ms, "it has stopped responding during a write")
+        return False
+    if peers.has_restarted_since(target, sent_ms) or not limit.extend(pressure):
+        return False
+    if peers.connected(target):
+        peers.send(target, ForwardInquiry(number, int(now_ms - sent_ms)))
+    return True
 
 
 class ForwardResults:
@@ -55,6 +52,8 @@ class ForwardResults:
     def __init__(self, parts: Parts) -> None:
         self._ports = parts.ports
         self._recent: deque[tuple[int, ForwardReply]] = deque(maxlen=RESULTS_KEPT_MAX)
+        self.running: dict[tuple[int, int], Limit] = {}
+        """The limit of each unanswered write, by its sender and request id."""
 
     def keep(self, member: int, reply: ForwardReply) -> None:
         result = reply.result
@@ -71,10 +70,13 @@ class ForwardResults:
 
     def on_inquiry(self, target: ForwardTarget, member: int, message: ForwardInquiry, age_ms: float) -> None:
         number = message.id
+        if (member, number) in self.running:
+            self.running[member, number].last_for(EXTENSION_MS - age_ms)
+            return
         sent_after_ms = self._ports.clock.monotonic_ms() - age_ms - message.age_ms - _AGE_ERROR_MS_MAX
         if target.refuse_if_unserved(member, number, sent_after_ms):
             return
-        for sender, reply in self._recent:
+        for sender, reply in reversed(self._recent):
             if sender == member and reply.id == number:
                 self._ports.transport.send(member, reply)
                 return

@@ -11,7 +11,7 @@ from quorate.dynamo.quorum.operations import Operations
 from quorate.dynamo.quorum.routing import Routing
 from quorate.metadata.placement.regions import format_region
 from quorate.node.common.buckets.live_buckets import BUCKET_REPLACED
-from quorate.node.common.parts.pressure import RECHECK_MS, is_patient
+from quorate.node.common.parts.pressure import RECHECK_MS
 from quorate.node.common.requests.admission import Admission, request_of
 from quorate.values.elements.changes import adds_data
 from quorate.values.transactions.protocol import is_ordinary
@@ -67,14 +67,8 @@ class Path(Routing):
         return refusal
 
     def _forward_put(self, put: Put) -> None:
-        if not put.is_forwarded and self.load.ms_since_long_stall() < RECHECK_MS and is_patient(request_of(put)):
+        if not put.is_routed and self.load.ms_since_long_stall() < RECHECK_MS and put.limit.may_extend:
             # First notice the connections that peers have closed. A put sent on one would have an unknown outcome.
-            self.ports.scheduler.call_later(RECHECK_MS, partial(self._forward_after_stall, put, self.view.version))
+            self.ports.scheduler.call_later(RECHECK_MS, partial(self.restart_put, put.request, put.reply, put.limit))
         else:
             super()._forward_put(put)
-
-    def _forward_after_stall(self, put: Put, ring_version: int) -> None:
-        if self.view.version == ring_version:
-            super()._forward_put(put)
-        else:
-            self.restart_put(put.request, put.reply)

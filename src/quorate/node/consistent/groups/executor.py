@@ -475,7 +475,7 @@ class Executor:
             node.ports.scheduler.call_soon(partial(self._resume_job, job))
 
         version = node.view.version
-        left_ms = max([one.ends_ms for one in job.requests]) - node.ports.clock.monotonic_ms()
+        left_ms = max([one.limit.ends_ms for one in job.requests]) - node.ports.clock.monotonic_ms()
         self._loads.load(keys, max(1, int(left_ms)), on_loaded)
 
     def _begin_key_write(
@@ -514,7 +514,7 @@ class Executor:
                 fail(node, [job.requests.pop(0)], failure.kind, failure.message, failure.code)
             elif is_committed:
                 more_ms = long_write_ms(node.ports.options.request_timeout_ms, len(wanted.incremental.changes))
-                one.ends_ms = max(one.ends_ms, node.ports.clock.monotonic_ms() + more_ms)
+                one.limit.last_for(more_ms)
             node.ports.scheduler.call_soon(partial(self._resume_job, job))
 
         precompute_write(node, pages, wanted.incremental, wanted.rules, None if is_committed else one, on_precomputed)

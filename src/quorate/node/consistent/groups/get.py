@@ -4,6 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from quorate.base.admission.limit import (
+    CLIENT,
+    Limit,
+)
 from quorate.base.keyspace import key_hash, split_storage_key
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.get_tally import DONE
@@ -85,10 +89,11 @@ class RegisterGet(GetOperation):
         return self._answer(result)
 
     def _ask_leader(self) -> int:
-        left_ms = int(self._remaining_ms())
+        left_ms = max(1, int(self._remaining_ms()))
+        limit = Limit(self.node.ports.clock, CLIENT, left_ms)
         self._abandon()
         _, name, own_key = split_storage_key(self.key)
-        get = Get(self.node.view.bucket(name), GetRequest(name, own_key), self.reply)
-        get.timeout_ms = max(1, left_ms)
+        get = Get(self.node.view.bucket(name), GetRequest(name, own_key), self.reply, limit)
+        get.timeout_ms = left_ms
         self._read_at_leader(get)
         return DONE

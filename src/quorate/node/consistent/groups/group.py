@@ -275,12 +275,12 @@ class Group:
         node, leader = self._node, self.leader
         held = [*self._uncopied_replies, *(() if leader is None else leader.held())]
         for _, reply in held:
-            is_late = reply.request.ends_ms < now_ms and not reply.request.answered
+            is_late = reply.request.limit.ends_ms < now_ms and not reply.request.answered
             if is_late and not reply.request.may_await_outcome():
                 fail(node, [reply.request], "unknown" if reply.written else "unavailable", _NO_ANSWER)
         missing = [voter for voter in self.tail.voters if not node.peers.usable(voter)]
         for job in self.parked:
-            late = [one for one in job.requests if one.ends_ms < now_ms]
+            late = [one for one in job.requests if one.limit.ends_ms < now_ms]
             fail(node, late, "unavailable", no_majority_text(node, missing) if missing else _NO_ANSWER)
         self._orphaned_replies = [one for one in self._orphaned_replies if not one[1].request.answered]
         self.on_stable()

@@ -17,6 +17,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, Protocol
 
+from quorate.base.admission.limit import (
+    Limit,
+)
 from quorate.base.failure import NOW_CONFLICTS_NONE_ERROR, Failure
 from quorate.dynamo.quorum.forward import ForwardOperation
 from quorate.dynamo.quorum.get_operation import GetOperation
@@ -27,7 +30,7 @@ from quorate.dynamo.requests import PutReply, PutResult
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.interface.store import ExpiryRequest, ExpiryResult
 from quorate.node.common.parts.key_queues import WaitingRequest
-from quorate.node.common.parts.pressure import RESENT_BYTES_MAX, is_patient
+from quorate.node.common.parts.pressure import RESENT_BYTES_MAX
 from quorate.node.common.requests.admission import Admission, request_of
 from quorate.node.common.requests.path import Path
 from quorate.node.consistent.groups.executor import Job, no_majority_text
@@ -49,7 +52,7 @@ class KeyLocks(Protocol):
     """The key locks of commands such as RENAME. They matter here because such a command may have begun while its bucket
     was still always writable."""
 
-    def following_up(self, request: PutRequest, timeout_ms: int, reply: PutReply) -> PutReply: ...
+    def following_up(self, request: PutRequest, limit: Limit, reply: PutReply) -> PutReply: ...
 
     def admit(self, put: Put, request: PutRequest) -> bool: ...
 
@@ -93,7 +96,7 @@ class GroupPath(Path):
     def _must_refuse_forward(self, request: Request) -> bool:
         """True if this voter should refuse a forwarded request because it cannot lead. The sender tries another
         voter."""
-        return request.is_forwarded and request.placement.coordinates and not self._targets(request)[1]
+        return request.is_routed and request.placement.coordinates and not self._targets(request)[1]
 
     # --- gets ---
 
@@ -106,7 +109,7 @@ class GroupPath(Path):
 
     def _coordinate_get(self, get: Get) -> None:
         if (
-            get.is_forwarded
+            get.is_routed
             or get.placement.sides
             or self.node.storage.tails.has_key(get.key)
             or get.key in self.node.queues.waiting
@@ -126,7 +129,7 @@ class GroupPath(Path):
             forward.start(partial(self._on_forwarded_get_unserved, challenge), self.restart_get)
 
     def _read_at_leader(self, get: Get) -> None:
-        if self.groups.leads(get.placement, get.key, get.is_forwarded):
+        if self.groups.leads(get.placement, get.key, get.is_routed):
             self._queue_get(get)
         else:
             self._forward_get(get)
@@ -147,13 +150,13 @@ class GroupPath(Path):
         if get.request.r == get.bucket.n:
             self.groups.loads.load([get.key], get.timeout_ms, partial(self._on_loaded, get, self.view.version))
         else:
-            self.node.queues.do(get.key, get.request, get.r, get.timeout_ms, get.reply)
+            self.node.queues.do(get.key, get.request, get.r, get.limit, get.reply)
 
     def _on_loaded(self, get: Get, version: int, missing: list[int]) -> None:
         if missing and self.view.version == version:  # Under a new ring, the leader loads every key anyway.
             get.reply(self.load.count_failed_get(self._unreachable_failure(get.placement)))
         else:
-            self.node.queues.do(get.key, get.request, get.r, get.timeout_ms, get.reply)
+            self.node.queues.do(get.key, get.request, get.r, get.limit, get.reply)
 
     def _unreachable_failure(self, placement: Placement) -> Failure:
         missing = [voter for voter in placement.read_replicas if not self.peers.usable(voter)]
@@ -165,17 +168,17 @@ class GroupPath(Path):
         if not self.admission.admit(put, refusal, False):
             return False
         request = request_of(put)
-        if not put.is_forwarded and request.changes:
-            put.reply = self._locks.following_up(request, put.timeout_ms, put.reply)
+        if not put.is_routed and request.changes:
+            put.reply = self._locks.following_up(request, put.limit, put.reply)
         return True
 
     def coordinate_put(self, put: Put) -> None:
         request = request_of(put)
         if not request.changes or self._locks.admit(put, request):
-            self.node.queues.do(put.key, request, put.w, put.timeout_ms, put.reply)
+            self.node.queues.do(put.key, request, put.w, put.limit, put.reply)
 
     def _is_good_coordinator(self, put: Put) -> bool:
-        return not self._is_read_only_for(put) and self.groups.leads(put.placement, put.key, put.is_forwarded)
+        return not self._is_read_only_for(put) and self.groups.leads(put.placement, put.key, put.is_routed)
 
     def _forward_put(self, put: Put) -> None:
         if self._must_refuse_forward(put):
@@ -184,7 +187,7 @@ class GroupPath(Path):
         # Only the client's node may resend a write. Otherwise an earlier attempt could still take effect after a later
         # one was refused.
         delivery = request_of(put).delivery
-        is_relayed = delivery is not None and (put.is_forwarded or delivery.member != self.ports.number)
+        is_relayed = delivery is not None and (put.is_routed or delivery.member != self.ports.number)
         self._assign_sequence_number(put)
         targets, may_lead = self._targets(put)
         challenge = LeaderChallenge(self.groups, put.placement, targets[0] if targets and may_lead else 0)
@@ -193,9 +196,7 @@ class GroupPath(Path):
             return
         policy = WriteRepeatPolicy(self.view, challenge, put, request_of(put), may_lead, is_relayed)
         forward = ForwardOperation(self.parts, put, targets, policy)
-        forward.start(
-            partial(self._take_lead_or_fail_put, challenge), self._relay_again if is_relayed else self.restart_put
-        )
+        forward.start(partial(self._take_lead_or_fail_put, challenge), self.restart_put)
 
     def _assign_sequence_number(self, put: Put) -> None:
         """Give a write a sequence number, by which the leader recognises a retry (`completions`). The steps of
@@ -205,11 +206,8 @@ class GroupPath(Path):
             put.request, put.reply = self.deliveries.open(
                 request, put.reply, node.storage.epochs.born, node.view.version
             )
-            if is_patient(request) and put.size_bytes <= RESENT_BYTES_MAX:
-                put.reply = ResentWrite(node, request_of(put), put.reply).on_result
-
-    def _relay_again(self, request: PutRequest, reply: PutReply) -> None:
-        self.node.put(request, reply, request.timeout_ms)
+            if put.limit.may_extend and put.size_bytes <= RESENT_BYTES_MAX:
+                put.reply = ResentWrite(node, request_of(put), put.reply, put.limit).on_result
 
     def _take_lead_or_fail_put(self, challenge: LeaderChallenge, put: Put) -> None:
         if put.placement.coordinates and self._is_read_only_for(put):
@@ -226,7 +224,6 @@ class GroupPath(Path):
 def change_register_expiry(
     put: Callable[[PutRequest, PutReply], None],
     request: ExpiryRequest,
-    timeout_ms: int,
     reply: Callable[[ExpiryResult | Failure], None],
 ) -> None:
     """Change the TTL of a `conflicts=none` key by an ordinary write."""
@@ -243,5 +240,6 @@ def change_register_expiry(
     action, condition = (GET_AND_EXPIRE, IF_PRESENT) if request.strings_only else (ASSIGN, ALWAYS)
     changes = (Change(action, EXPIRY, request.expiry_ms, request.conditions),)
     put(
-        PutRequest(request.bucket, request.key, timeout_ms=timeout_ms, changes=changes, condition=condition), on_changed
+        PutRequest(request.bucket, request.key, timeout_ms=request.timeout_ms, changes=changes, condition=condition),
+        on_changed,
     )

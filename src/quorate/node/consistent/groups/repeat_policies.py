@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from quorate.base.failure import Code, Failure
 from quorate.dynamo.load import Load
+from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.repeat_policy import GIVE_UP, HANDLE_AS_USUAL, REPEAT, RESTART, RepeatPolicy
 from quorate.dynamo.ring.view import ClusterView, Placement
@@ -113,14 +114,17 @@ class WriteRepeatPolicy(RepeatById):
         self.target_may_wait = may_wait(step)
         self.measures_load = not self.target_may_wait
 
+    def extend_limit(self, parts: Parts, target: int, number: int, sent_ms: float) -> bool:
+        """Return False: the client's node resends the write instead (`resends`)."""
+        return False
+
     def as_repeat(self, request: Any) -> Any:
         delivery = request.delivery
         if delivery is None:
             return super().as_repeat(request)
         return replace(request, delivery=replace(delivery, attempt=delivery.attempt + 1))
 
-    def to_restart(self, request: Any, left_ms: int, waited_ms: int) -> Any:
-        request = super().to_restart(request, left_ms, waited_ms)
+    def to_restart(self, request: Any) -> Any:
         is_unsent = request.delivery is not None and not request.delivery.attempt
         if is_unsent and not self._view.bucket(request.bucket).serialised:
             return replace(request, delivery=None)
@@ -142,7 +146,7 @@ class WriteRepeatPolicy(RepeatById):
         """True if the write may be sent again. The retry budget protects slow replicas from extra load, so it does not
         apply if the target has stopped.
         """
-        if self._leads_for_sender or (self._is_numbered and has_target_stopped):
+        if self._leads_for_sender or has_target_stopped:
             return True
         if self._is_numbered and self._placement.spans_regions:
             return False  # Across regions, the leader may just be slow, and a new leader would compete with it.

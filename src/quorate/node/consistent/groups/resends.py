@@ -9,6 +9,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.base.admission.limit import (
+    CLIENT,
+    Limit,
+)
 from quorate.base.failure import Failure
 from quorate.base.limits import COMMAND_WAIT_MS_MAX
 from quorate.dynamo.requests import PutReply, PutResult
@@ -23,25 +27,26 @@ _ATTEMPTS_PER_SEND: Final = 1_000
 class ResentWrite:
     """A numbered write at its client's node."""
 
-    def __init__(self, node: NodeContext, request: PutRequest, reply: PutReply) -> None:
+    def __init__(self, node: NodeContext, request: PutRequest, reply: PutReply, limit: Limit) -> None:
         self._node = node
         self._request = request
         self._reply = reply
         self._unknown: Failure | None = None
-        self._began_ms = 0.0
+        self._limit = limit
 
     def on_result(self, result: PutResult | Failure) -> None:
         if isinstance(result, PutResult) or (self._unknown is None and result.kind != "unknown"):
             self._reply(result)
             return
         node = self._node
-        now_ms = node.ports.clock.monotonic_ms()
         if self._unknown is None:
             self._unknown = result
-            self._began_ms = now_ms - node.ports.options.request_timeout_ms  # Saves successful writes a clock reading.
         may_pass = result.kind in ("unknown", "unavailable", "overloaded") and not result.is_final
         is_register = node.view.bucket(self._request.bucket).serialised
-        if may_pass and is_register and node.pressure.may_keep_waiting(now_ms - self._began_ms):
+        # Back off: with the usual limit, a slow leader would spend its time on attempts that are already abandoned.
+        waited_ms = max(int(self._limit.waited_ms()), node.ports.options.request_timeout_ms)
+        attempt_ms = max(RECHECK_MS, min(3 * waited_ms, COMMAND_WAIT_MS_MAX - waited_ms))
+        if may_pass and is_register and self._limit.extend(node.pressure, RECHECK_MS + attempt_ms):
             node.ports.scheduler.call_later(RECHECK_MS, self._resend)
         else:
             self._reply(self._unknown)
@@ -50,8 +55,5 @@ class ResentWrite:
         delivery = self._request.delivery
         assert delivery is not None
         delivery = replace(delivery, attempt=delivery.attempt + _ATTEMPTS_PER_SEND)
-        # Back off: with the usual limit, a slow leader would spend its time on attempts that are already abandoned.
-        waited_ms = int(self._node.ports.clock.monotonic_ms() - self._began_ms)
-        timeout_ms = max(RECHECK_MS, min(3 * waited_ms, COMMAND_WAIT_MS_MAX - waited_ms))
-        self._request = replace(self._request, delivery=delivery, timeout_ms=timeout_ms)
-        self._node.put(self._request, self.on_result)
+        self._request = replace(self._request, delivery=delivery)
+        self._node.route_put(self._request, self.on_result, self._limit.branch(CLIENT))

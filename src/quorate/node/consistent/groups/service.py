@@ -10,6 +10,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+from quorate.base.admission.limit import (
+    FORMER_LEADER,
+)
 from quorate.base.errors import PeerError, StorageError
 from quorate.base.failure import INTERNAL_ERROR, NOW_ALWAYS_WRITABLE_ERROR, Code
 from quorate.dynamo.ring.buckets import DEFAULTS
@@ -149,7 +152,7 @@ class Groups:
         leader, own = self.known_leader(voters), self._node.ports.number
         return [leader] if leader and leader != own else [voter for voter in self.route(voters) if voter != own][:1]
 
-    def leads(self, placement: Placement, key: bytes, is_forwarded: bool) -> bool:
+    def leads(self, placement: Placement, key: bytes, is_routed: bool) -> bool:
         """True if this node should run a request of `key` itself. It takes over if necessary."""
         voters = self.voters_of(placement)
         if not placement.coordinates or not self.takes_part():
@@ -160,7 +163,7 @@ class Groups:
         leader = self.known_leader(voters)
         if leader and leader != own:
             return self._is_due_to_lead(group, key) and group.take_over()
-        return is_forwarded or self.route(voters)[:1] == [own]
+        return is_routed or self.route(voters)[:1] == [own]
 
     def _is_due_to_lead(self, group: Group, key: bytes) -> bool:
         """True if this node is the group's preferred leader, and is ready to take the lead back."""
@@ -218,7 +221,10 @@ class Groups:
         """Run a job's requests, or pass them on. The key is released even after an unexpected exception, or later
         requests for it would wait forever."""
         load = self._node.load
-        load.in_flight -= job.is_paused
+        if job.is_paused:
+            load.in_flight -= 1
+            for one in job.requests:
+                one.refuse_if_abandoned()
         job.is_paused = job.awaits_former_group = False
         try:
             is_done = self._serve_job(job)
@@ -284,11 +290,11 @@ class Groups:
             return self._refuse_job(job, f"this node is read-only: {why}" if why else "this node is still recovering")
         for one in job.requests:
             one.begun = True
-            left_ms = max(1, int(one.ends_ms - node.ports.clock.monotonic_ms()))
+            limit = one.limit.branch(FORMER_LEADER)
             if isinstance(one.request, PutRequest):
-                node.put(one.request, one.answer, left_ms)
+                node.route_put(one.request, one.answer, limit)
             else:
-                node.get(one.request, one.answer, left_ms)
+                node.get(one.request, one.answer, limit)
         return True
 
     def _missing_in_plan(self, key: bytes, voters: tuple[int, ...]) -> list[int]:

@@ -52,7 +52,7 @@ class WaitingPops:
         pops, watched = self.pops, self._node.storage.registers.watched
         now_ms = self._node.ports.clock.monotonic_ms()
         until_ms = request.waits_until_ms = request.waits_until_ms or now_ms + POP_WAIT_MS
-        has_time = now_ms < until_ms < request.ends_ms - 4 * POP_WAIT_MS
+        has_time = now_ms < until_ms < request.limit.ends_ms - 4 * POP_WAIT_MS
         if not (has_time and keys) or delivery.attempt or len(pops) >= WAITING_POPS_MAX:
             return False
         for key in keys:

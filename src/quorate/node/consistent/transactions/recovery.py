@@ -17,6 +17,10 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from quorate.base import limits
+from quorate.base.admission.limit import (
+    BACKGROUND,
+    Limit,
+)
 from quorate.base.keyspace import split_storage_key
 from quorate.net.waits import Wait, concurrently, pause, run
 from quorate.node.common.context import NodeContext
@@ -141,7 +145,8 @@ class TransactionRecovery:
         """
         request = PutRequest(*_key_name_of(key), step=step)
         timeout_ms = self._ports.options.request_timeout_ms
-        return Wait(lambda resume: self._node.queues.do(key, request, 0, timeout_ms, resume))
+        limit = Limit(self._ports.clock, BACKGROUND, timeout_ms)
+        return Wait(lambda resume: self._node.queues.do(key, request, 0, limit, resume))
 
     def _is_overdue(self, intent: Intent, since_ms: float, patience_ms: float) -> bool:
         if not self._node.peers.connected(intent.coordinator):

@@ -22,6 +22,10 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from quorate.base.admission.limit import (
+    BACKGROUND,
+    Limit,
+)
 from quorate.base.errors import Overloaded, StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name, split_storage_key
@@ -183,9 +187,8 @@ class ExpiredValues(Component):
         _, bucket, name = split_storage_key(key)
         if not self._view.bucket_epochs.is_live(bucket):
             return False
-        # As a forwarded get, it goes straight to the leader's queue, without a round of digests.
-        timeout_ms = self._ports.options.request_timeout_ms
-        get = partial(self._node.get, GetRequest(bucket_name(bucket), name), remaining_ms=timeout_ms)
+        # A background get goes straight to the leader's queue, without a round of digests.
+        get = partial(self._node.get, GetRequest(bucket_name(bucket), name), limit=Limit(self._ports.clock, BACKGROUND))
         found = await Wait[GetResult | Failure](get)
         if isinstance(found, Failure) or not self._view.bucket(bucket).serialised:
             return False

@@ -271,7 +271,7 @@ def start_put(connection: RespConnection, request: PutRequest) -> None:
     pending = PendingKvPut(connection, connection.state.resp3, size)
     pending.request = request
     connection.pipeline.pending.append(pending)
-    connection.store.put(request, pending.on_first_attempt)
+    connection.store.put(request, pending.on_first_attempt, connection.gave_up)
 
 
 def _parse_condition(
