@@ -78,6 +78,8 @@ class PutRequest(PlainPutRequest, frozen=True):
     itself, so that a failure of another node cannot lose the items."""
     lock_token: Count = 0
     """Set if the writer has locked the key for a move, such as RENAME. The put is refused if the lock has expired."""
+    forward_id: Count = 0
+    """The operation id that the client's node has chosen for a SET or DEL (`node.available.retries.forwarded`)."""
 
 
 def may_grow(request: PutRequest) -> bool:

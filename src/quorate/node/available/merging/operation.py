@@ -80,6 +80,7 @@ from quorate.values.pages.selections import LongSelection
 from quorate.values.plain.results import written_context
 
 _INTERNAL_ERROR_TEXT: Final = "internal error during the write; see the node's log for details"
+_REPEATED: Final = Failure("unknown", "another replica has taken over a write of this key")
 _CANNOT_STORE_TEXT: Final = "this node cannot store the other replicas' version of the key"
 _NOT_REPLICATED_TEXT: Final = (
     "too few replicas stored this key's earlier writes in time, and nothing was written; try again"
@@ -171,6 +172,9 @@ class ElementOperation(PendingWrite):
         rules = rules_of(node, bucket, placement)
         try:
             found = self._merge_records(node.quorum_put.local_record(key, placement, plan), self._read_records)
+            if self._requests[-1].request.forward_id and (repeated := self._repeated_requests(found.record)):
+                self._refuse_requests((self._requests if self._peer_records else repeated, _REPEATED))
+                return True
             if key in node.storage.arrivals.raced and (writers := self._open_put_writers(found.record)):
                 self._wait_for_puts(writers)
                 return False

@@ -19,6 +19,7 @@ from quorate.node.available.leases.move_locks import first_region_extra_ms, need
 from quorate.node.available.leases.service import Leases
 from quorate.node.available.merging.operation import ElementOperation
 from quorate.node.available.plain.put import are_out_of_reach, too_few_replicas_failure, witnesses_for
+from quorate.node.available.retries.forwarded import RepeatAfterSilence, may_repeat
 from quorate.node.common.parts.key_queues import WaitingRequest
 from quorate.node.common.requests.admission import Admission, is_for_register, request_of
 from quorate.node.common.requests.forward import RepeatById
@@ -73,7 +74,12 @@ class MergingPath(Path):
         request, others = request_of(put), put.placement.other_read_replicas
         replicas = list(others) if needs_one_coordinator(request) else self.peers.in_order(others)
         targets = reachable_replicas(self.peers, replicas, put.bucket.strict or request.strict)
-        forward = ForwardOperation(self.parts, put, targets, _MergingRepeatPolicy(put, request, self.leases))
+        policy: RepeatById
+        if may_repeat(self.node, request):
+            policy = RepeatAfterSilence(self.node, put)
+        else:
+            policy = _MergingRepeatPolicy(put, request, self.leases)
+        forward = ForwardOperation(self.parts, put, targets, policy)
         if put.placement.first_sides:
             forward.patience_ms += first_region_extra_ms(self.node, request, put.placement)
         return forward

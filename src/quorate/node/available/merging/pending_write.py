@@ -22,6 +22,7 @@ from quorate.node.available.leases.handover import Handover
 from quorate.node.available.leases.lease_rules import refused_resets
 from quorate.node.available.leases.quorum_lease import QuorumLease
 from quorate.node.available.leases.service import Leases
+from quorate.node.available.retries.forwarded import was_repeated, with_forward_id
 from quorate.node.common.pages.incremental_writes import PRECOMPUTATIONS_MAX
 from quorate.node.common.parts.key_queues import WaitingRequest
 from quorate.node.common.requests.path import Path
@@ -147,9 +148,18 @@ class PendingWrite:
         if self._handover is not None and not self._handover.allows(self._requests):
             return None, marker
         record = self._with_stored_pages(whole.result())
+        if self._requests[-1].request.forward_id:
+            forward_id = next(one.request.forward_id for one in self._requests if one.request.forward_id)
+            record = with_forward_id(record, write.event.time, forward_id)
         if is_correctable and not any_refused:
             self._uncorrected_write = UncorrectedWrite(write, found.record or Record({}, []), record, replies)
         return record, marker
+
+    def _repeated_requests(self, record: Record | None) -> list[WaitingRequest]:
+        """The SETs and DELs that another replica has served in the meantime. They must not replace later writes."""
+        records = [record, *self._peer_records]
+        named = [one for one in self._requests if one.request.forward_id]
+        return [one for one in named if any(was_repeated(held, one.request.forward_id) for held in records)]
 
     def _removals_without_target(self) -> list[WaitingRequest]:
         """Return the `_unwitnessed_removals` that found nothing to remove on this node. The unreachable replicas may

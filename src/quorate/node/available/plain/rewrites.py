@@ -36,6 +36,7 @@ def as_element_changes(request: PutRequest, now_ms: int) -> PutRequest:
         timeout_ms=request.timeout_ms,
         strict=request.strict,
         changes=tuple(changes),
+        forward_id=request.forward_id,
     )
 
 

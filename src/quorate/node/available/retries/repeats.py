@@ -100,6 +100,8 @@ def earlier_outcome(
             return Failure("unknown", TOO_MANY_RETRIES_ERROR)
     if not is_within_call(request) and _is_cut_off(node, placement, request):
         return Failure("unknown", CUT_OFF_TEXT)
+    if request.forward_id:
+        return None  # A busy key often lacks the proof below. The client's call is still open.
     waited_ms = node.waited_ms(request, left_ms)
     if placement.coordinates and recent.may_be_forgotten(key, record, request, waited_ms):
         return OUTCOME_FORGOTTEN
@@ -157,7 +159,7 @@ def _may_win_again(request: PutRequest) -> bool:
 
 def is_within_call(request: PutRequest) -> bool:
     """True if the client call that sent the first attempt at `request` has not returned yet."""
-    if request.age_ms == FIRST_ATTEMPT or request.age_ms >= AGE_ASSUMED:
+    if request.forward_id or request.age_ms == FIRST_ATTEMPT or request.age_ms >= AGE_ASSUMED:
         return True
     return age_of(request) <= max(_CLIENT_CALL_MS_MIN, 2 * request.timeout_ms)
 

@@ -103,7 +103,7 @@ class LiveBuckets(Component):
         acknowledged it before the bucket was deleted, moving this copy to the live epoch would bring the value back."""
         if request.delivery is not None:
             return request.delivery.member != self._ports.number
-        return is_routed and request.operation != 0
+        return is_routed and bool(request.operation or request.forward_id)
 
     def _delay_until_reopened(self, request: PutRequest, reply: Reply, limit: Limit) -> None:
         """Delay a write to a closed bucket until the next ring arrives, for at most `CLOSED_BUCKET_WAIT_MS`. Forwarded

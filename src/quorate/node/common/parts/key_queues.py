@@ -180,13 +180,18 @@ def _count_batchable_requests(waiting: list[WaitingRequest]) -> int:
     A very large write runs alone, and so does a check of whether a failed pop took effect. Within one operation, no
     ordinary write may precede a GETDEL, because GETDEL must return a value that is already stored
     (`values.crdt.takes`). A write that replaces a whole collection must be the operation's last. An import may send the
-    rest of that collection in later writes, and these recognise the collection by the operation's timestamp.
+    rest of that collection in later writes, and these recognise the collection by the operation's timestamp. Only its
+    equals may follow a write with a `forward_id`, because another write could drop the version that stores the id.
     """
     patches = count = 0
     has_others = False
+    named: PutRequest | None = None
     for place, one in enumerate(waiting):
         request = one.request
         if isinstance(request, PutRequest) and (changes := request.changes):
+            if named is not None and not (request.forward_id and changes == named.changes):
+                return place
+            named = request if request.forward_id else None
             patches += int(changes[0].action == PATCH)
             count += len(changes)
             if adopts_tree(changes) or is_long(changes) or patches > _STRING_EDITS_MAX or count > CHANGES_WAITING_MAX:

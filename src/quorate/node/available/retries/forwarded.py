@@ -1,0 +1,129 @@
+"""Repeats a forwarded SET or DEL at another replica if its target falls silent.
+
+Redis clients send no operation ids, so the client's node gives the write one (`PutRequest.forward_id`). The target
+stores it with the new version. The repeat is then an ordinary retry (`repeats`).
+
+Say A forwards `SET k 1` with the id 7 to B, which has frozen. After `SILENCE_MS`, A sends it to C, and the client goes
+on to `SET k 2`. That version lists 7 as replaced. So if B wakes in time to store its copy, readers ignore that.
+
+The first attempt stays open, because the target may only have paused. The write succeeds if either attempt does.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.base.admission.limit import CLIENT
+from quorate.base.failure import Failure
+from quorate.base.feature_level import LEVEL_0_14
+from quorate.base.limits import BYTES_PER_MS_MIN
+from quorate.dynamo.parts import Parts
+from quorate.dynamo.quorum.jobs import Put
+from quorate.dynamo.quorum.repeat_policy import HANDLE_AS_USUAL, REPORT
+from quorate.dynamo.requests import PutReply, PutResult
+from quorate.dynamo.versions.record import Record
+from quorate.node.common.context import NodeContext
+from quorate.node.common.requests.admission import request_of
+from quorate.node.common.requests.forward import RepeatById
+from quorate.values.elements.changes import DELETE
+from quorate.values.requests import PutRequest
+
+SILENCE_MS: Final = 150
+"""A live target answers a probe within this time, even while it waits for its own replicas."""
+_LAST_BYTES_MS: Final = 30
+"""Allows for messages that the target had sent before the write reached it."""
+_ID_MAX: Final = 1 << 60
+"""The ids lie below the reserved ones of `values.versions.ended_entries`."""
+
+
+def may_repeat(node: NodeContext, request: PutRequest) -> bool:
+    """True for a put or delete of a whole key that has no id of its client."""
+    if node.view.level < LEVEL_0_14 or request.operation or request.lock_token or request.origin_node is not None:
+        return False
+    return not request.changes or request.changes == DELETE
+
+
+class RepeatAfterSilence(RepeatById):
+    """The forwarding policy of such a write. It gives `put` its id, and takes over its reply."""
+
+    def __init__(self, node: NodeContext, put: Put) -> None:
+        request = request_of(put)
+        super().__init__(put, request)
+        self._node: Final = node
+        self._request: Final = replace(request, forward_id=request.forward_id or 1 + node.ports.rng.below(_ID_MAX))
+        self._key: Final = put.key
+        self._reply: PutReply | None = put.reply
+        self._first_result: PutResult | Failure | None = None
+        self._is_repeating = False
+        self._repeat_in_doubt: Failure | None = None
+        put.request = self._request
+        put.reply = self._on_first_result
+
+    def on_quiet(self, target: int) -> None:
+        node = self._node
+        silence_ms = SILENCE_MS + node.peers.patience_ms((target,)) + len(self._request.value) // BYTES_PER_MS_MIN
+        early_ms = silence_ms - self._limit.waited_ms()
+        if early_ms > 0 and node.peers.connected(target):
+            node.ports.scheduler.call_later(early_ms + 1, partial(self.on_quiet, target))
+        elif self._is_only_attempt() and node.pressure.is_quiet(target, silence_ms - _LAST_BYTES_MS):
+            self._repeat(target)
+
+    def step_after(self, failure: Failure) -> int:
+        return HANDLE_AS_USUAL if self._is_only_attempt() else REPORT
+
+    def extend_limit(self, parts: Parts, target: int, number: int, sent_ms: float) -> bool:
+        return self._reply is not None and super().extend_limit(parts, target, number, sent_ms)
+
+    def _is_only_attempt(self) -> bool:
+        return self._reply is not None and not self._is_repeating and self._repeat_in_doubt is None
+
+    def _repeat(self, target: int) -> None:
+        node = self._node
+        first = self._request
+        if node.view.bucket_of(self._key).serialised or node.view.is_retired(self._key) or self._limit.is_abandoned():
+            return
+        if not node.peers.has_stopped(target):  # The repeat, and later requests, must choose another replica.
+            node.peers.detector.suspect(target, node.ports.clock.monotonic_ms(), "it has stopped responding")
+        request = replace(first, operation=first.forward_id, repeated=True, age_ms=int(self._limit.waited_ms()))
+        if first.changes:
+            request = replace(request, changes=(), delete=True)
+        limit = self._limit.branch(CLIENT)
+        limit.extend(node.pressure)
+        limit.may_extend = False
+        self._is_repeating = True
+        node.route_put(request, self._on_repeat_result, limit)
+
+    def _on_first_result(self, result: PutResult | Failure) -> None:
+        self._first_result = result
+        if not self._is_repeating:  # Otherwise the repeat could follow the client's next write.
+            self._answer(result)
+
+    def _on_repeat_result(self, result: PutResult | Failure) -> None:
+        self._is_repeating = False
+        if isinstance(result, PutResult):
+            self._answer(self._first_result if isinstance(self._first_result, PutResult) else result)
+            return
+        if result.kind == "unknown":
+            self._repeat_in_doubt = result
+        if self._first_result is not None:
+            self._answer(self._first_result)
+
+    def _answer(self, result: PutResult | Failure) -> None:
+        reply = self._reply
+        self._reply = None
+        if reply is not None:
+            reply(result if isinstance(result, PutResult) else self._repeat_in_doubt or result)
+
+
+def with_forward_id(record: Record, time: int, forward_id: int) -> Record:
+    """Store the id in the string or tombstone that the merging path has just written at the HLC `time`."""
+    siblings = [replace(one, operation=forward_id) if one.time == time else one for one in record.siblings]
+    return Record(record.clock, siblings, record.elements)
+
+
+def was_repeated(record: Record | None, forward_id: int) -> bool:
+    """True if `record` holds the repeat of the write with this id, or a write that has replaced that."""
+    return record is not None and any(forward_id in one.ended for one in record.siblings)
