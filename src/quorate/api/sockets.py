@@ -68,7 +68,7 @@ def has_peer_closed(transport: asyncio.Transport) -> bool:
     """True if the client has closed or reset the connection. The event loop reports that only later."""
     handle = transport.get_extra_info("socket")
     if handle is None:
-        return False
+        return bool(transport.get_extra_info("peer_closed"))  # A simulated transport has no socket.
     return transport.is_closing() or handle.fileno() < 0 or _platform.peer_closed(handle.fileno())
 
 

@@ -16,7 +16,7 @@ LARGER = {
     # The `Transport` port, and the events of its connections. Dialling and admission decide together which one stays.
     "quorate/adapters/transport/tcp.py:TcpTransport": (ATTRIBUTES_MAX, 43),
     # Commands reach every setting and service that their connections share through it.
-    "quorate/api/resp/listener.py:RespListener": (37, METHODS_MAX),
+    "quorate/api/resp/listener.py:RespListener": (36, METHODS_MAX),
     # One state machine. Each round of requests depends on the grants and refusals of the one before.
     "quorate/node/available/leases/quorum_lease.py:QuorumLease": (32, METHODS_MAX),
     # Finds the group for each request, message and event. Leading, following and elections have their own classes.
@@ -24,7 +24,7 @@ LARGER = {
     # A method for each rule of the protocol, so that a planted bug can override exactly one.
     "quorate_testing/models/groups/protocol.py:Node": (ATTRIBUTES_MAX, 44),
     # The steps and checks of one workload, which share its cluster, keys and models.
-    "quorate_testing/sim/mixed/run.py:MixedSimulation": (ATTRIBUTES_MAX, 44),
+    "quorate_testing/sim/mixed/run.py:MixedSimulation": (ATTRIBUTES_MAX, 45),
 }
 
 

@@ -35,6 +35,8 @@ for i, command in ipairs(ARGV) do
 end
 return replies"""
 """A Lua script that runs each argument as a command."""
+TIMEOUTS_MS: Final = (0, 0, 0, 250, 700, 2_000)
+"""How long a client waits for a reply during faults. One with 0 never gives up."""
 
 
 @dataclass
@@ -85,6 +87,7 @@ class Clients:
         self._cluster = cluster
         self._trace = trace
         self._ports = RedisPorts(cluster)
+        self._timeouts = cluster.streams.stream("timeouts")
         self.counts: dict[str, int] = {}
         self.round = 0
         self.disturbed = False
@@ -114,14 +117,16 @@ class Clients:
                     connection.hang_up()
                     then()
 
-            connection.send(pipeline, answered)
+            connection.send(pipeline, answered, self._timeouts.choice(TIMEOUTS_MS) if self.disturbed else 0)
 
         if request.watched:
             exchange(Request((("WATCH", KEY, f"@w{len(subject.history)}.{client}"),)), [("WATCH", subject.name)])
         else:
             exchange(request, _build_pipeline(subject, request))
 
-    def call(self, number: int, pipeline: Sequence[Words], then: Callable[[list[Any]], None]) -> None:
+    def call(
+        self, number: int, pipeline: Sequence[Words], then: Callable[[list[Any]], None], timeout_ms: float = 0
+    ) -> None:
         """Send commands that are not checked against the model."""
         connection, told = self._ports.connect(number), f"c0 n{number} {'; '.join(map(' '.join, pipeline))}"
         self._trace_invocation(0, told)
@@ -132,7 +137,7 @@ class Clients:
             connection.hang_up()
             then(replies)
 
-        connection.send(pipeline, answered)
+        connection.send(pipeline, answered, timeout_ms)
 
     def flush(self, number: int, subjects: Sequence[KeyUnderTest], then: Callable[[], None]) -> None:
         """Send FLUSHALL, and record it as a DEL of each key and its twin. The flush may skip keys that have expired."""

@@ -43,17 +43,31 @@ class Connection(asyncio.Transport):
         self._expected_reply_count = 0
         self._on_replies: Callable[[list[Any]], None] | None = None
         self.open = True
+        self.has_timed_out = False
         self._protocol = server.connect()
         self._protocol.connection_made(self)
 
-    def send(self, pipeline: Sequence[Words], answer: Callable[[list[Any]], None]) -> None:
-        """Send a pipeline. `answer` gets one reply for each command, or `UNKNOWN` if the connection ends first."""
+    def send(self, pipeline: Sequence[Words], answer: Callable[[list[Any]], None], timeout_ms: float = 0) -> None:
+        """Send a pipeline. `answer` gets one reply for each command, or `UNKNOWN` if the connection ends first.
+        With `timeout_ms`, the client closes the connection after that long."""
         assert self._process is not None and self._on_replies is None
         self._on_replies, self._expected_reply_count, self._replies = answer, len(pipeline), []
         data = b"".join(hiredis.pack_command(tuple(words)) for words in pipeline)  # type: ignore[arg-type]
         self._process.call_soon(lambda: self._protocol.data_received(data))
         if not self.open:
             self.close()
+        elif timeout_ms:
+            self._cluster.loop.after_ms(timeout_ms, lambda: self._time_out(answer))
+
+    def _time_out(self, answer: Callable[[list[Any]], None]) -> None:
+        """Close the client's side. As in TCP, the node cannot tell whether the client still reads."""
+        if self._on_replies is answer and self._process is not None:
+            self.close()
+            self.has_timed_out = True
+            self._process.call_soon(self._end_input)
+
+    def _end_input(self) -> None:
+        self._protocol.eof_received()
 
     def hang_up(self) -> None:
         if self.open and self._process is not None:
@@ -68,6 +82,8 @@ class Connection(asyncio.Transport):
             self._deliver_replies()
 
     def close(self) -> None:
+        if self.has_timed_out and self._process is not None:
+            self._process.call_soon(lambda: self._protocol.connection_lost(None))
         self.open = False
         self._replies += [UNKNOWN] * (self._expected_reply_count - len(self._replies))
         self._deliver_replies()
@@ -81,7 +97,7 @@ class Connection(asyncio.Transport):
         self.close()
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        return ("127.0.0.1", 50_000) if name == "peername" else default
+        return {"peername": ("127.0.0.1", 50_000), "peer_closed": self.has_timed_out}.get(name, default)
 
     def get_write_buffer_size(self) -> int:
         return 0

@@ -16,6 +16,7 @@ from functools import partial
 from typing import Any, Final
 
 from quorate.base.options import NodeOptions
+from quorate.base.steps import run as run_steps
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.metadata.placement.regions import regions_of
 from quorate.storage.envelope import unpack
@@ -38,7 +39,7 @@ from quorate_testing.sim.faults.processes import ProcessFaults
 from quorate_testing.sim.faults.regions import RegionFaults
 from quorate_testing.sim.machine.pages import has_all_pages, with_page_fanout
 from quorate_testing.sim.machine.slow_reads import has_slow_reads
-from quorate_testing.sim.mixed import carts
+from quorate_testing.sim.mixed import carts, silent_host
 from quorate_testing.sim.mixed.clients import TWIN_BUCKET, Bucket, Clients, KeyUnderTest
 from quorate_testing.sim.mixed.features import KINDS_OF_BUCKET, VALUE_TYPES, choose_features, count_pairs
 from quorate_testing.sim.mixed.last_moves import Move, draw_moves
@@ -65,6 +66,7 @@ PAUSES_MS: Final = (0.0, 0.0, 1.0, 5.0, 60.0, 300.0, 900.0)
 OPERATIONS_SHOWN: Final = 14
 KEYS_CHECKED_COUNTER: Final = "keys checked against the model"
 CARTS_COUNTER: Final = "carts on the small side of a partition"
+SILENCE_COUNTER: Final = "writes that clients retried beside a silent host"
 BEYOND_CLOCK_SKEW_MS: Final = 100
 """A pause that exceeds the largest clock skew, so that later writes get later timestamps on every node."""
 LAST_MOVES_COUNTER: Final = "moves during the loss of a region"
@@ -169,6 +171,7 @@ class MixedSimulation:
             for number in range(1, 1 + math.ceil(self.options.seconds / SECONDS_PER_ROUND)):
                 self._run_round(number)
             self._check_carts_during_partition()
+            self._check_silent_host()
             self._violations += check_all_trees(self.cluster)
         except Stuck as stuck:
             self._violations.append(Violation("heal", str(stuck)))
@@ -398,6 +401,20 @@ class MixedSimulation:
         self.loop.run_until(self.loop.now_us + 1000 * (carts.SESSION_TTL_MS + BEYOND_CLOCK_SKEW_MS))
         self._send_and_expect([step for one in shoppers for step in one.afterwards], numbers, rng)
         self._reached_counts[CARTS_COUNTER] = len(shoppers)
+
+    def _check_silent_host(self) -> None:
+        cluster = self.cluster
+        fits = len(cluster.present_machines()) > 2 and not cluster.layout.regions and "pause" in self.options.faults
+        act = self._draw_action("s2", "fault", 1.0) if fits else None
+        if act is None:
+            return
+        self._create_bucket(Bucket(silent_host.BUCKET, (act.rng.choice(("siblings", "lww")),)))
+        silence = silent_host.SilentHost(cluster, self._clients, act.rng)
+        run_steps(silence.check())
+        self._wait_until(lambda: silence.is_done, "a request was never answered")
+        self._settle()
+        self._violations += silence.violations
+        self._reached_counts[SILENCE_COUNTER] = silence.retries
 
     def _usable_peers(self, number: int) -> set[int]:
         node = self.cluster.machines[number].node

@@ -137,7 +137,7 @@ def nodes_store_no_endings(patches: Patches) -> None:
 
 @mutant("Changing a TTL writes the value again.", (Check.RESURRECTION,))
 def a_lifetime_is_changed_by_a_put(patches: Patches) -> None:
-    def change_expiry(self: Any, request: ExpiryRequest, reply: Any) -> None:
+    def change_expiry(self: Any, request: ExpiryRequest, reply: Any, gave_up: Any = None) -> None:
         def on_read(result: Any) -> None:
             if not isinstance(result, GetResult) or not result.siblings:
                 reply(result if isinstance(result, Failure) else ExpiryResult([]))

@@ -24,6 +24,7 @@ from quorate_testing.sim.mutants.patches import Patches
 MUTANT_MODULES: Final = (
     "acknowledgements",
     "replies",
+    "waiting",
     "causality",
     "typed_values",
     "hints",

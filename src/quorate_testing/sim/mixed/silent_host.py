@@ -1,0 +1,115 @@
+"""Freezes one node of a healthy cluster, or drops its packets, beside two kinds of clients.
+
+*Payers* set an order to "pending" and then to "paid". They time out, reconnect to any node and retry, and each order
+must end as "paid". *Shoppers* use the other nodes and an always-writable bucket, and never time out. They must get each
+reply within `REPLY_MS_MAX`, and no GET, SET or DEL may fail.
+
+The model cannot check this, because it lets a write with an unknown outcome take effect at any time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Coroutine
+from functools import partial
+from typing import Any, Final
+
+from quorate.base.feature_level import LEVEL_0_14
+from quorate.base.limits import COMMAND_WAIT_MS_MAX
+from quorate.base.steps import Wait, run
+from quorate.net.waits import together
+from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.history import Violation
+from quorate_testing.sim.base.random_streams import SeededRng
+from quorate_testing.sim.cluster.cluster import Cluster
+from quorate_testing.sim.mixed.clients import TWIN_BUCKET, Clients
+from quorate_testing.sim.mixed.redis_port import NOT_DONE, UNKNOWN, Words, to_model_reply
+
+BUCKET: Final = "orders"
+REPLY_MS_MAX: Final = 2_000
+_PAYERS: Final = 12
+_SHOPPERS: Final = 6
+_ATTEMPTS_MAX: Final = 100
+_START_MS: Final = 20.0
+"""The clients start within this time, and the silence begins in its first half."""
+
+
+class SilentHost:
+    def __init__(self, cluster: Cluster, clients: Clients, rng: SeededRng) -> None:
+        self._cluster = cluster
+        self._clients = clients
+        self._rng = rng
+        self._victim = rng.choice(cluster.present_machines())
+        self._others = [number for number in cluster.present_machines() if number != self._victim]
+        self._is_frozen = rng.chance(0.5)
+        self._silence_ms = rng.uniform(1_100.0, 5_000.0)
+        self.violations: list[Violation] = []
+        self.retries = 0
+        self.is_done = False
+
+    async def check(self) -> None:
+        work: list[Coroutine[Any, Any, None]] = [self._fall_silent()]
+        work += [self._pay(number) for number in range(_PAYERS)]
+        work += [self._shop(number) for number in range(_SHOPPERS)]
+        await together([Wait[None](partial(run, one)) for one in work])
+        self.is_done = True
+
+    async def _fall_silent(self) -> None:
+        cluster = self._cluster
+        await self._sleep(self._rng.uniform(0.0, _START_MS / 2))
+        if self._is_frozen:
+            process = cluster.machines[self._victim].process
+            assert process is not None, "the cluster is healthy"
+            until_us = cluster.loop.now_us + int(1000 * self._silence_ms)
+            process.pause(until_us)
+            cluster.network.process_paused(self._victim, until_us)
+            return
+        links = [pair for pair in cluster.network.links if self._victim in pair]
+        for pair in links:
+            cluster.network.block(*pair)
+        await self._sleep(self._silence_ms)
+        for pair in links:
+            cluster.network.unblock(*pair)
+
+    async def _pay(self, number: int) -> None:
+        rng = self._rng
+        key = f"{rng.choice((BUCKET, BUCKET, TWIN_BUCKET))}:order{number}"
+        write, read = rng.choice(((["SET", key], ["GET", key]), (["HSET", key, "s"], ["HGET", key, "s"])))
+        timeout_ms = rng.choice((200, 700, 2_000))
+        await self._sleep(rng.uniform(0.0, _START_MS))
+        for status in ("pending", "paid"):
+            for _ in range(_ATTEMPTS_MAX):
+                node = rng.choice([*self._others, self._victim])
+                if await self._call(node, [*write, status], timeout_ms) not in (UNKNOWN, NOT_DONE):
+                    break
+                self.retries += 1
+                await self._sleep(100.0)
+        await self._sleep(self._silence_ms + COMMAND_WAIT_MS_MAX / 2)
+        found = await self._call(rng.choice(self._others), read)
+        if found != "paid":
+            self.violations.append(Violation(Check.WRITE_ORDER, f"{key} was paid, and is now {found!r}"))
+
+    async def _shop(self, number: int) -> None:
+        loop = self._cluster.loop
+        node = self._rng.choice(self._others)
+        key = f"{BUCKET}:cart{number}"
+        store = self._cluster.machines[node].node
+        is_repeated = store is not None and store.level() >= LEVEL_0_14
+        steps: list[tuple[Words, object]] = [(("SET", key, "a"), "OK"), (("GET", key), "a"), (("DEL", key), 1)]
+        steps += [(("GET", key), None), (("INCR", f"{key}.views"), None)]
+        for words, expected in steps * 4:
+            began_us = loop.now_us
+            reply = await self._call(node, words)
+            waited_ms = (loop.now_us - began_us) / 1000
+            if waited_ms > REPLY_MS_MAX or (is_repeated and words[0] != "INCR" and reply != expected):
+                problem = f"{' '.join(words)} at n{node} → {reply!r} after {waited_ms:.0f} ms"
+                self.violations.append(Violation(Check.AVAILABILITY, f"{problem}, while n{self._victim} was silent"))
+
+    async def _call(self, node: int, words: Words, timeout_ms: float = 0) -> object:
+        replies = await Wait[list[Any]](partial(self._clients.call, node, [words], timeout_ms=timeout_ms))
+        return to_model_reply(words, replies[0])
+
+    def _sleep(self, delay_ms: float) -> Wait[None]:
+        def start(resume: Any) -> None:
+            self._cluster.loop.after_ms(delay_ms, partial(resume, None))
+
+        return Wait(start)
