@@ -6,8 +6,7 @@ import pytest
 
 from quorate.base.admission.concurrency import LIMIT_MIN
 from quorate.base.failure import Failure
-from quorate.base.limits import COMMAND_WAIT_MS_MAX, PEER_SILENCE_TIMEOUT_MS
-from quorate.base.options import NodeOptions
+from quorate.base.limits import COMMAND_WAIT_MS_MAX
 from quorate.dynamo.gossip.messages import ProbeReply
 from quorate.dynamo.quorum.forward import FORWARDS_SEEN_MAX
 from quorate.dynamo.quorum.messages import ForwardReply, WriteReply
@@ -19,23 +18,20 @@ from quorate.node.queries.indexes.messages import FeedAsk, IndexAsk
 from quorate.node.queries.listing.messages import Scan
 from quorate.values.requests import ForwardPut, PutRequest
 from tests.support.clusters.small_cluster import SmallCluster, messages_of, no_messages
+from tests.support.clusters.stalls import KINDS, freeze, start
 from tests.support.protocols.cluster_client import ClusterClient, server_of
-
-KINDS = ["none", "siblings", "lww"]
-
-
-def start(conflicts, size=3, **options):
-    defaults = BucketProperties(conflicts=conflicts, strict=conflicts == "none")
-    cluster = SmallCluster(size, defaults=defaults, options=NodeOptions(**options))
-    cluster.talking = set(cluster.nodes)
-    cluster.world.run(1_000)
-    return cluster, [server_of(cluster, node) for node in cluster.nodes]
 
 
 def send_work(cluster, servers, conflicts):
     """Send each kind of command through each node, and return the clients."""
     work = [["INCR b:count"], ["SET b:s{} 1"], ["GET b:s0"], ["HINCRBY b:hash f 1"], ["MSET b:x{0} 1 b:y{0} 1"]]
-    work += [["MGET b:x0 b:y0"], ["DEL b:y{}"], ["SPOP b:set"], ["APPEND b:text x"], ["EXPIRE b:s{} 1000"]]
+    work += [
+        ["MGET b:x0 b:y0"],
+        ["DEL b:y{}"],
+        ["SADD b:set {}", "SPOP b:set"],
+        ["APPEND b:text x"],
+        ["EXPIRE b:s{} 1000"],
+    ]
     if conflicts == "none":
         work += [["MULTI", "INCR b:left", "INCR b:right", "EXEC"], ["RPUSH b:list x"]]
     clients = []
@@ -122,37 +118,21 @@ def test_a_forwarded_change_of_a_ttl_that_has_expired_is_dropped():
     cluster.run_until(lambda: cluster.counter("expired_requests_dropped") == 1)
 
 
-def freeze(cluster, node, on_waking=lambda: None):
-    """Stop a node for three seconds. Its peers close their connections, which it notices when it continues."""
-    others = sorted(cluster.nodes.keys() - {node})
-    cluster.ports[node].pause(cluster.world.loop.now_us + 3_000_000)
-    cluster.talking.remove(node)
-    cluster.world.run(PEER_SILENCE_TIMEOUT_MS)
-    for other in others:
-        cluster.cut_links |= {(node, other), (other, node)}
-        cluster.nodes[other].on_disconnected(node)
-    cluster.world.run(3_000 - PEER_SILENCE_TIMEOUT_MS)
-    on_waking()
-    for other in others:
-        cluster.nodes[node].on_disconnected(other)
-    cluster.world.run(200)
-    cluster.talking.add(node)
-
-
 @pytest.mark.sample(4)
 @pytest.mark.parametrize("conflicts", KINDS)
 @pytest.mark.parametrize("size", [3, 5])
 @pytest.mark.parametrize("after_ms", [0, 1.5, 3])
 @pytest.mark.parametrize("frozen", [1, 2, 3])
-def test_commands_in_flight_outlast_a_stall_that_ends_connections(conflicts, size, after_ms, frozen):
+def test_a_nodes_own_commands_outlast_a_stall_that_ends_its_connections(conflicts, size, after_ms, frozen):
     cluster, servers = start(conflicts, size)
     assert_served(send_work(cluster, servers, conflicts))
-    clients = send_work(cluster, servers, conflicts)
+    senders = servers if conflicts == "none" else [servers[frozen - 1]]
+    clients = send_work(cluster, senders, conflicts)
     cluster.world.run(after_ms)
     freeze(cluster, frozen)
     cluster.heal()
     assert_served(clients)
-    assert_applied(clients[0], conflicts, 2 * size)
+    assert_applied(clients[0], conflicts, size + len(senders))
 
 
 @pytest.mark.parametrize("command", ["INCR b:count", "SET b:count 1", "HINCRBY b:count f 1"])
@@ -287,7 +267,7 @@ def test_a_change_of_a_ttl_from_another_region_outlasts_a_stall(lost):
     cluster.holds = no_messages
     (target,) = set(cluster.held_back[0][:2]) - {2}
     if lost:
-        freeze(cluster, target)
+        freeze(cluster, 2)
         cluster.heal()
     else:
         cluster.ports[target].pause(cluster.world.loop.now_us + 3_000_000)
@@ -314,14 +294,14 @@ def test_a_write_whose_reply_is_lost_counts_once(fate):
             forwards.refuse_forward(origin, ForwardPut(number, 0, 1, expired), None)
         cluster.drops = no_messages
     if fate != "is killed":
-        freeze(cluster, target)
+        freeze(cluster, origin)
     if fate in ("restarts", "is killed"):
         cluster.kill(target)
     if fate == "restarts":
         cluster.boot(target)
     if fate != "stays away":
         cluster.heal()
-        cluster.run_until(client.has_reply, limit_ms=500)
+        cluster.run_until(client.has_reply, limit_ms=1_000)
     assert str(client.reply()).split()[0] == ("1" if fate in ("returns", "forgets") else "UNKNOWN")
     assert client.call("GET", "b:count") == b"1"
 

@@ -102,8 +102,9 @@ class Load:
         self._requests_at_last_tick = self.requests_made
         self.sampling_period = BUSY_SAMPLING_PERIOD if busy else 1
 
-    def has_just_stalled(self, now_ms: float) -> bool:
+    def has_just_stalled(self) -> bool:
         """True while this node may be reading requests that arrived during a stall."""
+        now_ms = self._clock.monotonic_ms()
         return now_ms - self._ticked_ms > STALL_MS or now_ms < self._backlog_ends_ms
 
     def ms_since_long_stall(self) -> float:

@@ -1,17 +1,107 @@
 """A node neither retries a write nor releases it from a wait once its client has given up."""
 
-from tests.support.clusters.small_cluster import SmallCluster
-from tests.support.protocols.cluster_client import session_of
+from contextlib import contextmanager
+
+import pytest
+
+from quorate.dynamo.quorum.messages import ReadReply, Write
+from tests.support.clusters.small_cluster import messages_of, no_messages
+from tests.support.clusters.stalls import pause, start
+from tests.support.protocols.cluster_client import ClusterClient
+
+WRITES = [
+    *["SET b:k old", "DEL b:k", "APPEND b:k old", "PEXPIRE b:k 1", "MSET b:k old b:j old", "KV.PUT b:k old"],
+    *["RENAME b:k b:j", "GET b:k; SET b:k old", "MULTI; SET b:k old; SET b:j old; EXEC"],
+]
 
 
-def test_a_refused_write_is_not_retried_after_its_client_has_hung_up():
-    cluster = SmallCluster(3)
-    client = session_of(cluster, 1)
-    cluster.nodes[1].load.in_flight += 1_000_000
-    client.send("HSET b:k status pending")
+@contextmanager
+def overload(node):
+    node.load.in_flight += 1_000_000
+    yield
+    node.load.in_flight -= 1_000_000
+
+
+@contextmanager
+def slow_disk(node):
+    node.router.write_holds.slow_down(True)
+    yield
+    node.router.write_holds.slow_down(False)
+
+
+@pytest.mark.sample(12)
+@pytest.mark.parametrize(("conflicts", "as_redis"), [("siblings", False), ("none", False), ("none", True)])
+@pytest.mark.parametrize("obstacle", [overload, slow_disk])
+@pytest.mark.parametrize("timeout_ms", [100, 2_000])
+@pytest.mark.parametrize("write", WRITES)
+def test_a_delayed_write_does_not_run_after_its_client_has_timed_out(conflicts, as_redis, obstacle, timeout_ms, write):
+    cluster, servers = start(conflicts)
+    servers[1].configured_as_redis = as_redis
+    client = ClusterClient(cluster, servers[1])
+    client.call("SET", "b:k", "kept")
+    with obstacle(cluster.nodes[2]):
+        client.send(*write.split("; "))
+        cluster.world.run(timeout_ms)
+        client.connection.eof_received()
     cluster.world.run(2_000)
-    client.connection.eof_received()
-    session_of(cluster, 2).call("HSET", "b:k", "status", "paid")
-    cluster.nodes[1].load.in_flight -= 1_000_000
-    cluster.world.run(2_000)
-    assert session_of(cluster, 2).call("HGET", "b:k", "status") == b"paid"
+    assert ClusterClient(cluster, servers[0]).call("MGET", "b:k", "b:j") == [b"kept", None]
+    assert not client.connection.pipeline.pending
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
+def test_a_client_that_closes_without_waiting_has_all_its_commands_run(conflicts):
+    cluster, servers = start(conflicts)
+    client = ClusterClient(cluster, servers[1])
+    with overload(cluster.nodes[2]):
+        client.send(*["APPEND b:k x"] * 200)
+        client.connection.eof_received()
+        cluster.world.run(150)
+    assert client.reply() == 200
+
+
+def test_a_write_leaves_its_keys_queue_when_its_client_times_out():
+    cluster, servers = start("siblings")
+    server = servers[cluster.preference_list(b"k")[0][0] - 1]
+    first, second = ClusterClient(cluster, server), ClusterClient(cluster, server)
+    cluster.holds = messages_of(Write)
+    first.send("HSET b:k f kept")
+    second.send("HSET b:k f old")
+    cluster.world.run(200)
+    second.connection.eof_received()
+    cluster.holds = no_messages
+    cluster.release_held()
+    cluster.world.run(200)
+    assert first.call("HGET", "b:k", "f") == b"kept"
+
+
+@pytest.mark.parametrize(("timeout_ms", "stall_ms"), [(200, 800), (1_200, 3_000)])
+def test_a_stalled_coordinator_does_not_run_a_write_that_has_lain_in_its_socket(timeout_ms, stall_ms):
+    cluster, servers = start("siblings")
+    target, origin, _ = cluster.preference_list(b"k")[0]
+    first, second = [ClusterClient(cluster, servers[origin - 1]) for _ in range(2)]
+    cluster.talking.remove(target)
+    pause(cluster, [target], stall_ms)
+    first.send("HSET b:k f old")
+    cluster.world.run(timeout_ms)
+    first.connection.eof_received()
+    second.call("HSET", "b:k", "f", "kept")
+    cluster.world.run(5_000)
+    assert second.call("HGET", "b:k", "f") == b"kept"
+
+
+@pytest.mark.parametrize("step", [ReadReply, Write])
+def test_a_stalled_coordinator_does_not_finish_a_write_that_its_sender_has_given_up(step):
+    cluster, servers = start("siblings")
+    target, origin, _ = cluster.preference_list(b"k")[0]
+    client = ClusterClient(cluster, servers[origin - 1])
+    cluster.holds = messages_of(step)
+    client.send("HSET b:k f old")
+    cluster.run_until(lambda: cluster.held_back)
+    cluster.holds = no_messages
+    cluster.talking.remove(target)
+    pause(cluster, [target], 1_400)
+    cluster.release_held(messages_of(ReadReply))
+    assert str(client.reply()).startswith("UNKNOWN")
+    client.call("HSET", "b:k", "f", "kept")
+    cluster.world.run(5_000)
+    assert client.call("HGET", "b:k", "f") == b"kept"

@@ -7,6 +7,7 @@ from collections import Counter
 import pytest
 from msgspec.structs import replace
 
+from quorate.base.admission.limit import PEER, Limit
 from quorate.base.failure import Failure
 from quorate.base.limits import ENDED_MAX
 from quorate.dynamo.quorum.batch_messages import WriteBatch
@@ -190,7 +191,9 @@ def test_a_hash_write_that_races_with_a_field_removal_can_have_an_unknown_outcom
         """Simulate a failure to forward to the first replica."""
         coordinator, request = cluster.nodes[third].router, PutRequest(b"b", b"{k}0", changes=(change,))
         bucket = coordinator.view.bucket(b"b")
-        coordinator._merging_path.coordinate_put(Put(bucket, request, answers.append, 1_000))
+        coordinator._merging_path.coordinate_put(
+            Put(bucket, request, answers.append, Limit(coordinator.ports.clock, PEER, 1_000))
+        )
 
     cluster.call(first, on_numbered_key(0, f"{add_members_command('HSET', 'f', fields)}; HINCRBY @ n 8; wait 5"))
     cluster.held = {(second, first): [], (third, first): []}

@@ -269,11 +269,11 @@ def reply_when_interrupted(cluster: RedisCluster, command: str, between: str, ke
     """Run `between` between the read and the write of `command`. Returns the reply to `command`, and the key's TTL
     rounded to 100 seconds."""
     coordinator, held = cluster.nodes[cluster.second].router, []
-    put = coordinator.put
-    coordinator.put = lambda *arguments: held.append(arguments)
+    put = coordinator.route_put
+    coordinator.route_put = lambda *arguments, limit: held.append((*arguments, limit))
     session = send(cluster, cluster.second, on_numbered_key(key, command))
     cluster.world.run(10)
-    coordinator.put = put
+    coordinator.route_put = put
     assert not isinstance(cluster.call(cluster.first, on_numbered_key(key, between)), Exception)
     put(*held.pop())
     cluster.world.run(100)
@@ -332,7 +332,7 @@ def test_the_ttl_of_an_increment_does_not_apply_to_a_later_put(conflicts: str) -
     cluster.call(cluster.first, on_numbered_key(0, "SET @ 4"))
     node, held, totals = cluster.nodes[cluster.second], [], []
     put = node.put
-    node.put = lambda request, reply: put(request, lambda result: held.append(partial(reply, result)))
+    node.put = lambda request, reply, gave_up=None: put(request, lambda result: held.append(partial(reply, result)))
     session = Session(server_of(cluster, cluster.second).database)
     session.run(counters.add(session, (b"b", b"{k}0"), 1, session.now_ms() + 100_000), totals.append)
     cluster.world.run(100)
@@ -352,8 +352,8 @@ def test_persist_replies_1_only_if_it_has_removed_a_ttl(
     cluster = RedisCluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, "SADD b:k old; PEXPIRE b:k 300")
     coordinator = cluster.nodes[cluster.second].router
-    put, held = coordinator.put, list[Any]()
-    coordinator.put = lambda *arguments: held.append(arguments)
+    put, held = coordinator.route_put, list[Any]()
+    coordinator.route_put = lambda *arguments, limit: held.append((*arguments, limit))
     persist = send(cluster, cluster.second, "PERSIST b:k")
     cluster.world.run(delay_ms)
     cluster.call(cluster.first, "SADD b:k new")

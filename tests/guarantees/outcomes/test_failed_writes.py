@@ -214,7 +214,7 @@ def test_an_expire_during_a_bucket_conversion_is_unavailable_and_changes_nothing
     node = getattr(cluster, origin)
     before = cluster.call(node, f"{creation}; TTL b:k")
     request = ExpiryRequest(b"b", b"k", cluster.ports[node].wall_ms() + 100_000)
-    change_register_expiry(cluster.nodes[node].router.put, request, 1_000, replies.append)
+    change_register_expiry(cluster.nodes[node].router.put, request, replies.append)
     cluster.world.run(1_000)
     assert [one.kind for one in replies] == ["unavailable"]
     assert cluster.call(node, "TTL b:k") == before

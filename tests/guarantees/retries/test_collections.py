@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from quorate.base.admission.limit import PEER, Limit
 from quorate.base.failure import Failure
 from quorate.base.limits import CLOCK_SKEW_MAX_MS, GRACE_DEFAULT_MS
 from quorate.data.typed.typed_values import MEDIA_TYPES
@@ -242,7 +243,8 @@ def test_a_retried_delete_keeps_members_that_reach_its_coordinator_late(conflict
     increment_scores(cluster, first, range(counters), 5)
     cluster.come_back(third)
     coordinator = cluster.nodes[third].router
-    assert is_unknown(cluster.call(lambda reply: coordinator.put(RETRIED_DELETE, reply, 2_000, caught_up=True)))
+    limit = Limit(coordinator.ports.clock, PEER, 2_000)
+    assert is_unknown(cluster.call(lambda reply: coordinator.route_put(RETRIED_DELETE, reply, limit, caught_up=True)))
     heal_and_converge(cluster)
     assert run_command(cluster, first, "ZCARD") == counters
 
@@ -258,7 +260,7 @@ def test_a_retried_delete_has_an_unknown_outcome_if_older_members_remain(conflic
     cluster.world.run(50)
     erase_key_at(cluster, third)
     filter_messages(cluster, lambda sender, _: sender == third)
-    assert is_unknown(cluster.call(lambda reply: cluster.nodes[third].router.put(DELETE_REQUEST, reply, 500)))
+    assert is_unknown(cluster.call(lambda reply: cluster.coordinate(third, DELETE_REQUEST, reply, 500)))
     del cluster.transmit
     cluster.world.run(5_000)
     assert run_command(cluster, third, "ZCARD") == counters + 1, "the first attempt has missed them"

@@ -260,7 +260,7 @@ def test_a_conditional_write_forwarded_during_a_conversion_gets_a_retryable_erro
     cluster, answers = tagged_cluster(), []
     request = PutRequest(b"b", b"{k}0", delete=True, context=EMPTY_CONTEXT, condition=IF_UNCHANGED)
     for remaining_ms in (500, 0):
-        cluster.nodes[cluster.first].router.put(request, answers.append, remaining_ms)
+        cluster.coordinate(cluster.first, request, answers.append, remaining_ms)
     assert [answer.kind for answer in answers] == ["unavailable", "caller"]
 
 

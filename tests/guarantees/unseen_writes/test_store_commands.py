@@ -144,7 +144,7 @@ class StalledStoreCommand:
     def __getattr__(self, name: str) -> Any:
         return getattr(self._node, name)
 
-    def put(self, request: PutRequest, reply: Any) -> None:
+    def put(self, request: PutRequest, reply: Any, gave_up=None) -> None:
         if self._held_writes or move_locks.is_lock_request(request):
             self._node.put(request, reply)
         else:

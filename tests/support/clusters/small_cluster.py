@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from quorate.base import node_ports
+from quorate.base.admission.limit import CLIENT, PEER, Limit
 from quorate.base.failure import Failure
 from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.base.members import Departed, Member
@@ -28,6 +29,7 @@ from quorate.metadata.placement.leaders import in_leader_order
 from quorate.metadata.plans.succession import count_hosts
 from quorate.metadata.secrets import ClusterSecret
 from quorate.net.messages import PeerMessage
+from quorate.node.common.parts.pressure import may_outlast_limit
 from quorate.node.messages import CODEC
 from quorate.node.node import Node
 from quorate.storage.envelope import unpack
@@ -482,6 +484,12 @@ class SmallCluster:
     ) -> PutResult | Failure:
         request = PutRequest(more.pop("bucket", b"b"), key, value, context=context, **more)
         return self._call(lambda reply: self.nodes[node].put(request, reply))
+
+    def coordinate(self, node: int, request: PutRequest, reply: Callable[[Any], None], remaining_ms: int) -> None:
+        """Start a put as if a peer had forwarded it to `node`, or as a client's if `remaining_ms` is 0."""
+        limit = Limit(self.nodes[node].ports.clock, PEER if remaining_ms else CLIENT, remaining_ms)
+        limit.may_extend = may_outlast_limit(request)
+        self.nodes[node].router.route_put(request, reply, limit)
 
     def delete(self, node: int, key: bytes, context: Context | None) -> PutResult | Failure:
         request = PutRequest(b"b", key, context=context, delete=True)

@@ -307,7 +307,7 @@ class FakePressure:
     def may_keep_waiting(self, waited_ms):
         return False
 
-    def has_just_stalled(self, now_ms):
+    def has_just_stalled(self):
         return False
 
     def is_transient(self, failure, duration_ms):

@@ -20,7 +20,7 @@ def increment_scores(cluster: MembershipCluster, node: int, numbers: range, amou
     """Run ZINCRBY as a forwarded request, so that `node` coordinates it."""
     changes = tuple([Change(ADD, SORTED_SET + b"m%d" % number, encode_score(amount)) for number in numbers])
     request = PutRequest(b"b", b"k", changes=changes)
-    assert isinstance(cluster.call(lambda reply: cluster.nodes[node].router.put(request, reply, 1_000)), PutResult)
+    assert isinstance(cluster.call(lambda reply: cluster.coordinate(node, request, reply, 1_000)), PutResult)
 
 
 def part(cluster: MembershipCluster, node: int) -> None:

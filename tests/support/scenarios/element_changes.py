@@ -19,7 +19,7 @@ def change_elements(cluster: SmallCluster, node: int, *changes: Change, key: byt
     """Send the changes as a forwarded request, so that `node` coordinates the write if it is a replica."""
     request = PutRequest(b"b", key, changes=changes, **more)
     remaining_ms = TIMEOUT_MS if node in cluster.preference_list(key)[0] else 0
-    result = cluster.call(lambda reply: cluster.nodes[node].router.put(request, reply, remaining_ms))
+    result = cluster.call(lambda reply: cluster.coordinate(node, request, reply, remaining_ms))
     return list(result.outcomes) if isinstance(result, PutResult) else result
 
 

@@ -52,7 +52,7 @@ def while_running(cluster: SmallCluster, redis: ClusterClient, *words: Any) -> I
 
 def put_at_coordinator(cluster: SmallCluster, node: int, request: PutRequest) -> PutResult | Failure:
     """Send the put as a forwarded request, so that this replica coordinates it."""
-    return cluster.call(lambda reply: cluster.nodes[node].router.put(request, reply, 2_000))
+    return cluster.call(lambda reply: cluster.coordinate(node, request, reply, 2_000))
 
 
 def calls_per_turn(cluster: SmallCluster, monkeypatch: pytest.MonkeyPatch, module: str, *names: str) -> list[int]:

@@ -20,6 +20,7 @@ def test_a_forked_session_shares_all_attributes_except_its_progress_and_write_fl
     names = {*vars(session), *[name for one in kind.__mro__ for name in vars(one) if _is_default(one, name)]}
     for name in names - {"database"}:
         setattr(session, name, MagicMock())
+    session.has_written.__bool__.return_value = False
     fork = session.fork()
     assert type(fork) is kind
     differing = {name for name in names if getattr(fork, name) is not getattr(session, name)}

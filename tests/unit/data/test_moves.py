@@ -35,7 +35,7 @@ def reply_when_interrupted(cluster: RedisCluster, move: str, before: int, meanwh
     """Run `move`, and return its reply. Before its write with the action `before`, run the commands `meanwhile`."""
     node, held = cluster.nodes[1], []
 
-    def put(request: PutRequest, reply: Any) -> None:
+    def put(request: PutRequest, reply: Any, gave_up=None) -> None:
         if any(change.action == before for change in request.changes):
             held.append((request, reply))
         else:

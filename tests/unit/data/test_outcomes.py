@@ -59,7 +59,7 @@ def test_a_failed_command_reports_not_done_only_if_it_has_changed_nothing(
 
         def failing(ask: Callable[..., None], healthy: int = healthy, requests: Any = requests) -> Callable[..., None]:
             down = Failure("unavailable", "no quorum")
-            return lambda request, done: ask(request, done) if next(requests) < healthy else done(down)
+            return lambda request, done, gave_up=None: ask(request, done) if next(requests) < healthy else done(down)
 
         store = type("Failing", (), {"__getattr__": lambda _, name, node=node: getattr(node, name)})()
         store.get, store.put, store.keys = failing(node.get), failing(node.put), failing(node.keys)

@@ -171,7 +171,7 @@ class HttpConnection(web.RequestHandler):
         """Return a function that tells whether the client of the request that begins now has given up. One that hangs
         up without waiting is still served, unless the request is delayed, or has lain in the socket during a stall."""
         now_ms = self._server.clock.monotonic_ms()
-        is_late = self._server.store.pressure.has_just_stalled(now_ms)
+        is_late = self._server.store.pressure.has_just_stalled()
         return partial(self._gave_up, now_ms if is_late else now_ms + _PROMPT_MS)
 
     def _gave_up(self, late_ms: float, waited_ms: float) -> bool:

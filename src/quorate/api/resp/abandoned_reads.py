@@ -38,6 +38,8 @@ def is_abandoned_read(connection: RespConnection, pending: PendingReply) -> bool
     if not flow.hung_up():
         flow.seen_open_ms = now_ms
         return False
+    has_waited = flow.seen_open_ms >= pending.started_ms + _LONG_READ_MS
+    flow.has_given_up = flow.has_given_up or has_waited
     is_late = now_ms >= pending.started_ms + HALF_CLOSED_MS
     if is_late and command.name == "keys" and flow.transport is not None and not has_peer_reset(flow.transport):
         connection.writer.begin_array(pending)  # A nearby client's reset is in time for the check below.
@@ -46,5 +48,4 @@ def is_abandoned_read(connection: RespConnection, pending: PendingReply) -> bool
         flow.has_timed_out(HALF_CLOSED_MS, False)  # Record it, so that later commands pop nothing.
         return True
     flow.keep_alive()
-    has_waited = flow.seen_open_ms >= pending.started_ms + _LONG_READ_MS
     return is_late and has_waited and command.name != "keys" and flow.is_at_last_command()

@@ -30,6 +30,7 @@ from quorate.api.resp.traffic.client import Client
 from quorate.api.resp.traffic.flow_control import HALF_CLOSED_MS, FlowControl
 from quorate.api.resp.traffic.pipeline import NO_KEYS, PendingReply, Pipeline
 from quorate.api.resp.traffic.reply_writer import ReplyWriter
+from quorate.api.resp.traffic.ticks import Ticks
 from quorate.api.resp.traits import Pops
 from quorate.api.sockets import enlarge_receive_buffer, lacks_certificate
 from quorate.base import limits
@@ -49,13 +50,16 @@ from quorate.net.address import unmapped
 OUT_OF_MEMORY_MESSAGE: Final = "other clients are using all of this node's memory for large values; retry later"
 _BUSY_MESSAGE: Final = "this node was too busy to start the command in time; retry later"
 _BEHIND_REFUSED: Final = Failure("unavailable", "not done: this node was too busy for another command of this pipeline")
+_TEMPORARY_ERRORS: Final = (b"-UNKNOWN ", b"-UNAVAILABLE ", b"-OVERLOADED ")
 _ERROR_PREFIX: Final = 45  # "-"
 
 
 class RespConnection(Client):
     """The `asyncio.Protocol` of one client. It does not inherit from that class, because a compiled class cannot."""
 
-    def __init__(self, server: RespListener, outbox: Outbox, number: int, commands: dict[bytes, Command]) -> None:
+    def __init__(
+        self, server: RespListener, outbox: Outbox, ticks: Ticks, number: int, commands: dict[bytes, Command]
+    ) -> None:
         pipeline = Pipeline(outbox)
         parser = RequestParser(value_bytes_max=server.value_bytes_max)
         flow = FlowControl(pipeline, parser, server.memory, server.clock, server.now_ms)
@@ -74,6 +78,7 @@ class RespConnection(Client):
         """The replies of a finished transaction, which `batches` sends in order among the other replies of its MULTI.
         An entry can also be a function that starts the transaction."""
         self.gave_up: GaveUp = flow.gave_up  # Bound once, to save an allocation for each write.
+        self._ticks = ticks
         self._active_tick = 0  # When the connection last read a command or finished one.
         self._seat = Seat()
         self._user_counts = UserCounts()
@@ -134,7 +139,8 @@ class RespConnection(Client):
     def _on_hang_up(self) -> None:
         """Note that a client has given up if it has first waited in vain."""
         is_unanswered = bool(self.pipeline.pending) or self.flow.waiting_command is not None
-        if is_unanswered and not self.flow.closing and self.server.ticks.has_waited_since(self._active_tick):
+        is_reading = not (self.flow.closing or self.flow.writing_paused)
+        if is_unanswered and is_reading and self._ticks.has_waited_since(self._active_tick):
             self.flow.has_given_up = True
 
     def pause_writing(self) -> None:
@@ -199,7 +205,7 @@ class RespConnection(Client):
     def on_first_reply(self) -> None:
         """Handle the first reply since the last flush: schedule a flush, and refresh the cached time for statistics."""
         self.flush_due = True
-        self._active_tick = self.server.ticks.mark()
+        self._active_tick = self._ticks.mark()
         self.clock_ms = self.server.clock.monotonic_ms()
         self.server.flush_soon(self)
 
@@ -238,7 +244,8 @@ class RespConnection(Client):
         usage.total_ms += duration_ms
         if duration_ms >= HALF_CLOSED_MS:
             self.flow.has_timed_out(duration_ms, False)  # Record a timeout, so that later pipelined pops see it.
-            if body.startswith(b"-") or self.store.pressure.has_just_stalled(self.clock_ms):
+            has_failed = body.startswith(_TEMPORARY_ERRORS) and not self.writer.is_discarding
+            if has_failed or self.store.pressure.has_just_stalled():
                 self.flow.gave_up(duration_ms)
         if len(body) > 0 and body[0] == _ERROR_PREFIX:
             usage.failed += 1
@@ -358,8 +365,8 @@ class RespConnection(Client):
     def _process_input(self, admitted: list[bytes] | None = None) -> None:
         """Run the commands that have arrived, as far as the limits allow. `admitted` has waited, and runs first."""
         self.read_clock()
-        self._active_tick = self.server.ticks.mark()
-        if self.store.pressure.has_just_stalled(self.clock_ms):
+        self._active_tick = self._ticks.mark()
+        if self.store.pressure.has_just_stalled():
             self.flow.gave_up(HALF_CLOSED_MS)  # The commands may have lain in the socket.
         pipeline = self.pipeline
         load = pipeline.load()

@@ -24,7 +24,6 @@ from quorate.api.resp.subscriptions import Subscriptions
 from quorate.api.resp.tracking import Tracking
 from quorate.api.resp.traffic.client import Client
 from quorate.api.resp.traffic.connection_limit import ConnectionLimit
-from quorate.api.resp.traffic.ticks import Ticks
 from quorate.api.shared_reads import SharedReads
 from quorate.api.sockets import Timeouts
 from quorate.base import limits
@@ -75,7 +74,6 @@ class RespListener:
         self.process = ProcessServices(backups)
         self.clock = clock
         self.scheduler = scheduler
-        self.ticks = Ticks(scheduler)
         self.memory = memory or ClientMemory(clock)
         self.logins = logins or logins_for_password(clock, scheduler, password, store.count)
         self.logins.on_change.append(self._renew_logins)

@@ -18,6 +18,7 @@ from quorate.api.resp.scripting import host_cache
 from quorate.api.resp.tracking import IDS_PER_NODE
 from quorate.api.resp.traffic.client import Client
 from quorate.api.resp.traffic.pipeline import NO_KEYS, Ticket
+from quorate.api.resp.traffic.ticks import Ticks
 from quorate.base.errors import CallerError
 from quorate.data.rights import Need
 from quorate.data.transactions.outbox import Outbox
@@ -76,6 +77,7 @@ class RespServer(RespListener):
     def attach(self) -> None:
         """Start receiving messages from other nodes, and running their commands as a leader."""
         super().attach()
+        self._ticks = Ticks(self.scheduler)
         self._outbox = Outbox(self.database, self.store.pressure)
         self.store.transactions().batches.serve_programs(ProgramRunner(self).run)
 
@@ -105,5 +107,5 @@ class RespServer(RespListener):
         self.statistics.connections_made += 1
         first_id = max(0, self.store.self_number() - 1) * IDS_PER_NODE
         return RespConnection(
-            self, self._outbox, first_id + self.statistics.connections_made, self.commands.before_login
+            self, self._outbox, self._ticks, first_id + self.statistics.connections_made, self.commands.before_login
         )

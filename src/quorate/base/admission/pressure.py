@@ -20,7 +20,7 @@ class Pressure(Protocol):
     def may_keep_waiting(self, waited_ms: float) -> bool:
         """True if a request without a deadline should go on, because the cluster is slow but not down."""
 
-    def has_just_stalled(self, now_ms: float) -> bool:
+    def has_just_stalled(self) -> bool:
         """True while the node may be reading requests that arrived during a stall."""
 
     def is_transient(self, failure: Failure, duration_ms: float) -> bool:

@@ -341,7 +341,7 @@ class ForwardTarget:
         request = message.request
         has_id = isinstance(request, PlainPutRequest) and request.operation != 0
         is_returned = type(message) is not ForwardGet and not (request.timeout_ms or has_id)
-        if remaining_ms > 0 and not (is_returned and parts.load.has_just_stalled(parts.ports.clock.monotonic_ms())):
+        if remaining_ms > 0 and not (is_returned and parts.load.has_just_stalled()):
             return False
         parts.ports.count("expired_requests_dropped")
         if is_returned:

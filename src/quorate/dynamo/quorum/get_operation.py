@@ -313,9 +313,10 @@ class GetOperation:
         parts = self.parts
         hedging = waited_ms < retry_ms
         budget = parts.load.hedges if hedging else parts.load.retries
+        silent = parts.peers.detector.silent
         is_due = not self.answered and waited_ms >= hedge_ms and self._can_ask_another(hedging)
-        # The budget protects busy replicas. A get that awaits only stopped ones would fail without another.
-        if is_due and (budget.take() or (not hedging and all(map(parts.peers.has_stopped, self.tally.awaited)))):
+        # The budget protects busy replicas. A get that awaits only silent ones would fail without another.
+        if is_due and (budget.take() or (not hedging and all(one in silent for one in self.tally.awaited))):
             parts.ports.count("reads_hedged" if hedging else "reads_retried")
             self._send_read(self.tally.take_unasked(), True)
         next_ms = (hedge_ms if waited_ms < hedge_ms else retry_ms) - waited_ms if hedging else retry_ms

@@ -40,7 +40,7 @@ class StalledStore:
     def __getattr__(self, name: str) -> Any:
         return getattr(self._node, name)
 
-    def put(self, request: Any, reply: Any) -> None:
+    def put(self, request: Any, reply: Any, gave_up=None) -> None:
         if self.held_puts:
             self._node.put(request, reply)
         else:

@@ -25,7 +25,7 @@ class Outage:
         cluster.nodes[1].put = self._send
         cluster.send_steps_by(1, self._send)
 
-    def _send(self, request: PutRequest, reply: Any) -> None:
+    def _send(self, request: PutRequest, reply: Any, gave_up=None) -> None:
         failure = Failure("unknown", "no answer")
         if self._ended or (self.commit is None and request.step and type(request.step) not in COMMIT_ACTIONS):
             self._original_put(request, reply)

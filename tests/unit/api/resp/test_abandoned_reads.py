@@ -80,7 +80,11 @@ def test_a_half_closed_client_gets_every_reply(monkeypatch, delay_ms):
     client = node.start(("EVAL_RO", COUNT_KEYS, 0), "KEYS *19", "SET a 1", "KEYS *a", ("EVAL_RO", COUNT_KEYS, 0))
     node.run(delay_ms)
     client.close_its_side()
-    assert client.replies(4 * PASS_MS) == [KEYS, [b"b:19"], b"OK", [b"a"], KEYS + 1]
+    replies = client.replies(4 * PASS_MS)
+    if delay_ms:  # It cannot be told from a client that has timed out, so its write is refused.
+        assert replies.pop(2).startswith("UNAVAILABLE") and replies == [KEYS, [b"b:19"], [], KEYS]
+    else:
+        assert replies == [KEYS, [b"b:19"], b"OK", [b"a"], KEYS + 1]
 
 
 def test_a_half_closed_client_gets_the_error_of_a_reply_that_has_begun(monkeypatch):
@@ -97,7 +101,7 @@ def test_a_script_stops_only_if_it_cannot_write(monkeypatch):
     for command in ("EVAL_RO", COUNT_KEYS, 0), ("EVAL", "redis.call('SET', 'n', #redis.call('KEYS', 'b*'))", 0):
         assert len(node.pages) < KEYS // 2
         client = node.start(command)
-        node.run(300)
+        node.run(300 if command[0] == "EVAL_RO" else 10)
         node.leave(client)
         node.run(PASS_MS)
     assert node.client().call("GET", "n") == b"%d" % KEYS

@@ -59,7 +59,7 @@ def on_first_write(
     node, writes, left = clients.cluster.nodes[1], list[PutRequest](), list(failures)
     put = node.put
 
-    def watched(request: PutRequest, reply: Callable[[Any], None]) -> None:
+    def watched(request: PutRequest, reply: Callable[[Any], None], gave_up=None) -> None:
         writes.append(request)
         if len(writes) == 1:
             clients.cluster.world.at(0, then)
@@ -141,7 +141,7 @@ def test_a_rival_client_gets_an_element_once_despite_a_write_in_doubt(
     other.call(*(("ZADD", KEY, 1, "job") if "z" in pop else ("RPUSH", KEY, "job")))
     put, writes = clients.cluster.nodes[node].put, list[PutRequest]()
 
-    def unreliable(request: PutRequest, reply: Callable[[Any], None]) -> None:
+    def unreliable(request: PutRequest, reply: Callable[[Any], None], gave_up=None) -> None:
         def lose(result: object) -> None:
             other.send(BLOCKING_POPS[pop])
             reply(Failure("unknown", "no quorum"))
@@ -172,7 +172,7 @@ def test_an_element_is_delivered_once_after_a_long_outage(
     put, writes = clients.cluster.nodes[1].put, list[PutRequest]()
     failure = Failure("unavailable" if outcome == "unavailable" else "unknown", "no quorum")
 
-    def unreliable(request: PutRequest, reply: Callable[[Any], None]) -> None:
+    def unreliable(request: PutRequest, reply: Callable[[Any], None], gave_up=None) -> None:
         writes.append(request)
         worker.connection.eof_received()
         if len(writes) < lost:
@@ -202,7 +202,7 @@ def test_a_client_gets_its_element_although_the_answer_to_the_write_was_lost(
     worker, node = clients.client(), clients.cluster.nodes[1]
     add_two_elements(worker, "blpop")
 
-    def unknown(request: PutRequest, reply: Callable[[Any], None]) -> None:
+    def unknown(request: PutRequest, reply: Callable[[Any], None], gave_up=None) -> None:
         monkeypatch.undo()
         failure = Failure("unknown", "no quorum")
         node.put(request, lambda _: reply(failure)) if done else reply(failure)
@@ -239,7 +239,7 @@ def test_a_pop_in_doubt_takes_nothing_for_a_departed_client(
     add_two_elements(producer, pop)
     before, node = read_elements(producer, pop), clients.cluster.nodes[1]
 
-    def unknown(request: PutRequest, reply: Callable[[Any], None]) -> None:
+    def unknown(request: PutRequest, reply: Callable[[Any], None], gave_up=None) -> None:
         monkeypatch.undo()
         worker.connection.eof_received()
         failure = Failure("unknown", "no quorum")

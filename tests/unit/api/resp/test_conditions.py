@@ -237,7 +237,7 @@ def test_a_conditional_command_gives_up_if_other_clients_change_the_key_at_every
     session = conflicts_none_session()
     store, put = session.store, session.store.put
 
-    def after_another(request: PutRequest, reply: Any) -> None:
+    def after_another(request: PutRequest, reply: Any, gave_up=None) -> None:
         put(PutRequest(b"default", b"k", b"other"), lambda _: None)
         put(request, reply)
 

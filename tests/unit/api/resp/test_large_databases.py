@@ -193,7 +193,9 @@ def test_a_flush_waits_for_overload_to_pass(monkeypatch: pytest.MonkeyPatch) -> 
     client, node = clients.client(), clients.cluster.nodes[1]
     client.together(*[("SET", f"small:{number}", 1) for number in range(9)])  # Few enough to be deleted one by one.
     put, refusals = node.put, [Failure("overloaded", "too many requests in flight", [], 100)] * 25
-    monkeypatch.setattr(node, "put", lambda request, reply: reply(refusals.pop()) if refusals else put(request, reply))
+    monkeypatch.setattr(
+        node, "put", lambda request, reply, gave_up=None: reply(refusals.pop()) if refusals else put(request, reply)
+    )
     assert call_and_wait(client, "FLUSHALL") == b"OK" and not refusals and call_and_wait(client, "DBSIZE") == 0
 
 
@@ -210,7 +212,9 @@ def test_a_flush_lists_only_a_few_pages_of_a_large_bucket(defaults, rights, monk
     clients.servers[2].logins.renew({"shop": user(write=rights)})
     shop, keys = clients.client(2), node.keys
     shop.call("AUTH", "shop", PASSWORD)
-    monkeypatch.setattr(node, "keys", lambda request, reply: (pages.append(request), keys(request, reply)))
+    monkeypatch.setattr(
+        node, "keys", lambda request, reply, gave_up=None: (pages.append(request), keys(request, reply))
+    )
     assert call_and_wait(shop, "FLUSHDB") == b"OK" and 0 < len(pages) < LARGE_BUCKET_KEYS // 2
     assert call_and_wait(admin, "DBSIZE") == (0 if "*" in rights else LARGE_BUCKET_KEYS)
     assert call_and_wait(admin, "SELECT", "1") and call_and_wait(admin, "DBSIZE") == LARGE_BUCKET_KEYS

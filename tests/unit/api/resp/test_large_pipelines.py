@@ -57,7 +57,9 @@ def test_a_delete_of_very_many_keys_succeeds_despite_overload(monkeypatch):
     clients, refusals = Clients(), [Failure("overloaded", "too many requests", [], 10)] * 5
     client, node, put = clients.client(), clients.cluster.nodes[1], clients.cluster.nodes[1].put
     client.call("MSET", "a", 1, "b", 2)
-    monkeypatch.setattr(node, "put", lambda request, reply: reply(refusals.pop()) if refusals else put(request, reply))
+    monkeypatch.setattr(
+        node, "put", lambda request, reply, gave_up=None: reply(refusals.pop()) if refusals else put(request, reply)
+    )
     client.send(("DEL", "a", "b", "c"))
     assert client.replies(500) == [2] and not refusals
 

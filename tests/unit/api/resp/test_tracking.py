@@ -112,7 +112,9 @@ def test_the_client_cache_is_flushed_if_an_invalidation_may_have_been_lost(
     elif loss == "a one-sided cut":
         cluster.cut(1, 3)
     else:
-        monkeypatch.setattr(cluster.nodes[3], "put", lambda request, reply: reply(Failure("unknown", "no answer")))
+        monkeypatch.setattr(
+            cluster.nodes[3], "put", lambda request, reply, gave_up=None: reply(Failure("unknown", "no answer"))
+        )
         writer.call("SET k 1")
     assert "all" in reader.invalidated(1_100)
     reader.pushes(3_000)

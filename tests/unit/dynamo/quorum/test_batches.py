@@ -248,6 +248,7 @@ def test_without_a_quorum_the_outcome_of_puts_is_unknown(trouble: str) -> None:
 def test_late_replies_to_a_batch_still_count_towards_the_quorum() -> None:
     cluster = cluster_with_keys()
     cluster.delay_ms = {2: 150, 3: 150}
+    cluster.talking = {2, 3}
     cluster.nodes[1].load.hedges.tokens = cluster.nodes[1].load.retries.tokens = -100.0
     results = run_requests(cluster, [*make_gets([KEYS[0], b"absent"]), *make_puts(b"new", KEYS[4:])])
     assert sibling_values(results[:2]) == [[b"old" + KEYS[0]], []] and are_done(results[2:])

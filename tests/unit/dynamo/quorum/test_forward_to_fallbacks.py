@@ -10,6 +10,7 @@ import pytest
 from quorate.base.failure import Failure
 from quorate.dynamo.requests import GetResult, PutResult
 from tests.support.clusters.small_cluster import SmallCluster
+from tests.support.scenarios.element_changes import increment
 
 KEY = b"k"
 
@@ -39,7 +40,7 @@ def test_an_idempotent_write_goes_to_fallbacks_if_the_replicas_are_silent(silent
     assert (len(held), len(set(held))) == (3, 1)
 
 
-@pytest.mark.parametrize("more", [{}, {"operation": 7, "strict": True}])
+@pytest.mark.parametrize("more", [{"changes": (increment(),)}, {"operation": 7, "strict": True}])
 def test_a_non_idempotent_write_does_not_go_to_fallbacks_if_the_replicas_are_silent(
     silent: SmallCluster, more: dict[str, int]
 ) -> None:

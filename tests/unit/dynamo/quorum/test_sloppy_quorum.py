@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from quorate.base.admission.limit import PEER, Limit
 from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
@@ -124,7 +125,9 @@ def test_a_fallback_does_not_reuse_the_actor_id_of_an_outdated_hint() -> None:
     second = cluster.nodes[coordinator].router
     bucket = node.view.bucket(b"b")
     answers: list[object] = []
-    second.coordinator.coordinate_put(PlainPut(bucket, PutRequest(b"b", KEY, b"2", w=1), answers.append, 1_000, False))
+    put = PlainPut(bucket, PutRequest(b"b", KEY, b"2", w=1), answers.append, Limit(node.ports.clock, PEER), False)
+    put.timeout_ms = put.limit.start(1_000)
+    second.coordinator.coordinate_put(put)
     cluster.world.run(1_500)
     assert isinstance(answers[0], PutResult)
     new = {actor for actor in answers[0].context.clock if member_of(actor) == coordinator}

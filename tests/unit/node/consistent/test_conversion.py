@@ -90,7 +90,7 @@ def test_a_write_delayed_past_a_conversion_to_conflicts_none_is_not_acknowledged
     cluster.muted = {first}
     cluster.world.run(100)
     request = PutRequest(b"b", b"k", b"new", condition=IF_ABSENT)
-    result = cluster.call(lambda reply: cluster.nodes[second].router.put(request, reply, 1_000))
+    result = cluster.call(lambda reply: cluster.coordinate(second, request, reply, 1_000))
     assert result.done
     cluster.muted = set()
     cluster.release_held()

@@ -33,7 +33,7 @@ def detached_store_copy(cluster: SmallCluster, node: int) -> dict[Any, bytes]:
 def put_at(cluster: SmallCluster, node: int, value: bytes) -> Any:
     """Let `node` itself propose the put."""
     request = PutRequest(b"b", b"k", value)
-    return cluster.call(lambda reply: cluster.nodes[node].router.put(request, reply, 1_000))
+    return cluster.call(lambda reply: cluster.coordinate(node, request, reply, 1_000))
 
 
 def test_disks_copied_at_different_times_are_repaired_against_each_other_before_they_vote() -> None:

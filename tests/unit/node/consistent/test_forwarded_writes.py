@@ -220,7 +220,7 @@ def test_competing_proposers_both_finish_while_the_third_replica_is_paused(apart
     scene = ForwardingScenario()
     scene.cluster.muted.add(scene.proposer)
     for node in (scene.second_replica, scene.origin):
-        scene.cluster.nodes[node].router.put(INCREMENT_REQUEST, scene.replies.append, remaining_ms=1_000)
+        scene.cluster.coordinate(node, INCREMENT_REQUEST, scene.replies.append, remaining_ms=1_000)
         scene.cluster.world.run(apart_ms)
     scene.cluster.world.run(500)
     assert sorted(reply.outcomes for reply in scene.replies) == [(1,), (2,)]

@@ -23,7 +23,7 @@ def with_counters_of_the_second_replica() -> MembershipCluster:
     for half in HALVES:
         request = PutRequest(b"b", KEY, changes=tuple([Change(ADD, field, 50) for field in half]))
         # Send it as a forwarded request, so that the second replica coordinates it.
-        done = cluster.call(lambda reply, put=request: cluster.nodes[second].router.put(put, reply, 1_000))
+        done = cluster.call(lambda reply, put=request: cluster.coordinate(second, put, reply, 1_000))
         assert isinstance(done, PutResult)
     cluster.world.run(100)
     return cluster

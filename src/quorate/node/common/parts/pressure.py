@@ -72,8 +72,8 @@ class NodePressure:
         else:
             then(not late)
 
-    def has_just_stalled(self, now_ms: float) -> bool:
-        return self._parts.load.has_just_stalled(now_ms)
+    def has_just_stalled(self) -> bool:
+        return self._parts.load.has_just_stalled()
 
     def is_reconnecting(self) -> bool:
         """True shortly after a stall so long that peers may have closed their connections to this node."""

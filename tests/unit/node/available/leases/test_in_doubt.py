@@ -374,7 +374,7 @@ def test_a_delayed_getdel_and_a_later_one_return_a_value_only_once() -> None:
     cluster.muted.add(cluster.fallback)
     cluster.world.run(1_100)
     let_go = stall_write(cluster)
-    cluster.nodes[cluster.first].router.put(late[0][2].request, lambda result: None, 1_000)
+    cluster.coordinate(cluster.first, late[0][2].request, lambda result: None, 1_000)
     rival = send(cluster, cluster.first, on_key("GETDEL @"))
     cluster.world.run(10)
     let_go()

@@ -328,7 +328,7 @@ def test_two_distant_writers_of_one_conflicts_none_key_let_each_other_finish() -
         ports.below = draw  # type: ignore[method-assign]
     for _ in range(10):
         for number in (1, 2):
-            cluster.nodes[number].router.put(PutRequest(b"b", b"k", b"v"), results.append, remaining_ms=4_000)
+            cluster.coordinate(number, PutRequest(b"b", b"k", b"v"), results.append, remaining_ms=4_000)
         cluster.world.run(4_100)
     assert [result for result in results if isinstance(result, Failure)] == []
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from quorate.base.admission.limit import CLIENT, Limit
 from quorate.node.common.parts.key_queues import WaitingRequest
 from quorate.values.requests import PutRequest
 from tests.support.clusters.small_cluster import SmallCluster
@@ -12,7 +13,9 @@ def test_a_held_request_is_answered_once_and_forgotten(is_answered):
     cluster = SmallCluster(1)
     parts = cluster.nodes[1].router.parts
     replies = []
-    request = WaitingRequest(parts, PutRequest(b"b", b"k", b"v"), 1, 100, replies.append)
+    request = WaitingRequest(
+        parts, PutRequest(b"b", b"k", b"v"), 1, Limit(parts.ports.clock, CLIENT, 100), replies.append
+    )
     if is_answered:
         request.answer("done")
     request.hold()
