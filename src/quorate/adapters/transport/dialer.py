@@ -6,14 +6,15 @@ firewall allows only one direction, if the peer has an outdated address, or if t
 out.
 
 The delay doubles with each failure, up to `RECONNECT_DELAY_MAX_MS`. A connection that lasts longer than that resets it.
-The jitter keeps a restarted cluster's nodes from dialling in step.
+The jitter keeps a restarted cluster's nodes from dialling in step. `DialPacer` keeps one node from dialling all its
+peers at the same time.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from quorate.base.errors import CallerError
 from quorate.base.limits import (
@@ -25,14 +26,40 @@ from quorate.base.limits import (
 from quorate.base.members import Member
 from quorate.base.ports import Cancellable, Rng, Scheduler
 from quorate.net.address import split_address
+from quorate.net.handshake import HandshakeRefused, RefusalCode
 
 _BACKOFF_DOUBLINGS_MAX = (RECONNECT_DELAY_MAX_MS // RECONNECT_DELAY_MIN_MS).bit_length()
+_PACING_TICKS = 16
+_PACING_TICK_S = 0.001
+_CANDIDATE_BACKOFF_FACTOR = 20
 
 
 def reconnect_delay_ms(failures: int, random: float) -> float:
     """Return the delay after this many consecutive `failures`. `random` is in [0, 1)."""
     ceiling_ms = min(RECONNECT_DELAY_MAX_MS, RECONNECT_DELAY_MIN_MS << min(failures, _BACKOFF_DOUBLINGS_MAX))
     return max(RECONNECT_DELAY_MIN_MS, ceiling_ms * (0.5 + random / 2))
+
+
+class DialPacer:
+    """Starts a node's connection attempts one after another.
+
+    On a starved core, 23 concurrent TLS handshakes all miss their time limit. They also delay the pings on established
+    connections, which then need new handshakes. So an attempt waits until the previous one has ended, but for at most
+    `_PACING_TICKS` timer ticks: a silent peer delays the others by milliseconds. On a starved core the ticks come late,
+    so the wait grows with the time that a handshake needs.
+    """
+
+    def __init__(self) -> None:
+        self._queue = asyncio.Lock()
+        self._latest: asyncio.Task[None] | None = None
+
+    async def wait_to_start(self, attempt: asyncio.Task[None]) -> None:
+        async with self._queue:
+            for _ in range(_PACING_TICKS):
+                if self._latest is None or self._latest.done():
+                    break
+                await asyncio.sleep(_PACING_TICK_S)
+            self._latest = attempt
 
 
 @dataclass
@@ -52,6 +79,8 @@ class Dialer:
     elsewhere: Callable[[Member, int], str]
     """Given the member and the number of failed attempts, returns another address to try. "" selects the member's
     address in the ring."""
+    pacer: DialPacer = field(default_factory=DialPacer)
+    """Shared by all dialers of a node."""
     _failures: int = 0
     _task: asyncio.Task[None] | None = None
     _timer: Cancellable | None = None
@@ -83,12 +112,16 @@ class Dialer:
         if task is not None:
             task.cancel()
 
-    def connection_ended(self, lasted_ms: float) -> None:
+    def connection_ended(self, lasted_ms: float, cause: Exception | None = None) -> None:
         """Schedule a new attempt after the connection has ended, whichever side had opened it."""
         self._failures = 0 if lasted_ms > RECONNECT_DELAY_MAX_MS else self._failures + 1
-        self._schedule_attempt()
+        if isinstance(cause, HandshakeRefused) and cause.code == RefusalCode.NO_MEMBER:
+            # A candidate that refuses slowly is starved. More handshakes would keep it from ever becoming a member.
+            self._schedule_attempt(min(PEER_DIAL_BACK_INTERVAL_MS, _CANDIDATE_BACKOFF_FACTOR * lasted_ms))
+        else:
+            self._schedule_attempt()
 
-    def _schedule_attempt(self) -> None:
+    def _schedule_attempt(self, delay_min_ms: float = 0) -> None:
         if self._stopped or self._timer is not None:
             return
         random = self.rng.random()
@@ -97,7 +130,7 @@ class Dialer:
             if self.eager
             else PEER_DIAL_BACK_INTERVAL_MS * (0.5 + random / 2)
         )
-        self._timer = self.scheduler.call_later(delay_ms, self._start_attempt)
+        self._timer = self.scheduler.call_later(max(delay_min_ms, delay_ms), self._start_attempt)
 
     def _start_attempt(self) -> None:
         self._timer = None
@@ -109,6 +142,7 @@ class Dialer:
     async def _dial(self, member: Member, elsewhere: str) -> None:
         task = asyncio.current_task()
         assert task is not None
+        await self.pacer.wait_to_start(task)
         timed_out = False
 
         def give_up() -> None:
