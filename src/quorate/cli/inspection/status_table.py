@@ -107,6 +107,8 @@ def _worst_health_text(peers: list[PeerHealth]) -> Text:
     if not peers:
         return Text("itself")
     state = next((one.state for one in peers if one.state != "up"), "up")
+    if (count := sum(one.state == state for one in peers)) < len(peers):
+        return Text(f"{count} ") + coloured_state(state)
     latency_ms = max(one.latency_ms for one in peers)
     return coloured_state(state) + (f", {latency_ms:.1f} ms" if latency_ms and state == "up" else "")
 

@@ -41,7 +41,7 @@ PLANS_MAX = 20
 """The most times that a command makes a plan. It needs a new one whenever the ring changes before the commit."""
 
 CHANGE_SEEN_WITHIN_S = 3.0
-_SHARE_FIELDS = ("weight", "owns_before", "owns_after", "copies_before", "copies_after")
+_SHARE_FIELDS = ("owns_before", "owns_after", "copies_before", "copies_after")
 FLOWS_SHOWN_MAX = 20
 
 
@@ -301,10 +301,11 @@ def print_plan(plan: dict[str, Any], what: str) -> None:
         _print_members(members)
     if plan["flows"]:
         _print_flows(plan["flows"], members)
+    size = "of unknown size" if plan.get("bytes_unknown") else f"about {size_text(plan['bytes'])}"
     owned = sum(member["owns_before"] for member in members)
     click.echo(
         f"{plan['partitions_moved']} of {owned} partitions get a new owner (the minimum is {plan['fewest_moves']}); "
-        f"{plan['copies']} copies of partitions are made, about {size_text(plan['bytes'])}"
+        f"{plan['copies']} copies of partitions are made, {size}"
     )
     for sentence in plan.get("consequences", []):
         show_line(sentence)
@@ -323,7 +324,8 @@ def _print_members(members: list[dict[str, Any]]) -> None:
     owned = max(1, sum(member["owns_after"] for member in members))
     rows = []
     for host, workers in _plan_hosts(members):
-        weight, before, after, *copies = (sum(one[field] for one in workers) for field in _SHARE_FIELDS)
+        weight = ", ".join(dict.fromkeys(str(one["weight"]) for one in workers))
+        before, after, *copies = (sum(one[field] for one in workers) for field in _SHARE_FIELDS)
         rows.append((host, weight, before, after, f"{after / owned:.1%}", *copies))
     show_table(("node", "weight", "owns before", "after", "of all", "copies before", "after"), rows)
 

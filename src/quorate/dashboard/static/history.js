@@ -9,7 +9,7 @@ import { byHost, hostRows, namesText } from "./hosts.js";
 const STEP_MS = 5000;
 const HOUR_MS = 3600000;
 const OVERLAP_MS = 30000;
-const EVENTS_MAX = 200;
+const EVENTS_MAX = 1000; // When a host of eight stops, the 16 other workers log 256 lines.
 const RANGES = [5, 15, 60];
 
 const total = (field) => (points) => sum(points.map((point) => point[field]));
@@ -58,6 +58,8 @@ let events = new Map();
 let painters = [];
 let chosenMinutes = null;
 let nowMs = 0;
+let resumeMs = 0; // The next request asks for the history from about this time.
+const answeredMs = new Map(); // When each node last sent its history.
 let askedMs = -Infinity;
 
 export function setUpHistory() {
@@ -85,7 +87,7 @@ export function setUpHistory() {
 
 export async function drawHistory(cluster) {
   if (performance.now() - askedMs >= STEP_MS / 2) {
-    const found = await get(`/v1/cluster/history?since_ms=${Math.max(0, nowMs - OVERLAP_MS)}`);
+    const found = await get(`/v1/cluster/history?since_ms=${Math.max(0, resumeMs - OVERLAP_MS)}`);
     askedMs = performance.now();
     take(found);
     drawCharts();
@@ -97,7 +99,11 @@ export async function drawHistory(cluster) {
 
 function take(found) {
   nowMs = found.unix_ms;
+  // A node that has missed earlier requests has a gap, which would lower the sums. The next request fills it.
+  const gapsMs = Object.keys(found.nodes).map((node) => answeredMs.get(node) ?? 0);
+  resumeMs = Math.min(nowMs, ...gapsMs.filter((fromMs) => fromMs < resumeMs - OVERLAP_MS));
   for (const [node, history] of Object.entries(found.nodes)) {
+    answeredMs.set(node, nowMs);
     for (const point of history.points)
       points.set(point.unix_ms, (points.get(point.unix_ms) ?? new Map()).set(node, point));
     for (const event of history.events) events.set(`${node} ${event.unix_ms} ${event.text}`, { ...event, node });

@@ -53,7 +53,10 @@ function describe(kind, change, plan) {
             "partitions that get another owner",
             `${number(plan.partitions_moved)} (at least ${number(plan.fewest_moves)} must)`,
           ],
-          ["copies to make", `${number(plan.copies)}, about ${size(plan.bytes)}`],
+          [
+            "copies to make",
+            `${number(plan.copies)}, ${plan.bytes_unknown ? "of unknown size" : `about ${size(plan.bytes)}`}`,
+          ],
         ];
   const flows = [...flowsByHost(plan)].map(([ends, count]) => h("li", {}, `${ends}: ${number(count)} partitions`));
   show(

@@ -45,6 +45,8 @@ function row(heading, name, workers, opinions, regions) {
   const up = reports.filter((report) => report.state === "up").length;
   const seenStates = workers.flatMap((one) => opinions[one.name]?.state ?? []);
   const seen = seenStates.find((one) => one !== "up") ?? seenStates[0];
+  const alike = seenStates.filter((one) => one === seen).length;
+  const seenText = seen !== "up" && alike < workers.length ? `${alike} ${seen}` : seen;
   const values = (field) => reports.flatMap((report) => report[field] ?? []);
   const cell = (value) => h("td", {}, value || "–");
   const figure = (field, format) => cell(values(field).length && format(values(field)));
@@ -54,7 +56,7 @@ function row(heading, name, workers, opinions, regions) {
     { id: `node-${name}`, data: { state } },
     heading,
     h("td", { class: "state" }, state, state === "degraded" && ` (${up} of ${workers.length} up)`),
-    h("td", {}, seen ? h("span", { class: "state", data: { state: seen } }, seen) : "itself"),
+    h("td", {}, seen ? h("span", { class: "state", data: { state: seen } }, seenText) : "itself"),
     cell(first.client_address + (workers.length > 1 ? " …" : "")),
     regionCell(first, regions),
     cell(first.host),

@@ -280,6 +280,8 @@ class PlanDocument(msgspec.Struct, frozen=True):
     """If a region is added or removed, what happens to its data and its clients."""
     losses: list[Loss] = []
     """The buckets that would or might lose data, because members that store it are permanently down."""
+    bytes_unknown: bool = False
+    """True if `bytes` is 0 because the members cannot count their data now."""
 
 
 def jobs_in_reports(reports: dict[str, dict[str, Any]]) -> list[dict[str, Any]]:
