@@ -152,7 +152,6 @@ def test_a_second_export_reads_only_changed_keys_and_streams_one_by_one(
     quorate.rpush("order", 1, 2)
     quorate.hset("field ttl", "a", 1)
     quorate.zadd("score", {"a": "inf"})
-    monkeypatch.setattr(export, "PAGED_BUCKET_KEYS_MIN", 1)
     assert copy(port)[0] == 0
     quorate.incr("value")
     quorate.expire("ttl", 9_000)
@@ -165,6 +164,22 @@ def test_a_second_export_reads_only_changed_keys_and_streams_one_by_one(
     assert (code, result["compared"], result["updated"], result["other_keys"]) == (0, 85, 5, 0)
     read = {key for call in reader.call_args_list for key in call.args[2] if quorate.type(key) != b"stream"}
     assert read == {b"value", b"ttl", b"order", b"field ttl", b"score"}
+
+
+def test_an_export_lists_the_keys_again_if_a_page_of_rows_fails(quorate, start_redis, copy, monkeypatch):
+    redis, port = start_redis(program=REDIS)
+    quorate.mset({"a": 1, "b": 1})
+    assert copy(port)[0] == 0
+    quorate.mset({"b": 2, "c": 2})
+    read_rows = export.read_rows
+
+    def read_only_a(*arguments):
+        yield from ({0: {b"a": page[0][b"a"]}} for page in read_rows(*arguments) if b"a" in page.get(0, ()))
+        raise Unavailable("the network is down")
+
+    monkeypatch.setattr(export, "read_rows", read_only_a)
+    code, result = copy(port)
+    assert (code, result["compared"], redis.mget("a", "b", "c")) == (0, 3, [b"1", b"2", b"2"])
 
 
 def test_an_expired_field_is_no_change_of_a_copy_but_a_deleted_one_is(quorate, start_redis, copy):

@@ -46,7 +46,8 @@ SYNTAX: Final = {
                    "adding it twice. Returns `OK`, or `UNCHECKED` if the context could not be checked."),
     "KV.SNAPSHOT": ("bucket OPEN",
                     "Returns the id of a snapshot of a `conflicts=none` bucket. At the same node, use "
-                    "`READ id [cursor]`, `PART id key cursor` and `CLOSE id`. `ROWS [cursor]` needs no snapshot."),
+                    "`READ id [cursor]`, `PART id key cursor` and `CLOSE id`. `ROWS [cursor]` needs no snapshot, "
+                    "and gives admins all buckets if `bucket` is empty."),
 }  # fmt: skip
 """The arguments and the effect of each command that applications use."""
 

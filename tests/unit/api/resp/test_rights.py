@@ -282,3 +282,7 @@ def test_only_an_admin_can_access_a_bucket_version_that_is_being_loaded() -> Non
     session = session_of()
     assert session.error("KV.PUT", "carts:a", "v", "STAGED", 7).startswith("NOPERM")
     assert session.error("KV.GET", "carts:a", "STAGED", 7).startswith("NOPERM")
+
+
+def test_the_rows_of_all_buckets_need_admin_rights() -> None:
+    assert session_of().error("KV.SNAPSHOT", "", "ROWS").startswith("NOPERM")

@@ -10,7 +10,6 @@ import asyncio
 import json
 import sqlite3
 import time
-from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing
 from functools import partial
@@ -21,18 +20,18 @@ import click
 import msgspec
 from xxhash import xxh3_128_digest
 
-from quorate.base.databases import BUCKETS, DATABASES, NUMBER_BY_BUCKET
+from quorate.base.databases import BUCKETS, DATABASES
 from quorate.base.errors import CallerError, Forbidden, PeerError, Unavailable
-from quorate.base.keyspace import split_name
-from quorate.base.limits import LIST_PAGE_KEYS_MAX
+from quorate.base.keyspace import ALL_BUCKETS, split_name
 from quorate.base.plain_text import printable_line
 from quorate.cli.connections.tls import tls_context
 from quorate.cli.exit_codes import ERROR, OK, NotFound
 from quorate.cli.import_export.journal import REJECTS_SHOWN_MAX, ImportSettings, RedisTls, check_output_paths
+from quorate.cli.import_export.redis.contents import KeyContent
 from quorate.cli.import_export.redis.copier import Retrier, list_libraries
 from quorate.cli.import_export.redis.export_copier import NOT_OWN_REASON, ExportCopier
 from quorate.cli.import_export.redis.export_journal import Copies, open_journal
-from quorate.cli.import_export.redis.export_rows import read_bucket
+from quorate.cli.import_export.redis.export_rows import read_rows
 from quorate.cli.import_export.redis.migration import (
     KEYS_PER_REQUEST,
     connect_to_quorate,
@@ -49,9 +48,6 @@ from quorate.client.wire.commands import seed_addresses
 from quorate.metadata.table_names import is_dynamodb_bucket
 
 _RESUME_ADVICE = "Run the same command again to resume"
-PAGED_BUCKET_KEYS_MIN = 100
-"""A smaller bucket is read key by key, which costs less than a walk over all partitions."""
-_COUNTED_BUCKETS_MAX = 100_000
 _PAGE_TIMEOUT_MS = 20_000
 
 
@@ -139,7 +135,6 @@ class _Export:
         self._copies = [Copies(journal, f"db{number}") for number in range(DATABASES)]
         self._retrier = Retrier((*self._databases, *[shard.server for shard in redis.shards]), settings.patience_s)
         self._cluster = settings.cluster
-        self._bucket_sizes: Counter[bytes] = Counter()
         self._result = Result()
         self.examples: list[str] = []
 
@@ -176,7 +171,7 @@ class _Export:
 
     def _has_keys(self, database: int) -> bool:
         try:
-            return any(self._scan(database, self._batch_size))
+            return any(self._scan(database))
         except Forbidden:
             return False
 
@@ -196,14 +191,17 @@ class _Export:
     def _shards_of(self, numbers: list[int]) -> list[Shard]:
         return [shard for shard in self._redis.shards if shard.database in numbers]
 
-    def _scan(self, database: int, count: int = LIST_PAGE_KEYS_MAX) -> Iterator[list[bytes]]:
+    def _scan(self, database: int) -> Iterator[list[bytes]]:
         cursor = b""
         while cursor != b"0":
-            command = b"SCAN", cursor or b"0", b"COUNT", b"%d" % count
+            command = b"SCAN", cursor or b"0", b"COUNT", b"%d" % self._batch_size
             cursor, keys = self._retrier.request(partial(self._databases[database].call, *command))
-            skipped = {key for key in keys if not database and is_dynamodb_bucket(split_name(key)[0])}
-            self._result.skipped_buckets |= {printable_line(split_name(key)[0]) for key in skipped}
-            yield [key for key in keys if key not in skipped]
+            yield self._without_tables(database, keys)
+
+    def _without_tables(self, database: int, keys: list[bytes]) -> list[bytes]:
+        skipped = {key for key in keys if not database and is_dynamodb_bucket(split_name(key)[0])}
+        self._result.skipped_buckets |= {printable_line(split_name(key)[0]) for key in skipped}
+        return [key for key in keys if key not in skipped]
 
     def _batches(self, database: int, pages: Iterable[list[bytes]]) -> Iterator[tuple[ExportCopier, list[bytes]]]:
         """Yield the keys of `pages`, in batches for one shard each."""
@@ -218,38 +216,32 @@ class _Export:
                     yield copier, own[first : first + self._batch_size]
 
     def _copy_missing(self, numbers: list[int]) -> int:
-        """Run the first pass, and return the number of listed keys."""
+        """Run the first pass, which also notes the copies that match, and return the number of listed keys."""
         info = self._retrier.request(partial(self._databases[0].info, b"keyspace"))
         estimate = sum(int(info.get(f"db{number}", "0").split(",")[0].removeprefix("keys=")) for number in numbers)
         listed = 0
         with progress_bar(estimate, time_left=True) as show:
-            for number in numbers:
-                for copier, keys in self._batches(number, self._scan(number)):
+            for number, page, originals in self._list_keys(numbers):
+                for copier, keys in self._batches(number, [page]):
                     self._result.exported += copier.copy_missing(keys)
-                    copier.copies.add_unchecked(keys)
-                    self._count_by_bucket(number, keys)
+                    matching = copier.matching_keys([originals[key] for key in keys if key in originals])
+                    copier.copies.add_listed(keys)
+                    copier.copies.mark_matching(matching)
+                    self._result.compared += len(matching)
                     listed += len(keys)
                     show(listed, f"{self._result.exported} keys copied")
         return listed
 
-    def _count_by_bucket(self, database: int, keys: list[bytes]) -> None:
-        self._bucket_sizes.update(BUCKETS[database] if database else split_name(key)[0] for key in keys)
-        if len(self._bucket_sizes) > _COUNTED_BUCKETS_MAX:
-            self._bucket_sizes = Counter(dict(self._bucket_sizes.most_common(_COUNTED_BUCKETS_MAX // 2)))
-
-    def _match_large_buckets(self) -> Iterator[int]:
-        """Mark the current copies of large buckets as checked. Yield their number for each batch."""
-        buckets = [bucket for bucket, size in self._bucket_sizes.items() if size >= PAGED_BUCKET_KEYS_MIN]
-        if not buckets:
-            return
+    def _list_keys(self, numbers: list[int]) -> Iterator[tuple[int, list[bytes], dict[bytes, KeyContent]]]:
+        """Yield pages of a database's keys, with their contents if possible. A key may come twice."""
+        bucket = BUCKETS.get(self._redis.database or 0, ALL_BUCKETS)
         calls = self._retrier.request(self._connect_to_replicas)
         try:
-            for bucket in buckets:
-                for page in read_bucket(calls, bucket, self._choices.takes_latest_sibling):
-                    for copier, keys in self._batches(NUMBER_BY_BUCKET.get(bucket, 0), [list(page)]):
-                        matching = copier.matching_keys([page[key] for key in keys])
-                        copier.copies.mark_checked(matching)
-                        yield len(matching)
+            for page in read_rows(calls, bucket, self._choices.takes_latest_sibling):
+                for number in sorted(page.keys() & numbers):
+                    yield number, self._without_tables(number, list(page[number])), page[number]
+        except (CallerError, Unavailable):  # SCAN also works for a user who is no admin, and with nodes before 0.14.
+            yield from ((number, keys, {}) for number in numbers for keys in self._scan(number))
         finally:
             finish(calls.close())
 
@@ -267,9 +259,6 @@ class _Export:
                     result.deleted += deleted
                     self._reject(number, reasons)
                     show(0, f"looking for deleted keys: {result.deleted} found")
-            for count in self._match_large_buckets():
-                result.compared += count
-                show(result.compared, f"{result.compared} keys compared")
             in_both = result.compared
             for number in numbers:
                 for copier, keys in self._batches(number, self._copies[number].unchecked(self._batch_size)):

@@ -73,8 +73,9 @@ class ExportCopier:
 
     def matching_keys(self, originals: list[KeyContent]) -> list[bytes]:
         """Return the keys of those `originals` that Redis holds exactly."""
-        found = self._states(self._read_redis, [content.key for content in originals])
-        keys = [one.key for one in originals if found[one.key].digest and found[one.key] == _state_of(one)]
+        known = {content.key: state for content in originals if (state := _state_of(content)).digest}
+        found = self._states(self._read_redis, list(known))
+        keys = [key for key in known if found[key] == known[key]]
         self._record({key: found[key] for key in keys if self._is_own(key, found[key])})
         return keys
 

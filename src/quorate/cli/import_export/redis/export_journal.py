@@ -24,7 +24,7 @@ BEGIN EXCLUSIVE;
 CREATE TABLE IF NOT EXISTS export (subject TEXT);
 CREATE TABLE IF NOT EXISTS copies (space TEXT, name BLOB, fingerprint BLOB, PRIMARY KEY (space, name)) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS expiring (space TEXT, name BLOB, shares TEXT, PRIMARY KEY (space, name));
-CREATE TEMP TABLE unchecked (space TEXT, name BLOB, PRIMARY KEY (space, name)) WITHOUT ROWID;
+CREATE TEMP TABLE listed (space TEXT, name BLOB, matches INTEGER, PRIMARY KEY (space, name)) WITHOUT ROWID;
 COMMIT;
 """
 
@@ -79,12 +79,12 @@ class Copies:
         found = self._journal.execute(query, (self._space, name)).fetchone()
         return tuple(json.loads(found[0])) if found else ()
 
-    def add_unchecked(self, names: list[bytes]) -> None:
-        """Note keys of Quorate that this run must compare."""
-        self._for_each("REPLACE INTO unchecked VALUES (?, ?)", names)
+    def add_listed(self, names: list[bytes]) -> None:
+        """Note keys of Quorate that this run has found."""
+        self._for_each("INSERT OR IGNORE INTO listed VALUES (?, ?, FALSE)", names)
 
-    def mark_checked(self, names: list[bytes]) -> None:
-        self._for_each("DELETE FROM unchecked WHERE space = ? AND name = ?", names)
+    def mark_matching(self, names: list[bytes]) -> None:
+        self._for_each("UPDATE listed SET matches = TRUE WHERE space = ? AND name = ?", names)
 
     def _for_each(self, statement: str, names: list[bytes]) -> None:
         with self._journal:
@@ -100,13 +100,11 @@ class Copies:
         return self._select_names("copies WHERE", count)
 
     def unchecked(self, count: int) -> Iterator[list[bytes]]:
-        return self._select_names("unchecked WHERE", count)
+        return self._select_names("listed WHERE NOT matches AND", count)
 
     def unlisted(self, count: int) -> Iterator[list[bytes]]:
-        """Yield the names of copies that are not among the unchecked keys."""
-        return self._select_names(
-            "copies LEFT JOIN unchecked USING (space, name) WHERE unchecked.name IS NULL AND", count
-        )
+        """Yield the names of copies whose keys this run has not found."""
+        return self._select_names("copies LEFT JOIN listed USING (space, name) WHERE listed.name IS NULL AND", count)
 
     def _select_names(self, source: str, count: int) -> Iterator[list[bytes]]:
         query = f"SELECT name FROM {source} space = ? AND name >= ? ORDER BY name LIMIT ?"

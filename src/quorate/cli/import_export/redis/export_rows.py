@@ -1,4 +1,4 @@
-"""Reads a whole bucket in pages, to find the keys whose copies in Redis are current.
+"""Reads keys with their values in pages, to find the keys whose copies in Redis are current.
 
 That costs the nodes a fraction of a read for each key. A row is only compared: a key that differs is read again.
 """
@@ -9,9 +9,8 @@ import json
 from collections.abc import Iterator
 from typing import Any
 
-from quorate.base.databases import locate
-from quorate.base.errors import CallerError, Unavailable
-from quorate.base.keyspace import canonical_name, slot_of_name
+from quorate.base.databases import FUNCTIONS_BUCKET, locate
+from quorate.base.keyspace import ALL_BUCKETS, canonical_name, slot_of_name, split_name
 from quorate.cli.import_export.redis.contents import KeyContent, rebuild_latest_sibling
 from quorate.cli.import_export.redis.servers import Command
 from quorate.client.calls.synchronous import SyncCalls
@@ -25,25 +24,26 @@ _VERBS_BY_CONTENT_TYPE = {
 }
 
 
-def read_bucket(calls: SyncCalls, bucket: bytes, takes_latest: bool) -> Iterator[dict[bytes, KeyContent]]:
-    """Yield pages of keys by their names in Redis. The caller must read all other keys one by one: large collections
-    are left out, and a page that fails ends the iteration."""
-    cursor = last_key = b""
+def read_rows(calls: SyncCalls, bucket: bytes, takes_latest: bool) -> Iterator[dict[int, dict[bytes, KeyContent]]]:
+    """Yield pages of `bucket` or `ALL_BUCKETS`, by database and name. A large collection comes without commands.
+
+    Raises `CallerError` or `Unavailable`.
+    """
+    cursor = name = b""
     while True:
         # Ask a replica of the partition in which the last page ended: it reads the values from its own disk.
-        slot = slot_of_name(canonical_name(bucket, last_key))
         head = protocol.encode(b"KV.SNAPSHOT", bucket, b"ROWS", cursor)
-        command = protocol.Command("KV.SNAPSHOT", head, list, protocol.Safety.READ, slot)
-        try:
-            cursor, rows, *_ = calls.run(command, bucket, None)
-        except (CallerError, Unavailable):
-            return
-        page = {}
-        for key, siblings, *_ in rows:
-            last_key = key
-            name = locate(bucket, key)[1]
-            if siblings:
-                page[name] = KeyContent(name, None, siblings[-1][2], _rebuild_row(name, siblings, takes_latest))
+        command = protocol.Command("KV.SNAPSHOT", head, list, protocol.Safety.READ, slot_of_name(name))
+        cursor, rows, *_ = calls.run(command, split_name(name)[0], None)
+        page: dict[int, dict[bytes, KeyContent]] = {}
+        for listed, siblings, *_ in rows:
+            name = listed if bucket == ALL_BUCKETS else canonical_name(bucket, listed)
+            if name.startswith(FUNCTIONS_BUCKET + b":"):
+                continue
+            database, key = locate(*split_name(name))
+            expires_ms = siblings[-1][2] if siblings else 0
+            commands = _rebuild_row(key, siblings, takes_latest) if siblings else iter(())
+            page.setdefault(database, {})[key] = KeyContent(key, None, expires_ms, commands)
         yield page
         if not cursor:
             return

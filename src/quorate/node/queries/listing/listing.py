@@ -340,7 +340,7 @@ class Listing:
         """
         node, name = self._node, self._request.bucket
         self._release_registers()
-        if not (self._request.values and node.view.bucket(name).serialised):
+        if not (self._request.values and name != ALL_BUCKETS and node.view.bucket(name).serialised):
             return
         kept = {}
         for listed in scanned:
@@ -466,7 +466,10 @@ class Listing:
 
     def _read_here(self, partition: int, key: bytes, digest: int) -> GetResult | None:
         """Read a key from this node's own record. Returns None if a get is needed."""
-        node, name = self._node, self._request.bucket
+        node = self._node
+        name, key = split_listed_key(self._request.bucket, key)
+        # In a listing of all buckets, this node may be no replica of this one, and hold a leftover copy.
+        needs_digest = self._request.bucket == ALL_BUCKETS or node.view.bucket(name).serialised
         if node.ports.number not in self._asked_replicas[partition]:
             return None
         stored_key = storage_key(partition, name, key)
@@ -475,7 +478,7 @@ class Listing:
             stored = self._scanned_registers.get(stored_key) or node.storage.records.read_written(
                 stored_key, remember=bool(self._request.prefix)
             )
-            if stored is None or (stored[0] != digest and node.view.bucket(name).serialised):
+            if stored is None or (stored[0] != digest and needs_digest):
                 return None
             record = decode_record(stored[2])
         except (StorageError, msgspec.DecodeError):

@@ -13,6 +13,7 @@ READ and PART accept KV.GET's option LIFETIMES after the cursor.
 Other buckets are read without a snapshot. A key without values is a large collection, which must be read separately:
 
     KV.SNAPSHOT bucket ROWS [cursor]       -> as READ with LIFETIMES
+    KV.SNAPSHOT "" ROWS [cursor]           -> the same for all buckets, with `bucket:key` names; only for admins
 
 Without snapshots, an export uses these to check that no transaction ran while it was reading:
 
@@ -33,7 +34,7 @@ from quorate.api.resp.options import flag, parse_options
 from quorate.api.resp.traits import reads_named_bucket
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
-from quorate.base.keyspace import check_bucket_name, check_key, stored_bucket
+from quorate.base.keyspace import ALL_BUCKETS, check_bucket_name, check_key, stored_bucket
 from quorate.base.limits import KEY_BYTES_MAX, LIST_PAGE_KEYS_MAX
 from quorate.base.ranges import COUNT_MAX
 from quorate.data import paged_reads, snapshots
@@ -124,7 +125,8 @@ async def kv_snapshot(call: Call, arguments: list[bytes]) -> bytes:
     bucket = arguments[1]
     action = arguments[2].upper()
     rest = arguments[3:]
-    check_bucket_name(bucket)
+    if bucket != ALL_BUCKETS or action != b"ROWS":
+        check_bucket_name(bucket)
     if len(rest) not in _SNAPSHOT_ARGUMENT_COUNTS.get(action, ()):
         raise CallerError(_SNAPSHOT_USAGE)
     if action == b"KEYS":
@@ -191,7 +193,7 @@ COMMANDS = [
         "Read a bucket with whole transactions",
         READ,
         group="kv",
-        need=reads_named_bucket,
+        need=lambda arguments: reads_named_bucket(arguments) or Need.ADMIN,
     ),
     on_key("kv.getpart", get_part, 2, 4, "Read some members of a collection, for an export", READ, "kv"),
     on_key("kv.putpart", put_part, 5, 12, "Add exported members to a collection", WRITE, "kv"),
