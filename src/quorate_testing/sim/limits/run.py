@@ -13,6 +13,7 @@ from typing import Any, Final
 from quorate.base.keyspace import split_name
 from quorate.metadata.size_limits import ALL_DATABASES, size_limits
 from quorate_testing.sim.base.buckets import BUCKET_CHANGING, BUCKET_LAST_WRITE_WINS, BUCKET_REGISTERS
+from quorate_testing.sim.base.fault_kinds import ONE_DOWN
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.base.random_streams import SeededRng, Streams
 from quorate_testing.sim.base.trace import KIND_INVOKE, KIND_RESULT, Trace
@@ -44,6 +45,9 @@ class LimitLoad(Bursts):
         self._ports = RedisPorts(cluster, as_redis=self._rng.chance(0.5))
         self._tides = cycle((FILL, REST, DRAIN, REST))
         self._tide = REST
+        # Without hints for the other buckets, nothing tells a returning replica that it is behind.
+        self._buckets = BUCKETS[:1] if self._rng.chance(0.4) else BUCKETS
+        self.on_drain: Callable[[float], None] = lambda duration_ms: None
         self.judge = Judge(cluster, self.table)
         cluster.on_own_delete = self.judge.on_delete
 
@@ -62,15 +66,18 @@ class LimitLoad(Bursts):
     def _turn_tide(self) -> None:
         if self._issuing:
             self._tide = next(self._tides)
+            duration_ms = self._rng.uniform(*TIDE_MS)
+            if self._tide == DRAIN:
+                self.on_drain(duration_ms)
             number = self.any_node(self._rng)
             if number and not self._resting and (self._tide == REST or self._rng.chance(0.5)):
                 self.send(number, [self._limit_change()], lambda replies: None)
-            self._cluster.loop.after_ms(self._rng.uniform(*TIDE_MS), self._turn_tide)
+            self._cluster.loop.after_ms(duration_ms, self._turn_tide)
 
     def _limit_change(self) -> str:
         """Set a limit while the clients rest, and otherwise remove one."""
         rng = self._rng
-        bucket = rng.choice(BUCKETS) if rng.chance(0.35) else ""
+        bucket = rng.choice(self._buckets) if rng.chance(0.35) else ""
         used_bytes = self.judge.size_bytes(bucket.encode() or ALL_DATABASES)
         size = max(LIMIT_BYTES_MIN, int(used_bytes / rng.choice(FULLNESS))) if self._tide == REST else 0
         if bucket:
@@ -81,7 +88,7 @@ class LimitLoad(Bursts):
         self.send(number, [self._command(rng) for _ in range(1 if self._tide == REST else COMMANDS_PER_TURN)], done)
 
     def _command(self, rng: SeededRng) -> str:
-        bucket = rng.choice(BUCKETS)
+        bucket = rng.choice(self._buckets)
         number = 1 + rng.below(KEYS_PER_BUCKET - 1)
         key = f"{bucket}:{number}"
         value = "x" * (300 + rng.below(700))
@@ -143,7 +150,18 @@ class LimitSimulation(Phases[LimitLoad]):
             self._await_operator_requests()
 
     def _schedule(self) -> None:
-        """Do nothing, because the limits change with the load's tides."""
+        if ONE_DOWN in self._faults.enabled:
+            self._faults.leave_out(ONE_DOWN)
+            self.load.on_drain = self._miss_tide
+
+    def _miss_tide(self, duration_ms: float) -> None:
+        """Stop a node until the clients have deleted their keys, and the next limit is set."""
+        scene = self._faults.scene
+        fault = scene.fault_named(f"t{next(self.load.table.numbers)}")
+        if fault is not None and not self._faults.skipping and (victim := scene.victim(fault.rng)):
+            self.cluster.stop(victim)
+            scene.trace_action(fault, ONE_DOWN, f"stopped n{victim} for a tide")
+            scene.undo_later(duration_ms + fault.rng.uniform(0, 500), lambda: self._faults.processes.start(victim))
 
     def _heal(self) -> None:
         self.wait(lambda: not self.load.turns_in_flight, "a request was never answered")
