@@ -245,17 +245,45 @@ class MembershipChanges:
         if isinstance(change.target, str) or newcomers:
             alone = [by or name] if isinstance(change, Join | Replace) else []
             self._candidates.introduce(node, newcomers or alone)
-        planned: list[Admin | Failure] = []
-        node.admin.plan(change, planned.append)
-        if not planned or isinstance(planned[0], Failure):
-            self._count_outcome(kind, "refused as a plan")
-            return
-        plan = planned[0].document["id"]
+
+        def planned(reply: Admin | Failure) -> None:
+            if isinstance(reply, Failure):
+                self._count_outcome(kind, "refused as a plan")
+            elif self._is_still_allowed(change, leaving):
+                text = f"{kind} {name}{f' by {by}' if by else ''} at n{number}, {reply.document['id']}"
+                self._faults.scene.trace_action(fault, "membership", text)
+                self._commit_plan(fault, node, change, kind, leaving, reply)
+            else:
+                self._count_outcome(kind, "withheld")
+
+        node.admin.plan(change, planned)
+
+    def _is_still_allowed(self, change: Join | Leave | Replace | SetWeight, leaving: tuple[int, ...]) -> bool:
+        """Planning asks the members for their sizes, and other faults may strike in the meantime."""
+        if self._faults.skipping:
+            return False
+        if isinstance(change, Removal) and change.stopped:
+            return True
+        if isinstance(change.target, Region):
+            return self._running and not (self._lost_member or self._cluster.copies.leaving)
+        return self._running and all(map(self._may_leave, leaving))
+
+    def _commit_plan(
+        self,
+        fault: FaultInstance,
+        node: Node,
+        change: Join | Leave | Replace | SetWeight,
+        kind: str,
+        leaving: tuple[int, ...],
+        planned: Admin,
+    ) -> None:
+        name = change.target.name if isinstance(change.target, Region) else change.target
+        plan = planned.document["id"]
         self._kinds_by_plan[plan] = kind
         copies = self._cluster.copies
         log = self.log
         loop = self._cluster.loop
-        moves = planned[0].document["copies"] > 0
+        moves = planned.document["copies"] > 0
         order = self._request_numbers_by_plan.get(plan, -1)
         first = order < 0
         if first:
@@ -281,13 +309,8 @@ class MembershipChanges:
             if isinstance(change, Removal) and change.stopped and self._advises_force(reply, name):
                 self._force_removal(fault, name, change.remedy)
 
-        self._faults.scene.trace_action(
-            fault,
-            "membership",
-            f"{kind} {name}{f' by {by}' if by else ''} at n{number}, {plan}",
-        )
         node.admin.commit(change, plan, replied)
-        self._inject_plan_faults(fault, number)
+        self._inject_plan_faults(fault, node.ports.number)
 
     def _any_ready_node(self, fault: FaultInstance) -> tuple[int, Node | None]:
         """Return a random node that accepts requests."""
