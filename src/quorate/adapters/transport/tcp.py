@@ -27,7 +27,7 @@ from typing import Final, cast
 from msgspec.structs import replace
 
 from quorate.adapters.transport.connection import PeerConnection, PeerCounters
-from quorate.adapters.transport.dialer import Dialer
+from quorate.adapters.transport.dialer import Dialer, DialPacer
 from quorate.adapters.transport.listener import OnceLog, TlsListener, bind_error
 from quorate.adapters.transport.roster import Roster, SeedAddresses
 from quorate.adapters.transport.tls import PeerTls, connect
@@ -100,6 +100,7 @@ class TcpTransport:
         self._ready: dict[int, PeerConnection] = {}
         """The connection that carries messages to each connected member, by member number."""
         self._dialers: dict[int, Dialer] = {}
+        self._dial_pacer = DialPacer()
         self._unauthenticated: dict[PeerConnection, None] = {}
         self._candidate_connections: dict[PeerConnection, None] = {}
         self._open: dict[PeerConnection, None] = {}
@@ -150,7 +151,8 @@ class TcpTransport:
         self._running = True
         self._all_released = asyncio.Event()
         self._tick_timer = self._scheduler.call_later(PEER_PING_INTERVAL_MS, self._tick_connections)
-        for member in self._roster.members.values():
+        # Begin with the next lower number, so that nodes which start together do not all dial the same member.
+        for member in list(self._roster.members.values())[::-1]:
             self._start_dialing(member)
 
     async def stop(self) -> None:
@@ -288,7 +290,7 @@ class TcpTransport:
             self._roster.forget_guest(number)
         led_to = connection.dialled.number if connection.dialled is not None else number
         if (was_ready or connection.dialled is not None) and led_to in self._dialers:
-            self._dialers[led_to].connection_ended(self._clock.monotonic_ms() - connection.opened_ms)
+            self._dialers[led_to].connection_ended(self._clock.monotonic_ms() - connection.opened_ms, cause)
         if was_ready:
             self._notify_handler("on_disconnected", number)
         if connection.dialled is not None:
@@ -400,7 +402,14 @@ class TcpTransport:
     def _start_dialing(self, member: Member) -> None:
         eager = self._is_eager(member)
         dialer = Dialer(
-            member, self._connect, self._scheduler, self._rng, self._on_dial_failure, eager, self._alternative_address
+            member,
+            self._connect,
+            self._scheduler,
+            self._rng,
+            self._on_dial_failure,
+            eager,
+            self._alternative_address,
+            self._dial_pacer,
         )
         self._dialers[member.number] = dialer
         dialer.start()
