@@ -139,7 +139,7 @@ class RealCluster:
         self._addresses = addresses or _free_addresses()
         self._node_command = node_command
         self._launcher = launcher
-        self.cluster = _make_cluster_file(self._addresses, workers)
+        self.cluster = make_cluster_file(self._addresses, workers)
         self.ring = self.cluster.ring
         self._cluster_file_path = folder / "cluster.json"
         write_cluster_file(self._cluster_file_path, self.cluster)
@@ -237,8 +237,8 @@ def _make_member(number: int, addresses: Callable[[int], tuple[str, int]], worke
     return Member(number, new_id(), f"n{number}", f"machine{1 + (number - 1) // workers}", "", 1, peer, client, http)
 
 
-def _make_cluster_file(addresses: Callable[[int], tuple[str, int]], workers: int) -> ClusterFile:
-    members = [_make_member(number, addresses, workers) for number in range(1, NODES + 1)]
+def make_cluster_file(addresses: Callable[[int], tuple[str, int]], workers: int, count: int = NODES) -> ClusterFile:
+    members = [_make_member(number, addresses, workers) for number in range(1, count + 1)]
     return found_cluster(
         new_id(), members, NodeConfiguration(partitions=PARTITIONS, engine="rocksdb", password=new_id())
     )
