@@ -1,5 +1,6 @@
 """Every write command, over every type of value, outlasts a stall of the cluster, and waits for no silent host."""
 
+import random
 from functools import cache
 
 import pytest
@@ -65,7 +66,11 @@ def test_a_stall_of_all_nodes_changes_no_reply(conflicts, previous, size, after_
     clients = send_all(cluster, servers, previous)
     cluster.world.run(after_ms)
     pause(cluster, cluster.nodes, 3_000)
-    assert replies_of(clients) == usual_replies(conflicts, previous)
+    usual = usual_replies(conflicts, previous)
+    changed = {line: reply for line, reply in replies_of(clients).items() if reply != usual[line]}
+    if conflicts == "none":  # The refusal of a resent write does not prove that its first attempt was refused too.
+        changed = {line: reply for line, reply in changed.items() if not usual[line].startswith(("ERR", "WRONGTYPE"))}
+    assert not changed, str(changed)
 
 
 @pytest.mark.extended
@@ -123,3 +128,26 @@ class TestARepeatedWrite:
         cluster.release_held()
         cluster.world.run(3_000)
         assert client.call("GET", "b:k") == value
+
+
+@pytest.mark.extended
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize("size", [3, 5])
+@pytest.mark.parametrize("seed", range(5))
+def test_no_write_of_a_busy_string_fails_when_its_first_replica_falls_silent(conflicts, size, seed):
+    rng = random.Random(seed)
+    cluster, servers = start(conflicts, size)
+    silent = cluster.preference_list(b"k")[0][0]
+    del servers[silent - 1]
+    clients = []
+    for number in range(400):
+        if number == 60:
+            cluster.talking.remove(silent)
+            pause(cluster, [silent], 60_000)
+        clients.append(ClusterClient(cluster, rng.choice(servers)))
+        clients[-1].send(rng.choice([f"SET b:k {number}", f"SET b:k {number}", "DEL b:k", "GET b:k"]))
+        cluster.world.run(rng.uniform(0, 1.2))
+    replies = [(number, str(client.reply())) for number, client in enumerate(clients)]
+    errors = [one for one in replies if one[1].startswith(TEMPORARY)]
+    assert not errors, str(errors)

@@ -260,6 +260,7 @@ def test_a_change_of_a_ttl_from_another_region_outlasts_a_stall(lost):
     cluster = SmallCluster(6, defaults=BucketProperties(regions="eu"), regions=("eu", "us"))
     cluster.talking = set(cluster.nodes)
     client = ClusterClient(cluster, server_of(cluster, 2))
+    cluster.world.run(1_000)
     client.call("SET", "b:k", "x", "EX", 100)
     cluster.holds = messages_of(lost or ForwardExpiry)
     client.send("PERSIST b:k")
@@ -268,7 +269,7 @@ def test_a_change_of_a_ttl_from_another_region_outlasts_a_stall(lost):
     (target,) = set(cluster.held_back[0][:2]) - {2}
     if lost:
         freeze(cluster, 2)
-        cluster.heal()
+        cluster.heal(introduced=True)
     else:
         cluster.ports[target].pause(cluster.world.loop.now_us + 3_000_000)
         cluster.release_held()
@@ -303,6 +304,7 @@ def test_a_write_whose_reply_is_lost_counts_once(fate):
         cluster.heal()
         cluster.run_until(client.has_reply, limit_ms=1_000)
     assert str(client.reply()).split()[0] == ("1" if fate in ("returns", "forgets") else "UNKNOWN")
+    cluster.heal(introduced=True)
     assert client.call("GET", "b:count") == b"1"
 
 

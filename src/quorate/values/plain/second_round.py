@@ -49,6 +49,7 @@ from quorate.values.elements.elements import has_data_elements, latest_time
 from quorate.values.elements.merge import clock_excluding
 from quorate.values.versions.attempts import has_operation, latest_of, lists_as_ended
 from quorate.values.versions.contexts import context_of
+from quorate.values.versions.ended_entries import is_forward_id
 
 
 def context_to_replace(own: Sibling, record: Record, last_write_wins: bool, elements_follow: bool) -> Context | None:
@@ -114,7 +115,8 @@ def conflict_report(
 def _may_be_built_on(own: Sibling, held: Record, last_write_wins: bool) -> bool:
     """True if elements in `held` may have been written after the put `own` took effect, so that the put must not remove
     them."""
-    if has_operation(held, own.operation) is not None:
+    attempt = has_operation(held, own.operation)
+    if attempt is not None and not (is_forward_id(own.operation) and attempt.dot == own.dot):
         return True
     if not last_write_wins and covers(held.clock, *own.dot) and all(one.dot != own.dot for one in held.siblings):
         return True  # A writer that had seen the put has replaced it.

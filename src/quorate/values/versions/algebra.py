@@ -37,7 +37,7 @@ from quorate.dynamo.versions.record import (
 from quorate.values.elements.merge import sync_elements, unseen_elements
 from quorate.values.versions.attempts import expiry_rank, ids_replaced_by, is_later_attempt, latest_of, representatives
 from quorate.values.versions.delete_causes import OVERWRITES
-from quorate.values.versions.ended_entries import is_derived, is_operation_hash
+from quorate.values.versions.ended_entries import is_derived, is_forward_id, is_operation_hash
 from quorate.values.versions.expiry_origins import with_latest_expiries
 from quorate.values.versions.losers import as_loser, has_loser, is_loser, without_loser_flag
 from quorate.values.versions.retention import may_have_dropped
@@ -167,7 +167,8 @@ def deleted_ids(replaced: list[Sibling]) -> tuple[int, ...]:
     """The `Sibling.deleted` of a tombstone that replaces these siblings."""
     deleted: tuple[int, ...] = ()
     for sibling in replaced:
-        if sibling.operation:
+        # A node repeats a write only while its client waits. Listing that id would fail a SET that races with a DEL.
+        if sibling.operation and not is_forward_id(sibling.operation):
             deleted = (*deleted, sibling.operation)[-ENDED_MAX:]
     return deleted
 

@@ -3,12 +3,14 @@
 0x7A11ED, 40 zero bits      the sibling has lost under last-write-wins (`losers`)
 0x7A11ED, 40 bits           the hash of a put's dot (`attempts`)
 0x7A11EE, 40 bits           the hash of an operation id
+0x7A11EF, 40 bits           an operation id that a node has chosen (`PutRequest.forward_id`)
 0x1E847BD5A7, 26 bits       the Unix minute of the latest retry (`retention`)
 anything else               a client's operation id
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from xxhash import xxh3_64_intdigest
@@ -19,6 +21,7 @@ from quorate.dynamo.versions.version_vectors import end_of_block
 _HASH_BITS: Final = 40
 _DOT_HASH_PREFIX: Final = 0x7A11ED
 _OPERATION_HASH_PREFIX: Final = 0x7A11EE
+_FORWARD_ID_PREFIX: Final = 0x7A11EF
 _MINUTE_BITS: Final = 26
 _TIME_PREFIX: Final = 0x1E_847B_D5A7
 """The prefix of a list entry that holds a time in Unix minutes. It is too long to match an id by chance."""
@@ -51,6 +54,14 @@ def is_derived(operation: int) -> bool:
 
 def is_operation_hash(name: int) -> bool:
     return name >> _HASH_BITS == _OPERATION_HASH_PREFIX
+
+
+def new_forward_id(random_below: Callable[[int], int]) -> int:
+    return _FORWARD_ID_PREFIX << _HASH_BITS | random_below(1 << _HASH_BITS)
+
+
+def is_forward_id(operation: int) -> bool:
+    return operation >> _HASH_BITS == _FORWARD_ID_PREFIX
 
 
 def retry_time_entry(now_ms: int) -> int:

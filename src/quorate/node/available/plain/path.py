@@ -45,6 +45,7 @@ from quorate.values.elements.elements import has_data_elements
 from quorate.values.pages.selections import LongSelection
 from quorate.values.plain.operations import has_seen_operation
 from quorate.values.requests import PutRequest
+from quorate.values.versions.ended_entries import new_forward_id
 
 
 class PlainPath(Path):
@@ -80,7 +81,7 @@ class PlainPath(Path):
             found = self.quorum.local_record(put.key, placement, plan)
             # 4. A SET or DEL of a collection moves to the merging path, which orders it with the key's other writes.
             if plain.first_round is None and _holds_elements(found.record) and _is_set_or_del(request):
-                node.route_put(as_element_changes(request, node.ports.clock.wall_ms()), put.reply, put.limit, True)
+                self._move_to_merging_path(put, request)
                 return
             # 5. Add the new version, unless an earlier attempt has.
             if request.forward_id:
@@ -162,6 +163,12 @@ class PlainPath(Path):
             self.refuse(put, failure)
         else:
             self.node.route_put(request_of(put), put.reply, put.limit, True)
+
+    def _move_to_merging_path(self, put: Put, request: PutRequest) -> None:
+        node = self.node
+        if not put.is_routed and may_repeat(node, request) and element_coordinator(node, put.placement):
+            request = replace(request, forward_id=request.forward_id or new_forward_id(self.ports.rng.below))
+        node.route_put(as_element_changes(request, self.ports.clock.wall_ms()), put.reply, put.limit, True)
 
     def _as_attempt(self, put: Put, request: PutRequest, record: Record | None) -> PutRequest:
         """Return a write that its client's node may repeat, with its id. A repeated DEL reports whether its key has

@@ -30,20 +30,21 @@ from quorate.node.common.requests.admission import request_of
 from quorate.node.common.requests.forward import RepeatById
 from quorate.values.elements.changes import DELETE
 from quorate.values.requests import PutRequest
+from quorate.values.versions.ended_entries import new_forward_id
 
 SILENCE_MS: Final = 150
 """A live target answers a probe within this time, even while it waits for its own replicas."""
 _LAST_BYTES_MS: Final = 30
 """Allows for messages that the target had sent before the write reached it."""
-_ID_MAX: Final = 1 << 60
-"""The ids lie below the reserved ones of `values.versions.ended_entries`."""
+_REPEATS_MAX: Final = 5
+"""On a busy key, a repeat may lose a race and end as unknown. The next one then finds that it was stored."""
 
 
 def may_repeat(node: NodeContext, request: PutRequest) -> bool:
     """True for a put or delete of a whole key that has no id of its client."""
     if node.view.level < LEVEL_0_14 or request.operation or request.lock_token or request.origin_node is not None:
         return False
-    return not request.changes or request.changes == DELETE
+    return not request.changes or request.changes == DELETE or request.forward_id != 0
 
 
 class RepeatAfterSilence(RepeatById):
@@ -53,11 +54,12 @@ class RepeatAfterSilence(RepeatById):
         request = request_of(put)
         super().__init__(put, request)
         self._node: Final = node
-        self._request: Final = replace(request, forward_id=request.forward_id or 1 + node.ports.rng.below(_ID_MAX))
+        self._request: Final = replace(request, forward_id=request.forward_id or new_forward_id(node.ports.rng.below))
         self._key: Final = put.key
         self._reply: PutReply | None = put.reply
         self._first_result: PutResult | Failure | None = None
         self._is_repeating = False
+        self._repeats = 0
         self._repeat_in_doubt: Failure | None = None
         put.request = self._request
         put.reply = self._on_first_result
@@ -68,47 +70,51 @@ class RepeatAfterSilence(RepeatById):
         early_ms = silence_ms - self._limit.waited_ms()
         if early_ms > 0 and node.peers.connected(target):
             node.ports.scheduler.call_later(early_ms + 1, partial(self.on_quiet, target))
-        elif self._is_only_attempt() and node.pressure.is_quiet(target, silence_ms - _LAST_BYTES_MS):
+        elif (
+            self._reply is not None
+            and not self._is_repeating
+            and node.pressure.is_quiet(target, silence_ms - _LAST_BYTES_MS)
+        ):
             self._repeat(target)
 
     def step_after(self, failure: Failure) -> int:
-        return HANDLE_AS_USUAL if self._is_only_attempt() else REPORT
+        is_only_attempt = self._reply is not None and not self._is_repeating and self._repeat_in_doubt is None
+        return HANDLE_AS_USUAL if is_only_attempt else REPORT
 
     def extend_limit(self, parts: Parts, target: int, number: int, sent_ms: float) -> bool:
         return self._reply is not None and super().extend_limit(parts, target, number, sent_ms)
 
-    def _is_only_attempt(self) -> bool:
-        return self._reply is not None and not self._is_repeating and self._repeat_in_doubt is None
-
     def _repeat(self, target: int) -> None:
         node = self._node
-        first = self._request
-        if node.view.bucket_of(self._key).serialised or node.view.is_retired(self._key) or self._limit.is_abandoned():
+        has_changed = node.view.bucket_of(self._key).serialised or node.view.is_retired(self._key)
+        if has_changed or self._repeats == _REPEATS_MAX or self._limit.is_abandoned():
             return
+        self._repeats += 1
         if not node.peers.has_stopped(target):  # The repeat, and later requests, must choose another replica.
             node.peers.detector.suspect(target, node.ports.clock.monotonic_ms(), "it has stopped responding")
+        first = _as_plain_put(self._request)
         request = replace(first, operation=first.forward_id, repeated=True, age_ms=int(self._limit.waited_ms()))
-        if first.changes:
-            request = replace(request, changes=(), delete=True)
         limit = self._limit.branch(CLIENT)
         limit.extend(node.pressure)
         limit.may_extend = False
         self._is_repeating = True
-        node.route_put(request, self._on_repeat_result, limit)
+        node.route_put(request, partial(self._on_repeat_result, target), limit)
 
     def _on_first_result(self, result: PutResult | Failure) -> None:
         self._first_result = result
         if not self._is_repeating:  # Otherwise the repeat could follow the client's next write.
             self._answer(result)
 
-    def _on_repeat_result(self, result: PutResult | Failure) -> None:
+    def _on_repeat_result(self, target: int, result: PutResult | Failure) -> None:
         self._is_repeating = False
         if isinstance(result, PutResult):
             self._answer(self._first_result if isinstance(self._first_result, PutResult) else result)
             return
         if result.kind == "unknown":
             self._repeat_in_doubt = result
-        if self._first_result is not None:
+            if self._limit.left_ms() > 0:
+                self._repeat(target)
+        if self._first_result is not None and not self._is_repeating:
             self._answer(self._first_result)
 
     def _answer(self, result: PutResult | Failure) -> None:
@@ -116,6 +122,17 @@ class RepeatAfterSilence(RepeatById):
         self._reply = None
         if reply is not None:
             reply(result if isinstance(result, PutResult) else self._repeat_in_doubt or result)
+
+
+def _as_plain_put(request: PutRequest) -> PutRequest:
+    """Undo `node.available.plain.rewrites.as_element_changes`, because only the plain path recognises retries."""
+    if not request.changes:
+        return request
+    if request.changes == DELETE:
+        return replace(request, changes=(), delete=True)
+    _, value, *ttl = request.changes
+    request = replace(request, changes=(), value=value.value)
+    return replace(request, ttl_ms=0, expiry_ms=ttl[0].value) if ttl else request
 
 
 def with_forward_id(record: Record, time: int, forward_id: int) -> Record:

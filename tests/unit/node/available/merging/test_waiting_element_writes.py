@@ -51,11 +51,11 @@ def test_a_queued_write_is_not_started_after_a_stall_has_used_up_its_time_limit(
     answers: list[Any] = []
     for _ in range(2):
         cluster.coordinate(1, PutRequest(b"b", b"c", changes=(increment(),)), answers.append, 1_000)
-    clock = cluster.ports[1]
+    clock = cluster.nodes[1].ports.clock
     running = clock.monotonic_ms
     clock.monotonic_ms = lambda: running() + 10_000  # No timer has fired meanwhile.
     cluster.world.run(20)
-    assert [getattr(one, "kind", "done") for one in answers].count("unavailable") == 1
+    assert answers[1].kind == "unavailable"
     assert change_elements(cluster, 1, increment(), key=b"c") == [2]
 
 
