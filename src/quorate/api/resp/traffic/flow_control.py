@@ -16,7 +16,7 @@ from typing import Final
 from quorate.api.resp.options import TimeLimit, time_left
 from quorate.api.resp.parser import RequestParser, held_bytes_of
 from quorate.api.resp.traffic.pipeline import Blocked, PendingReply, Pipeline
-from quorate.api.sockets import Timeouts, has_peer_closed, keep_alive
+from quorate.api.sockets import Timeouts, has_peer_closed, has_peer_reset, keep_alive
 from quorate.base import limits
 from quorate.base.admission.client_memory import ClientMemory, MemoryHolder
 from quorate.base.ports import Clock
@@ -282,6 +282,15 @@ class FlowControl:
     def hung_up(self) -> bool:
         """True if the client has closed at least its side of the connection. Costs a system call."""
         return self.transport is None or self._input_ended or has_peer_closed(self.transport)
+
+    def notice_reset(self) -> bool:
+        """True if the client has closed its socket without reading its replies. Nothing is popped for it from then on.
+        While the socket is being read, the event loop reports that, and this makes no system call."""
+        if self.transport is None or not (self._input_ended or (self._socket_paused and self.hung_up())):
+            return False
+        is_reset = has_peer_reset(self.transport)
+        self._timed_out = self._timed_out or is_reset
+        return is_reset
 
     def keep_alive(self) -> None:
         if not self._has_keepalive:

@@ -70,6 +70,8 @@ class ReplyWriter:
         if self._has_begun_array:
             self._has_begun_array = False
             joined = joined[1:] if joined.startswith(b"*") else b"1\r\n" + joined
+        if self._flow.reading_paused and not self.is_discarding:
+            self.is_discarding = self._flow.notice_reset()
         if not self.is_discarding:
             transport.write(joined)
         return len(joined)
