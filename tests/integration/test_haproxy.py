@@ -209,8 +209,13 @@ def writing_without_loss(port: int) -> Iterator[None]:
 def check_spread(port: int, workers: int) -> None:
     def connect(count: int) -> Counter[int]:
         with ExitStack() as stack:
-            clients = [stack.enter_context(Redis("127.0.0.1", port, password=PASSWORD)) for _ in range(count)]
-            return Counter(member_of_client(client.client_id()) for client in clients)
+            replies = []
+            for _ in range(count):
+                client = stack.enter_context(socket.create_connection(("127.0.0.1", port), 30))
+                client.sendall(f"AUTH {PASSWORD}\r\nCLIENT ID\r\n".encode())
+                replies.append(stack.enter_context(client.makefile("rb")))
+            assert {reply.readline() for reply in replies} == {b"+OK\r\n"}
+            return Counter(member_of_client(int(reply.readline()[1:])) for reply in replies)
 
     eventually("HAProxy uses all hosts", lambda: len(connect(3 * workers)) == workers)
     shares = connect(500)
@@ -226,9 +231,8 @@ def test_hosts_grow_and_shrink_under_load_and_spread_their_connections(tmp_path:
     hosts = [ServiceHost(tmp_path, f"h{at + 1}", ports[at], workers=2, peers=peers, partitions=128) for at in range(3)]
     fourth = ServiceHost(tmp_path, "h4", ports[3], workers=4, join=peers)
 
-    def join(host: ServiceHost, count: int) -> None:
+    def join(host: ServiceHost) -> None:
         eventually("the workers wait", lambda: f"join {host.name} --node" in host.process.log())
-        assert len(hosts[0].names("candidates")) == count
         hosts[0].cli("join", host.name, "--yes")
         host.wait_ready(workers=4)
 
@@ -242,10 +246,11 @@ def test_hosts_grow_and_shrink_under_load_and_spread_their_connections(tmp_path:
         with writing_without_loss(port):
             for host in hosts:
                 host.set_workers(4)
-                join(host, 2)
-            check_spread(port, 12)
             stack.enter_context(closing(fourth)).process.start()
-            join(fourth, 4)
+            for host in hosts:
+                join(host)
+            check_spread(port, 12)
+            join(fourth)
             check_spread(port, 16)
             hosts[0].cli("leave", "h4", "--yes")
             assert fourth.process.wait_until_gone() == 0

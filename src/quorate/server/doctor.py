@@ -52,7 +52,7 @@ from quorate.server.cluster.identity import (
 from quorate.server.cluster.joining import prepare_application
 from quorate.server.cluster.upgrading import check_newcomer, check_upgrade, needs_upgrade
 from quorate.server.configuration import NodeConfiguration, cache_bytes
-from quorate.server.directory.data_directory import DataDirectory, new_id, read_host_file, refuse_newer
+from quorate.server.directory.data_directory import DataDirectory, new_id, read_host_file, read_retirement, refuse_newer
 from quorate.server.directory.json_files import reason
 from quorate.server.network.certificates import ClientTls, peer_tls
 from quorate.server.network.client_ports import check_addresses_free
@@ -135,14 +135,17 @@ def run_checks(configuration: NodeConfiguration) -> Iterator[Finding]:
 
 
 def _first_worker(configuration: NodeConfiguration) -> tuple[NodeConfiguration, int]:
-    """Return the configuration of the host's first or only node, and the number of its workers."""
+    """Return the configuration of the host's first node that has not left, and the number of its workers."""
     path = Path(configuration.data)
     host = read_host_file(path)
     workers = worker_count(configuration)
     if host is None and (workers == 1 or (path / "identity.json").exists()):
         return configuration, workers
-    name = worker_name(host.name if host is not None else configuration.name or NAME_DEFAULT, 1)
-    data = path if (path / "identity.json").exists() else path / name
+    for index in range(1, workers + 1):
+        name = worker_name(host.name if host is not None else configuration.name or NAME_DEFAULT, index)
+        data = path if index == 1 and (path / "identity.json").exists() else path / name
+        if read_retirement(data) is None:
+            break
     return replace(configuration, name=name, data=str(data), workers=1), workers
 
 

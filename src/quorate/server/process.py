@@ -181,6 +181,7 @@ class NodeProcess:
     _compactor: Compactor | None = None
     _tasks: Tasks | None = None
     _stopping: asyncio.Event = field(default_factory=asyncio.Event)
+    _shared_addresses: dict[str, str] = field(default_factory=dict)
     _exit_code: int = 0
 
     def start(self) -> int:

@@ -20,6 +20,8 @@ def test_a_node_reports_alive_but_not_ready_while_it_rebuilds_its_store():
                 statuses.append(probe.getresponse().status)
 
     standing = SimpleNamespace(listen={"http": address})
-    process = SimpleNamespace(healing=SimpleNamespace(rebuild=rebuild), _standing=standing, _tls=None)
+    process = SimpleNamespace(
+        healing=SimpleNamespace(rebuild=rebuild), _standing=standing, _tls=None, _shared_addresses={}
+    )
     asyncio.run(NodeProcess.heal(process, None))
     assert statuses == [200, 503]
