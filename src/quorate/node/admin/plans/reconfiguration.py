@@ -108,7 +108,9 @@ class Reconfiguration(Component):
         stored = await stored_bytes(self._node.sizes)
         present = self._view.metadata
         found, buckets = self._plan(present, change)
-        document = self._plan_document(found, buckets, stored)
+        document = self._plan_document(found, buckets, stored or {})
+        if stored is None and document["copies"]:
+            document["bytes_unknown"] = True
         begun = started(present, found, buckets)
         removal = _removal_options(change)
         apply_remedy(begun, removal.remedy)

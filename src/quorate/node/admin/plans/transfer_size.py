@@ -13,9 +13,11 @@ from quorate.metadata.plans.plan import Plan
 from quorate.node.common.parts.sizes import Sizes, sizes_by_name
 
 
-async def stored_bytes(sizes: Sizes) -> dict[bytes, int]:
-    """Return the size of one copy of each bucket, including its tombstones. Empty if members cannot count now."""
+async def stored_bytes(sizes: Sizes) -> dict[bytes, int] | None:
+    """Return the size of one copy of each bucket, including its tombstones. None if members cannot count now."""
     replies = await sizes.survey(0, may_estimate=True)
+    if not replies:
+        return None
     return {name: size.live_bytes + size.dead_bytes for name, size in sizes_by_name(replies.values()).items()}
 
 

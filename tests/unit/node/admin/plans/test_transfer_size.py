@@ -24,3 +24,10 @@ def test_every_node_estimates_the_data_of_a_leaving_member(defaults):
     cluster.until_steady()
     copied = sum(len(set(cluster.held(number)) - before[number]) for number in before if number != leaving)
     assert copied > 0 and estimate == pytest.approx(10_000 * copied, rel=0.2)
+
+
+def test_a_plan_reports_that_its_size_is_unknown_if_some_data_cannot_be_counted():
+    cluster = MembershipCluster(5, defaults=BucketProperties(n=1, r=1, w=1))
+    assert "bytes_unknown" not in cluster.plan(1, Leave("n2"))
+    cluster.kill(5)
+    assert cluster.plan(1, Leave("n2"))["bytes_unknown"]
