@@ -29,9 +29,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from quorate.base.admission.limit import (
-    Limit,
-)
 from quorate.base.errors import CallerError, Overloaded, PeerError, StorageError
 from quorate.base.failure import NOW_CONFLICTS_NONE_ERROR, Code, Failure, error_code
 from quorate.base.keyspace import key_hash, split_storage_key
@@ -119,10 +116,6 @@ class ElementOperation(PendingWrite):
         for one in self._requests:
             if one.request.origin_node is None and not one.limit.may_write(node.pressure):
                 self._refuse_requests(([one], node.load.count_failed_put(one.limit.failure())))
-
-    def _limits_of_overwrites(self) -> list[Limit]:
-        """The limits of the requests whose second round could replace a later write. That of an increment cannot."""
-        return [one.limit for one in self._requests if any(change.action != ADD for change in one.request.changes)]
 
     def _attempt_write(self) -> bool:
         """Make one attempt at the write. Returns True if some requests were dropped, and the write should be tried
@@ -505,15 +498,6 @@ class ElementOperation(PendingWrite):
                 self._read_records.append(record_of_peer(body))
             elif get.tally.answers.get(self._node.ports.number) != get.digest or not get.merged:
                 records.merge(self._key, body, get.bucket.last_write_wins, False, no_waiter, None)
-
-    def _ends_ms(self) -> float:
-        ends_ms = 0.0
-        for one in self._requests:
-            ends_ms = max(ends_ms, one.limit.ends_ms)
-        return ends_ms
-
-    def _left_ms(self) -> int:
-        return max(1, int(self._ends_ms() - self._node.ports.clock.monotonic_ms()))
 
     def _answer_requests(self, result: PutResult) -> None:
         self._node.load.measures.puts["ok"] += len(self._requests) - 1

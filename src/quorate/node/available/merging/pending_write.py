@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from quorate.base.admission.limit import Limit
 from quorate.base.errors import CallerError, WrongType
 from quorate.base.failure import Failure, error_code
 from quorate.base.limits import OPEN_PUT_WAITS_MAX
@@ -314,6 +315,19 @@ class PendingWrite:
     def _drop_requests(self, requests: list[WaitingRequest]) -> None:
         self._requests = [one for one in self._requests if one not in requests]
         self._changes = [one.request.changes for one in self._requests]
+
+    def _limits_of_overwrites(self) -> list[Limit]:
+        """The limits of the requests whose second round could replace a later write. That of an increment cannot."""
+        return [one.limit for one in self._requests if any(change.action != ADD for change in one.request.changes)]
+
+    def _ends_ms(self) -> float:
+        ends_ms = 0.0
+        for one in self._requests:
+            ends_ms = max(ends_ms, one.limit.ends_ms)
+        return ends_ms
+
+    def _left_ms(self) -> int:
+        return max(1, int(self._ends_ms() - self._node.ports.clock.monotonic_ms()))
 
     def _new_lease(self) -> QuorumLease:
         self._reads_all = any(map(is_conditional, self._changes))
