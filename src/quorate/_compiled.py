@@ -49,6 +49,7 @@ CONSTANTS: Final = (
     "quorate/api/resp/peers/sentinel.py",
     "quorate/api/resp/peers/subscriber_counts.py",
     "quorate/api/resp/scan_cursors.py",
+    "quorate/api/resp/scripting/host_cache.py",
     "quorate/api/resp/scripting/libraries.py",
     "quorate/api/resp/scripting/sandbox.py",
     "quorate/api/resp/scripting/scripts.py",

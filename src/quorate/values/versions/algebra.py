@@ -294,3 +294,14 @@ def _needed_losers(siblings: list[Sibling], winners: list[Sibling], with_names: 
             listed.update(one.ended)
             operations.add(one.operation)
     return needed
+
+
+def with_forward_id(record: Record, time: int, forward_id: int) -> Record:
+    """Store a `PutRequest.forward_id` in the string or tombstone that the merging path has just written at the HLC `time`."""
+    siblings = [replace(one, operation=forward_id) if one.time == time else one for one in record.siblings]
+    return Record(record.clock, siblings, record.elements)
+
+
+def was_repeated(record: Record | None, forward_id: int) -> bool:
+    """True if `record` holds the repeat of the write with this id, or a write that has replaced that."""
+    return record is not None and any(forward_id in one.ended for one in record.siblings)

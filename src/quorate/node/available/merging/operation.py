@@ -110,7 +110,7 @@ class ElementOperation(PendingWrite):
         """After a wait, drop the requests whose limits allow no more writes. A pop's prepare has the same effect."""
         node = self._node
         if self._peer_records:
-            if not all(limit.may_write(node.pressure) for limit in self._limits_of_overwrites()):
+            if not all(one.limit.may_write(node.pressure) for one in self._overwrites()):
                 self._fail_requests(Failure("unknown", MISSED_WRITES_TEXT))
             return
         for one in self._requests:
@@ -424,7 +424,7 @@ class ElementOperation(PendingWrite):
             self._fail_requests(Failure("unknown", f"{_NOT_COMPARED_TEXT}: {error}"))
             return
         self._is_current = True
-        self._node.pressure.when_decided(self._limits_of_overwrites(), self._begin_second_round)
+        self._node.pressure.when_decided([one.limit for one in self._overwrites()], self._begin_second_round)
 
     def _begin_second_round(self, is_allowed: bool) -> None:
         if not is_allowed:

@@ -11,7 +11,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from quorate.base.admission.limit import Limit
 from quorate.base.errors import CallerError, WrongType
 from quorate.base.failure import Failure, error_code
 from quorate.base.limits import OPEN_PUT_WAITS_MAX
@@ -23,7 +22,6 @@ from quorate.node.available.leases.handover import Handover
 from quorate.node.available.leases.lease_rules import refused_resets
 from quorate.node.available.leases.quorum_lease import QuorumLease
 from quorate.node.available.leases.service import Leases
-from quorate.node.available.retries.forwarded import was_repeated, with_forward_id
 from quorate.node.common.pages.incremental_writes import PRECOMPUTATIONS_MAX
 from quorate.node.common.parts.key_queues import WaitingRequest
 from quorate.node.common.requests.path import Path
@@ -41,7 +39,7 @@ from quorate.values.leased_writes import is_part_of_move
 from quorate.values.pages.incremental_write import IncrementalWrite
 from quorate.values.pages.layout import is_paged
 from quorate.values.plain.conditional_writes import is_conditional
-from quorate.values.versions.algebra import resolve_last_write_wins
+from quorate.values.versions.algebra import resolve_last_write_wins, was_repeated, with_forward_id
 from quorate.values.versions.write_rules import WriteRules
 
 MISSED_WRITES_TEXT: Final = (
@@ -316,9 +314,9 @@ class PendingWrite:
         self._requests = [one for one in self._requests if one not in requests]
         self._changes = [one.request.changes for one in self._requests]
 
-    def _limits_of_overwrites(self) -> list[Limit]:
-        """The limits of the requests whose second round could replace a later write. That of an increment cannot."""
-        return [one.limit for one in self._requests if any(change.action != ADD for change in one.request.changes)]
+    def _overwrites(self) -> list[WaitingRequest]:
+        """The requests whose second round could replace a later write. That of an increment cannot."""
+        return [one for one in self._requests if any(change.action != ADD for change in one.request.changes)]
 
     def _ends_ms(self) -> float:
         ends_ms = 0.0

@@ -24,7 +24,6 @@ from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.repeat_policy import HANDLE_AS_USUAL, REPORT
 from quorate.dynamo.requests import PutReply, PutResult
-from quorate.dynamo.versions.record import Record
 from quorate.node.common.context import NodeContext
 from quorate.node.common.requests.admission import request_of
 from quorate.node.common.requests.forward import RepeatById
@@ -133,14 +132,3 @@ def _as_plain_put(request: PutRequest) -> PutRequest:
     _, value, *ttl = request.changes
     request = replace(request, changes=(), value=value.value)
     return replace(request, ttl_ms=0, expiry_ms=ttl[0].value) if ttl else request
-
-
-def with_forward_id(record: Record, time: int, forward_id: int) -> Record:
-    """Store the id in the string or tombstone that the merging path has just written at the HLC `time`."""
-    siblings = [replace(one, operation=forward_id) if one.time == time else one for one in record.siblings]
-    return Record(record.clock, siblings, record.elements)
-
-
-def was_repeated(record: Record | None, forward_id: int) -> bool:
-    """True if `record` holds the repeat of the write with this id, or a write that has replaced that."""
-    return record is not None and any(forward_id in one.ended for one in record.siblings)
