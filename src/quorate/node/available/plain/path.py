@@ -5,8 +5,6 @@ from __future__ import annotations
 from functools import partial
 from typing import Final, cast
 
-from msgspec.structs import replace
-
 from quorate.base.errors import CallerError, Overloaded, StorageError
 from quorate.base.failure import Failure
 from quorate.base.steps import run
@@ -17,7 +15,6 @@ from quorate.dynamo.quorum.put_operation import NewRecord
 from quorate.dynamo.quorum.put_plan import PutPlan
 from quorate.dynamo.quorum.quorum_put import failure_of, limit_size
 from quorate.dynamo.quorum.repeat_policy import RepeatPolicy
-from quorate.dynamo.requests import PutReply, PutResult
 from quorate.dynamo.store.new_versions import PreparedPut
 from quorate.dynamo.store.records import PreviousRecord
 from quorate.dynamo.versions.record import Record, decode_record
@@ -34,18 +31,14 @@ from quorate.node.available.plain.replacing import PlainPut, ReplacingPut, begin
 from quorate.node.available.plain.rewrites import as_element_changes, convert_record, hiding_older
 from quorate.node.available.quorum_put import NodeQuorumPut
 from quorate.node.available.retries import repeat_reads, repeats
-from quorate.node.available.retries.forwarded import RepeatAfterSilence, may_repeat
+from quorate.node.available.retries.forwarded import as_attempt, may_repeat, policy_for, with_id
 from quorate.node.common.pages.incremental_writes import select_in_background
 from quorate.node.common.requests.admission import Admission, request_of
-from quorate.node.common.requests.forward import RepeatById
-from quorate.node.common.requests.get import result_of
 from quorate.node.common.requests.path import Path
 from quorate.node.common.requests.rules import rules_for_put
 from quorate.values.elements.elements import has_data_elements
 from quorate.values.pages.selections import LongSelection
-from quorate.values.plain.operations import has_seen_operation
 from quorate.values.requests import PutRequest
-from quorate.values.versions.ended_entries import new_forward_id
 
 
 class PlainPath(Path):
@@ -85,7 +78,7 @@ class PlainPath(Path):
                 return
             # 5. Add the new version, unless an earlier attempt has.
             if request.forward_id:
-                request = self._as_attempt(put, request, found.record)
+                request = as_attempt(node, put, request, found.record)
             made = self._build_record(plain, request, found)
         except LongSelection as selection:
             self._restart_after(selection, plain)
@@ -123,8 +116,7 @@ class PlainPath(Path):
             super()._forward_put(put)
 
     def _repeat_policy(self, put: Put) -> RepeatPolicy:
-        request = request_of(put)
-        return RepeatAfterSilence(self.node, put) if may_repeat(self.node, request) else RepeatById(put, request)
+        return policy_for(self.node, put)
 
     # --- The steps of a put ---
 
@@ -167,16 +159,8 @@ class PlainPath(Path):
     def _move_to_merging_path(self, put: Put, request: PutRequest) -> None:
         node = self.node
         if not put.is_routed and may_repeat(node, request) and element_coordinator(node, put.placement):
-            request = replace(request, forward_id=request.forward_id or new_forward_id(self.ports.rng.below))
+            request = with_id(node, request)
         node.route_put(as_element_changes(request, self.ports.clock.wall_ms()), put.reply, put.limit, True)
-
-    def _as_attempt(self, put: Put, request: PutRequest, record: Record | None) -> PutRequest:
-        """Return a write that its client's node may repeat, with its id. A repeated DEL reports whether its key has
-        existed, as the merging path does. There, a DEL stores its id only if it has."""
-        if request.delete and request.repeated:
-            existed = result_of(record, put.key, self.ports.clock.wall_ms(), False).found
-            put.reply = partial(_reply_with_count, put.reply, existed or has_seen_operation(record, request.forward_id))
-        return replace(request, operation=request.forward_id)
 
     def _build_record(self, put: PlainPut, request: PutRequest, found: PreviousRecord) -> PreparedPut | Failure:
         node = self.node
@@ -254,10 +238,6 @@ def _has_incomplete_context(request: PutRequest) -> bool:
     """
     context = request.context
     return context is not None and (bool(context.marks) or repeats.needs_version(context))
-
-
-def _reply_with_count(reply: PutReply, existed: bool, result: PutResult | Failure) -> None:
-    reply(replace(result, outcomes=(int(existed),)) if isinstance(result, PutResult) else result)
 
 
 def _holds_elements(record: Record | None) -> bool:

@@ -24,10 +24,13 @@ from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.repeat_policy import HANDLE_AS_USUAL, REPORT
 from quorate.dynamo.requests import PutReply, PutResult
+from quorate.dynamo.versions.record import Record
 from quorate.node.common.context import NodeContext
 from quorate.node.common.requests.admission import request_of
 from quorate.node.common.requests.forward import RepeatById
+from quorate.node.common.requests.get import result_of
 from quorate.values.elements.changes import DELETE
+from quorate.values.plain.operations import has_seen_operation
 from quorate.values.requests import PutRequest
 from quorate.values.versions.ended_entries import new_forward_id
 
@@ -46,6 +49,15 @@ def may_repeat(node: NodeContext, request: PutRequest) -> bool:
     return not request.changes or request.changes == DELETE or request.forward_id != 0
 
 
+def with_id(node: NodeContext, request: PutRequest) -> PutRequest:
+    return request if request.forward_id else replace(request, forward_id=new_forward_id(node.ports.rng.below))
+
+
+def policy_for(node: NodeContext, put: Put) -> RepeatById:
+    request = request_of(put)
+    return RepeatAfterSilence(node, put) if may_repeat(node, request) else RepeatById(put, request)
+
+
 class RepeatAfterSilence(RepeatById):
     """The forwarding policy of such a write. It gives `put` its id, and takes over its reply."""
 
@@ -53,7 +65,7 @@ class RepeatAfterSilence(RepeatById):
         request = request_of(put)
         super().__init__(put, request)
         self._node: Final = node
-        self._request: Final = replace(request, forward_id=request.forward_id or new_forward_id(node.ports.rng.below))
+        self._request: Final = with_id(node, request)
         self._key: Final = put.key
         self._reply: PutReply | None = put.reply
         self._first_result: PutResult | Failure | None = None
@@ -132,3 +144,16 @@ def _as_plain_put(request: PutRequest) -> PutRequest:
     _, value, *ttl = request.changes
     request = replace(request, changes=(), value=value.value)
     return replace(request, ttl_ms=0, expiry_ms=ttl[0].value) if ttl else request
+
+
+def as_attempt(node: NodeContext, put: Put, request: PutRequest, record: Record | None) -> PutRequest:
+    """Return a write that its client's node may repeat, with its id. A repeated DEL reports whether its key has
+    existed, as the merging path does. There, a DEL stores its id only if it has."""
+    if request.delete and request.repeated:
+        existed = result_of(record, put.key, node.ports.clock.wall_ms(), False).found
+        put.reply = partial(_reply_with_count, put.reply, existed or has_seen_operation(record, request.forward_id))
+    return replace(request, operation=request.forward_id)
+
+
+def _reply_with_count(reply: PutReply, existed: bool, result: PutResult | Failure) -> None:
+    reply(replace(result, outcomes=(int(existed),)) if isinstance(result, PutResult) else result)
