@@ -206,9 +206,11 @@ def _with_duration_in_seconds(text: str) -> str:
 def _wait_for_every_member(link: ClusterLink, version: int) -> None:
     """Wait until every member uses ring `version`. A member with an older ring would run MULTI without isolation."""
     ends_at = time.monotonic() + CONFIRMATION_S
+    confirmed: set[str] = set()  # In a large, busy cluster, no single poll may have every member's answer.
 
     def lagging(status: dict[str, Any]) -> list[str]:
-        return [member["name"] for member in status["members"] if member["report"].get("ring_version", 0) < version]
+        confirmed.update(one["name"] for one in status["members"] if one["report"].get("ring_version", 0) >= version)
+        return [member["name"] for member in status["members"] if member["name"] not in confirmed]
 
     names = lagging(link.until(lambda status: not lagging(status) or time.monotonic() > ends_at, "KV.STATUS", version))
     if names:
