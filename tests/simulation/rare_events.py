@@ -26,6 +26,7 @@ from tests.support.clusters.exchange_cluster import run_exchange, stored_bodies
 from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.clusters.redis_cluster import RedisCluster
 from tests.support.clusters.small_cluster import SmallCluster, messages_of, no_messages
+from tests.support.clusters.stalls import freeze
 from tests.support.protocols.cluster_client import call, session_of
 from tests.support.scenarios import collecting
 from tests.support.scenarios.bucket_commands import delete_buckets
@@ -236,15 +237,15 @@ def a_forwarded_put_expires_at_a_paused_replica():
 
 
 @event
-def a_forwarded_put_is_lost_on_its_way_to_a_frozen_host():
+def a_forwarded_put_is_lost_when_its_sender_stalls():
     cluster = RedisCluster()
     cluster.talking = set(cluster.nodes)
-    cluster.ports[cluster.first].pause(cluster.world.loop.now_us + 200_000)
+    cluster.world.run(200)
+    cluster.drops = messages_of(ForwardPut)
     client = session_of(cluster, cluster.fallback)
     client.send("INCR b:k")
-    cluster.world.run(100)
-    cluster.cut(cluster.fallback, cluster.first)
-    cluster.world.run(200)
+    cluster.drops = no_messages
+    freeze(cluster, cluster.fallback)
     cluster.heal()
     assert client.reply() == 1
 

@@ -9,9 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from quorate import __version__
-from quorate.base.admission.limit import (
-    Limit,
-)
+from quorate.base.admission.limit import Limit
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.node_ports import Ports

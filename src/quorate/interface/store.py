@@ -14,9 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Protocol
 
 import msgspec
 
-from quorate.base.admission.limit import (
-    GaveUp,
-)
+from quorate.base.admission.limit import GaveUp
 from quorate.base.admission.pressure import Pressure
 from quorate.base.failure import Code, Failure
 from quorate.base.ranges import Bucket, Count, Key, Small, WaitMs

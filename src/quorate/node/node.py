@@ -13,10 +13,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from quorate import __version__
-from quorate.base.admission.limit import (
-    GaveUp,
-    Limit,
-)
+from quorate.base.admission.limit import GaveUp, Limit
 from quorate.base.admission.pressure import Pressure
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure

@@ -22,11 +22,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from quorate.base.admission.limit import (
-    CLIENT,
-    GaveUp,
-    Limit,
-)
+from quorate.base.admission.limit import CLIENT, GaveUp, Limit
 from quorate.base.failure import Code, Failure
 from quorate.base.keyspace import bucket_name
 from quorate.base.node_ports import Ports

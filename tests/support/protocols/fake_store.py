@@ -13,9 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from types import SimpleNamespace
 from typing import Any
 
-from quorate.base.admission.limit import (
-    GaveUp,
-)
+from quorate.base.admission.limit import GaveUp
 from quorate.base.errors import CallerError, WrongType
 from quorate.base.failure import Failure, error_code
 from quorate.base.feature_level import FEATURE_LEVEL_MAX

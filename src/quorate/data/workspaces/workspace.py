@@ -13,9 +13,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from quorate.base.admission.limit import (
-    GaveUp,
-)
+from quorate.base.admission.limit import GaveUp
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.limits import CHANGES_PER_STEP_MAX, PAGE_FANOUT

@@ -14,11 +14,7 @@ from functools import partial
 from math import inf
 from typing import Any, ClassVar, Final
 
-from quorate.base.admission.limit import (
-    EXPIRED,
-    PEER,
-    Limit,
-)
+from quorate.base.admission.limit import EXPIRED, PEER, Limit
 from quorate.base.errors import CallerError, PeerError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name, check_bucket_name, check_key

@@ -15,10 +15,7 @@ from typing import ClassVar, Final
 
 import msgspec
 
-from quorate.base.admission.limit import (
-    CLIENT,
-    Limit,
-)
+from quorate.base.admission.limit import CLIENT, Limit
 from quorate.base.errors import DamagedRecord, PeerError, StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import key_hash, split_storage_key

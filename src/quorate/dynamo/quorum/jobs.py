@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-from quorate.base.admission.limit import (
-    CLIENT,
-    Limit,
-)
+from quorate.base.admission.limit import CLIENT, Limit
 from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
 from quorate.base.limits import SLOTS
 from quorate.dynamo.requests import GetReply, GetRequest, PlainPutRequest, PutReply

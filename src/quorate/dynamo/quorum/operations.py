@@ -5,9 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from quorate.base.admission.limit import (
-    Limit,
-)
+from quorate.base.admission.limit import Limit
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.get_operation import GetOperation, live_result
 from quorate.dynamo.quorum.jobs import Put

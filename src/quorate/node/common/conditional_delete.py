@@ -12,11 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from quorate.base.admission.limit import (
-    BACKGROUND,
-    CLIENT,
-    Limit,
-)
+from quorate.base.admission.limit import BACKGROUND, CLIENT, Limit
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name, key_hash, split_storage_key

@@ -5,11 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from quorate.base.admission.limit import (
-    GaveUp,
-    Limit,
-)
-from quorate.base.limits import BYTES_PER_MS_MIN, REQUEST_TIMEOUT_DEFAULT_MS, REQUEST_TIMEOUT_MAX_MS
+from quorate.base.admission.limit import GaveUp, Limit
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.load import Load
@@ -37,7 +33,6 @@ from quorate.node.common.parts.write_gate import WriteGate
 from quorate.node.common.parts.write_holds import WriteHolds
 from quorate.replica.sizes.recount import Recount
 from quorate.replica.storage import NodeStorage
-from quorate.values.elements.changes import long_write_ms
 from quorate.values.requests import PutRequest
 
 
@@ -89,22 +84,6 @@ class NodeContext:
         """The partition of a key, and its replicas."""
         partition = partition_of(bucket, name, key)
         return partition, bucket.placements[partition]
-
-    def put_limit_ms(self, request: PutRequest, size_bytes: int, changes: int) -> int:
-        """A write's time limit: the client's if it gave one, or else this node's, extended for large writes."""
-        default_ms = self.ports.options.request_timeout_ms
-        if default_ms > REQUEST_TIMEOUT_DEFAULT_MS and request.operation:
-            # Cap the configured limit for a write with a request id. Other nodes compute the write's age from its
-            # remaining time, so all nodes must assume the same limit.
-            default_ms = REQUEST_TIMEOUT_DEFAULT_MS
-        default_ms += size_bytes // BYTES_PER_MS_MIN
-        if changes:
-            default_ms = long_write_ms(default_ms, changes)
-        return min(request.timeout_ms or default_ms, REQUEST_TIMEOUT_MAX_MS)
-
-    def waited_ms(self, request: PutRequest, left_ms: int) -> int:
-        """How long `request` has been running, given that `left_ms` of its time limit remain."""
-        return max(0, self.put_limit_ms(request, len(request.value), 0) - left_ms)
 
     def new_get(self, bucket: BucketView, placement: Placement, key: bytes, r: int, timeout_ms: int) -> GetOperation:
         """Prepare a get that this node coordinates, for callers that need each replica's answer."""

@@ -80,7 +80,7 @@ def apply_once(
     if not request.operation or request.operation in value.refused:
         return apply_request(value, request)
     recent, listed = node.storage.recent, value.operations
-    waited_ms = node.waited_ms(request, one.limit.left_ms())
+    waited_ms = node.pressure.waited_ms(request, one.limit.left_ms())
     if recent.register_may_have_forgotten(key, value.record, listed, request, waited_ms):
         return OUTCOME_FORGOTTEN
     if request.operation in listed and recent.has_proposed(key, request):

@@ -11,9 +11,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from quorate.base.admission.limit import (
-    Limit,
-)
+from quorate.base.admission.limit import Limit
 from quorate.base.failure import Failure
 from quorate.dynamo.quorum.forward import ForwardOperation, reachable_replicas
 from quorate.dynamo.quorum.jobs import Put

@@ -18,10 +18,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.base.admission.limit import (
-    CLIENT,
-    Limit,
-)
+from quorate.base.admission.limit import CLIENT, Limit
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key

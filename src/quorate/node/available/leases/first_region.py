@@ -15,9 +15,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from quorate.base.admission.limit import (
-    Limit,
-)
+from quorate.base.admission.limit import Limit
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.limits import CHANGES_WAITING_MAX

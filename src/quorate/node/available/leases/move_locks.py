@@ -27,10 +27,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from quorate.base.admission.limit import (
-    CLIENT,
-    Limit,
-)
+from quorate.base.admission.limit import CLIENT, Limit
 from quorate.base.errors import CallerError, StorageError
 from quorate.base.failure import Code, Failure, error_code
 from quorate.base.keyspace import storage_key

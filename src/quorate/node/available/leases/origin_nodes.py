@@ -21,9 +21,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.base.admission.limit import (
-    Limit,
-)
+from quorate.base.admission.limit import Limit
 from quorate.base.errors import PeerError
 from quorate.base.failure import Code, Failure
 from quorate.base.steps import Wait, run

@@ -16,9 +16,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
 from typing import ClassVar, Final
 
-from quorate.base.admission.limit import (
-    Limit,
-)
+from quorate.base.admission.limit import Limit
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.limits import PEER_SILENCE_TIMEOUT_MS

@@ -8,9 +8,7 @@ from __future__ import annotations
 
 from typing import ClassVar, Final
 
-from quorate.base.admission.limit import (
-    Limit,
-)
+from quorate.base.admission.limit import Limit
 from quorate.base.errors import StorageError
 from quorate.base.failure import NOW_CONFLICTS_NONE_ERROR, Code, Failure
 from quorate.base.limits import CATCH_UP_PAUSE_MS

@@ -11,9 +11,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.base.admission.limit import (
-    Limit,
-)
+from quorate.base.admission.limit import Limit
 from quorate.base.errors import PeerError
 from quorate.base.failure import NOW_CONFLICTS_NONE_ERROR, Failure
 from quorate.base.keyspace import split_storage_key

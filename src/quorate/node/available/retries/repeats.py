@@ -102,7 +102,7 @@ def earlier_outcome(
         return Failure("unknown", CUT_OFF_TEXT)
     if request.forward_id:
         return None  # A busy key often lacks the proof below. The client's call is still open.
-    waited_ms = node.waited_ms(request, left_ms)
+    waited_ms = node.pressure.waited_ms(request, left_ms)
     if placement.coordinates and recent.may_be_forgotten(key, record, request, waited_ms):
         return OUTCOME_FORGOTTEN
     return None

@@ -20,10 +20,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from quorate.base.admission.limit import (
-    CLIENT,
-    Limit,
-)
+from quorate.base.admission.limit import CLIENT, Limit
 from quorate.base.failure import Code, Failure
 from quorate.base.keyspace import bucket_name, bucket_of_storage_key, is_same_key, key_hash, storage_key
 from quorate.dynamo.requests import GetRequest

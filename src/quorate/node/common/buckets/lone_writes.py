@@ -11,9 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from quorate.base.admission.limit import (
-    Limit,
-)
+from quorate.base.admission.limit import Limit
 from quorate.base.errors import Overloaded
 from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS

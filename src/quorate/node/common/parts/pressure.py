@@ -1,4 +1,4 @@
-"""Distinguishes a slow cluster, for which requests without a deadline wait, from an outage, which they report."""
+"""Sizes the time limits of writes, and tells a slow cluster, for which they wait, from an outage, which they report."""
 
 from __future__ import annotations
 
@@ -6,14 +6,19 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from quorate.base.admission.limit import (
-    EXTENSION_MS,
-    Limit,
-)
+from quorate.base.admission.limit import EXTENSION_MS, Limit
 from quorate.base.failure import Code, Failure
-from quorate.base.limits import COMMAND_WAIT_MS_MAX, KIB, PEER_PING_INTERVAL_MS, REQUEST_TIMEOUT_DEFAULT_MS
+from quorate.base.limits import (
+    BYTES_PER_MS_MIN,
+    COMMAND_WAIT_MS_MAX,
+    KIB,
+    PEER_PING_INTERVAL_MS,
+    REQUEST_TIMEOUT_DEFAULT_MS,
+    REQUEST_TIMEOUT_MAX_MS,
+)
 from quorate.dynamo.load import ROUND_TRIPS_MAX
 from quorate.dynamo.parts import Parts
+from quorate.values.elements.changes import long_write_ms
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import is_ordinary
 
@@ -45,6 +50,22 @@ class NodePressure:
     def network_ms(self) -> float:
         # Twice the real time, so that a window that is based on it can grow.
         return 2 * ROUND_TRIPS_MAX * self._parts.peers.patience_ms(self._parts.view.other_numbers)
+
+    def put_limit_ms(self, request: PutRequest, size_bytes: int, changes: int) -> int:
+        """A write's time limit: the client's if it gave one, or else this node's, extended for large writes."""
+        default_ms = self._parts.ports.options.request_timeout_ms
+        if default_ms > REQUEST_TIMEOUT_DEFAULT_MS and request.operation:
+            # Cap the configured limit for a write with a request id. Other nodes compute the write's age from its
+            # remaining time, so all nodes must assume the same limit.
+            default_ms = REQUEST_TIMEOUT_DEFAULT_MS
+        default_ms += size_bytes // BYTES_PER_MS_MIN
+        if changes:
+            default_ms = long_write_ms(default_ms, changes)
+        return min(request.timeout_ms or default_ms, REQUEST_TIMEOUT_MAX_MS)
+
+    def waited_ms(self, request: PutRequest, left_ms: int) -> int:
+        """How long `request` has been running, given that `left_ms` of its time limit remain."""
+        return max(0, self.put_limit_ms(request, len(request.value), 0) - left_ms)
 
     def may_keep_waiting(self, waited_ms: float) -> bool:
         if waited_ms >= COMMAND_WAIT_MS_MAX:

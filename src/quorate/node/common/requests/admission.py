@@ -69,7 +69,7 @@ class Admission:
             node.key_uses.note(put.key)
         if changes:
             put.size_bytes = sum([len(change.value) for change in changes if isinstance(change.value, bytes)])
-        put.timeout_ms = put.limit.start(node.put_limit_ms(request, put.size_bytes, len(changes)))
+        put.timeout_ms = put.limit.start(node.pressure.put_limit_ms(request, put.size_bytes, len(changes)))
         if put.w == 1 and node.view.other_numbers and not bucket.serialised:
             return not self._lone_writes.delays(request, put.reply, put.limit, has_caught_up)
         return True

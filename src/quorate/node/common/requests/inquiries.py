@@ -10,10 +10,7 @@ from __future__ import annotations
 from collections import deque
 from typing import Final, cast
 
-from quorate.base.admission.limit import (
-    EXTENSION_MS,
-    Limit,
-)
+from quorate.base.admission.limit import EXTENSION_MS, Limit
 from quorate.base.limits import KIB
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.forward import ForwardTarget

@@ -17,9 +17,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, Protocol
 
-from quorate.base.admission.limit import (
-    Limit,
-)
+from quorate.base.admission.limit import Limit
 from quorate.base.failure import NOW_CONFLICTS_NONE_ERROR, Failure
 from quorate.dynamo.quorum.forward import ForwardOperation
 from quorate.dynamo.quorum.get_operation import GetOperation

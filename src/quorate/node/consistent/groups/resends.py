@@ -9,10 +9,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.base.admission.limit import (
-    CLIENT,
-    Limit,
-)
+from quorate.base.admission.limit import CLIENT, Limit
 from quorate.base.failure import Failure
 from quorate.base.limits import COMMAND_WAIT_MS_MAX
 from quorate.dynamo.requests import PutReply, PutResult

@@ -10,9 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from quorate.base.admission.limit import (
-    FORMER_LEADER,
-)
+from quorate.base.admission.limit import FORMER_LEADER
 from quorate.base.errors import PeerError, StorageError
 from quorate.base.failure import INTERNAL_ERROR, NOW_ALWAYS_WRITABLE_ERROR, Code
 from quorate.dynamo.ring.buckets import DEFAULTS

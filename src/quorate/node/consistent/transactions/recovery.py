@@ -17,10 +17,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from quorate.base import limits
-from quorate.base.admission.limit import (
-    BACKGROUND,
-    Limit,
-)
+from quorate.base.admission.limit import BACKGROUND, Limit
 from quorate.base.keyspace import split_storage_key
 from quorate.net.waits import Wait, concurrently, pause, run
 from quorate.node.common.context import NodeContext

@@ -22,10 +22,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from quorate.base.admission.limit import (
-    BACKGROUND,
-    Limit,
-)
+from quorate.base.admission.limit import BACKGROUND, Limit
 from quorate.base.errors import Overloaded, StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name, split_storage_key
