@@ -20,6 +20,7 @@ import select
 import shutil
 import signal
 import socket
+import struct
 import sys
 import tempfile
 import threading
@@ -480,6 +481,25 @@ def peer_reset(descriptor: int) -> bool:
     finally:
         borrowed.detach()
     return False
+
+
+def quiet_before_close_ms(descriptor: int) -> int:
+    """How long after its last data a peer has closed the connection, however late that is read. 0 except on Linux.
+
+    Ask before replying, because an acknowledgement of the reply would count as the close. A reset leaves no time, so it
+    counts as just received.
+    """
+    if sys.platform != "linux" or not peer_closed(descriptor):
+        return 0
+    borrowed = socket.socket(fileno=descriptor)
+    try:
+        info = borrowed.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 60)
+    except OSError:
+        return 0
+    finally:
+        borrowed.detach()
+    data_ms_ago, ack_ms_ago = struct.unpack_from("II", info, 52)  # tcpi_last_data_recv and tcpi_last_ack_recv
+    return int(data_ms_ago if peer_reset(descriptor) else data_ms_ago - ack_ms_ago)
 
 
 def _at_end_of_stream(descriptor: int) -> bool:

@@ -21,6 +21,7 @@ from quorate._platform import set_socket_option
 from quorate.base import limits
 from quorate.base.limits import TLS_RECEIVE_BYTES
 
+_TIMEOUT_MS_MIN: Final = 50
 _KEEPALIVE_S: Final = 60
 _KEEPALIVE_PROBES: Final = 3
 
@@ -70,6 +71,14 @@ def has_peer_closed(transport: asyncio.Transport) -> bool:
     if handle is None:
         return bool(transport.get_extra_info("peer_closed"))  # A simulated transport has no socket.
     return transport.is_closing() or handle.fileno() < 0 or _platform.peer_closed(handle.fileno())
+
+
+def has_peer_timed_out(transport: asyncio.Transport | None) -> bool:
+    """True if a client that has no reply yet has waited for one, and then closed the connection."""
+    handle = None if transport is None else transport.get_extra_info("socket")
+    if handle is None or handle.fileno() < 0:
+        return False
+    return _platform.quiet_before_close_ms(handle.fileno()) >= _TIMEOUT_MS_MIN
 
 
 def has_peer_reset(transport: asyncio.Transport) -> bool:

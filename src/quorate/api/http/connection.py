@@ -36,7 +36,7 @@ from quorate.api.http.guard import HostGuard
 from quorate.api.http.problems import PROBLEM_TYPE, Problem, encode_raw_response
 from quorate.api.logins import Login, Logins
 from quorate.api.resp.server import RespServer
-from quorate.api.sockets import Timeouts, enlarge_receive_buffer, has_peer_closed, lacks_certificate
+from quorate.api.sockets import Timeouts, enlarge_receive_buffer, has_peer_closed, has_peer_timed_out, lacks_certificate
 from quorate.base import limits
 from quorate.base.admission.client_memory import ClientMemory
 from quorate.base.admission.limit import GaveUp
@@ -76,6 +76,7 @@ class HttpConnection(web.RequestHandler):
         self.login: Login | None = None
         """The user of the latest request that was authenticated."""
         self.address = ""
+        self._has_timed_out = False
         self.host: Host | None = None
         """Set if the client has connected to the shared address of a host with workers."""
         self.user_counts = UserCounts()
@@ -119,9 +120,13 @@ class HttpConnection(web.RequestHandler):
             )
 
     def connection_lost(self, exc: BaseException | None) -> None:
+        self._has_timed_out = self._has_timed_out or exc is not None
         self._server.forget(self)
         self._set_held_bytes(self._request_bytes, 0)
         super().connection_lost(exc)
+
+    def eof_received(self) -> None:
+        self._has_timed_out = has_peer_timed_out(self.transport)
 
     def data_received(self, data: bytes) -> None:
         self._received_ms = self._server.now_ms
@@ -175,9 +180,9 @@ class HttpConnection(web.RequestHandler):
         return partial(self._gave_up, now_ms if is_late else now_ms + _PROMPT_MS)
 
     def _gave_up(self, late_ms: float, waited_ms: float) -> bool:
-        if self._server.clock.monotonic_ms() < late_ms:
+        if self.transport is not None and not has_peer_closed(self.transport):
             return False
-        return self.transport is None or has_peer_closed(self.transport)
+        return self._has_timed_out or has_peer_timed_out(self.transport) or self._server.clock.monotonic_ms() >= late_ms
 
     def close(self) -> None:
         self._is_closing = True

@@ -32,7 +32,7 @@ from quorate.api.resp.traffic.pipeline import NO_KEYS, PendingReply, Pipeline
 from quorate.api.resp.traffic.reply_writer import ReplyWriter
 from quorate.api.resp.traffic.ticks import Ticks
 from quorate.api.resp.traits import Pops
-from quorate.api.sockets import enlarge_receive_buffer, lacks_certificate
+from quorate.api.sockets import enlarge_receive_buffer, has_peer_timed_out, lacks_certificate
 from quorate.base import limits
 from quorate.base.admission.fair_queue import Seat
 from quorate.base.admission.limit import GaveUp
@@ -80,6 +80,7 @@ class RespConnection(Client):
         self.gave_up: GaveUp = flow.gave_up  # Bound once, to save an allocation for each write.
         self._ticks = ticks
         self._active_tick = 0  # When the connection last read a command or finished one.
+        self._has_replied = False  # True if a reply has been sent since the last input.
         self._seat = Seat()
         self._user_counts = UserCounts()
         self._abort_timer: Cancellable | None = None  # Set by `kill`.
@@ -94,6 +95,7 @@ class RespConnection(Client):
         if lacks_certificate(transport):
             self.flow.transport.write(replies.error("ERR", "this cluster needs a client certificate"))
         elif self.server.limit.admit(self):
+            self.flow.has_given_up = has_peer_timed_out(self.flow.transport)  # It may have waited to be accepted.
             self.announces = self.server.announces
             self.state.expects_replica = self.server.sentinel.roles.is_expected(self.state.address)
             self.log_in(self.server.logins.initial)
@@ -125,6 +127,7 @@ class RespConnection(Client):
         if not pipeline.pending and self.flow.waiting_command is None:
             pipeline.is_ordered = not pipeline.unordered and self.server.as_redis
             pipeline.sequence.refusal = None
+        self._has_replied = False
         self._user_counts.received_bytes += len(data)
         self.flow.receive(data, self.server.now_ms)
         if self.flow.reading_paused:
@@ -140,7 +143,11 @@ class RespConnection(Client):
         """Note that a client has given up if it has first waited in vain."""
         is_unanswered = bool(self.pipeline.pending) or self.flow.waiting_command is not None
         is_reading = not (self.flow.closing or self.flow.writing_paused)
-        if is_unanswered and is_reading and self._ticks.has_waited_since(self._active_tick):
+        if not (is_unanswered and is_reading):
+            return
+        # The kernel's times also cover a slow event loop, but mean nothing once a reply has been sent.
+        has_timed_out = not self._has_replied and has_peer_timed_out(self.flow.transport)
+        if self._ticks.has_waited_since(self._active_tick) or has_timed_out:
             self.flow.has_given_up = True
 
     def pause_writing(self) -> None:
@@ -223,6 +230,7 @@ class RespConnection(Client):
         self._count_requests()
         counts = flow.counted_bytes > 0 or self.pipeline.held_bytes > limits.CLIENT_UNCOUNTED_BYTES
         if bodies:
+            self._has_replied = True
             sent_bytes = writer.write(bodies, self.subscriber is not None and not self.state.resp3)
             self._user_counts.sent_bytes += sent_bytes
         if counts:
