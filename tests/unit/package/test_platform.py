@@ -15,7 +15,7 @@ from typing import Any, cast
 
 import pytest
 
-from quorate._platform import keep_alive, pass_as_files, peer_closed, sync_file, use_huge_pages
+from quorate._platform import keep_alive, pass_as_files, peer_closed, quiet_before_close_ms, sync_file, use_huge_pages
 
 
 def sync_with_failing_flush(code: int, folder: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]:
@@ -128,4 +128,4 @@ def test_the_kernel_tells_whether_a_client_has_waited_before_it_closed(waits):
         open_ms = 1000 * (time.monotonic() - began_s)
         time.sleep(0.08)
         with server.accept()[0] as served:
-            assert 60 * waits <= _platform.quiet_before_close_ms(served.fileno()) <= open_ms + 20
+            assert 60 * waits <= quiet_before_close_ms(served.fileno()) <= open_ms + 20

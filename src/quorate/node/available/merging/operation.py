@@ -165,8 +165,8 @@ class ElementOperation(PendingWrite):
         rules = rules_of(node, bucket, placement)
         try:
             found = self._merge_records(node.quorum_put.local_record(key, placement, plan), self._read_records)
-            if self._requests[-1].request.forward_id and (repeated := self._repeated_requests(found.record)):
-                self._refuse_requests((self._requests if self._peer_records else repeated, _REPEATED))
+            if self._first_forward_id() and (repeated := self._repeated_requests(found.record)):
+                self._refuse_requests((repeated, _REPEATED))
                 return True
             if key in node.storage.arrivals.raced and (writers := self._open_put_writers(found.record)):
                 self._wait_for_puts(writers)

@@ -147,18 +147,28 @@ class PendingWrite:
         if self._handover is not None and not self._handover.allows(self._requests):
             return None, marker
         record = self._with_stored_pages(whole.result())
-        if self._requests[-1].request.forward_id:
-            forward_id = next(one.request.forward_id for one in self._requests if one.request.forward_id)
+        if forward_id := self._first_forward_id():
             record = with_forward_id(record, write.event.time, forward_id)
         if is_correctable and not any_refused:
             self._uncorrected_write = UncorrectedWrite(write, found.record or Record({}, []), record, replies)
         return record, marker
 
+    def _first_forward_id(self) -> int:
+        for one in self._requests:
+            if one.request.forward_id:
+                return int(one.request.forward_id)
+        return 0
+
     def _repeated_requests(self, record: Record | None) -> list[WaitingRequest]:
-        """The SETs and DELs that another replica has served in the meantime. They must not replace later writes."""
+        """The requests to fail because another replica has served a SET or DEL in the meantime, which must not replace
+        later writes. A second round runs for all requests or for none."""
         records = [record, *self._peer_records]
         named = [one for one in self._requests if one.request.forward_id]
-        return [one for one in named if any(was_repeated(held, one.request.forward_id) for held in records)]
+        repeated = [one for one in named if any(was_repeated(held, one.request.forward_id) for held in records)]
+        if not (repeated and self._peer_records):
+            return repeated
+        is_still_wanted = self._changes.count(repeated[0].request.changes) > len(repeated)
+        return [] if is_still_wanted else self._requests
 
     def _removals_without_target(self) -> list[WaitingRequest]:
         """Return the `_unwitnessed_removals` that found nothing to remove on this node. The unreachable replicas may
@@ -315,8 +325,10 @@ class PendingWrite:
         self._changes = [one.request.changes for one in self._requests]
 
     def _overwrites(self) -> list[WaitingRequest]:
-        """The requests whose second round could replace a later write. That of an increment cannot."""
-        return [one for one in self._requests if any(change.action != ADD for change in one.request.changes)]
+        """The requests whose limits must allow a second round, because that could replace a later write. An increment
+        cannot. Of equal requests, as on a busy key, only the newest counts."""
+        newest = {one.request.changes: one for one in self._requests}
+        return [one for changes, one in newest.items() if any(change.action != ADD for change in changes)]
 
     def _ends_ms(self) -> float:
         ends_ms = 0.0

@@ -111,7 +111,7 @@ class ExtendedPut(PutOperation):
 
     def _will_resend(self, is_deadline: bool) -> bool:
         pressure = self.node.pressure
-        if not ((is_deadline and self.sent) or pressure.is_reconnecting()):
+        if not (is_deadline or pressure.is_reconnecting()):
             return False
         if len(self.body) > RESENT_BYTES_MAX or not all(limit.may_extend for limit in self.limits):
             return False

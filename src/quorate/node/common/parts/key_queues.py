@@ -187,9 +187,9 @@ def _count_batchable_requests(waiting: list[WaitingRequest]) -> int:
     for place, one in enumerate(waiting):
         request = one.request
         if isinstance(request, PutRequest) and (changes := request.changes):
-            if named is not None and not (request.forward_id and changes == named.changes):
+            if named is not None and changes != named.changes:
                 return place
-            named = request if request.forward_id else None
+            named = request if request.forward_id else named
             patches += int(changes[0].action == PATCH)
             count += len(changes)
             if adopts_tree(changes) or is_long(changes) or patches > _STRING_EDITS_MAX or count > CHANGES_WAITING_MAX:
