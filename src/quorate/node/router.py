@@ -23,7 +23,6 @@ from functools import partial
 from msgspec.structs import replace
 
 from quorate.base.admission.limit import CLIENT, GaveUp, Limit
-from quorate.base.failure import Code, Failure
 from quorate.base.keyspace import bucket_name
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
@@ -31,7 +30,6 @@ from quorate.dynamo.load import Load
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.jobs import Get, Put
 from quorate.dynamo.requests import GetReply, GetRequest, PutReply
-from quorate.dynamo.ring.buckets import needs_consensus_message
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.store.bootstrap import Bootstrap
 from quorate.interface.store import ExpiryRequest
@@ -50,7 +48,7 @@ from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.key_queues import KeyQueues, WaitingRequest
 from quorate.node.common.parts.peers import NodePeers
 from quorate.node.common.parts.pressure import may_outlast_limit
-from quorate.node.common.requests.admission import Admission
+from quorate.node.common.requests.admission import Admission, needs_consensus_failure
 from quorate.node.consistent.groups.path import GroupPath, change_register_expiry
 from quorate.replica.storage import NodeStorage
 from quorate.values.requests import PutRequest
@@ -156,7 +154,7 @@ class Router(NodeContext):
         refusal = self._plain_path.refusal("w", bucket.w, bucket.n_max)
         refusal = refusal or self.gate.expiry_refusal(bucket, request)
         if request.conditions and not bucket.serialised:
-            refusal = refusal or Failure("caller", needs_consensus_message(request.bucket), code=Code.NEEDS_CONSENSUS)
+            refusal = refusal or needs_consensus_failure(request.bucket)
         limit.start(self._plain_path.time_limit_ms(request.timeout_ms))
         if refusal is None and not limit.may_write(self.pressure):
             refusal = limit.failure()

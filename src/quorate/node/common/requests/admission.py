@@ -92,10 +92,14 @@ class Admission:
         put.reply(self.node.load.count_failed_put(failure))
 
 
+def needs_consensus_failure(bucket: bytes) -> Failure:
+    return Failure("caller", needs_consensus_message(bucket), code=Code.NEEDS_CONSENSUS)
+
+
 def _wrong_mode_failure(put: Put, request: PutRequest) -> Failure | None:
     """The failure for a write that needs `conflicts=none` but has reached an always-writable bucket; else None."""
     if request.condition and not put.is_routed:
-        return Failure("caller", needs_consensus_message(request.bucket), code=Code.NEEDS_CONSENSUS)
+        return needs_consensus_failure(request.bucket)
     if (request.condition and not _is_own_delete(request)) or is_for_register(request):
         return Failure("unavailable", NOW_ALWAYS_WRITABLE_ERROR)
     return None
