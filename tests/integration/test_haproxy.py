@@ -191,7 +191,7 @@ def writing_without_loss(port: int) -> Iterator[None]:
                     client.set(key, key)
                 acknowledged.append(key)
             except RedisError as error:
-                failed.append(error)
+                failed.append(f"{key}: {error}")
 
     with ThreadPoolExecutor(1) as pool:
         writer = pool.submit(write)

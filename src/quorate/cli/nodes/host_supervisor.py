@@ -103,7 +103,7 @@ class HostSupervisor(Supervisor):
         higher = [index for index in self._indexes if index > self._host.workers]
         if surplus := [worker_name(self._host.name, index) for index in higher if not self._host.needs_join(index)]:
             command = " ".join([program_name(), "leave", *map(quote_shell_word, surplus)])
-            log.warning("to go down to %d workers, run `%s`. Until then, all keep running", self._host.workers, command)
+            log.warning("to apply workers = %d, run `%s`. Until then, all keep running", self._host.workers, command)
 
     async def _keep_running(self, index: int, worker: WorkerHealth) -> None:
         """Run a worker's process again and again, until the host stops or no longer has that worker."""
