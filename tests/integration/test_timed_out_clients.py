@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import json
 import socket
+import sys
 import time
 from contextlib import ExitStack
 
 import pytest
 
+from quorate._platform import quiet_before_close_ms
 from quorate.cli.connections.link import Link
 from tests.support.clusters.table_cluster import definition, item
 from tests.support.processes.boto_clients import BOTO_SESSION, connection_options
@@ -82,3 +84,17 @@ def test_a_node_that_wakes_runs_only_the_writes_of_clients_that_still_wait(make_
         assert link.command("MGET", "redis:waiting", "http:waiting") == [b"1", b"1"]
         assert link.command("MGET", "redis:timed-out", "http:timed-out") == [None, None]
     assert tables.scan(TableName="orders")["Items"] == [item(pk="waiting")]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports these times")
+@pytest.mark.parametrize("waits", [False, True])
+def test_the_kernel_tells_whether_a_client_has_waited_before_it_closed(waits):
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        with socket.create_connection(server.getsockname()) as client:
+            began_s = time.monotonic()
+            client.sendall(b"PING")
+            time.sleep(0.08 * waits)
+        open_ms = 1000 * (time.monotonic() - began_s)
+        time.sleep(0.08)
+        with server.accept()[0] as served:
+            assert 60 * waits <= quiet_before_close_ms(served.fileno()) <= open_ms + 20

@@ -9,13 +9,12 @@ import select
 import socket
 import subprocess
 import sys
-import time
 from pathlib import Path
 from typing import Any, cast
 
 import pytest
 
-from quorate._platform import keep_alive, pass_as_files, peer_closed, quiet_before_close_ms, sync_file, use_huge_pages
+from quorate._platform import keep_alive, pass_as_files, peer_closed, sync_file, use_huge_pages
 
 
 def sync_with_failing_flush(code: int, folder: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]:
@@ -115,17 +114,3 @@ assert used.count(b"x") == 8 << 20
 assert resident_bytes() - before < 32 << 20
 """
     subprocess.run([sys.executable, "-c", program], check=True)
-
-
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports these times")
-@pytest.mark.parametrize("waits", [False, True])
-def test_the_kernel_tells_whether_a_client_has_waited_before_it_closed(waits):
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        with socket.create_connection(server.getsockname()) as client:
-            began_s = time.monotonic()
-            client.sendall(b"PING")
-            time.sleep(0.08 * waits)
-        open_ms = 1000 * (time.monotonic() - began_s)
-        time.sleep(0.08)
-        with server.accept()[0] as served:
-            assert 60 * waits <= quiet_before_close_ms(served.fileno()) <= open_ms + 20

@@ -18,7 +18,7 @@ from quorate.dynamo.versions.actor import member_of
 from quorate.dynamo.versions.record import TOMBSTONE, Dot, Record, Sibling, VersionVector, decode_record
 from quorate.dynamo.versions.version_vectors import join
 from quorate.storage.envelope import unpack
-from quorate.values.versions.ended_entries import is_derived
+from quorate.values.versions.ended_entries import is_derived, is_forward_id
 from quorate_testing.sim.base.history import Violation, WriteEntry, covers, same_event
 from quorate_testing.sim.observers.record_invariants import check
 from quorate_testing.sim.observers.tombstones import CollectedTombstones
@@ -177,7 +177,7 @@ class Observer:
         """Record a sibling that has reached a disk for the first time."""
         dot = sibling.dot
         self.dots[key][dot] = sibling
-        if sibling.operation and not is_derived(sibling.operation):
+        if sibling.operation and not (is_derived(sibling.operation) or is_forward_id(sibling.operation)):
             self._dots_of_operation.setdefault((key, sibling.operation), []).append(dot)
         elif sibling.kind != TOMBSTONE:
             self._dots_of_value.setdefault((key, sibling.value), []).append(dot)
