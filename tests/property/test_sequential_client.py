@@ -74,8 +74,7 @@ def test_a_sequential_client_gets_the_same_replies_as_from_redis(seed: int) -> N
             request = PutRequest(b"b", b"k", b"%d" % number if command == "SET" else b"", delete=command == "DEL")
         else:
             request = PutRequest(b"b", b"k", changes=changes_of(command, name, number))
-        coordinator = cluster.nodes[node].router
-        result = cluster.call(lambda reply: coordinator.put(request, reply, TIMEOUT_MS))  # noqa: B023
+        result = cluster.call(lambda reply: cluster.coordinate(node, request, reply, TIMEOUT_MS))  # noqa: B023
         if isinstance(result, Failure) and result.kind == "unavailable":
             continue  # The connection was lost in the midst of a read, and nothing was done.
         value, expected = redis(value, command, name, number)

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from quorate.adapters.host_metrics import WORKER_SERIES
 from quorate.adapters.metrics import SERIES, Metrics, NodeFacts
 from quorate.base.measures import BUCKETS, LatencyHistogram, RequestStatistics
 
@@ -138,4 +139,4 @@ def test_the_grafana_dashboard_names_only_existing_series() -> None:
         for name in re.findall(r"\b(?:quorate|process|python)_\w+", target["expr"])
     ]
     assert len(named) > 15
-    assert set(named) <= known
+    assert set(named) <= known | {series.name for series in WORKER_SERIES}

@@ -263,8 +263,8 @@ def test_the_free_disk_fraction_follows_the_file_system(small_disk: Path, loop: 
 
 def test_a_compaction_that_runs_out_of_space_is_reported(small_disk: Path, loop: asyncio.AbstractEventLoop) -> None:
     engine = open_engine(small_disk / "n1", loop)
-    for _ in range(2):
-        engine.write([(Space.DATA, b"%05d" % number, os.urandom(10_000)) for number in range(100)])
+    for first in range(2):  # The keys differ, so the result is larger than a log that RocksDB may yet delete.
+        engine.write([(Space.DATA, b"%05d" % number, os.urandom(10_000)) for number in range(first, 200, 2)])
         engine.space().flush()
     room = engine.space().room()
     assert room.needed_bytes > 2_000_000

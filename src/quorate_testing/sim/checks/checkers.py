@@ -28,7 +28,7 @@ from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import TOMBSTONE, Dot, Record, Sibling, VersionVector
 from quorate.dynamo.versions.version_vectors import end_of_block, join
 from quorate.values.versions.algebra import live_siblings
-from quorate.values.versions.ended_entries import is_operation_hash
+from quorate.values.versions.ended_entries import is_forward_id, is_operation_hash
 from quorate_testing.sim.base.check_names import Check
 from quorate_testing.sim.base.history import (
     FAILED,
@@ -180,7 +180,7 @@ def check_no_value_rewritten(writes: Sequence[WriteEntry], observer: Observer) -
 
     An extra version comes from a node that read the value and wrote it again, which can undo its replacement. With an
     operation id, a node may also have sent the put twice, and a put may get a second version in its second round.
-    Dots from one put's block of counters count as one version.
+    Dots from one put's block of counters count as one version, and so do those with one id of a node.
     """
     return [
         Violation(
@@ -190,9 +190,15 @@ def check_no_value_rewritten(writes: Sequence[WriteEntry], observer: Observer) -
         )
         for write in writes
         if not (write.operation or write.delete)
-        and len({(actor, end_of_block(counter)) for actor, counter in observer.dots_of(write)})
-        > 2 * (len(write.acks) + write.attempts_unknown + write.attempts_open)
+        and _count_versions(write, observer) > 2 * (len(write.acks) + write.attempts_unknown + write.attempts_open)
     ]
+
+
+def _count_versions(write: WriteEntry, observer: Observer) -> int:
+    siblings = [observer.dots[write.storage_key][dot] for dot in observer.dots_of(write)]
+    repeated = {one.operation for one in siblings if is_forward_id(one.operation)}
+    others = {(one.actor, end_of_block(one.counter)) for one in siblings if one.operation not in repeated}
+    return len(repeated) + len(others)
 
 
 def check_replicas_equal(
