@@ -338,7 +338,7 @@ def test_every_bucket_is_listed_with_its_kind_and_size(page: Page, client: Any) 
 def test_the_console_describes_a_membership_change_and_offers_abort_only_while_that_is_possible(page: Page) -> None:
     draw = """const [stage, done] = arguments;
         import("./membership.js").then(({ drawTransfer }) => {
-          drawTransfer({ plan: "1f", stage, joining: ["n4"] });
+          drawTransfer({ plan: "1f", stage, joining: ["n4"] }, []);
           done([document.getElementById("transfer").textContent, Boolean(document.getElementById("abort"))]);
         })"""
     page.open("cluster")

@@ -222,13 +222,14 @@ class NodeProcess:
 
     def _bind_client_ports(self, stack: ExitStack) -> Listeners:
         listen = self._standing.listen
+
+        def bound(kind: str, address: str) -> tuple[str, socket.socket]:
+            return kind, stack.enter_context(bind(address, "HTTP client" if kind == "http" else kind))
+
+        own = [bound(kind, listen[kind]) for kind in ("client", "http")]
         # The shared addresses belong to the parent, if there is one.
         self._shared_addresses = {} if self.attached else free_shared_addresses(self.configuration, listen)
-        addresses = [("client", listen["client"]), ("http", listen["http"]), *self._shared_addresses.items()]
-        return [
-            (kind, stack.enter_context(bind(address, "HTTP client" if kind == "http" else kind)))
-            for kind, address in addresses
-        ]
+        return own + [bound(kind, address) for kind, address in self._shared_addresses.items()]
 
     async def heal(self, damage: DamagedStore) -> None:
         """Rebuild the store. Health checks are answered in the meantime, or a liveness probe would kill a long

@@ -188,6 +188,7 @@ class HostSupervisor(Supervisor):
         except StartupError as error:
             log.error("the number of workers was not changed: %s", error)
             return
+        log.info("the host is set to %d workers", self._host.workers)
         self._indexes = self._host.indexes()
         wanted = {worker_name(self._host.name, index) for index in self._indexes}
         for child in self._running_children():

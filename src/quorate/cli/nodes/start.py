@@ -85,7 +85,7 @@ def _parse_workers(text: str) -> int | str:
 )
 @click.option("--peer-advertise", metavar="HOST:PORT", help="Address that other nodes connect to, if different.")
 @click.option(
-    "--host", help="Name of its machine. Replicas of a key are placed on different hosts.  [default: its name]"
+    "--host", help="Name of its machine. Replicas of a key are placed on different hosts.  [default: hostname]"
 )
 @click.option("--zone", help="Zone of the node.")
 @click.option("--region", help="Region of the node, if the cluster spans data centres that are far apart.")

@@ -45,7 +45,7 @@ def read_as(path: Path, kind: type[Kind], what: str, remedy: str) -> Kind | None
     try:
         with path.open("rb") as file:
             body = file.read(DOCUMENT_BYTES_MAX + 1)
-    except FileNotFoundError:
+    except (FileNotFoundError, NotADirectoryError):
         return None
     except OSError as error:
         raise StartupError(f"cannot read {what} in {path}: {reason(error)}; {remedy}") from None

@@ -24,8 +24,8 @@ from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN, MIG
 from quorate.base.keyspace import canonical_name, slot_of_name, split_storage_key
 from quorate.base.members import Member
 from quorate.base.ports import Space, Witness
+from quorate.cli.nodes.host_supervisor import run_host
 from quorate.cli.nodes.local_cluster import plan_cluster
-from quorate.cli.nodes.worker_host import run_host
 from quorate.compat.format_1 import store as old_store
 from quorate.dynamo.gossip.gossiper import GENERATION_KEY
 from quorate.dynamo.ring.buckets import BucketTable

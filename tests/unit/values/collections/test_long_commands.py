@@ -10,6 +10,7 @@ import pytest
 from msgspec import msgpack
 
 from quorate._process import collect_young_objects
+from quorate.base.admission.limit import PEER, Limit
 from quorate.base.limits import PAGES_KEPT_MS
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import Conflicts
@@ -285,8 +286,9 @@ def test_the_second_replication_round_of_a_delete_reads_a_large_hash_a_few_pages
     redis.call("HSET", "b:k", "later", "v")
     cluster.world.run(50)
     counts = pages_per_turn(cluster)
+    limit = Limit(coordinator.ports.clock, PEER, 2_000)
     done = cluster.call(
-        lambda reply: begin_second_round(coordinator, key, FirstRound(sent, told, None), 2, 2_000, False, reply)
+        lambda reply: begin_second_round(coordinator, key, FirstRound(sent, told, None), 2, limit, False, reply)
     )
     assert isinstance(done, PutResult) and max(counts) < 150  # The tree has 400 pages.
     assert redis.call("HKEYS", "b:k") == [b"later"]

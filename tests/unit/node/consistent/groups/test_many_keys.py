@@ -77,9 +77,8 @@ def test_a_large_mget_across_groups_does_not_chase_scattered_writes():
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("level", [11, 12])
-def test_an_mget_across_groups_sees_recent_writes_missed_writes_and_expiry(level):
-    cluster = filled_cluster(5, level=level)
+def test_an_mget_across_groups_sees_recent_writes_missed_writes_and_expiry():
+    cluster = filled_cluster(5)
     writer = cluster.client(1)
     cluster.kill(2)
     writer.call("PEXPIRE", KEYS[-1], 1)
@@ -88,7 +87,7 @@ def test_an_mget_across_groups_sees_recent_writes_missed_writes_and_expiry(level
     cluster.come_back(2)
     writer.call("SET", KEYS[20], "new")
     assert cluster.client(2).call("MGET", *KEYS) == [*[None] * 20, b"new", *VALUES[21:-1], None]
-    assert bool(cluster.count_sent(BulkRead)) == (level == 12)
+    assert cluster.count_sent(BulkRead)
 
 
 @pytest.mark.extended
