@@ -29,6 +29,8 @@ REPLY_MS_MAX: Final = 2_000
 _PAYERS: Final = 12
 _SHOPPERS: Final = 6
 _ATTEMPTS_MAX: Final = 100
+_BEYOND_CLOCK_SKEW_MS: Final = 100.0
+"""With fallbacks, the quorums of two writes need not overlap. Their timestamps then order them."""
 _START_MS: Final = 20.0
 """The clients start within this time, and the silence begins in its first half."""
 
@@ -83,6 +85,7 @@ class SilentHost:
                     break
                 self.retries += 1
                 await self._sleep(100.0)
+            await self._sleep(_BEYOND_CLOCK_SKEW_MS)
         await self._sleep(self._silence_ms + COMMAND_WAIT_MS_MAX / 2)
         found = await self._call(rng.choice(self._others), read)
         if found != "paid":
