@@ -56,6 +56,9 @@ def test_a_client_that_closes_without_waiting_has_all_its_commands_run(conflicts
         client.send(*["APPEND b:k x"] * 200)
         client.connection.eof_received()
         cluster.world.run(150)
+    cluster.run_until(client.socket_writes)
+    with overload(cluster.nodes[2]):
+        cluster.world.run(1_000)
     assert client.reply() == 200
 
 

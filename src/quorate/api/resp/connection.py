@@ -143,7 +143,7 @@ class RespConnection(Client):
         """Note that a client has given up if it has first waited in vain."""
         is_unanswered = bool(self.pipeline.pending) or self.flow.waiting_command is not None
         is_reading = not (self.flow.closing or self.flow.writing_paused)
-        if not (is_unanswered and is_reading):
+        if not (is_unanswered and is_reading) or self.flow.is_served_after_close:
             return
         # The kernel's times also cover a slow event loop, but mean nothing once a reply has been sent.
         has_timed_out = not self._has_replied and has_peer_timed_out(self.flow.transport)

@@ -54,6 +54,8 @@ class FlowControl:
         self._input_ended = False  # The client has half-closed the connection, or this node has aborted it.
         self._timed_out = False  # True once the client may have stopped reading, so that a pop could lose its element.
         self.has_given_up = False  # True once the client may have sent its unanswered writes again elsewhere.
+        self.is_served_after_close = False
+        """True once a reply has followed the client's close. The rest of its pipeline then runs, however slowly."""
         self._socket_paused = False
         self._read_ahead = bytearray()  # Bytes that have arrived while reading was paused.
         self._partial_command_since_ms: float | None = None
@@ -268,7 +270,7 @@ class FlowControl:
     def gave_up(self, waited_ms: float) -> bool:
         """Implement `base.admission.limit.GaveUp`. A client that hangs up without waiting, like `nc`, has given up
         only if the node has held up one of its requests. Unlike in `has_timed_out`, a long command does not count."""
-        if waited_ms >= HALF_CLOSED_MS and not self.has_given_up:
+        if waited_ms >= HALF_CLOSED_MS and not (self.has_given_up or self.is_served_after_close):
             self.has_given_up = self.hung_up()
         return self.has_given_up
 
@@ -288,6 +290,7 @@ class FlowControl:
         While the socket is being read, the event loop reports that, and this makes no system call."""
         if self.transport is None or not (self._input_ended or (self._socket_paused and self.hung_up())):
             return False
+        self.is_served_after_close = True
         is_reset = has_peer_reset(self.transport)
         self._timed_out = self._timed_out or is_reset
         return is_reset
