@@ -5,6 +5,7 @@ from contextlib import contextmanager
 import pytest
 
 from quorate.dynamo.quorum.messages import ReadReply, Write
+from quorate.values.requests import ForwardPut
 from tests.support.clusters.small_cluster import messages_of, no_messages
 from tests.support.clusters.stalls import pause, start
 from tests.support.protocols.cluster_client import ClusterClient
@@ -108,3 +109,34 @@ def test_a_stalled_coordinator_does_not_finish_a_write_that_its_sender_has_given
     client.call("HSET", "b:k", "f", "kept")
     cluster.world.run(5_000)
     assert client.call("HGET", "b:k", "f") == b"kept"
+
+
+def deliver_held_write(cluster, after_ms):
+    cluster.run_until(lambda: cluster.held_back)
+    sender, target, message = cluster.held_back.pop()
+    cluster.world.run(after_ms)
+    cluster.nodes[target].on_message(sender, message, after_ms)
+
+
+def test_a_write_that_a_short_cut_has_delayed_does_not_run_after_its_client_has_timed_out():
+    cluster, servers = start("siblings")
+    target, origin, _ = cluster.preference_list(b"k")[0]
+    first, second = [ClusterClient(cluster, servers[node - 1]) for node in (origin, target)]
+    cluster.holds = messages_of(ForwardPut)
+    first.send("HSET b:k f old")
+    cluster.world.at(200, first.connection.eof_received)
+    cluster.world.at(300, lambda: second.send("HSET b:k f kept"))
+    deliver_held_write(cluster, 800)
+    cluster.release_held()
+    cluster.world.run(2_000)
+    assert ClusterClient(cluster, servers[0]).call("HGET", "b:k", "f") == b"kept"
+
+
+def test_a_write_over_a_slow_link_is_returned_only_once():
+    cluster, servers = start("siblings")
+    client = ClusterClient(cluster, servers[cluster.preference_list(b"k")[0][1] - 1])
+    cluster.holds = messages_of(ForwardPut)
+    client.send("INCR b:k")
+    deliver_held_write(cluster, 450)
+    deliver_held_write(cluster, 450)
+    assert client.reply() == 1

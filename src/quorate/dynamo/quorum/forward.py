@@ -18,6 +18,7 @@ from quorate.base.admission.limit import EXPIRED, PEER, Limit
 from quorate.base.errors import CallerError, PeerError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name, check_bucket_name, check_key
+from quorate.base.limits import BYTES_PER_MS_MIN
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.load import STALL_MS
 from quorate.dynamo.parts import Parts
@@ -29,6 +30,8 @@ from quorate.dynamo.requests import PlainPutRequest
 FORWARDS_SEEN_MAX: Final = 32_768
 """How many forwarded writes each of two generations remembers, to detect duplicates. It exceeds the number that can
 arrive within one request's time limit."""
+SLOW_LINK_MS: Final = 2_000
+"""For this long after a peer's delayed write was returned, further delays count as a slow link."""
 
 
 def reachable_replicas(peers: Peers, replicas: list[int], or_suspects: bool) -> list[int]:
@@ -304,12 +307,14 @@ class ForwardTarget:
         self._older_requests: dict[tuple[int, int], bool] = {}
         self._seen_since_ms = -inf
         self._older_since_ms = -inf
+        self._returned_ms: dict[int, float] = {}
+        """Member → when this node last began to return its delayed writes."""
 
     def on_forward(self, member: int, message: Any, age_ms: float) -> None:
         parts = self._parts
         request = message.request
         remaining_ms = int(message.remaining_ms - age_ms)
-        if (remaining_ms <= 0 or age_ms > STALL_MS) and self._drop_if_too_old(member, message, remaining_ms):
+        if (remaining_ms <= 0 or age_ms > STALL_MS) and self._drop_if_too_old(member, message, remaining_ms, age_ms):
             return
         if message.ring_version != parts.view.version:
             if parts.rings.admits(member, message, age_ms) is None:
@@ -330,19 +335,31 @@ class ForwardTarget:
             raise PeerError(f"a peer forwarded a bad request: {error}") from error
         self._serve(member, message.id, request, Limit(parts.ports.clock, PEER, remaining_ms))
 
-    def _drop_if_too_old(self, member: int, message: Any, remaining_ms: int) -> bool:
-        """Drop an expired request. Also return a write without a deadline that has lain unread during a stall: only its
-        sender knows whether the client still waits, and sends it again if so."""
+    def _drop_if_too_old(self, member: int, message: Any, remaining_ms: int, age_ms: float) -> bool:
+        """Drop an expired request. Also return a write without a deadline that a stall or a short cut has delayed: only
+        its sender knows whether the client still waits, and sends it again if so."""
         parts = self._parts
         request = message.request
         has_id = isinstance(request, PlainPutRequest) and request.operation != 0
         is_returned = type(message) is not ForwardGet and not (request.timeout_ms or has_id)
-        if remaining_ms > 0 and not (is_returned and parts.load.has_just_stalled()):
+        if remaining_ms > 0 and not (is_returned and self._was_held_up(member, request, age_ms)):
             return False
         parts.ports.count("expired_requests_dropped")
         if is_returned:
             self.refuse(member, message, EXPIRED)
         return True
+
+    def _was_held_up(self, member: int, request: object, age_ms: float) -> bool:
+        """False if a write is old only because it is large or its link is slow, so that a repeat would be as old."""
+        if self._parts.load.has_just_stalled():
+            return True
+        size_bytes = len(request.value) if isinstance(request, PlainPutRequest) else 0
+        if age_ms <= STALL_MS + size_bytes // BYTES_PER_MS_MIN:
+            return False
+        now_ms = self._parts.ports.clock.monotonic_ms()
+        if now_ms - self._returned_ms.get(member, -inf) > SLOW_LINK_MS:
+            self._returned_ms[member] = now_ms
+        return now_ms - age_ms < self._returned_ms[member]
 
     def refuse(self, member: int, message: Any, failure: Failure) -> None:
         """Refuse a request without serving it. A duplicate gets no reply, because the original may have run."""
