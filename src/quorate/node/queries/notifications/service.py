@@ -102,6 +102,12 @@ class NotificationService:
             return None
         return await self._decisions.apply(changed)
 
+    def on_connected(self, member: int) -> None:
+        self.renew()
+
+    def on_disconnected(self, member: int) -> None:
+        self.renew()
+
     def on_ring(self) -> None:
         before, self._previous_metadata = self._previous_metadata, self._view.metadata
         # Report lost events if a bucket was deleted, replaced or converted, because that changes its keys without a
