@@ -25,15 +25,17 @@ from math import inf
 from typing import Final, Protocol
 
 from quorate.base.errors import PeerError
+from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.limits import PEER_PING_INTERVAL_MS, PEER_SILENCE_TIMEOUT_MS
-from quorate.base.ports import Clock
-from quorate.net.codec import PING
+from quorate.base.ports import Cancellable, Clock, Scheduler
 
 QUERY: Final = b"\x01"
 ANSWER: Final = b"\x02"
 ALARM: Final = b"\x03"
-SIGNALS: Final = (PING, QUERY, ANSWER, ALARM)
-"""The bodies of the frames that carry no messages. All but `PING` need level 13."""
+ACK: Final = b"\x04"
+SIGNALS: Final = (QUERY, ANSWER, ALARM, ACK)
+"""The bodies of the heartbeats' frames, since level 13. A ping counts as data, so it is acknowledged: its sender may
+have an older ring, and expect pings too."""
 
 PINGED_PEERS_MAX: Final = 3
 """A node with no more peers simply pings them all (`PeerConnection.tick`), which costs about as much."""
@@ -91,12 +93,33 @@ class Pulse:
 class Heartbeats:
     """Checks the connections in `links`, which the transport keeps current."""
 
-    def __init__(self, own_number: int, clock: Clock, links: Mapping[int, Link]) -> None:
+    def __init__(self, own_number: int, clock: Clock, scheduler: Scheduler, links: Mapping[int, Link]) -> None:
         self._own_number = own_number
         self._clock = clock
+        self._scheduler = scheduler
+        self._timer: Cancellable | None = None
         self._links = links
         self._ticked_ms = clock.monotonic_ms()
         self._alarm_ends_ms = -inf
+
+    @property
+    def is_on(self) -> bool:
+        """False if the transport must ping all its peers itself."""
+        return self._timer is not None
+
+    def configure(self, level: int, peers: int) -> None:
+        """Start or stop, given the cluster's feature level and size."""
+        if level < LEVEL_0_14 or peers <= PINGED_PEERS_MAX:
+            self.stop()
+        elif self._timer is None:
+            for link in self._links.values():
+                link.pulse = Pulse()
+            self._tick()
+
+    def stop(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
 
     def heard_ms(self, link: Link) -> float:
         """Implement `Transport.heard_ms`. A peer is not blamed for the silence of a connection that was idle."""
@@ -122,8 +145,9 @@ class Heartbeats:
                 longest_ms = PEER_PING_INTERVAL_MS if pulse.round_trip_ms is None else pulse.round_trip_ms + 10
                 pulse.round_trip_ms = min(now_ms - pulse.queried_ms, longest_ms)
 
-    def tick(self) -> None:
-        """Send the signals that are due, and close dead connections. Call it every `TICK_MS`."""
+    def _tick(self) -> None:
+        """Send the signals that are due, and close dead connections."""
+        self._timer = self._scheduler.call_later(TICK_MS, self._tick)
         now_ms = self._clock.monotonic_ms()
         ran_ms = min(now_ms - self._ticked_ms, PEER_PING_INTERVAL_MS)
         self._ticked_ms = now_ms
@@ -179,7 +203,7 @@ def _note_traffic(link: Link, ran_ms: float) -> None:
     pulse.unacknowledged_ms = -inf
     # Acknowledge data that got no reply. On a slow link, the peer's query would wait behind that data.
     if pulse.unsent_ms >= WATCHED_MS and link.received_ms != pulse.signal_ms:
-        _send(link, PING)
+        _send(link, ACK)
 
 
 def _send(link: Link, body: bytes) -> None:
