@@ -16,6 +16,7 @@ from quorate.dynamo.ring.view import BucketView, ClusterView, Placement
 from quorate.metadata.bucket_epochs import NO_BUCKET_EPOCHS
 from quorate.metadata.contents import ClusterMetadata, read_ring
 from quorate.metadata.placement.joint import JointPlacement, JointPlacements
+from quorate.metadata.placement.leaders import Leaders
 from quorate.metadata.placement.regions import region_of, regions_of
 from quorate.metadata.plans.succession import converted_bucket
 from quorate.metadata.ring_changes import RingChanges
@@ -102,6 +103,7 @@ class NodeView(ClusterView):
             quorums = {name: quorum.before for name, quorum in quorums.items()}
         self._drop_outdated_placements(list(quorums.values()))
         self.set_buckets(metadata.read_table(), quorums)
+        self.leaders = Leaders(self.read_ring, self.level, lambda name: self.bucket(name).properties)
         self.converting = converted_bucket(metadata)
         """The bucket (or `DEFAULTS`) whose records are being converted to another `conflicts` mode, or None."""
         self._begin_conversions(quorums)

@@ -71,8 +71,20 @@ def regions_kept(scheme: Scheme) -> tuple[int, int]:
 def pins_of(scheme: Scheme) -> tuple[int | None, int | None]:
     """Return the partition whose replicas store the scheme's `placement=together` buckets, before and after the running
     ring change. None means that the buckets are spread over all members."""
-    before, after = divmod(scheme >> _PINS_SHIFT, 1 << _FIELD_BITS)
+    pins = scheme >> _PINS_SHIFT
+    before = _unpack_pin(pins >> _FIELD_BITS)
+    after = _unpack_pin(pins)
     return before - 1 if before else None, after - 1 if after else None
+
+
+def _pack_pin(pinned_to: int | None) -> int:
+    """Encode a pin in the first and third byte, so that two pins interleave. Level 12 knows only their low bytes."""
+    high, low = divmod(0 if pinned_to is None else pinned_to + 1, 1 << _FIELD_BITS)
+    return high << 2 * _FIELD_BITS | low
+
+
+def _unpack_pin(bits: int) -> int:
+    return (bits >> 2 * _FIELD_BITS & _FIELD_MASK) << _FIELD_BITS | bits & _FIELD_MASK
 
 
 def placement_partition(pinned_to: int | None, partition: int, partitions: int) -> int:
@@ -119,7 +131,7 @@ class Quorum(msgspec.Struct, frozen=True):
     @property
     def scheme(self) -> Scheme:
         before = self.before
-        pins = [0 if one.pinned_to is None else one.pinned_to + 1 for one in (before, self)]
+        pins = [_pack_pin(one.pinned_to) for one in (before, self)]
         spread = scheme_of(before.n, self.n, before.regions, self.regions, before.copied and self.copied)
         return (pins[0] << _FIELD_BITS | pins[1]) << _PINS_SHIFT | spread
 

@@ -15,7 +15,8 @@ from quorate.client.policy.routing import Node, Router
 from quorate.client.wire.commands import ring_of_reply
 from quorate.data.tables.completions import Attempt
 from quorate.data.tables.table import bucket_of
-from quorate.dynamo.ring.buckets import DEFAULTS, PINNABLE_PARTITIONS, BucketTable
+from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
+from quorate.dynamo.ring.pins import NAMED_PINS
 from quorate.dynamo.ring.preference import PreferenceLists
 from quorate.dynamo.ring.schemes import Quorum, is_scheme_unchanged, pins_of, regions_kept, replica_counts_of
 from quorate.dynamo.ring.transition import Stage
@@ -60,11 +61,11 @@ def test_a_buckets_pinned_slot_is_0_if_inherited_and_otherwise_depends_on_its_na
 @pytest.mark.parametrize("size", [3, 4, 6, 8])
 def test_the_first_replicas_of_pinned_buckets_are_spread_over_the_members(size: int) -> None:
     lists = PreferenceLists(create_ring("c", [member(number) for number in range(1, size + 1)], 1024, 3))
-    first = Counter(lists.replicas(pin, 3)[0] for pin in range(PINNABLE_PARTITIONS))
-    assert len(first) == size and max(first.values()) <= 2 * PINNABLE_PARTITIONS // size
+    first = Counter(lists.replicas(pin, 3)[0] for pin in range(NAMED_PINS))
+    assert len(first) == size and max(first.values()) <= 2 * NAMED_PINS // size
 
 
-@pytest.mark.parametrize("pins", [(None, None), (None, 0), (0, None), (PINNABLE_PARTITIONS - 1, 0), (5, 5)])
+@pytest.mark.parametrize("pins", [(None, None), (None, 0), (0, None), (23, 0), (5, 5), (255, 16_383), (16_383, 254)])
 def test_a_placement_scheme_encodes_replica_counts_regions_and_pinned_slots(
     pins: tuple[int | None, int | None],
 ) -> None:
