@@ -24,8 +24,8 @@ from benchmarks.shared.local_nodes import Nodes, running_cluster, say
 from quorate.base.errors import QuorateError
 from quorate.base.keyspace import canonical_name, slot_of_name
 from quorate.dynamo.ring.preference import PreferenceLists
+from quorate.metadata.placement.leaders import Leaders
 from quorate.node.consistent.groups.election import RETAKE_LEAD_AFTER_MS
-from quorate.node.consistent.groups.service import in_leader_order
 
 BUCKET = "locks"
 BEFORE_S, AFTER_S = 1.0, 2.0
@@ -100,13 +100,15 @@ def outage(acks: list[float], from_s: float, until_s: float = 0.0) -> float:
 
 def keys_of(nodes: Nodes, number: int, count: int) -> list[str]:
     """Return `count` keys whose replica group is led by the node `number` while all nodes are up."""
-    ring = nodes.plan.cluster.ring
+    cluster = nodes.plan.cluster
+    ring = cluster.ring
+    leaders = Leaders(ring, cluster.feature_level, cluster.first_metadata().buckets.properties)
     preferences, found, tried = PreferenceLists(ring), list[str](), 0
     while len(found) < count:
         tried += 1
         slot = slot_of_name(canonical_name(BUCKET.encode(), b"key%d" % tried))
         voters = sorted(preferences.of(ring.partition_of_slot(slot), REPLICAS).replicas)
-        if in_leader_order(tuple(voters))[0] == number:
+        if leaders.in_order(tuple(voters))[0] == number:
             found.append(f"key{tried}")
     return found
 

@@ -25,7 +25,6 @@ from quorate.dynamo.versions.record import Context
 from quorate.metadata.contents import ClusterMetadata, encode_metadata
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.metadata.placement.create import create_ring
-from quorate.metadata.placement.leaders import in_leader_order
 from quorate.metadata.plans.succession import count_hosts
 from quorate.metadata.secrets import ClusterSecret
 from quorate.net.messages import PeerMessage
@@ -450,7 +449,7 @@ class SmallCluster:
         placement = next(iter(self.nodes.values())).router.place(self.bucket_view(), b"b", key)[1]
         replicas = placement.read_replicas
         if self.bucket_view().serialised:
-            replicas = in_leader_order(tuple(sorted(replicas)))
+            replicas = next(iter(self.nodes.values())).view.leaders.in_order(tuple(sorted(replicas)))
         return list(replicas), list(placement.fallbacks)
 
     def follow_key(self, key: bytes) -> None:
