@@ -13,8 +13,8 @@ let loaded = null;
 
 /** The properties as a person sets them. */
 function settings(properties) {
-  const entries = Object.values(PROPERTIES).map(({ name, kind, choices }) => {
-    const unset = { choice: choices[0], flag: false }[kind] ?? "";
+  const entries = Object.values(PROPERTIES).map(({ name, kind, choices, default: usual }) => {
+    const unset = { choice: choices[0], flag: usual === "`false`" ? false : "" }[kind] ?? "";
     return [name, kind === "size" ? sizeSetting(properties[name]) : (properties[name] ?? unset)];
   });
   return { ...Object.fromEntries(entries), ...(properties.every_region && { w: "each" }) };
@@ -119,8 +119,8 @@ function draw({ bucket, properties: found }) {
 
 function field({ name, kind, choices, lowest }, value) {
   const id = `bucket-field-${name}`;
-  const options = { choice: choices, flag: ["false", "true"] }[kind];
-  const option = (choice) => h("option", { value: choice, selected: choice === value }, choice);
+  const options = { choice: choices, flag: [...(value ? [] : [""]), "false", "true"] }[kind];
+  const option = (choice) => h("option", { value: choice, selected: choice === value }, choice || "default");
   if (options) return h("select", { id }, options.map(option));
   if (kind === "size") return h("input", { id, size: 12, placeholder: "such as 20GB", value });
   if (kind === "names" || choices.includes(value)) return h("input", { id, type: "text", value });

@@ -18,7 +18,7 @@ from xxhash import xxh3_64_intdigest
 
 from quorate.base.byte_sizes import SIZE_BYTES_MAX, parse_size
 from quorate.base.errors import CallerError
-from quorate.base.feature_level import FIRST_LEVEL
+from quorate.base.feature_level import FIRST_LEVEL, LEVEL_0_14
 from quorate.base.limits import GRACE_MAX_S, GRACE_MIN_S, MEMBER_TEXT_CHARACTERS_MAX, REGIONS_MAX, REPLICAS_MAX
 from quorate.base.plain_text import quote_operands
 
@@ -233,6 +233,25 @@ _DECLARED: Final = (
         may_be_default=False,
         affects_stored_keys=True,
     ),
+    Property(
+        "read_lease",
+        "flag",
+        label="Read lease",
+        help="If `true`, a `conflicts=none` leader [reads alone](../internals/consensus.md).",
+        default="`true` only with `--as-redis`",
+        restore_group="behaviour",
+        level=LEVEL_0_14,
+    ),
+    Property(
+        "local_reads",
+        "flag",
+        label="Local reads",
+        help="If `true`, Redis after `READONLY` and DynamoDB without `ConsistentRead` "
+        "[read their own region](../operate/regions.md).",
+        default="`true`; `false` in clusters from before 0.14",
+        restore_group="behaviour",
+        level=LEVEL_0_14,
+    ),
 )
 PROPERTIES: Final = {one.name: one for one in _DECLARED}
 
@@ -272,6 +291,11 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The most bytes that one copy of the live keys may take, across the cluster."""
     when_full: WhenFull | UnsetType = UNSET
     """At `max_size`, `refuse` rejects the writes that add data, and `evict` deletes old keys."""
+    read_lease: bool | UnsetType = UNSET
+    """True if, with `conflicts=none`, a leader that holds a lease serves reads without asking other replicas."""
+    local_reads: bool | UnsetType = UNSET
+    """True if clients that accept old values read their own region. If unset, true in clusters founded at level 13 or
+    later."""
 
     @property
     def pin(self) -> int | None:
@@ -355,6 +379,8 @@ class BucketSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
     grace: int | None = None
     max_size: int | None = None
     when_full: WhenFull | None = None
+    read_lease: bool | None = None
+    local_reads: bool | None = None
 
     @property
     def own_grace(self) -> int | None:
@@ -409,6 +435,8 @@ class BucketSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
             below.grace if self.own_grace is None else self.own_grace,
             self.max_size or UNSET,
             self.when_full or ("refuse" if self.max_size else UNSET),
+            read_lease=below.read_lease if self.read_lease is None else self.read_lease,
+            local_reads=below.local_reads if self.local_reads is None else self.local_reads,
         )
 
     def with_quorum_of(self, other: BucketSettings) -> BucketSettings:
