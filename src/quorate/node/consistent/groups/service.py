@@ -16,7 +16,6 @@ from quorate.base.failure import INTERNAL_ERROR, NOW_ALWAYS_WRITABLE_ERROR, Code
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.schemes import is_copied
 from quorate.dynamo.ring.view import Placement
-from quorate.metadata.placement.leaders import in_leader_order
 from quorate.node.common.buckets.live_buckets import BUCKET_REPLACED, LiveBuckets
 from quorate.node.common.context import NodeContext
 from quorate.node.consistent.groups.election import LEADER_SILENCE_MS, Election
@@ -138,7 +137,7 @@ class Groups:
         """
         node, own = self._node, self._node.ports.number
         tail, leader = self._store.tails.get(voters), self.known_leader(voters)
-        usable = [voter for voter in in_leader_order(voters) if voter == leader or node.peers.usable(voter)]
+        usable = [voter for voter in self._view.leaders.in_order(voters) if voter == leader or node.peers.usable(voter)]
         if leader:
             usable.sort(key=lambda voter: voter != leader)
         elif tail is not None and tail.promised.proposer:
@@ -166,7 +165,7 @@ class Groups:
     def _is_due_to_lead(self, group: Group, key: bytes) -> bool:
         """True if this node is the group's preferred leader, and is ready to take the lead back."""
         node, voters = self._node, group.tail.voters
-        preferred = self.preferred_leader(voters) or in_leader_order(voters)[0]
+        preferred = self.preferred_leader(voters) or self._view.leaders.in_order(voters)[0]
         if preferred != node.ports.number or node.read_only_mode.no_growth_reason or self._is_stopping:
             return False
         is_healthy = group.election.may_take_back(group.term_ms)
@@ -395,7 +394,9 @@ class Groups:
             return
         self._hurried_ms[voters] = now_ms
         own = node.ports.number
-        route = self.route(voters) or [voter for voter in in_leader_order(voters) if node.peers.connected(voter)]
+        route = self.route(voters) or [
+            voter for voter in self._view.leaders.in_order(voters) if node.peers.connected(voter)
+        ]
         # A node outside the group cannot know who leads, so it asks all voters.
         is_voter = own in voters and self.takes_part()
         for member in route[:1] if is_voter else route:
