@@ -14,7 +14,7 @@ Invariants:
 
 Each side sends a ping when it has nothing else to send. A peer's silence is counted in this node's timer ticks instead
 of in elapsed time. So a node that was itself stalled reads its buffers first, and does not mistake its own stall for a
-dead peer.
+dead peer. In a large ring, `net.heartbeats` replaces these pings.
 """
 
 from __future__ import annotations
@@ -49,6 +49,7 @@ from quorate.net.codec import LARGE_BODY_BYTES, MESSAGE_BYTES_MAX, PING, Codec, 
 from quorate.net.compression import COMPRESSED_MARKER, Compressor, decompress
 from quorate.net.framing import BODY_BYTES_MAX, Body, FrameReader, frame_header
 from quorate.net.handshake import CANDIDATE, Handshake, HandshakeRefused, RefusalCode
+from quorate.net.heartbeats import SIGNALS, Pulse
 from quorate.net.messages import PeerMessage
 
 SILENCE_TICKS_MAX: Final = PEER_SILENCE_TIMEOUT_MS // PEER_PING_INTERVAL_MS
@@ -80,6 +81,10 @@ class ConnectionOwner(Protocol):
 
     def connection_ready(self, connection: PeerConnection) -> None:
         """Called when messages can be sent and received."""
+        ...
+
+    def connection_signalled(self, connection: PeerConnection, body: bytes) -> None:
+        """Called with a frame that is one of `SIGNALS`."""
         ...
 
     def connection_ended(self, connection: PeerConnection, cause: Exception | None) -> None:
@@ -118,6 +123,7 @@ class PeerConnection:
         self.counters = PeerCounters()
         self.opened_ms = clock.monotonic_ms()
         self.received_ms = self.opened_ms
+        self.pulse = Pulse()
         self.remote = "unknown address"
         self._owner = owner
         self._codec = codec
@@ -273,6 +279,14 @@ class PeerConnection:
             self._write_frame(PING)
         self._frames_out_at_tick = self.counters.frames_out
 
+    def frame_counts(self) -> tuple[int, int]:
+        return self.counters.frames_out, self.counters.frames_in
+
+    def signal(self, body: bytes) -> None:
+        """Send one of `SIGNALS`."""
+        if not self.ended:
+            self._write_frame(body)
+
     def end(self, cause: Exception | None, gracefully: bool = False) -> None:
         """Stop sending and delivering. If `gracefully`, frames that are already buffered are still sent. Idempotent."""
         if self.ended:
@@ -350,6 +364,9 @@ class PeerConnection:
     def _on_messages_frame(self, sent_ms: float, body: Body) -> None:
         age_ms = self._frame_age.of(sent_ms, self.received_ms)
         self.counters.frames_in += 1
+        if len(body) == 1 and bytes(body) in SIGNALS:
+            self._owner.connection_signalled(self, bytes(body))
+            return
         if body[0] == COMPRESSED_MARKER:
             body = decompress(body)
         if len(body) < LARGE_BODY_BYTES:

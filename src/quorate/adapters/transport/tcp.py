@@ -54,6 +54,7 @@ from quorate.net.handshake import (
     RefusalCode,
     Role,
 )
+from quorate.net.heartbeats import Heartbeats
 from quorate.net.messages import PeerMessage
 
 log: Final = logging.getLogger("quorate.peer")
@@ -99,6 +100,7 @@ class TcpTransport:
         self._counters_by_member: dict[int, PeerCounters] = {}
         self._ready: dict[int, PeerConnection] = {}
         """The connection that carries messages to each connected member, by member number."""
+        self._heartbeats = Heartbeats(identity.number, clock, scheduler, self._ready)
         self._dialers: dict[int, Dialer] = {}
         self._dial_pacer = DialPacer()
         self._unauthenticated: dict[PeerConnection, None] = {}
@@ -162,6 +164,7 @@ class TcpTransport:
         assert self._tick_timer is not None and self._all_released is not None
         self._running = False
         self._tick_timer.cancel()
+        self._heartbeats.stop()
         await self._listener.close()
         for dialer in self._dialers.values():
             dialer.stop()
@@ -198,7 +201,9 @@ class TcpTransport:
 
     def heard_ms(self, member: int) -> float:
         connection = self._ready.get(member)
-        return -inf if connection is None else connection.received_ms
+        if connection is None:
+            return -inf
+        return self._heartbeats.heard_ms(connection) if self._heartbeats.is_on else connection.received_ms
 
     def exchanged(self, member: int) -> tuple[int, int]:
         counters = self._counters_by_member.get(member)
@@ -275,6 +280,9 @@ class TcpTransport:
                 attempt.end(None)
         log.info("connected with %s (member %d, %s)", peer.name, number, connection.remote)
         self._notify_handler("on_connected", number)
+
+    def connection_signalled(self, connection: PeerConnection, body: bytes) -> None:
+        self._heartbeats.on_signal(connection, body)
 
     def connection_ended(self, connection: PeerConnection, cause: Exception | None) -> None:
         self._unauthenticated.pop(connection, None)
@@ -463,7 +471,9 @@ class TcpTransport:
 
     def _tick_connections(self) -> None:
         self._tick_timer = self._scheduler.call_later(PEER_PING_INTERVAL_MS, self._tick_connections)
-        for connection in [*self._ready.values(), *self._candidate_connections]:
+        heartbeats = self._heartbeats
+        heartbeats.configure(self._identity.wire_version_min, len(self._roster.members))
+        for connection in [*(() if heartbeats.is_on else self._ready.values()), *self._candidate_connections]:
             if not connection.ended:
                 connection.tick()
 

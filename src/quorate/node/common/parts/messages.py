@@ -101,6 +101,8 @@ class HoldingsAsk(PeerMessage, frozen=True, tag=164):
     age_ms_max: Count
     compared: Annotated[list[Bucket], Meta(max_length=1 << 16)]
     """The names of the limits for which the asker compares replicas."""
+    has_changed: bool = False
+    """True if the asker's own holdings have changed since its previous survey."""
 
     replies = (HoldingsReply,)
 
