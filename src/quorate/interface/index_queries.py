@@ -56,6 +56,10 @@ class EntriesRequest(msgspec.Struct, frozen=True):
     """True to accept a page for which too few replicas have answered."""
     segment: tuple[int, int] = (0, 1)
     """(i, n): split the partitions into n groups, and list only the keys of group i."""
+    only_if_reported: bool = False
+    """For a TTL index: return an empty page unless some replica has reported expired entries."""
+    local: bool = False
+    """True to read the copies in this node's region, which may be old (`interface.local_reads`)."""
 
 
 class EntriesPage(msgspec.Struct, frozen=True):

@@ -24,6 +24,7 @@ from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.versions.record import Sibling
 from quorate.interface.feeds import FeedList, FeedRequest
 from quorate.interface.index_queries import EntriesPage, EntriesRequest, IndexesDocument
+from quorate.interface.local_reads import LocalReader
 from quorate.interface.membership import NO_REMEDY, MembershipChange, Remedy
 from quorate.interface.merged_backups import Source
 from quorate.interface.notifications.protocol import Notifications as Notifications  # noqa: PLC0414
@@ -100,6 +101,8 @@ class KeysRequest(msgspec.Struct, frozen=True):
     """With `ALL_BUCKETS`, list only these buckets; `name*` matches a prefix. Only their replicas must be reachable."""
     deleted: bool = False
     """True to also list deleted keys that still have a tombstone. Only for `conflicts=none`, and without `values`."""
+    local: bool = False
+    """True to read the copies in this node's region, which may be old (`interface.local_reads`)."""
 
 
 def partitions_of_segment(segment: tuple[int, int], partitions: int) -> range:
@@ -468,3 +471,6 @@ class Store(KeyStore, ClusterMember, Protocol):
 
     @property
     def pressure(self) -> Pressure: ...
+
+    @property
+    def local_reader(self) -> LocalReader: ...

@@ -44,6 +44,7 @@ from quorate.node.available.leases.messages import LeaseAsk, LeaseEnd
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.messages import FarWrite
+from quorate.node.consistent.messages import LocalRead
 from quorate.replica.pages.messages import PagesAsk, PagesOffer, PagesPush
 from quorate.replica.registers.messages import Accept, GroupMessage, Promise
 from quorate.replica.retries.deduplication_store import row_keys_of
@@ -59,7 +60,7 @@ DISK_IS_BUSY: Final = Failure(
     "overloaded", "too many requests are waiting for this node's disk; try again later", [], 100
 )
 _FORWARD_MESSAGES: Final = frozenset({ForwardGet, ForwardPut, ForwardExpiry})
-_READ_MESSAGES: Final = frozenset({Read, HintedRead})
+_READ_MESSAGES: Final = frozenset({Read, HintedRead, LocalRead})
 _WRITE_MESSAGES: Final = frozenset({Write, PartialWrite, HintedWrite, FarWrite})
 _BATCH_REPLIES: Final[dict[type, type]] = {ReadBatch: ReadBatchReply, WriteBatch: WriteBatchReply}
 
@@ -95,7 +96,9 @@ class ColdRequests(Component):
 
     # --- Clients' requests ---
 
-    def parks(self, request: _Request, reply: Callable[[Any], None], serve: Callable[[Any, Any], None]) -> bool:
+    def parks(
+        self, request: _Request, reply: Callable[[Any], None], serve: Callable[[Any, Any], None], is_local: bool = False
+    ) -> bool:
         """Queue `request` if it must wait for the disk, and return True. It is later passed to `serve(request, reply)`,
         or refused. Returns False if the request can run now."""
         if request is self._resumed_request:
@@ -115,9 +118,17 @@ class ColdRequests(Component):
                     )
                 )
 
-        return self._cold_reads.parks(*self._needs_of_request(request), resume, len(getattr(request, "value", b"")))
+        return self._cold_reads.parks(
+            *self._needs_of_request(request, is_local), resume, len(getattr(request, "value", b""))
+        )
 
-    def _needs_of_request(self, request: _Request) -> _QueuesAndRows:
+    def parks_local_read(
+        self, request: GetRequest, reply: Callable[[Any], None], serve: Callable[[Any, Any], None]
+    ) -> bool:
+        """Like `parks`, for a get that also uses a non-voting copy."""
+        return self.parks(request, reply, serve, is_local=True)
+
+    def _needs_of_request(self, request: _Request, is_local: bool = False) -> _QueuesAndRows:
         """Return the queue in which a request waits, and a function that lists the rows that it needs from disk."""
         view, name = self._view, request.bucket
         if view.has_bucket_epochs and name == bucket_name(name):
@@ -127,6 +138,8 @@ class ColdRequests(Component):
         names = [change.name for change in getattr(request, "changes", ())]
 
         def find() -> list[Row]:
+            if is_local:
+                return self._cold_reads.uncached_rows_for([key], False) if placement.stores else []
             rows = self._cold_reads.uncached_rows_for([key], writes) if placement.coordinates else []
             if names and placement.coordinates and not rows:
                 rows = self._cold_pages.cold_rows_on_paths(key, names)

@@ -29,6 +29,7 @@ from quorate.dynamo.requests import GetReply, GetRequest, PutReply
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.transition import StagedRing
 from quorate.dynamo.store.bootstrap import Bootstrap
+from quorate.interface.local_reads import LocalReader
 from quorate.interface.store import (
     ExpiryRequest,
     ExpiryResult,
@@ -251,7 +252,7 @@ class Node:
         self.peers.on_connected(member)
         self.ring_service.on_connected(member)
         self.upkeep.on_connected(member)
-        self.notifications.renew()
+        self.notifications.on_connected(member)
 
     def on_disconnected(self, member: int) -> None:
         self.incarnations.on_disconnected(member)
@@ -265,7 +266,7 @@ class Node:
         self.consensus.groups.on_disconnected(member)
         self.peers.requests.on_disconnected(member)
         self.consensus.transactions.watches.on_disconnected(member)
-        self.notifications.renew()
+        self.notifications.on_disconnected(member)
 
     def on_removed(self, reason: str) -> None:
         """Stop serving, because a member reports that this node was removed from the cluster."""
@@ -306,6 +307,10 @@ class Node:
     @property
     def snapshots(self) -> SnapshotService:
         return self.consensus.snapshots
+
+    @property
+    def local_reader(self) -> LocalReader:
+        return self.router.local_reader
 
     def transactions(self) -> Committer:
         return self.consensus.transactions

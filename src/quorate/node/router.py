@@ -50,6 +50,7 @@ from quorate.node.common.parts.peers import NodePeers
 from quorate.node.common.parts.pressure import may_outlast_limit
 from quorate.node.common.requests.admission import Admission, needs_consensus_failure
 from quorate.node.consistent.groups.path import GroupPath, change_register_expiry
+from quorate.node.consistent.local_reads import LocalReads
 from quorate.replica.storage import NodeStorage
 from quorate.values.requests import PutRequest
 
@@ -81,6 +82,7 @@ class Router(NodeContext):
         self.coordinator = self._plain_path
         self._cold_reads = storage.cold_reads
         self.cold_requests = ColdRequests(self)
+        self.local_reader = LocalReads(self, self.live_buckets, self.cold_requests.parks_local_read)
 
     def get(self, request: GetRequest, reply: GetReply, limit: Limit | None = None) -> None:
         if limit is None:

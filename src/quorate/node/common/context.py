@@ -18,9 +18,11 @@ from quorate.dynamo.requests import GetRequest, PutReply
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.store.bootstrap import Bootstrap
 from quorate.dynamo.versions.record import Context, Record
+from quorate.interface.local_reads import LocalReader
 from quorate.interface.store import ExpiryRequest
 from quorate.metadata.current_ring import CurrentRing
 from quorate.metadata.grace import GracePeriods
+from quorate.metadata.local_copies import LocalCopies
 from quorate.metadata.view import NodeView
 from quorate.node.common.parts.cross_region import CrossRegionReplication
 from quorate.node.common.parts.key_queues import KeyQueues
@@ -41,6 +43,7 @@ class NodeContext:
 
     queues: KeyQueues
     quorum_put: QuorumPut
+    local_reader: LocalReader
     coordinator: Routing
     """Coordinates ordinary gets and puts, as in the Dynamo paper (`node.available.plain.path`)."""
 
@@ -66,6 +69,7 @@ class NodeContext:
         self.parts = Parts(ports, read_only_mode, view, peers, load, rings, storage, bootstrap)
         """The constructor's arguments as one object, which is how the classes in `dynamo/` take them."""
         self.grace = GracePeriods(view, ports)
+        self.local_copies = LocalCopies(ports.number, view)
         self.pressure = NodePressure(self.parts)
         self.write_holds = WriteHolds(ports.clock)
         self.cross_region = CrossRegionReplication(ports, read_only_mode, view, peers, rings, storage)

@@ -8,6 +8,7 @@ from msgspec import Meta
 
 from quorate.base.limits import BULK_READ_KEYS_MAX
 from quorate.base.ranges import Body, Bucket, Count, Hash, Key, StorageKey
+from quorate.dynamo.quorum.messages import Read
 from quorate.dynamo.versions.record_types import Context
 from quorate.net.checks import Checks
 from quorate.net.messages import PeerMessage
@@ -18,6 +19,10 @@ class Renewal(PeerMessage, frozen=True, tag=60):
     new version."""
 
     ring_version: Count
+
+
+class LocalRead(Read, frozen=True, tag=122):
+    """Asks a copy in the sender's region for its record, however old (`local_reads`). The reply is not a vote."""
 
 
 class WatchKey(PeerMessage, frozen=True, tag=90):

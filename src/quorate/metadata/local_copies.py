@@ -1,0 +1,84 @@
+"""Finds the members of this node's region that can answer a *local read* of a `conflicts=none` bucket.
+
+They are the region's non-voting copies or, if several regions vote together, its own voters. A region that decides
+alone needs no local reads. During a plan, the members come from the side that is read, so they have the data.
+
+The result is a `BucketView` with those members as its replicas, and r=1. Gets, listings and index queries then run as
+usual.
+"""
+
+from __future__ import annotations
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from quorate.base.feature_level import LEVEL_0_14
+from quorate.base.keyspace import ALL_BUCKETS
+from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.dynamo.ring.schemes import TOGETHER, Scheme, is_copied, placement_partition
+from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.metadata.placement.regions import RegionalLists
+from quorate.metadata.view import NodeView
+
+
+class LocalCopies:
+    """Builds the views for local reads on first use, and keeps them until keys move."""
+
+    def __init__(self, self_number: int, view: NodeView) -> None:
+        self._self_number = self_number
+        self._view = view
+        self._ring_version = view.version
+        self._views: dict[Scheme, BucketView | None] = {}
+
+    def view_of(self, bucket: BucketView) -> BucketView | None:
+        """Return the replicas for local reads of `bucket`, or None if they are ordinary reads at this node.
+
+        Buckets that are placed alike share the result, so take their other properties from `bucket`.
+        """
+        view = self._view
+        if not (view.has_regions and bucket.serialised and view.is_member) or view.level < LEVEL_0_14:
+            return None
+        if not view.is_placed_as_in(self._ring_version):
+            self._ring_version = view.version
+            self._views = {}
+        if bucket.scheme not in self._views:
+            self._views[bucket.scheme] = self._build_view(bucket)
+        return self._views[bucket.scheme]
+
+    def covers(self, name: bytes) -> bool:
+        """True if this region can read the bucket locally. For `ALL_BUCKETS`, that must hold for all that have
+        `conflicts=none`."""
+        buckets = self._consensus_buckets(name) if self._view.has_regions else []
+        return bool(buckets) and all(self.view_of(bucket) is not None for bucket in buckets)
+
+    def is_enabled(self, name: bytes) -> bool:
+        """Like `covers`, but the property `local_reads` must be true too."""
+        if not self.covers(name):
+            return False
+        is_default = (self._view.metadata.founding_level or 0) >= LEVEL_0_14
+        settings = [bucket.properties.local_reads for bucket in self._consensus_buckets(name)]
+        return all(is_default if setting is UNSET else setting for setting in settings)
+
+    def _consensus_buckets(self, name: bytes) -> list[BucketView]:
+        view = self._view
+        buckets = [view.bucket(DEFAULTS), *view.named().values()] if name == ALL_BUCKETS else [view.bucket(name)]
+        return [bucket for bucket in buckets if bucket.serialised]
+
+    def _build_view(self, bucket: BucketView) -> BucketView | None:
+        view = self._view
+        quorum = view.read_quorums_of(bucket.scheme)[0]
+        lists = RegionalLists(view.read_ring, view.regions)
+        if quorum.regions & TOGETHER:
+            regions = lists.storing_regions(quorum.n, quorum.regions)
+        else:
+            regions = lists.copy_regions(quorum.n, quorum.regions) if is_copied(bucket.scheme) else []
+        if view.region is None or view.region not in regions:
+            return None
+        count = view.ring.partitions
+        own = lists.of(view.region)
+        holders = [own.replicas(placement_partition(quorum.pinned_to, at, count), quorum.n) for at in range(count)]
+        placements = {one: Placement(self._self_number, one, one, ()) for one in dict.fromkeys(holders)}
+        read = replace(quorum, r=1)
+        local = BucketView(replace(bucket.properties, r=1), read, read, [placements[one] for one in holders])
+        local.scheme = bucket.scheme
+        return local
