@@ -6,7 +6,7 @@ which is stored under the name alone. A new id is the version of the ring that i
 
     live      clients read and write it
     staged    a load or a restore is writing to it
-    previous  it was live before the last swap, and a rollback returns to it
+    previous  it was live before the last swap, flush or deletion (`undo`), and a rollback returns to it
     dropped   any other: no request reaches it, and each node removes its records in the background
 
 An `EpochEntry` holds a bucket's ids. Buckets without their own entry use a shared one, so deleting or replacing all
@@ -20,7 +20,7 @@ that was down would bring the records back.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final, Literal, TypeVar
 
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
@@ -30,7 +30,7 @@ from quorate.base.errors import CallerError
 from quorate.base.failure import Code, CodedError
 from quorate.base.keyspace import ALL_BUCKETS, bucket_epoch_of, bucket_name, stored_bucket
 from quorate.base.limits import BUCKET_NAME_BYTES_MAX
-from quorate.base.ranges import Bucket, Count
+from quorate.base.ranges import Bucket, Count, Text
 
 T = TypeVar("T")
 
@@ -40,6 +40,7 @@ individually."""
 FREED_TOGETHER_MAX: Final = 128
 """The most empty buckets whose entries are removed in one ring change."""
 LOAD_CANCELLED_ERROR: Final = "the load was cancelled: the bucket was deleted, or another load of it has started"
+NOTHING_KEPT_ERROR: Final = "there is nothing to roll back to"
 _WILDCARD_SUFFIX: Final = b"*:"
 """Ends the name of a wildcard. The colon keeps it distinct from bucket names, which may contain `*` but no colon."""
 
@@ -78,6 +79,29 @@ def inherited_value(values: Mapping[bytes, T], lengths: Sequence[int], name: byt
     return shared
 
 
+class Author(msgspec.Struct, frozen=True, array_like=True):
+    """Who has changed a bucket's epoch, and how."""
+
+    command: Literal["FLUSHALL", "FLUSHDB", "bucket delete", "DeleteTable", "rollback", "load"]
+    user: Text = ""
+    address: Text = ""
+
+    @property
+    def is_deletion(self) -> bool:
+        return self.command in ("bucket delete", "DeleteTable")
+
+
+class Undo(msgspec.Struct, frozen=True, array_like=True):
+    """A change that a rollback can undo. Its id is the version of the ring that has made the change."""
+
+    by: Author
+    at_ms: Count = 0
+    keys: Count | None = None
+    """The number of keys that it has removed. None if they could not all be counted."""
+    is_partial: bool = False
+    """True if the same flush has deleted other keys one by one."""
+
+
 class EpochEntry(msgspec.Struct, frozen=True, array_like=True):
     """The ids of one bucket's live, previous and staged epochs."""
 
@@ -86,6 +110,16 @@ class EpochEntry(msgspec.Struct, frozen=True, array_like=True):
     staged: Count | None = None
     changed: Count = 0
     """The ring version in which this entry last changed."""
+    undo: Count = 0
+    """The id of the `Undo` that describes `previous`, if any. Below feature level 13, this and the following fields
+    keep their defaults, and older nodes skip them."""
+    flushed_again: bool = False
+    """True if keys that were written after `previous` have been flushed for good."""
+    rolled_back: Count = 0
+    """The ring version in which `live` has returned, if a flush or deletion was undone."""
+
+    def without_previous(self) -> EpochEntry:
+        return replace(self, previous=None, undo=0, flushed_again=False)
 
     def kept(self) -> list[int]:
         """The ids of the bucket's live, previous and staged epochs, for those that exist."""
@@ -118,6 +152,8 @@ class BucketEpochs(msgspec.Struct, frozen=True):
     Unset if there are no wildcards."""
     forgotten: Count | UnsetType = UNSET
     """The latest `EpochEntry.changed` among the removed entries. Unset below feature level 12."""
+    undos: Annotated[dict[Count, Undo], Meta(max_length=ENTRIES_MAX + 1)] | UnsetType = UNSET
+    """The changes to which entries refer, by id. Unset if there are none."""
 
     @property
     def complete_after(self) -> int:
@@ -128,6 +164,17 @@ class BucketEpochs(msgspec.Struct, frozen=True):
         if self.prefix_lengths is UNSET or name in self.buckets:
             return self.buckets.get(name, self.shared)
         return inherited_value(self.buckets, self.prefix_lengths, name, self.shared)
+
+    def undo_of(self, name: bytes) -> Undo | None:
+        return None if self.undos is UNSET else self.undos.get(self.entry(name).undo)
+
+    def previous(self, name: bytes) -> bytes | None:
+        """The stored name of the bucket's previous epoch, if it has one."""
+        number = self.entry(name).previous
+        return None if number is None else stored_bucket(name, number)
+
+    def is_previous(self, stored: bytes) -> bool:
+        return self.entry(bucket_name(stored)).previous == bucket_epoch_of(stored)
 
     def live(self, name: bytes) -> bytes:
         """The name, including the live epoch's id, under which the records of bucket `name` are stored."""
@@ -175,7 +222,9 @@ class BucketEpochs(msgspec.Struct, frozen=True):
         """Give these buckets an empty live epoch, for a client's flush. Unlike `deleted`, this keeps their staged and
         previous epochs. `names` may include wildcards, which skip the buckets in `spared`."""
         emptied = [*names, *names_matching(names, self.buckets)]
-        entries = self.buckets | {name: replace(self.entry(name), live=version, changed=version) for name in emptied}
+        entries = self.buckets | {
+            name: replace(self.entry(name), live=version, changed=version, rolled_back=0) for name in emptied
+        }
         entries |= {name: self.entry(name) for name in names_matching(names, spared)}
         return self._with_entries(entries.pop(ALL_BUCKETS, self.shared), entries, version)
 
@@ -200,13 +249,13 @@ class BucketEpochs(msgspec.Struct, frozen=True):
         return replace(self._with_entries_changed(name, version, swap), swapped=version)
 
     def rolled_back(self, name: bytes, version: int) -> BucketEpochs:
-        """Exchange the live and the previous epoch.
+        """Exchange the live and the previous epoch, after a swap.
 
         `ALL_BUCKETS` undoes the last swap of all buckets, except for those that were deleted or replaced after it.
         """
         named = self.entry(name)
         if named.previous is None:
-            raise CallerError("there is nothing to roll back to: only a load or `restore --replace` keeps the old keys")
+            raise CallerError(NOTHING_KEPT_ERROR)
 
         swapped_in = max(named.live, named.previous)
 
@@ -215,12 +264,17 @@ class BucketEpochs(msgspec.Struct, frozen=True):
                 return entry
             if (entry.live == swapped_in) != (named.live == swapped_in):
                 return entry  # This bucket has already been rolled back individually.
-            return replace(entry, live=entry.previous, previous=entry.live)
+            return EpochEntry(entry.previous, entry.live, entry.staged)
 
         return replace(self._with_entries_changed(name, version, swap), swapped=version)
 
     def without_previous(self, name: bytes, version: int) -> BucketEpochs:
-        return self._with_entries_changed(name, version, lambda entry: replace(entry, previous=None))
+        return self._with_entries_changed(name, version, EpochEntry.without_previous)
+
+    def with_undos(self, entries: Mapping[bytes, EpochEntry], undos: Mapping[int, Undo], version: int) -> BucketEpochs:
+        """Replace all entries, including that of `ALL_BUCKETS`, and add the `undos` to which they refer."""
+        own = {name: entry for name, entry in entries.items() if name != ALL_BUCKETS}
+        return replace(self, undos={**undos, **(self.undos or {})})._with_entries(entries[ALL_BUCKETS], own, version)
 
     def merged(self, other: BucketEpochs, version: int) -> BucketEpochs:
         """Merge this table with that of a conflicting ring of the same version. For each bucket, the later change
@@ -230,8 +284,8 @@ class BucketEpochs(msgspec.Struct, frozen=True):
             return max(self.entry(name), other.entry(name), key=lambda entry: entry.changed)
 
         theirs = [name for name, entry in other.buckets.items() if entry.changed > (self.freed or -1)]
-        entries = {name: later(name) for name in [*self.buckets, *theirs]}
-        found = self._with_entries(later(ALL_BUCKETS), entries, version)
+        entries = {name: later(name) for name in [ALL_BUCKETS, *self.buckets, *theirs]}
+        found = self.with_undos(entries, other.undos or {}, version)
         return self if (found.shared, found.buckets) == (self.shared, self.buckets) else replace(found, swapped=version)
 
     def with_closed(self, names: list[bytes], version: int) -> BucketEpochs:
@@ -248,7 +302,13 @@ class BucketEpochs(msgspec.Struct, frozen=True):
             closed_at=UNSET,
             freed=self.closed_at if names else self.freed,
             forgotten=forgotten,
-        )
+        )._without_unused_undos()
+
+    def _without_unused_undos(self) -> BucketEpochs:
+        if self.undos is UNSET:
+            return self
+        used = {entry.undo for entry in (self.shared, *self.buckets.values())}
+        return replace(self, undos={number: one for number, one in self.undos.items() if number in used} or UNSET)
 
     def _with_entries_changed(
         self, name: bytes, version: int, change: Callable[[EpochEntry], EpochEntry]
@@ -273,7 +333,7 @@ class BucketEpochs(msgspec.Struct, frozen=True):
             )
         table = replace(self, shared=shared, buckets=buckets, prefix_lengths=prefix_lengths(buckets) or UNSET)
         closed = [name for name in self.closed or () if table.entry(name) == self.entry(name)]
-        return replace(table, changed=version, closed=closed or UNSET)
+        return replace(table, changed=version, closed=closed or UNSET)._without_unused_undos()
 
 
 NO_BUCKET_EPOCHS: Final = BucketEpochs()

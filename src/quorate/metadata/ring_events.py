@@ -95,7 +95,8 @@ def _epoch_event(old: EpochEntry, new: EpochEntry) -> str:
     if new.live != old.live:
         if new.live == old.previous:
             return "rolled back"
-        return "replaced by a load or restore" if new.previous == old.live or new.live == old.staged else "deleted"
+        is_swap = (new.previous == old.live and not new.undo) or new.live == old.staged
+        return "replaced by a load or restore" if is_swap else "deleted"
     if new.staged != old.staged:
         return "no longer being loaded" if new.staged is None else "being loaded"
     return "pruned" if new.previous != old.previous else ""

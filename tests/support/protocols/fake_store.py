@@ -39,6 +39,8 @@ from quorate.interface.store import (
     RestoredRecord,
     RotationStep,
 )
+from quorate.metadata.bucket_epochs import NO_BUCKET_EPOCHS
+from quorate.metadata.undo import KeptVersions
 from quorate.metadata.users import PasswordHash, User, UserChange, changed_users, users_document, without_user
 from quorate.values.crdt.writes import ElementWrite
 from quorate.values.elements.changes import IF_PRESENT, IF_UNCHANGED
@@ -484,8 +486,31 @@ class FakeStore:
     def cluster_sizes(self, reply: Callable[[Any], None], among: Sequence[bytes] = ()) -> None:
         reply(None)
 
+    @property
+    def undo(self) -> Any:
+        return self
+
+    def versions(self) -> KeptVersions:
+        return KeptVersions(BucketTable(), NO_BUCKET_EPOCHS)
+
+    def live_since(self, bucket: bytes) -> int:
+        return 0
+
+    def preview(self, bucket: bytes, undo_id: int, reply: Callable[[Any], None]) -> None:
+        reply(NOT_FAKED)
+
+    def roll_back(
+        self, bucket: bytes, undo_id: int, by: Any, reply: Callable[[Any], None], force: bool = False
+    ) -> None:
+        reply(NOT_FAKED)
+
     def flush_buckets(
-        self, buckets: Sequence[bytes], reply: Callable[[Any], None], spared: Sequence[bytes] = ()
+        self,
+        buckets: Sequence[bytes],
+        reply: Callable[[Any], None],
+        spared: Sequence[bytes] = (),
+        by: Any = None,
+        is_partial: bool = False,
     ) -> None:
         self.delete_buckets(buckets, reply)
 
@@ -493,7 +518,12 @@ class FakeStore:
         return 0
 
     def delete_buckets(
-        self, buckets: Sequence[bytes], reply: Callable[[Any], None], if_live: int | None = None, force: bool = False
+        self,
+        buckets: Sequence[bytes],
+        reply: Callable[[Any], None],
+        if_live: int | None = None,
+        force: bool = False,
+        by: Any = None,
     ) -> None:
         reply(NOT_FAKED)
 

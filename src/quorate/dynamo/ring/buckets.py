@@ -45,6 +45,8 @@ DEFAULTS = b""
 """The bucket name that stands for the cluster's defaults. No real bucket has an empty name."""
 CACHE_GRACE_S = 60
 """The default `grace` with `when_full=evict`. It is short, because every eviction leaves a tombstone."""
+NEW_CLUSTER_UNDO_S = 3_600
+UNDO_S_MAX = 30 * 86_400
 
 
 class Property(msgspec.Struct, frozen=True):
@@ -252,6 +254,17 @@ _DECLARED: Final = (
         restore_group="behaviour",
         level=LEVEL_0_14,
     ),
+    Property(
+        "undo",
+        "seconds",
+        label="Undo in s (0: never)",
+        help="Seconds in which a flush or deletion [can be undone](../build/buckets.md).",
+        default="an hour; 0 with `evict`, or in clusters from before 0.14",
+        restore_group="space",
+        lowest=0,
+        highest=UNDO_S_MAX,
+        level=LEVEL_0_14,
+    ),
 )
 PROPERTIES: Final = {one.name: one for one in _DECLARED}
 
@@ -296,6 +309,8 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     local_reads: bool | UnsetType = UNSET
     """True if clients that accept old values read their own region. If unset, true in clusters founded at level 13 or
     later."""
+    undo: int | UnsetType = UNSET
+    """The seconds for which a flush or deletion keeps the keys for a rollback. Unset means 0."""
 
     @property
     def pin(self) -> int | None:
@@ -381,11 +396,17 @@ class BucketSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
     when_full: WhenFull | None = None
     read_lease: bool | None = None
     local_reads: bool | None = None
+    undo: int | None = None
 
     @property
     def own_grace(self) -> int | None:
         """The `grace` that these settings give or imply. None if it is inherited."""
         return CACHE_GRACE_S if self.grace is None and self.when_full == "evict" else self.grace
+
+    @property
+    def own_undo(self) -> int | None:
+        """The `undo` that these settings give or imply. None if it is inherited."""
+        return 0 if self.undo is None and self.when_full == "evict" else self.undo
 
     def changed(self, changes: Mapping[str, str]) -> BucketSettings:
         """Return these settings with `changes` applied, which map property names to text. Raises `CallerError`."""
@@ -437,6 +458,7 @@ class BucketSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
             self.when_full or ("refuse" if self.max_size else UNSET),
             read_lease=below.read_lease if self.read_lease is None else self.read_lease,
             local_reads=below.local_reads if self.local_reads is None else self.local_reads,
+            undo=below.undo if self.own_undo is None or (self.undo is None and not below.undo) else self.own_undo,
         )
 
     def with_quorum_of(self, other: BucketSettings) -> BucketSettings:

@@ -12,8 +12,8 @@ from quorate.interface.membership import NO_REMEDY, MembershipChange, Remedy
 from quorate.interface.merged_backups import Source
 from quorate.interface.reports.bucket_sizes import EVERY_BUCKET, ClusterSizes, SizesPage, SizesRequest
 from quorate.interface.store import Admin, BucketEpochStep, RestoredRecord, RotationStep
+from quorate.metadata.bucket_epochs import Author
 from quorate.metadata.users import PasswordHash, UserChange
-from quorate.node.admin.reports.bucket_census import BucketCensus
 from quorate.node.admin.reports.inspection import Inspection
 from quorate.node.admin.reports.readiness import Readiness
 from quorate.node.admin.reports.staleness.service import Staleness
@@ -45,7 +45,7 @@ class AdminCommands:
             self.readiness.lacking,
         )
         self.inspection.groups = groups.report
-        self._census = BucketCensus(node)
+        self.undo = ring_service.undo
 
     def where(self, bucket: bytes, key: bytes, reply: Reply) -> None:
         """Reply with the replicas of a key, and the record that each holds."""
@@ -89,15 +89,22 @@ class AdminCommands:
         self._ring_service.buckets.set(bucket, changes, reply)
 
     def bucket_sizes(self, request: SizesRequest, reply: Callable[[SizesPage | Failure], None]) -> None:
-        self._census.page(request, reply)
+        self._ring_service.census.page(request, reply)
 
     def cluster_sizes(
         self, reply: Callable[[ClusterSizes | None], None], among: Sequence[bytes] = EVERY_BUCKET
     ) -> None:
         run(self._node.sizes.collect_or_estimate(tuple(among)), reply)
 
-    def flush_buckets(self, buckets: Sequence[bytes], reply: Reply, spared: Sequence[bytes] = ()) -> None:
-        self._ring_service.bucket_epochs.flush(self._node.write_holds, buckets, reply, spared)
+    def flush_buckets(
+        self,
+        buckets: Sequence[bytes],
+        reply: Reply,
+        spared: Sequence[bytes] = (),
+        by: Author | None = None,
+        is_partial: bool = False,
+    ) -> None:
+        self._ring_service.bucket_epochs.flush(self._node.write_holds, buckets, reply, spared, by, is_partial)
 
     def default_grace_ms(self) -> int:
         return self._node.grace.kept_ms(self._node.view.bucket(b""))
@@ -106,9 +113,14 @@ class AdminCommands:
         return self._node.view.bucket_epochs.entry(bucket).live
 
     def delete_buckets(
-        self, buckets: Sequence[bytes], reply: Reply, if_live: int | None = None, force: bool = False
+        self,
+        buckets: Sequence[bytes],
+        reply: Reply,
+        if_live: int | None = None,
+        force: bool = False,
+        by: Author | None = None,
     ) -> None:
-        self._ring_service.bucket_epochs.delete(buckets, reply, if_live, force)
+        self._ring_service.bucket_epochs.delete(buckets, reply, if_live, force, by)
 
     def change_bucket_epoch(
         self, bucket: bytes, step: BucketEpochStep, staged: int, reply: Reply, force: bool = False

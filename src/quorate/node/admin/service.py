@@ -12,6 +12,7 @@ from quorate.dynamo.gossip.gossiper import GossipRounds
 from quorate.metadata.messages import ReachableAsk
 from quorate.node.admin.buckets.bucket_changes import BucketChanges
 from quorate.node.admin.buckets.epoch_changes import BucketEpochChanges
+from quorate.node.admin.buckets.undo import UndoService
 from quorate.node.admin.forks import RingForks
 from quorate.node.admin.level_changes import LevelChanges
 from quorate.node.admin.plans.candidates import Candidates
@@ -20,6 +21,7 @@ from quorate.node.admin.plans.driver import PlanDriver
 from quorate.node.admin.plans.progress import ProgressReports
 from quorate.node.admin.plans.reachable_members import probe_members
 from quorate.node.admin.plans.reconfiguration import Reconfiguration
+from quorate.node.admin.reports.bucket_census import BucketCensus
 from quorate.node.admin.secret_rotation import SecretRotation
 from quorate.node.admin.user_changes import UserChanges
 from quorate.node.common.component import Component
@@ -81,7 +83,9 @@ class RingService(Component):
         self.buckets = BucketChanges(node, decisions, scanner, self._trace_survey)
         self.secrets = SecretRotation(node, decisions, self.has_former_members)
         self.users = UserChanges(node, decisions)
-        self.bucket_epochs = BucketEpochChanges(node, decisions, self._trace_survey)
+        self.census = BucketCensus(node)
+        self.bucket_epochs = BucketEpochChanges(node, decisions, self._trace_survey, self.census)
+        self.undo = UndoService(node, decisions, self.bucket_epochs, self.census)
         self.levels = LevelChanges(node, decisions)
         node.rings.on_fork = RingForks(node, decisions, self.buckets).queue_merge
         self.departure = Departure(node, on_departed)
@@ -100,6 +104,7 @@ class RingService(Component):
         self.plan_bootstrap.start()
         self.conversion.on_ring()
         self.buckets.on_ring()
+        self.undo.on_ring()
         self.departure.on_ring()
 
     def on_connected(self, member: int) -> None:
@@ -149,6 +154,7 @@ class RingService(Component):
         self._node.recount.on_ring_changed()
         self._storage.registers.traced.on_ring()
         self._storage.withheld.on_ring()
+        self.undo.on_ring()
         self._update_transport_members()
         for number in view.other_numbers:
             if number not in before:

@@ -22,10 +22,11 @@ from typing import Any, Final, NamedTuple
 
 from quorate.base.errors import CallerError, StorageError
 from quorate.base.failure import Code, Failure
+from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.keyspace import ALL_BUCKETS, check_bucket_name
 from quorate.base.limits import SCAN_PARTITIONS_MAX
 from quorate.dynamo.gossip.answers import answers, with_request_id
-from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties, BucketTable
+from quorate.dynamo.ring.buckets import DEFAULTS, NEW_CLUSTER_UNDO_S, USE_DEFAULT, BucketProperties, BucketTable
 from quorate.dynamo.ring.schemes import Quorum
 from quorate.interface.partial_transactions import is_affected_bucket_moving
 from quorate.interface.store import Admin
@@ -283,7 +284,8 @@ async def survey_emptiness(node: NodeContext, scanner: Scanner, bucket: bytes) -
     absent = [member for member in view.other_numbers if member not in reports]
     table = view.bucket_epochs
     changed = table.changed if bucket == DEFAULTS else table.entry(bucket).changed
-    if table.keeps_several(bucket) or (view.bucket(bucket).serialised and changed > view.drained_version):
+    has_unlisted = table.keeps_several(bucket) if bucket == DEFAULTS else table.entry(bucket).staged is not None
+    if has_unlisted or (view.bucket(bucket).serialised and changed > view.drained_version):
         # Count the bucket as not empty: a running bulk load, or a recent replacement or deletion of its contents, may
         # have left records that the scan below would miss.
         return EmptinessSurvey(absent, False)
@@ -293,11 +295,12 @@ async def survey_emptiness(node: NodeContext, scanner: Scanner, bucket: bytes) -
     if not set(awaiting) <= set(peers.names(absent)):
         return EmptinessSurvey(absent, None)
     listed, partitions = ALL_BUCKETS if bucket == DEFAULTS else table.live(bucket), view.ring.partitions
+    kept = [previous] if (previous := table.previous(bucket)) else []
     scans = []
     for first in range(0, partitions, SCAN_PARTITIONS_MAX):
         positions = [ScanPosition(one, b"") for one in range(first, min(first + SCAN_PARTITIONS_MAX, partitions))]
-        scans.append(Scan(0, SURVEY_TIMEOUT_MS, view.version, listed, b"", positions, 1))
-    if not await storage.tails.applied(listed):
+        scans += [Scan(0, SURVEY_TIMEOUT_MS, view.version, one, b"", positions, 1) for one in (listed, *kept)]
+    if not await storage.tails.applied(ALL_BUCKETS if kept else listed):
         return EmptinessSurvey(absent, None)
     try:
         for scan in scans:
@@ -401,6 +404,8 @@ def _changes_conflicts_mode(present: ClusterMetadata, table: BucketTable, bucket
 
 def _table_after(present: ClusterMetadata, bucket: bytes, changes: Mapping[str, str]) -> BucketTable:
     """The bucket table after `changes`. Raises `CallerError` if they are invalid for this cluster."""
+    if bucket == DEFAULTS and changes.get("undo") == USE_DEFAULT and (present.founding_level or 0) >= LEVEL_0_14:
+        changes = {**changes, "undo": str(NEW_CLUSTER_UNDO_S)}
     table = with_changes(present, bucket, changes)
     before, after = present.buckets.properties(bucket), table.properties(bucket)
     members = largest_region_size(present.ring.members)

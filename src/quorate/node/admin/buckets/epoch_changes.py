@@ -2,13 +2,15 @@
 *epoch*: a generation of its contents (`metadata.bucket_epochs`).
 
 The reply comes when all reachable members use the new ring. An absent member may accept writes to the old contents
-until it reconnects. So a client's flush of an always-writable bucket needs all members, and an operator's change is
-refused unless the absent members can copy those writes to the new contents later (`replica.late_write_rules`).
+until it reconnects. So a change is refused unless the absent members can copy those writes to the new contents later
+(`replica.late_write_rules`). A client's flush of an always-writable bucket can delete key by key instead. It therefore
+needs all members, unless it is to keep the keys for a rollback (`metadata.undo`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -23,12 +25,14 @@ from quorate.dynamo.ring.buckets import DEFAULTS, majority, read_only_message
 from quorate.dynamo.ring.view import BucketView
 from quorate.interface.partial_transactions import LostDisks
 from quorate.interface.store import Admin, BucketEpochStep
-from quorate.metadata.bucket_epochs import BucketEpochs, is_wildcard, names_matching
+from quorate.metadata.bucket_epochs import Author, BucketEpochs, Undo, is_wildcard, names_matching
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.messages import StandingAsk
 from quorate.metadata.placement.regions import format_region
+from quorate.metadata.undo import KeptVersions
 from quorate.metadata.view import NodeView
 from quorate.net.waits import pause
+from quorate.node.admin.reports.bucket_census import BucketCensus
 from quorate.node.admin.reports.inspection import status_reports
 from quorate.node.common.component import Component, Reply, run_command
 from quorate.node.common.context import NodeContext
@@ -54,16 +58,28 @@ Change = Callable[[ClusterMetadata, int], BucketEpochs]
 `CallerError`."""
 
 
+def kept_versions(metadata: ClusterMetadata) -> KeptVersions:
+    return KeptVersions(metadata.buckets, metadata.bucket_epochs)
+
+
 class BucketEpochChanges(Component):
     """Carries out the commands that delete, empty, load or roll back whole buckets."""
 
-    def __init__(self, node: NodeContext, decisions: RingDecisions, traces: TraceSurvey) -> None:
+    def __init__(self, node: NodeContext, decisions: RingDecisions, traces: TraceSurvey, census: BucketCensus) -> None:
         super().__init__(node)
+        self._census = census
         self._trace_survey = traces
         self._decisions = decisions
 
-    def delete(self, buckets: Sequence[bytes], reply: Reply, if_live: int | None = None, force: bool = False) -> None:
-        """Delete buckets with all their epochs, as described for `interface.store.ClusterAdmin.delete_buckets`."""
+    def delete(
+        self,
+        buckets: Sequence[bytes],
+        reply: Reply,
+        if_live: int | None = None,
+        force: bool = False,
+        by: Author | None = None,
+    ) -> None:
+        """Delete buckets, as described for `interface.store.ClusterAdmin.delete_buckets`."""
 
         def deleted(present: ClusterMetadata, version: int) -> BucketEpochs:
             _check_names(buckets)
@@ -72,9 +88,17 @@ class BucketEpochChanges(Component):
                 raise CallerError(BUCKET_CHANGED_TEXT)
             return table.deleted(buckets, version, _read_only_buckets(present, buckets))
 
-        run_command(self._decide_change(buckets, deleted, force), reply)
+        run_command(self._empty(buckets, deleted, self._undo_for(buckets, (), by), force), reply)
 
-    def flush(self, holds: WriteHolds, buckets: Sequence[bytes], reply: Reply, spared: Sequence[bytes] = ()) -> None:
+    def flush(
+        self,
+        holds: WriteHolds,
+        buckets: Sequence[bytes],
+        reply: Reply,
+        spared: Sequence[bytes] = (),
+        by: Author | None = None,
+        is_partial: bool = False,
+    ) -> None:
         """Empty buckets for a client, as described for `interface.store.ClusterAdmin.flush_buckets`."""
 
         def flushed(present: ClusterMetadata, version: int) -> BucketEpochs:
@@ -84,20 +108,95 @@ class BucketEpochChanges(Component):
                 buckets, version, [*_read_only_buckets(present, buckets), *functions, *spared]
             )
 
+        def unkept(present: ClusterMetadata) -> ClusterMetadata:
+            version = present.ring.version + 1
+            table = kept_versions(present).noting_unkept(flushed(present, version), version)
+            return replace(present.next_version(), used_bucket_epochs=table)
+
         async def everywhere() -> Admin | Failure:
+            undo = self._undo_for(buckets, spared, by, is_partial)
             kinds = _replication_kinds(self._view, buckets, spared)
-            needs_all = not all(one.serialised and not one.converting for one in kinds)
+            may_delete_by_key = not all(one.serialised and not one.converting for one in kinds)
+            needs_all = may_delete_by_key if undo is None else any(one.converting for one in kinds)
             away = await self._unreachable_members(kinds)
             if away and (needs_all or could_acknowledge(away, _write_quorums(self._view, kinds))):
+                if may_delete_by_key and undo is not None:
+                    await self._decisions.apply(unkept)
                 return self._peers.failure("unavailable", "nothing was deleted: too many members are unreachable", away)
             if holds.holds_any([*buckets, *names_matching(buckets, holds.until_ms)]):
                 return Failure("unavailable", "a backup is being restored")
-            result = await self._decide_change(buckets, flushed, spared=spared)
+            result = await self._empty(buckets, flushed, undo, spared=spared)
             if needs_all and isinstance(result, Admin) and result.document["unreached"]:
                 return Failure("unknown", f"the flush has not reached {', '.join(result.document['unreached'])} yet")
             return result
 
         run_command(everywhere(), reply)
+
+    def _undo_for(
+        self, buckets: Sequence[bytes], spared: Sequence[bytes], by: Author | None, is_partial: bool = False
+    ) -> Undo | None:
+        """Describe a flush or deletion that begins now. None if it keeps no keys."""
+        if by is None or not kept_versions(self._view.metadata).keeps_any(buckets, spared):
+            return None
+        return Undo(by, self._ports.clock.wall_ms(), is_partial=is_partial)
+
+    async def _empty(
+        self,
+        buckets: Sequence[bytes],
+        emptied: Change,
+        undo: Undo | None,
+        force: bool = False,
+        spared: Sequence[bytes] = (),
+    ) -> Admin | Failure:
+        """Decide the change `emptied`. With an `undo`, the buckets keep their keys for a rollback."""
+        if undo is None:
+            return await self._decide_change(buckets, emptied, force, spared)
+
+        async def keeping(away: list[int]) -> Change:
+            counts = await self._census.count_epochs(buckets, away)
+            return lambda present, version: kept_versions(present).keeping(
+                emptied(present, version), counts, undo, version
+            )
+
+        return await self._decide_change(buckets, emptied, force, spared, keeping)
+
+    def roll_back(
+        self, bucket: bytes, undo_id: int, by: Author, reply: Reply, force: bool = False, if_changed: int = 0
+    ) -> None:
+        """Roll back, as described for `interface.undo.UndoAdmin.roll_back`."""
+
+        def rolled_back(
+            lost: LostDisks, hidden_keys: int | None, present: ClusterMetadata, version: int
+        ) -> BucketEpochs:
+            _check_names([bucket])
+            if if_changed and present.bucket_epochs.entry(bucket).changed != if_changed:
+                raise CallerError(BUCKET_CHANGED_TEXT)
+            versions = kept_versions(present)
+            undo = Undo(by, self._ports.clock.wall_ms(), hidden_keys)
+            table = versions.rolled_back(bucket, versions.undo_to_roll_back(bucket, undo_id), undo, version)
+            return _require_whole_transactions(present, table, lost)
+
+        async def decided() -> Admin | Failure:
+            change = partial(rolled_back, await self._trace_survey.lost_disks())
+            if not self._view.serves:
+                return Failure("unavailable", self._rings.why_not_serving)
+            versions = kept_versions(self._view.metadata)
+            version = self._view.version + 1
+            try:
+                after = change(None, self._view.metadata, version)
+            except CallerError as error:
+                return Failure("caller", str(error))
+            # Only the reverted buckets need their members. A load's rollback records nothing, and needs no count.
+            names = [name for name in versions.entries([bucket]) if after.entry(name).undo == version]
+
+            async def counted(away: list[int]) -> Change:
+                live = (await self._census.count_epochs(names, away)).live
+                keys = sum(keys for name, keys in live.by_bucket.items() if after.entry(name).undo == version)
+                return partial(change, keys if live.is_complete else None)
+
+            return await self._decide_change(names or [bucket], partial(change, None), force, (), counted)
+
+        run_command(decided(), reply)
 
     async def _unreachable_members(self, kinds: Sequence[BucketView]) -> list[int]:
         """Send each other member a question, and return those that are down or do not answer.
@@ -131,7 +230,9 @@ class BucketEpochChanges(Component):
 
     def take(self, bucket: bytes, step: BucketEpochStep, staged: int, reply: Reply, force: bool = False) -> None:
         """Take one step of a load or rollback, as described for `interface.store.ClusterAdmin.change_bucket_epoch`."""
-        lost = LostDisks()
+        if step == "rollback":
+            self.roll_back(bucket, 0, Author("rollback"), reply, force, if_changed=staged)
+            return
 
         def changed(present: ClusterMetadata, version: int) -> BucketEpochs:
             _check_names([bucket])
@@ -143,17 +244,10 @@ class BucketEpochChanges(Component):
                     return table.swapped_in(bucket, staged, version)
                 case "cancel":
                     return table.without_staged(bucket, staged, version)
-                case "rollback" if staged and table.entry(bucket).changed != staged:
-                    raise CallerError(BUCKET_CHANGED_TEXT)
-                case "rollback":
-                    return _require_whole_transactions(present, table.rolled_back(bucket, version), lost)
                 case "prune":
                     return table.without_previous(bucket, version)
 
         async def taken() -> Admin | Failure:
-            nonlocal lost
-            if step == "rollback":
-                lost = await self._trace_survey.lost_disks()
             if self._view.region_of and step in ("stage", "swap"):
                 failure = self._unreachable_region_failure(bucket) or (
                     await self._lagging_region_failure() if step == "swap" else None
@@ -199,9 +293,17 @@ class BucketEpochChanges(Component):
         return None
 
     async def _decide_change(
-        self, buckets: Sequence[bytes], change: Change, force: bool = False, spared: Sequence[bytes] = ()
+        self,
+        buckets: Sequence[bytes],
+        change: Change,
+        force: bool = False,
+        spared: Sequence[bytes] = (),
+        prepare: Callable[[list[int]], Awaitable[Change]] | None = None,
     ) -> Admin | Failure:
-        """Have the members decide `change`, and reply with the new epochs of the first of `buckets`."""
+        """Have the members decide `change`, and reply with the new epochs of the first of `buckets`.
+
+        Once `change` has passed the checks, `prepare` gets the unreachable members, and returns the final change.
+        """
         view = self._view
         before = decided = view.bucket_epochs
 
@@ -226,6 +328,8 @@ class BucketEpochChanges(Component):
         ):
             return self._peers.failure("unavailable", WRITES_AT_RISK_TEXT, away)
         reached = [member for member in view.other_numbers if member not in away]
+        if prepare is not None:
+            change = await prepare(away)
         if any(one.serialised for one in replaced_kinds()):
             await self._node.pause_leaders(reached)
         if failure := await self._decisions.decided(following):

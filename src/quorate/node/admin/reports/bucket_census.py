@@ -11,20 +11,23 @@ the figures. They come from counters (`replica.sizes`), except in two cases:
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import chain, repeat
 from typing import Final
 
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.failure import Failure
-from quorate.base.keyspace import bucket_name, prefix_end
+from quorate.base.feature_level import LEVEL_0_14
+from quorate.base.keyspace import ALL_BUCKETS, bucket_name, prefix_end
 from quorate.base.limits import MIB, SCAN_CHUNK_BYTES, SCAN_WAIT_MS_MAX
 from quorate.base.ports import Space
 from quorate.base.ranges import STORED_BUCKET_BYTES_MAX
 from quorate.dynamo.gossip.answers import answers_with_own, serve_questions
 from quorate.dynamo.ring.view import Placement
 from quorate.interface.reports.bucket_sizes import BUCKETS_PER_PAGE_MAX, BucketSize, SizesPage, SizesRequest
+from quorate.metadata.bucket_epochs import is_wildcard
+from quorate.metadata.undo import EpochCounts, KeyCounts
 from quorate.net.messages import Status
 from quorate.net.waits import pause, run
 from quorate.node.admin.reports.messages import CensusAsk, CensusReply
@@ -55,6 +58,9 @@ CENSUS_TIMEOUT_MS: Final = 15_000
 and the disk may be slow."""
 RUNNING_COUNTS_MAX: Final = 16
 """The most requests for bucket sizes that a node serves at the same time."""
+EPOCH_PAGES_MAX: Final = 3
+EPOCH_TIMEOUT_MS: Final = 3_000
+"""A flush waits for its count, so that has few pages and a short timeout."""
 
 
 class _BucketTally:
@@ -156,12 +162,52 @@ class BucketCensus(Component):
         else:
             run(self._collect_page(request, after, min(max(1, request.limit), BUCKETS_PER_PAGE_MAX)), reply)
 
-    async def _collect_page(self, request: SizesRequest, after: bytes, limit: int) -> SizesPage | Failure:
-        view, own = self._view, self._ports.number
-        others = [member for member in view.other_numbers if self._peers.usable(member)]
+    async def count_epochs(self, names: Sequence[bytes], away: Sequence[int] = ()) -> EpochCounts:
+        """Count the keys in the live and previous epochs of these buckets and wildcards, and possibly of others. The
+        members in `away` are not asked."""
+        epochs = self._view.bucket_epochs
+        asked = [ALL_BUCKETS] if len(names) > EPOCH_PAGES_MAX or any(map(is_wildcard, names)) else list(names)
+        live = await self._count_keys(asked, away, is_kept=False)
+        previous = await self._count_keys([*filter(epochs.keeps_several, asked)], away, is_kept=True)
+        return EpochCounts(epochs, live, previous)
 
-        question = partial(CensusAsk, members=[own, *others], bucket=request.bucket, after=after, limit=limit)
-        found = await answers_with_own(self._peers, others, question, CENSUS_TIMEOUT_MS, self._answer_census_ask)
+    async def _count_keys(self, buckets: list[bytes], away: Sequence[int], is_kept: bool) -> KeyCounts:
+        found: dict[bytes, int] = {}
+        if is_kept and self._view.level < LEVEL_0_14:
+            return KeyCounts(found, False)
+        is_complete = True
+        requests = [SizesRequest(bucket) for bucket in buckets]
+        for _ in range(EPOCH_PAGES_MAX):
+            if not requests:
+                break
+            request = requests.pop()
+            after = bytes.fromhex(request.cursor)
+            page = await self._collect_page(request, after, request.limit, away, is_kept, EPOCH_TIMEOUT_MS)
+            if isinstance(page, Failure):
+                return KeyCounts(found, False)
+            found |= {one.name: one.keys for one in page.buckets}
+            is_complete &= page.complete
+            if page.cursor:
+                requests.append(SizesRequest(request.bucket, page.cursor))
+        return KeyCounts(found, is_complete and not requests)
+
+    async def _collect_page(
+        self,
+        request: SizesRequest,
+        after: bytes,
+        limit: int,
+        away: Sequence[int] = (),
+        is_kept: bool = False,
+        timeout_ms: int = CENSUS_TIMEOUT_MS,
+    ) -> SizesPage | Failure:
+        view, own = self._view, self._ports.number
+        others = [member for member in view.other_numbers if self._peers.usable(member) and member not in away]
+
+        as_of = view.bucket_epochs.changed if is_kept else None
+        question = partial(
+            CensusAsk, members=[own, *others], bucket=request.bucket, after=after, limit=limit, previous_as_of=as_of
+        )
+        found = await answers_with_own(self._peers, others, question, timeout_ms, self._answer_census_ask)
         replies = {member: one for member, one in found.items() if one.status == Status.OK}
         if missing := [member for member in (own, *others) if member not in replies]:
             return self._peers.failure("unavailable", "counting the keys timed out; try again", missing)
@@ -176,7 +222,8 @@ class BucketCensus(Component):
                         sums.get(stored),
                     )
             await pause(self._ports, 0)
-        live = [stored for stored in sorted(sums, key=_bucket_sort_key) if view.bucket_epochs.is_live(stored)]
+        is_wanted = view.bucket_epochs.is_previous if is_kept else view.bucket_epochs.is_live
+        live = [stored for stored in sorted(sums, key=_bucket_sort_key) if is_wanted(stored)]
         live = [stored for stored in live if sums[stored].keys or request.with_dead]
         if len(live) > limit:
             live, upto = live[:limit], _bucket_sort_key(live[limit - 1])
@@ -188,6 +235,10 @@ class BucketCensus(Component):
     async def _answer_census_ask(self, ask: CensusAsk) -> CensusReply:
         if self._running_counts >= RUNNING_COUNTS_MAX:
             return CensusReply(ask.id, Status.OVERLOADED, [], b"")
+        if ask.previous_as_of is not None and (
+            self._view.bucket_epochs.changed < ask.previous_as_of or self._bootstrap.partitions
+        ):
+            return CensusReply(ask.id, Status.NOT_READY, [], b"")
         self._running_counts += 1
         try:
             await self._storage.tails.applied(ask.bucket)  # Include the latest writes of `conflicts=none` keys.
@@ -202,8 +253,9 @@ class BucketCensus(Component):
         clock, table = self._ports.clock, self._view.bucket_epochs
         ends_ms = clock.monotonic_ms() + PAGE_MS
         start, end = prefix_end(_bucket_sort_key(ask.after)) if ask.after else b"", b"\xff"
+        counted_name = table.live if ask.previous_as_of is None else table.previous
         if ask.bucket:
-            start = _bucket_sort_key(table.live(ask.bucket))
+            start = _bucket_sort_key(counted_name(ask.bucket) or ask.bucket)
             end = prefix_end(start)
         self._storage.commits.flush()
         heads: list[tuple[bytes, int]] = []
@@ -218,7 +270,7 @@ class BucketCensus(Component):
         while heads:
             position, tally = heads[0][0], _BucketTally()
             stored = position[1:]
-            placements = self._view.bucket(stored).placements if table.is_live(stored) else []
+            placements = self._view.bucket(stored).placements if counted_name(bucket_name(stored)) == stored else []
             while heads and heads[0][0] == position:
                 partition = heapq.heappop(heads)[1]
                 if (

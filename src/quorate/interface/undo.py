@@ -1,0 +1,108 @@
+"""What a node offers for undoing flushes and deletions (`metadata.undo`), and the documents that describe them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, Protocol
+
+import msgspec
+
+from quorate.base.failure import Failure
+from quorate.base.keyspace import ALL_BUCKETS
+from quorate.metadata.bucket_epochs import Author, is_wildcard, names_matching
+from quorate.metadata.undo import KeptVersions
+from quorate.metadata.users import Account
+
+NAMES_MAX: Final = 100
+"""The most buckets that a document names."""
+
+
+class UndoDocument(msgspec.Struct, frozen=True):
+    """A flush, deletion or rollback that can be undone."""
+
+    id: int
+    """For `quorate bucket rollback --id`."""
+    command: str
+    user: str
+    address: str
+    """The client's address, if it is known, and the user is an admin."""
+    at_ms: int
+    until_ms: int
+    """The Unix time at which the first of the buckets loses its kept keys."""
+    buckets: list[str]
+    """Names, and prefixes that end in `*`."""
+    keys: int | None
+    """How many keys it has removed. Null if they were not all counted, or if the user may read only some."""
+    flushed_again: bool
+    """True if some of the buckets have had a later flush or deletion, which cannot be undone."""
+
+
+class RollbackPreview(msgspec.Struct, frozen=True):
+    """What a rollback would do."""
+
+    undoes: UndoDocument | None
+    """Null for a load or a restore."""
+    returned_keys: int
+    hidden_keys: int
+    """The keys that are live now."""
+    complete: bool
+    """False if not all keys were counted."""
+    buckets: list[str]
+    """The buckets whose keys return, largest first."""
+    left_out: list[str]
+    """Buckets of the same flush that stay as they are, because they keep other keys, or none."""
+    flushed_again: bool
+
+
+class UndoAdmin(Protocol):
+    def versions(self) -> KeptVersions:
+        """The previous epochs in this node's ring."""
+
+    def live_since(self, bucket: bytes) -> int:
+        """A number that changes with the bucket's epoch. Unlike the epoch's id, it does not return when a deletion is
+        undone."""
+
+    def preview(self, bucket: bytes, undo_id: int, reply: Callable[[RollbackPreview | Failure], None]) -> None:
+        """Count what `roll_back` would return and hide."""
+
+    def roll_back(
+        self, bucket: bytes, undo_id: int, by: Author, reply: Callable[[Any], None], force: bool = False
+    ) -> None:
+        """Take the step `rollback` of `ClusterAdmin.change_bucket_epoch`. Unless `undo_id` is 0, revert only that
+        flush or deletion. Such a request is safe to repeat."""
+
+
+def shown_name(name: bytes) -> str:
+    return "*" if name == ALL_BUCKETS else name.removesuffix(b":").decode(errors="replace")
+
+
+def describe_undo(versions: KeptVersions, number: int, names: list[bytes]) -> UndoDocument:
+    """Describe the `Undo` with this id, as far as it concerns the buckets and wildcards `names`."""
+    undo = (versions.epochs.undos or {})[number]
+    implied = set(names_matching(names, [name for name in names if not is_wildcard(name)]))
+    return UndoDocument(
+        id=number,
+        command=undo.by.command,
+        user=undo.by.user,
+        address=undo.by.address,
+        at_ms=undo.at_ms,
+        until_ms=min(versions.until_ms(name) or 0 for name in names),
+        buckets=sorted(shown_name(name) for name in names if name not in implied)[:NAMES_MAX],
+        keys=undo.keys,
+        flushed_again=any(versions.epochs.entry(name).flushed_again for name in names),
+    )
+
+
+def list_undos(versions: KeptVersions, account: Account) -> list[UndoDocument]:
+    """List what can be undone in the buckets that the user may read, newest first."""
+    names_by_undo: dict[int, list[bytes]] = {}
+    for name, entry in versions.entries().items() if versions.epochs.undos else ():
+        if versions.until_ms(name) is not None:
+            names_by_undo.setdefault(entry.undo, []).append(name)
+    found = []
+    for number, names in sorted(names_by_undo.items(), reverse=True):
+        readable = [name for name in names if account.reads(name.removesuffix(b":") or b"*")]
+        if readable and (document := describe_undo(versions, number, readable)).keys != 0:
+            keys = document.keys if readable == names else None
+            found.append(document if account.everything else msgspec.structs.replace(document, keys=keys, address=""))
+    return found
