@@ -21,6 +21,7 @@ from quorate.base.errors import CallerError
 from quorate.base.feature_level import FIRST_LEVEL, LEVEL_0_14
 from quorate.base.limits import GRACE_MAX_S, GRACE_MIN_S, MEMBER_TEXT_CHARACTERS_MAX, REGIONS_MAX, REPLICAS_MAX
 from quorate.base.plain_text import quote_operands
+from quorate.dynamo.ring.pins import NAMED_PINS, Pins
 
 Conflicts = Literal["siblings", "lww", "none"]
 Durability = Literal["os", "fsync"]
@@ -34,9 +35,6 @@ W_EACH_REGION = "each"
 USE_DEFAULT = "default"
 """The value that resets a property to the cluster's default."""
 TTL_S_MAX = 100 * 365 * 86_400
-PINNABLE_PARTITIONS = 24
-"""A bucket with `placement=together` uses the replicas of one partition, chosen from the first `PINNABLE_PARTITIONS`.
-The number is small because each such partition in use costs every node another set of Merkle trees."""
 DEFAULT_N_MAX = 3
 """The default N grows with the number of hosts, up to this limit."""
 ALL_REGIONS = "all"
@@ -297,7 +295,7 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Set if all keys have the same replicas. Otherwise the bucket is spread over all members."""
     pinned_to: int | UnsetType = UNSET
     """With `placement=together`, the partition whose replicas store the bucket, modulo the number of partitions. It
-    follows from the bucket's name, and is 0 for all buckets that inherit `placement`."""
+    follows from the bucket's name and `BucketTable.pins`."""
     grace: int | UnsetType = UNSET
     """The seconds for which tombstones are kept. If unset, the value with which the cluster was created applies."""
     max_size: int | UnsetType = UNSET
@@ -439,7 +437,7 @@ class BucketSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
         inherited = UNSET if conflicts == "none" else below.every_region
         pinned_to = below.pinned_to if self.placement is None else UNSET
         if self.placement == "together":
-            pinned_to = 0 if bucket == DEFAULTS else xxh3_64_intdigest(bucket) % PINNABLE_PARTITIONS
+            pinned_to = 0 if bucket == DEFAULTS else xxh3_64_intdigest(bucket) % NAMED_PINS
         return BucketProperties(
             n,
             r if self.r is None else self.r,
@@ -483,6 +481,8 @@ class BucketTable(msgspec.Struct, frozen=True):
     converts: bytes | UnsetType = UNSET
     """The bucket (or `DEFAULTS`) whose `conflicts` setting is being changed. During that change the ring holds an old
     and a new `BucketTable`, and only the old one has this field set."""
+    pins: Pins | UnsetType = UNSET
+    """Where the buckets with `placement=together` are stored. Only a plan that changes the ring's owners changes it."""
 
     def settings(self, bucket: bytes) -> BucketSettings:
         return self.defaults if bucket == DEFAULTS else self.buckets.get(bucket, EMPTY_SETTINGS)
@@ -491,12 +491,26 @@ class BucketTable(msgspec.Struct, frozen=True):
         """Return the effective properties of `bucket`. For `DEFAULTS`, return those of a bucket without settings."""
         defaults = self._default_properties()
         settings = self.buckets.get(bucket)
-        return defaults if settings is None else settings.over(defaults, bucket)
+        return self._with_pin(bucket, defaults if settings is None else settings.over(defaults, bucket))
 
     def all_properties(self) -> dict[bytes, BucketProperties]:
-        """Return the effective properties of `DEFAULTS`, followed by those of each bucket that has settings."""
+        """Return the effective properties of `DEFAULTS`, followed by those of the `special_buckets`."""
         defaults = self._default_properties()
-        return {DEFAULTS: defaults, **{name: one.over(defaults, name) for name, one in self.buckets.items()}}
+        found = {name: self.settings(name).over(defaults, name) for name in self.special_buckets()}
+        return {name: self._with_pin(name, one) for name, one in {DEFAULTS: defaults, **found}.items()}
+
+    def special_buckets(self) -> list[bytes]:
+        """Return the buckets that may differ from the defaults: those with settings, and databases with own pins."""
+        if self.pins is UNSET or self.defaults.placement != "together":
+            return list(self.buckets)
+        return list(dict.fromkeys([*self.buckets, *self.pins.separate_databases()]))
+
+    def _with_pin(self, bucket: bytes, properties: BucketProperties) -> BucketProperties:
+        if self.pins is UNSET or properties.pin is None:
+            return properties
+        if self.buckets.get(bucket, EMPTY_SETTINGS).placement is None:
+            return msgspec.structs.replace(properties, pinned_to=self.pins.inherited_partition(bucket))
+        return msgspec.structs.replace(properties, pinned_to=self.pins.named_partition(properties.pin))
 
     def _default_properties(self) -> BucketProperties:
         quorum = majority(self.copies)
@@ -550,6 +564,7 @@ class BucketTable(msgspec.Struct, frozen=True):
             other.copies,
             settings(DEFAULTS, self.defaults, other.defaults),
             {name: found for name, found in buckets.items() if found != EMPTY_SETTINGS},
+            pins=other.pins,
         )
 
 
