@@ -30,6 +30,8 @@ from quorate.interface.merged_backups import Source
 from quorate.interface.notifications.protocol import Notifications as Notifications  # noqa: PLC0414
 from quorate.interface.quotas import QuotaState
 from quorate.interface.reports.bucket_sizes import EVERY_BUCKET, ClusterSizes, SizesPage, SizesRequest
+from quorate.interface.undo import UndoAdmin
+from quorate.metadata.bucket_epochs import Author
 from quorate.metadata.users import PasswordHash, UserChange
 from quorate.values.elements.changes import ALWAYS
 from quorate.values.indexes.declarations import Index, IndexChange
@@ -321,13 +323,24 @@ class ClusterAdmin(Protocol):
         partition are recounting, the sizes are estimates.
         """
 
+    @property
+    def undo(self) -> UndoAdmin: ...
+
     def flush_buckets(
-        self, buckets: Sequence[bytes], reply: Callable[[Admin | Failure], None], spared: Sequence[bytes] = ()
+        self,
+        buckets: Sequence[bytes],
+        reply: Callable[[Admin | Failure], None],
+        spared: Sequence[bytes] = (),
+        by: Author | None = None,
+        is_partial: bool = False,
     ) -> None:
         """Delete all keys of these buckets at one instant, for FLUSHDB and FLUSHALL. `spared` lists buckets to exclude
         from `ALL_BUCKETS` and other wildcards (`metadata.bucket_epochs.wildcard_name`). Unlike `delete_buckets`, this
         keeps a bucket's staged and previous contents (`change_bucket_epoch`), and it needs all members if a bucket is
         always writable. A failure means that nothing was deleted, unless its kind is `unknown`.
+
+        With `by`, buckets that have the property `undo` keep their keys for a rollback, and one member may be away.
+        `is_partial` records that the same flush deletes other keys for good.
         """
 
     def default_grace_ms(self) -> int:
@@ -342,9 +355,10 @@ class ClusterAdmin(Protocol):
         reply: Callable[[Admin | Failure], None],
         if_live: int | None = None,
         force: bool = False,
+        by: Author | None = None,
     ) -> None:
         """Delete all keys of these buckets, or of `ALL_BUCKETS`, by one majority vote. The buckets keep their
-        properties.
+        properties. With `by`, those that have the property `undo` also keep their keys for a rollback.
 
         `ALL_BUCKETS` skips read-only buckets. Fails with `caller` if `buckets` names a read-only one, or if `if_live`
         is given and is not the current epoch. Unless `force` is set, fails with `unavailable` if the unreachable
