@@ -105,6 +105,8 @@ class KeysRequest(msgspec.Struct, frozen=True):
     """True to also list deleted keys that still have a tombstone. Only for `conflicts=none`, and without `values`."""
     local: bool = False
     """True to read the copies in this node's region, which may be old (`interface.local_reads`)."""
+    hidden: tuple[bytes, ...] = ()
+    """In a listing of all buckets, the buckets to leave out."""
 
 
 def partitions_of_segment(segment: tuple[int, int], partitions: int) -> range:
