@@ -15,6 +15,7 @@ from quorate.metadata.messages import StandingAsk
 from quorate.metadata.paxos.protocol import majority
 from quorate.net.waits import pause
 from quorate.node.common.context import NodeContext
+from quorate.node.common.ring.obstacles import FAR_ANSWER_WAIT_MS
 
 CONFIRM_TIMEOUT_MS: Final = 3_000
 ASK_TIMEOUT_MS: Final = 500
@@ -53,7 +54,8 @@ async def confirm_ring(node: NodeContext) -> Failure | None:
     if not view.serves:
         return Failure("unavailable", rings.why_not_serving)
     voters, first = rings.chain.ring.voters, view.version
-    ends_ms = ports.clock.monotonic_ms() + CONFIRM_TIMEOUT_MS + peers.patience_ms(view.other_numbers)
+    limit_ms = FAR_ANSWER_WAIT_MS if view.has_regions else CONFIRM_TIMEOUT_MS
+    ends_ms = ports.clock.monotonic_ms() + limit_ms + peers.patience_ms(view.other_numbers)
     versions = {ports.number: first} if ports.number in voters else {}
     """The ring version of each voter that has answered with version `first` or later."""
     while len(versions) < majority(voters) or view.version < max(versions.values()):

@@ -13,11 +13,14 @@ from msgspec.structs import replace
 
 from quorate.base.failure import Failure
 from quorate.base.plain_text import quote_shell_word
+from quorate.dynamo.gossip.answers import answers_until
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.ring.transition import Stage
 from quorate.metadata.contents import ClusterMetadata, quorums
+from quorate.metadata.messages import StandingAsk
 from quorate.metadata.paxos.protocol import majority
 from quorate.metadata.placement.joint import JointPlacements
+from quorate.metadata.placement.regions import format_region, members_by_region
 from quorate.metadata.plans.advance import members_blocking_plan
 from quorate.metadata.plans.removal_advice import removal
 from quorate.metadata.view import NodeView
@@ -26,22 +29,75 @@ from quorate.node.common.context import NodeContext
 
 MAJORITY_WAIT_MS: Final = 1_000.0
 """How long to wait for a majority to connect. A node that has just started needs up to this long to reach its peers."""
+FAR_ANSWER_WAIT_MS: Final = 2_000.0
+"""If other regions have not answered after this long, they count as cut off."""
 POLL_INTERVAL_MS: Final = 50.0
 
 
 async def wait_for_majority(node: NodeContext) -> Failure | None:
-    """Wait briefly for a majority of the voters to be connected. Returns a failure with advice if too few connect."""
+    """Wait briefly for a majority of the voters to be reachable. Returns a failure with advice if too few are."""
     ports, peers = node.ports, node.peers
-    ends_ms = ports.clock.monotonic_ms() + MAJORITY_WAIT_MS
+    began_ms = ports.clock.monotonic_ms()
     while True:
         voters = node.rings.chain.ring.voters
-        away = [number for number in voters if number != ports.number and not peers.connected(number)]
-        if len(voters) - len(away) >= majority(voters):
+        present = [number for number in voters if number == ports.number or peers.connected(number)]
+        if len(present) >= majority(voters):
+            present = await _answering(node, present, majority(voters), began_ms + FAR_ANSWER_WAIT_MS)
+        if len(present) >= majority(voters):
             return None
-        if ports.clock.monotonic_ms() >= ends_ms:
-            text = _with_advice(peers, away, "so there is no majority")
-            return Failure("unavailable", f"nothing was changed. {_format_members(peers, away)}: not answering, {text}")
+        if ports.clock.monotonic_ms() >= began_ms + MAJORITY_WAIT_MS:
+            away = [number for number in voters if number not in present]
+            text = _with_advice(node, away, "so there is no majority")
+            message = f"nothing was changed. {_format_members(peers, away)}: not answering, {text}"
+            return Failure("unavailable", message, peers.names(away))
         await pause(ports, POLL_INTERVAL_MS)
+
+
+async def _answering(node: NodeContext, connected: list[int], needed: int, ends_ms: float) -> list[int]:
+    """Return the `connected` members of this region, and as many others as are `needed` and answer by `ends_ms`.
+
+    Connections stay open for the first seconds of a cut. A proposal would then use up all its attempts.
+    """
+    near = list(filter(node.view.is_near, connected))
+    if len(near) >= needed:
+        return near
+    far = [number for number in connected if number not in near]
+    left_ms = ends_ms - node.ports.clock.monotonic_ms()
+    found = await answers_until(
+        node.ports, node.peers, far, StandingAsk, left_ms, lambda answered: len(near) + len(answered) >= needed
+    )
+    return [*near, *found]
+
+
+def cut_advice(view: NodeView, away: Collection[int]) -> str:
+    """Return the advice for a missing majority if `away` includes a whole region, and otherwise "".
+
+    It must not recommend `force`. Both sides of a cut see the same, and would become two clusters.
+    """
+    regions = members_by_region(view.read_ring.members)
+    silent = [name for name, members in regions.items() if all(member.number in away for member in members)]
+    if not silent or len(regions) == 1:
+        return ""
+    names = " and ".join(map(format_region, silent))
+    return f"The nodes in {names} may only be cut off, and still serve clients. Restore the link, and try again"
+
+
+def lost_vote_notice(node: NodeContext) -> str:
+    """Explain why this node is up but takes no part in `conflicts=none` writes, if a cut is the cause. Otherwise "".
+
+    A rebooted node may have forgotten votes. Only a new ring version voids them (`node.consistent.votes`).
+    """
+    view = node.view
+    if not (view.has_regions and view.has_registers and node.storage.registers.has_forgotten()):
+        return ""
+    voters = node.rings.chain.ring.voters
+    if sum(map(node.peers.connected, voters)) >= majority(voters):
+        return ""
+    return (
+        "no vote on conflicts=none keys since a reboot or restore, until a majority of all nodes is connected. Keys "
+        "that lack a majority of voting replicas are unavailable. Restore the link between the regions, and reboot no "
+        "other host"
+    )
 
 
 def advice_on_blockers(node: NodeContext, leavers_away: Collection[int], newcomers_are_late: bool) -> list[str]:
@@ -54,7 +110,7 @@ def advice_on_blockers(node: NodeContext, leavers_away: Collection[int], newcome
     silent = [number for number in voters if number in down]
     if len(voters) - len(silent) < majority(voters):
         text = "so there is no majority to decide the next stage"
-        return [f"{_format_members(peers, silent)}: not answering, {_with_advice(peers, silent, text)}"]
+        return [f"{_format_members(peers, silent)}: not answering, {_with_advice(node, silent, text)}"]
     needed = members_blocking_plan(view.joint, down, view.quorums)
     newcomers = [number for number in needed if number in transition.joining]
     if newcomers and newcomers_are_late:
@@ -113,12 +169,16 @@ def removal_command(view: NodeView, lost: Collection[int], may_plan: bool = True
     one to run after `quorate abort`."""
     before = view.joint.reads_before
     members = view.read_ring.members if before else view.ring.members
+    if 2 * len(lost) >= len(members) and cut_advice(view, lost):
+        return "the steps under 'When a region is lost' in docs/operate/regions.md, but never for a mere cut"
     return removal(members, lost, [quorum.before.n if before else quorum.n for quorum in view.quorums], may_plan)
 
 
-def _with_advice(peers: Peers, away: list[int], text: str) -> str:
+def _with_advice(node: NodeContext, away: list[int], text: str) -> str:
     """Append to `text` the advice to start the members in `away`, or to remove them by force."""
-    lost = " ".join(f"--lost {quote_shell_word(name)}" for name in peers.names(away))
+    if advice := cut_advice(node.view, away):
+        return f"{text}. {advice}"
+    lost = " ".join(f"--lost {quote_shell_word(name)}" for name in node.peers.names(away))
     them = "enough of them; if they are" if len(away) > 1 else "it; if it is"
     return f"{text}. Start {them} lost for good, run `quorate force {lost}`"
 
