@@ -6,6 +6,7 @@ its next step, or None to stay idle until it is woken. To work in slices, keep a
 
 - Steps of one task never overlap, and never run inside `wake` or `hurry`.
 - A step that raises is retried with backoff. Errors other than `StorageError` are bugs, and also reach the event loop.
+- A task that keeps returning the same period drifts onto a common beat, so that many share one wake-up of the process.
 - After `stop`, no step begins or resumes, so a step need not check whether the store is still open.
 
 The timeouts and retries of one request or connection are not tasks.
@@ -16,7 +17,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Coroutine
 from functools import partial
-from math import inf
+from math import inf, remainder
 from typing import Any, Literal
 
 import msgspec
@@ -28,6 +29,9 @@ from quorate.base.ports import Cancellable, Clock, Scheduler
 from quorate.base.steps import Wait, run
 
 log = logging.getLogger(__name__)
+
+BEAT_MS = 100
+_DRIFT_FRACTION_MAX = 0.05
 
 RunningStep = Coroutine[Any, Any, float | None]
 TaskStep = Callable[[], RunningStep | float | None]
@@ -57,7 +61,8 @@ class Task:
         self._step, self._describe_progress = step, progress
         self._phase: TaskState | Literal["new"] = "new"
         self._timer: Cancellable | None = None
-        self._due_ms = 0.0
+        self.due_ms = 0.0
+        self._last_delay_ms: float | None = None
         self._woken_ms = self._hurried_ms = inf
         """The delays requested by `wake` and `hurry` while a step was running, or before the task started."""
         self._backoff_ms = 0.0
@@ -89,7 +94,7 @@ class Task:
             self._schedule(delay_ms)
         elif self._phase != "scheduled":
             self._hurried_ms = min(self._hurried_ms, delay_ms)
-        elif self._timer is not None and not self._backoff_ms and self._clock.monotonic_ms() + delay_ms < self._due_ms:
+        elif self._timer is not None and not self._backoff_ms and self._clock.monotonic_ms() + delay_ms < self.due_ms:
             self._timer.cancel()
             self._schedule(delay_ms)
 
@@ -115,7 +120,7 @@ class Task:
         return TaskReport(self.name, self.state, progress, self._step_count, self._error_count, self._last_error, age_s)
 
     def _schedule(self, delay_ms: float) -> None:
-        self._phase, self._due_ms = "scheduled", self._clock.monotonic_ms() + delay_ms
+        self._phase, self.due_ms = "scheduled", self._clock.monotonic_ms() + delay_ms
         if delay_ms > 0:
             self._timer = self._scheduler.call_later(delay_ms, self._begin_step)
         else:
@@ -167,6 +172,10 @@ class Task:
         self._step_count += 1
         has_failed, self._has_new_error = self._has_new_error, False
         self._backoff_ms = min(2 * self._backoff_ms or TASK_RETRY_MIN_MS, TASK_RETRY_MAX_MS) if has_failed else 0
+        is_periodic = delay_ms == self._last_delay_ms
+        self._last_delay_ms = delay_ms
+        if is_periodic and delay_ms:
+            delay_ms = _towards_beat(self._clock.monotonic_ms(), delay_ms)
         if self._phase != "stopped":
             self._schedule_next_step(0 if has_failed and delay_ms is None else delay_ms)
 
@@ -175,6 +184,15 @@ class Task:
         self._phase, self._woken_ms, self._hurried_ms = "idle", inf, inf
         if delay_ms < inf:
             self._schedule(max(delay_ms, self._backoff_ms))
+
+
+def _towards_beat(now_ms: float, period_ms: float) -> float:
+    """Stretch or shrink a period a little. Steps 100 ms apart that begin at 112 go on at 207, 302, 400 and 500."""
+    beat_ms = BEAT_MS / 2 if period_ms % BEAT_MS else BEAT_MS
+    if period_ms % beat_ms:
+        return period_ms
+    drift_ms_max = _DRIFT_FRACTION_MAX * period_ms
+    return period_ms - max(-drift_ms_max, min(remainder(now_ms, beat_ms), drift_ms_max))
 
 
 def _raise(error: Exception) -> None:

@@ -35,6 +35,16 @@ def test_each_task_step_chooses_when_the_next_one_runs(world, tasks):
     assert (times, task.state) == ([10, 40, 40], "idle")
 
 
+def test_periodic_tasks_keep_their_rates_and_come_to_share_their_wake_ups(world, tasks):
+    times = {50: [], 100: [], 500: [], 1_000: []}
+    for period_ms, first_ms in zip(times, [7, 43, 161, 88], strict=True):
+        tasks.add(f"t{period_ms}", lambda ms=period_ms: times[ms].append(round(world.now_ms)) or ms, first_ms)
+    world.run(5_000)
+    for period_ms, own in times.items():
+        assert all(abs(later - earlier - period_ms) <= 0.06 * period_ms for earlier, later in pairwise(own))
+    assert len({time for own in times.values() for time in own if 3_000 < time <= 4_000}) == 20
+
+
 def test_no_task_step_runs_before_the_task_is_started(world):
     tasks = Tasks(Ports(world), Ports(world))
     task = tasks.add("t", lambda: None, 0)
@@ -52,7 +62,7 @@ def test_no_task_step_runs_before_the_task_is_started(world):
         ("wake", 5, 100, [0, 110]),
         ("wake", 50, None, [0, 50]),
         ("wake", 50, 100, [0, 110]),
-        ("hurry", 5, 100, [0, 10, 120]),
+        ("hurry", 5, 90, [0, 10, 110]),
         ("hurry", 50, 100, [0, 50]),
     ],
 )

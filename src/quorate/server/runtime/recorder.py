@@ -134,11 +134,8 @@ class LoopLag:
     def __init__(self, ports: Ports) -> None:
         self.histogram = LatencyHistogram()
         self._clock = ports.clock
-        self._due_ms = ports.clock.monotonic_ms() + LAG_INTERVAL_MS
-        ports.tasks.add("event-loop-lag", self._tick, LAG_INTERVAL_MS)
+        self._task = ports.tasks.add("event-loop-lag", self._tick, LAG_INTERVAL_MS)
 
     def _tick(self) -> float:
-        now_ms = self._clock.monotonic_ms()
-        self.histogram.record(max(0.0, now_ms - self._due_ms))
-        self._due_ms = now_ms + LAG_INTERVAL_MS
+        self.histogram.record(max(0.0, self._clock.monotonic_ms() - self._task.due_ms))
         return LAG_INTERVAL_MS
