@@ -18,7 +18,7 @@ from quorate.dynamo.store.bootstrap import Bootstrap
 from quorate.interface.reports.bucket_sizes import EVERY_BUCKET, ClusterSizes, Size
 from quorate.metadata.view import NodeView
 from quorate.net.messages import Status
-from quorate.net.waits import pause
+from quorate.net.waits import pause, run
 from quorate.node.common.parts.messages import SizesAsk, SizesReply
 from quorate.node.common.parts.peers import NodePeers
 from quorate.replica.sizes.counters import OTHERS
@@ -26,6 +26,8 @@ from quorate.replica.sizes.sums import Sums, counting_member
 from quorate.replica.storage import NodeStorage
 
 REFRESH_MS: Final = 2_000
+EXPIRY_INTERVAL_MS: Final = 20_000
+"""Sums are made on demand, and this often besides, because only they free the counters of TTLs that have ended."""
 TIMEOUT_MS: Final = 1_000
 TALLIES_PER_STEP: Final = 2_048
 ROUNDS_MAX: Final = 4
@@ -44,11 +46,13 @@ class Sizes:
         self._storage = storage
         self._bootstrap = bootstrap
         self._sums: Sums | None = None
-        ports.tasks.add("sizes", self._refresh, 0)
+        ports.tasks.add("sizes", self._drop_expired_slots, 0)
         serve_questions(peers, SizesAsk, self._answer)
 
     def report(self) -> dict[str, int]:
-        """This node's own bytes, for its status. Empty while they are being recounted."""
+        """This node's own bytes, for its status. Empty while they are being recounted. With more than
+        `TALLIES_PER_STEP` tallies, the sums are those that the previous call has asked for."""
+        run(self.own_sums(REFRESH_MS))
         if self._sums is None or not self._sums.is_complete:
             return {}
         return {"live_bytes": self._sums.local.live_bytes, "dead_bytes": self._sums.local.dead_bytes}
@@ -120,9 +124,9 @@ class Sizes:
     async def own_sums(self, age_ms_max: int) -> Sums:
         return await self._sum([] if self._sums is None else self._sums.members, age_ms_max)
 
-    async def _refresh(self) -> float:
-        await self.own_sums(REFRESH_MS // 2)
-        return REFRESH_MS
+    async def _drop_expired_slots(self) -> float:
+        await self.own_sums(REFRESH_MS)
+        return EXPIRY_INTERVAL_MS
 
     async def _sum(self, members: list[int], age_ms_max: int) -> Sums:
         now_ms = self._ports.clock.wall_ms()
