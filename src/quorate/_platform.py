@@ -26,6 +26,7 @@ import tempfile
 import threading
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, Literal
 
@@ -113,7 +114,10 @@ class MemoryFile:
         remove_memory_file(path)
         self._descriptor = _open_memory_file(path, os.O_RDWR | os.O_CREAT | os.O_EXCL)
         self._memory_map: mmap.mmap | None = None
+        self.write: Callable[[bytes, int], object] = partial(os.pwrite, self._descriptor)
+        """Overwrites the file's content at an offset. Raises `OSError`."""
         if not path.parent.is_dir():  # macOS can access a shared memory object only through a memory map.
+            self.write = self._write_to_map
             try:
                 os.ftruncate(self._descriptor, MEMORY_FILE_BYTES_MAX)
                 self._memory_map = mmap.mmap(self._descriptor, MEMORY_FILE_BYTES_MAX)
@@ -121,12 +125,9 @@ class MemoryFile:
                 self.close()
                 raise
 
-    def write(self, content: bytes, offset: int) -> None:
-        """Overwrite the file's content. Raises `OSError`."""
-        if self._memory_map is None:
-            os.pwrite(self._descriptor, content, offset)
-        else:
-            self._memory_map[offset : offset + len(content)] = content
+    def _write_to_map(self, content: bytes, offset: int) -> None:
+        assert self._memory_map is not None
+        self._memory_map[offset : offset + len(content)] = content
 
     def close(self) -> None:
         """Close the file without removing it."""

@@ -60,6 +60,8 @@ _now_s: Final[Callable[[], float]] = time.monotonic
 _DATA: Final = Space.DATA
 _LIVE_BYTES_PROPERTY: Final = "rocksdb.estimate-live-data-size"
 _MEMTABLES_BYTES_PROPERTY: Final = "rocksdb.size-all-mem-tables"
+_BATCHES_MADE_TOGETHER: Final = 64
+"""Each new batch imports `pickle`. Between lone writes, that code would drop out of the processor's caches."""
 _FREE_FRACTION_AGE_MAX_SECONDS: Final = 1.0
 
 _FLUSH_BEFORE_COPY_S: Final = 5.0
@@ -98,6 +100,7 @@ class RocksDbEngine:
         self._open_scans: WeakSet[RocksDbScan | RocksDbPin] = WeakSet()
         self._cached_free_fraction = (float("-inf"), 1.0)
         self._garbage = GarbageSampler(lambda space, key: self._getters_by_space[space](key), GarbageFile(path))
+        self._empty_batches: list[WriteBatch] = []
         self._directory_descriptor = -1
         self._high_water_mark = HighWaterMarkFile(path)
         mark = read_high_water_mark(path)
@@ -193,7 +196,9 @@ class RocksDbEngine:
         if self._closed:
             self._raise_closed()
         self._garbage.before_write(batch)
-        joined = WriteBatch(raw_mode=True)
+        if not self._empty_batches:
+            self._empty_batches = [WriteBatch(raw_mode=True) for _ in range(_BATCHES_MADE_TOGETHER)]
+        joined = self._empty_batches.pop()
         put, handles = joined.put, self._family_handles
         for space, key, value in batch:
             if value is None:

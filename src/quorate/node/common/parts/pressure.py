@@ -34,7 +34,8 @@ _TIMED_OUT_MS: Final = 0.3 * REQUEST_TIMEOUT_DEFAULT_MS
 
 def may_outlast_limit(request: PutRequest) -> bool:
     """True if a write may outlast its time limit. It has no deadline, and no other way to resolve its outcome."""
-    has_own_rules = request.operation or request.lock_token or not is_ordinary(request.step)
+    is_commit_step = request.step is not None and not is_ordinary(request.step)
+    has_own_rules = request.operation or request.lock_token or is_commit_step
     return not (request.timeout_ms or has_own_rules) and request.origin_node is None and request.delivery is None
 
 
