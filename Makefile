@@ -17,7 +17,7 @@
 #   make wheel     build packages in dist/: one compiled for this platform, one for all, and the client
 #   make release-wheels  the same on Linux, with the manylinux tag that PyPI requires
 #   make bench     measure a running cluster
-#   make instructions  fail if a request needs over 5% more instructions than in 0.11.0 (ARGS=--last: the last release)
+#   make instructions  fail if a request needs over 5% more instructions than in 0.13.0 (ARGS=--last: the last release)
 #   make sim       simulate 2,000 clusters with faults (`make sim-quick`: 100 short ones)
 #   make trials    inject faults into real processes
 #   make vm        follow the operator's manual under systemd, in a virtual machine and two containers (as root)

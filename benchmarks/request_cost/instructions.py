@@ -3,7 +3,7 @@
     python -m benchmarks.request_cost.instructions [--last | --release PATH] [--requests 256] [--only put,SET]
         [--keep FOLDER]
 
-Exits with 1 if any request needs over 5% more instructions here. The release is 25663e11 (0.11.0), and `--last` takes
+Exits with 1 if any request needs over 5% more instructions here. The release is 4392c5a55 (0.13.0), and `--last` takes
 the last release instead. It comes from the git history, and is compiled once, in build/instructions. PATH is any
 checkout after `make compile`.
 
@@ -12,8 +12,9 @@ waiting for memory.
 
 The nodes run under callgrind (Debian: apt install valgrind libfaketime), which is about 50 times slower. Their clocks
 almost stand still, or timeouts and periodic work would distort the counts. They also run in turns, so every run forms
-the same batches. 16 requests are sent at a time, on different keys that exist, with values of 100 bytes. Put and get
-are KV.PUT and KV.GET, as the Python client sends them. `--keep` saves the profiles, for callgrind_annotate.
+the same batches. 16 requests are sent at a time, except in the *lone* cases. They are for different keys that exist,
+with values of 100 bytes. Put and get are KV.PUT and KV.GET, as the Python client sends them. `--keep` saves the
+profiles, for callgrind_annotate.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ from benchmarks.shared.local_nodes import free_base_port, say
 from quorate_testing.processes import NodeProcess
 
 GROWTH_FACTOR_MAX = 1.05
-BASELINE_COMMIT = "25663e11"
+BASELINE_COMMIT = "4392c5a55"
 NODES = ("n1", "n2", "n3")
 PIPELINE_DEPTH = 16
 KEYS = 64
@@ -84,6 +85,10 @@ CASES: dict[str, Case] = {
 SEPARATE_CONNECTIONS = ", 16 connections"
 """The suffix of cases that send each request on its own connection. Other cases use one connection for all."""
 CASES |= {name + SEPARATE_CONNECTIONS: CASES[name] for name in ("put", "get")}
+LONE = " (lone)"
+"""The suffix of cases that wait for each reply before they send the next request."""
+CASES |= {name + LONE: CASES[name] for name in ("SET", "GET", "HSET", "SET, conflicts=none", "get, conflicts=none")}
+CASES["SET of a new key" + LONE] = lambda key, _: ("SET", f"plain:{os.urandom(4).hex()}", VALUE)
 
 
 def operation_id_option() -> tuple[str, int]:
@@ -112,13 +117,13 @@ def main() -> int:
     for python in pythons.values():
         check_compiled(python)
     rounds = max(1, options.requests // KEYS)
-    cases = {name: case for name, case in CASES.items() if not options.only or name in options.only.split(",")}
+    cases = [name for name in CASES if not options.only or name in options.only.split(",")]
     with tempfile.TemporaryDirectory(prefix="quorate-instructions-") as temporary:
         folder = options.keep or Path(temporary)
         release, here = [measure(python, folder / side, cases, rounds) for side, python in pythons.items()]
-    say(f"{'instructions':20} {'release':>10} {'here':>10}  ratio")
+    say(f"{'instructions':27} {'release':>10} {'here':>10}  ratio")
     for name in cases:
-        say(f"{name:20} {release[name]:10,.0f} {here[name]:10,.0f}  {here[name] / release[name]:.3f}")
+        say(f"{name:27} {release[name]:10,.0f} {here[name]:10,.0f}  {here[name] / release[name]:.3f}")
     grown = [name for name in cases if here[name] > GROWTH_FACTOR_MAX * release[name]]
     if grown:
         say(f"Grown by more than {GROWTH_FACTOR_MAX - 1:.0%}: {', '.join(grown)}")
@@ -145,7 +150,7 @@ def check_compiled(python: str) -> None:
         raise SystemExit(f"{python} does not run the compiled modules: run `make compile` in its checkout")
 
 
-def measure(python: str, folder: Path, cases: dict[str, Case], rounds: int) -> dict[str, float]:
+def measure(python: str, folder: Path, cases: list[str], rounds: int) -> dict[str, float]:
     """Return the instructions per request for each case, summed over all nodes."""
     quorate = [python, "-m", "quorate.cli.main"]
     port = free_base_port()
@@ -173,11 +178,11 @@ def measure(python: str, folder: Path, cases: dict[str, Case], rounds: int) -> d
             name: redis if name[0].isupper() else apart if name.endswith(SEPARATE_CONNECTIONS) else python
             for name in cases
         }
-        replies = {name: clients[name].run(case, [None] * KEYS, 2, nodes) for name, case in cases.items()}
+        replies = {name: clients[name].run(name, [None] * KEYS, 2, nodes) for name in cases}
         send_to_callgrind(nodes, "instrumentation", "on")
-        for number, (name, case) in enumerate(cases.items(), 1):
+        for number, name in enumerate(cases, 1):
             send_to_callgrind(nodes, "zero")
-            clients[name].run(case, replies[name], rounds, nodes)
+            clients[name].run(name, replies[name], rounds, nodes)
             send_to_callgrind(nodes, "dump")
             counts[name] = sum(total_instructions(folder / f"{node}.profile.{number}") for node in NODES) / (
                 rounds * KEYS
@@ -294,12 +299,13 @@ class Client:
             time.sleep(1)
         raise SystemExit("the nodes did not connect")
 
-    def run(self, case: Case, replies: list[Any], rounds: int, nodes: list[NodeProcess]) -> list[Any]:
+    def run(self, name: str, replies: list[Any], rounds: int, nodes: list[NodeProcess]) -> list[Any]:
         """Send the request for each key, `rounds` times, while the nodes run in turns. Returns the last replies."""
+        depth = 1 if name.endswith(LONE) else PIPELINE_DEPTH
         with stopped_nodes(nodes):
             for _ in range(rounds):
-                requests = [case(key, last) for key, last in enumerate(replies)]
-                batches = [requests[at : at + PIPELINE_DEPTH] for at in range(0, KEYS, PIPELINE_DEPTH)]
+                requests = [CASES[name](key, last) for key, last in enumerate(replies)]
+                batches = [requests[at : at + depth] for at in range(0, KEYS, depth)]
                 replies = [reply for batch in batches for reply in self.exchange(batch, nodes)]
         return replies
 
