@@ -1,0 +1,1 @@
+"""Does capacity follow the cores? Read `requests` first."""

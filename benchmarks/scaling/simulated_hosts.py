@@ -1,0 +1,161 @@
+"""Runs the production nodes and front ends on virtual cores, and counts what they send and spend."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Callable, Coroutine
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from benchmarks.scaling.hosts import Connection, Shape
+from benchmarks.scaling.virtual_cores import VirtualCores
+from quorate.api.dynamodb import service
+from quorate.api.dynamodb.call import Call
+from quorate.api.resp.server import RespServer
+from quorate.base import steps
+from quorate.data.session import Session
+from quorate.data.tables.catalog import Catalog
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.server.cluster.cluster_file import found_cluster
+from quorate.server.configuration import NodeConfiguration
+from quorate_testing.sim.base.layout import CLUSTER_ID, Layout, make_ring
+from quorate_testing.sim.base.random_streams import Streams
+from quorate_testing.sim.base.trace import Trace
+from quorate_testing.sim.cluster.cluster import Cluster
+from quorate_testing.sim.mixed import redis_port
+from quorate_testing.sim.observers.observer import Observer
+
+FRAME_US = 15
+"""Stands for the kernel and TLS, at each end of a frame, a client's request or a reply."""
+ONE_WAY_MS = 0.05
+WAIT_MS_MAX = 120_000
+COMPARISON_MS = 210
+SEED = 0
+
+
+@dataclass
+class Usage:
+    duration_s: float
+    messages: Counter[str]
+    frames: int
+    """A frame has all messages for one peer from one iteration of the event loop."""
+    used_us: list[float]
+    """The processor time of each node."""
+
+
+class _NoTrace(Trace):
+    def event(self, *arguments: Any) -> None:
+        """Hashing the event would count as a node's work."""
+
+
+class SimulatedHosts:
+    """A new cluster, made as `quorate up` makes one."""
+
+    base_port = 7400
+
+    def __init__(self, shape: Shape, as_redis: bool = False, is_timed: bool = True) -> None:
+        self.shape = shape
+        self._loop = VirtualCores(is_timed)
+        members = make_ring(shape.members, 3, Layout(1024, shape.workers)).members
+        self.cluster = Cluster(
+            nodes=shape.members,
+            defaults=BucketProperties(),
+            loop=self._loop,
+            streams=Streams(SEED),
+            trace=_NoTrace(),
+            observer=Observer(False),
+            skew_ms=1,
+            metadata=found_cluster(CLUSTER_ID, members, NodeConfiguration(as_redis=as_redis)).first_metadata(),
+        )
+        assert not self.cluster.syncs_commits, "this seed draws a cluster of an older release"
+        self._messages: Counter[str] = Counter()
+        self._frames = 0
+        self._watch_network()
+        self._servers: dict[int, RespServer] = {}
+        self._catalogs: dict[int, Catalog] = {}
+        self._start_nodes()
+
+    def _watch_network(self) -> None:
+        network = self.cluster.network
+        for link in network.links.values():
+            link.set_delay(ONE_WAY_MS, ONE_WAY_MS)
+        transmit = network.transmit
+
+        def count_message(source: int, message: object) -> None:
+            self._messages[type(message).__name__] += 1
+
+        def count_frame(connection: object, source: int, target: int, frame: bytes) -> None:
+            self._frames += 1
+            self._charge(source, FRAME_US)
+            self._charge(target, FRAME_US)
+            transmit(connection, source, target, frame)
+
+        network.on_sent = count_message
+        network.transmit = count_frame
+
+    def _start_nodes(self) -> None:
+        for member in self.cluster.machines:
+            self.cluster.start(member)
+        self._wait_until(self.cluster.whole, 100)
+        for member, machine in self.cluster.machines.items():
+            server = RespServer(machine.node, machine.clock, machine.process)
+            machine.node.consensus.groups.preferred_leader = server.sentinel.preferred_leader
+            self._servers[member] = server
+            self._catalogs[member] = Catalog(machine.node)
+        self.settle()
+
+    def _charge(self, member: int, duration_us: float) -> None:
+        self._loop.charge(self.cluster.machines[member].process, duration_us)
+
+    def connect(self, member: int) -> Connection:
+        connection = redis_port.Connection(self.cluster, member, self._servers[member])
+
+        def send(pipeline: Any) -> steps.Wait[list[Any]]:
+            self._charge(member, 2 * FRAME_US)
+            return steps.Wait(partial(connection.send, pipeline))
+
+        return send
+
+    async def call_dynamodb(self, member: int, operation: str, body: dict[str, Any]) -> dict[str, Any]:
+        self._charge(member, 2 * FRAME_US)
+        call = Call(Session(self._servers[member].database), self._catalogs[member])
+        work = service.respond(call, f"DynamoDB_20120810.{operation}", json.dumps(body).encode())
+
+        def start(resume: Callable[[Any], None]) -> None:
+            def answer(reply: Any) -> None:
+                self._loop.after_ms(ONE_WAY_MS, partial(resume, reply.document))
+
+            self.cluster.machines[member].process.call_soon(partial(steps.run, work, answer))
+
+        return await steps.Wait(start)
+
+    def run(self, *clients: Coroutine[Any, Any, Any]) -> None:
+        ended: list[object] = []
+        for client in clients:
+            steps.run(client, ended.append)
+        self._wait_until(lambda: len(ended) == len(clients), 1)
+
+    def wait(self, duration_ms: float) -> None:
+        self._loop.run_until(self._loop.now_us + int(1000 * duration_ms))
+
+    def settle(self) -> None:
+        """Wait for the comparisons that follow a change of the ring. Until then, leaders read each key from a peer."""
+        self.wait(1_000 + COMPARISON_MS * self.shape.members)
+
+    def _wait_until(self, is_done: Callable[[], bool], step_ms: int) -> None:
+        for _ in range(0, WAIT_MS_MAX, step_ms):
+            if is_done():
+                return
+            self.wait(step_ms)
+        raise TimeoutError(f"no result in {WAIT_MS_MAX} simulated milliseconds")
+
+    def usage_of(self, work: Callable[[], None]) -> Usage:
+        self._messages.clear()
+        self._frames = 0
+        self._loop.used_us.clear()
+        began_us = self._loop.now_us
+        work()
+        used_us = [self._loop.used_us[machine.process] for machine in self.cluster.machines.values()]
+        return Usage((self._loop.now_us - began_us) / 1e6, self._messages.copy(), self._frames, used_us)
