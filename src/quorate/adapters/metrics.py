@@ -266,6 +266,8 @@ SERIES: tuple[Series, ...] = (
            lambda facts: len(facts.report.get("groups", {}).get("leading", ()))),
     _counter("quorate_group_takeovers_total", "group_takeovers", "Times that this node began to lead a replica group.",
              "Rising without restarts or changes of the ring: a node or link keeps failing."),
+    _counter("quorate_leased_reads_total", "leased_reads",
+             "Gets and batches of reads that this node has served alone, under a leader's lease (`read_lease`)."),
     _counter("quorate_intents_recovered_total", "intents_recovered",
              "Intents of dead or stalled coordinators that this node has resolved in the background."),
     # Metrics of hinted handoff.

@@ -55,6 +55,7 @@ from quorate.values.elements.changes import (
     writes_stream,
 )
 from quorate.values.elements.elements import HASH
+from quorate.values.registers.read_leases import r_without_lease
 from quorate.values.requests import PutRequest
 
 T = TypeVar("T")
@@ -159,6 +160,8 @@ class Session:
         """A front end sets this if the command only reads, or it overrides `is_abandoned`."""
         self.gave_up: GaveUp = never_gives_up
         """A front end sets this. The command then begins no write once its client has given up."""
+        self.may_use_lease = True
+        """False if gets decide a transaction's outcome, and so must not rely on a leader's read lease."""
         self.has_written = False
         self.progress = ""
         """Describes the part of the command that is done, for the error message if the rest fails."""
@@ -253,6 +256,7 @@ class Session:
         session.gave_up = self._gave_up_before_writing() if workspace is None else never_gives_up
         session.patience.copy_from(self.patience)
         session.move = self.move
+        session.may_use_lease = self.may_use_lease
         session.read_before_write = self.read_before_write
         session.pushed = self.pushed
         session.announces = self.announces
@@ -292,7 +296,10 @@ class Session:
     async def get(self, key: Key, r: int = 0, by_name: bool = False) -> GetResult:
         """Read a key. Pass `by_name` if only single members will be looked up in it."""
         require(self.account, Need.READ, key[0])
-        request = GetRequest(*key, r or self._options.r, self.left_ms())
+        r = r or self._options.r
+        if not (r or self.may_use_lease):
+            r = r_without_lease(self.store.bucket_properties(key[0]))
+        request = GetRequest(*key, r, self.left_ms())
         answer: GetResult | Failure
         # Call the workspace directly. It answers immediately, and a needless `await` is slow in deeply nested
         # coroutines.

@@ -48,6 +48,7 @@ from quorate_testing.sim.faults.days import GRACE_MARGIN_MS
 from quorate_testing.sim.faults.membership import MembershipChanges
 from quorate_testing.sim.faults.schedule import Faults
 from quorate_testing.sim.leaks.check import check_leaks
+from quorate_testing.sim.leases.run import LeaseSimulation
 from quorate_testing.sim.limits.run import LimitSimulation
 from quorate_testing.sim.machine.pages import with_page_fanout
 from quorate_testing.sim.machine.slow_reads import has_slow_reads
@@ -111,8 +112,18 @@ def with_leaks(outcome: Outcome, cluster: Cluster, options: SimOptions) -> Outco
 
 def simulation_of(
     seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None
-) -> Simulation | MixedSimulation | TransactionSimulation | BucketSimulation | TableSimulation | LimitSimulation:
+) -> (
+    Simulation
+    | MixedSimulation
+    | TransactionSimulation
+    | BucketSimulation
+    | TableSimulation
+    | LimitSimulation
+    | LeaseSimulation
+):
     """Create the simulation for the workload that `options` name."""
+    if options.workload == "leases":
+        return LeaseSimulation(seed, options, transcript)
     if options.workload == "limits":
         return LimitSimulation(seed, options, transcript)
     if options.workload == "tables":
@@ -385,7 +396,7 @@ class Simulation:
             if bucket in self.choices.last_write_wins:
                 changes["conflicts"] = "lww"
             if bucket == BUCKET_REGISTERS:
-                changes = {"conflicts": "none"}
+                changes = {"conflicts": "none", **self.cluster.read_lease_setting()}
             if bucket in self.choices.every_region:
                 changes["w"] = "each"
             if bucket == BUCKET_EXPIRING:

@@ -51,6 +51,7 @@ class Attempts:
 
     def __init__(self, session: Session, began_ms: float, speculates: bool = False, reserves: bool = True) -> None:
         self._session, session.announces = session, False
+        session.may_use_lease = False
         self._database = session.database
         self._began_ms = began_ms
         self._queued_ms = 0

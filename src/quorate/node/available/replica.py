@@ -230,7 +230,9 @@ class ExtendedReplica(Replica):
         view = self._node.view
         if not super()._may_answer(key):
             return False
-        return not (view.has_registers and view.bucket_of(key).serialised and self._storage.registers.abstains(key))
+        if not (view.has_registers and view.bucket_of(key).serialised):
+            return True
+        return not (self._storage.registers.abstains(key) or self._storage.tails.grants.may_serve_replaced_keys())
 
     def awaits_sync(self, key: bytes) -> bool:
         return key in self._storage.registers.syncing

@@ -22,6 +22,7 @@ from quorate.base.ports import Space
 from quorate.base.steps import Wait
 from quorate.dynamo.store.records import RecordStore
 from quorate.metadata.view import NodeView
+from quorate.replica.registers.lease_grants import LeaseGrants
 from quorate.replica.registers.messages import Entry
 from quorate.replica.registers.register_store import RegisterStore
 from quorate.replica.registers.tail import Tail
@@ -75,6 +76,7 @@ class TailStore:
         self.busy: dict[Tail, None] = {}
         """The replica groups' logs that are not empty. The dict serves as an ordered set."""
         self.readers: list[_WaitingReader] = []
+        self.grants = LeaseGrants(ports.clock, view)
         self.damaged = False
         self.forgot = 0
         """The highest ring version under which this node may have accepted entries and then lost them, or 0 if none."""

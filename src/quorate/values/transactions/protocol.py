@@ -196,6 +196,12 @@ class LeaderKeys(Protocol):
 
     def roll_back(self, savepoint: int) -> None: ...
 
+    def may_use_lease(self) -> bool:
+        """True if the batch may still be answered under the leader's read lease."""
+
+    def forgo_lease(self) -> None:
+        """Make the replies wait for a majority, because the running program is a write, even if it changes nothing."""
+
     def postpone(self) -> None:
         """Defer the running program to the next batch. The first program of a batch must not be deferred."""
 

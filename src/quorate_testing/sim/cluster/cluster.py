@@ -14,7 +14,7 @@ from msgspec import UNSET
 from msgspec.structs import asdict, replace
 
 from quorate.base.errors import StorageError
-from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN, LEVEL_0_13
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN, LEVEL_0_13, LEVEL_0_14
 from quorate.base.keyspace import canonical_name, slot_of_name, split_storage_key, storage_key
 from quorate.base.members import Member
 from quorate.base.node_ports import Ports
@@ -211,6 +211,11 @@ class Cluster:
     def placement_of(self, bucket: str) -> dict[str, str]:
         """Return the `placement` setting for `bucket`, or for the defaults if it is "". Empty for most seeds."""
         return {"placement": "together"} if self.pins and self.streams.stream("placement", bucket).chance(0.5) else {}
+
+    def read_lease_setting(self) -> dict[str, str]:
+        """Return the `read_lease` setting for `conflicts=none` buckets. Empty for most seeds."""
+        is_on = self.level >= LEVEL_0_14 and self.streams.stream("read lease").chance(0.3)
+        return {"read_lease": "true"} if is_on else {}
 
     def _make_tombstone_observer(self, observer: Observer) -> CollectedTombstones:
         """Create the observer of collected tombstones, and connect it to the disks and rings."""

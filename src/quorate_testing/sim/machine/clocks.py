@@ -15,20 +15,26 @@ WALL_START_MS = 1_750_000_000_000
 class MachineClock:
     """The `Clock` port. It outlives the node's process, as a machine's clock does."""
 
-    __slots__ = ("_loop", "_monotonic_offset_ms", "rate", "wall_offset_ms")
+    __slots__ = ("_loop", "_monotonic_offset_ms", "_wall_rate", "rate", "wall_offset_ms")
 
     def __init__(self, loop: VirtualLoop, rate: float, wall_offset_ms: float, monotonic_offset_ms: float) -> None:
         """`rate` is the clock drift: the machine's milliseconds per true millisecond."""
         self._loop = loop
         self.rate = rate
+        """The rate of the monotonic clock and the timers. It may be changed until the simulation begins."""
+        self._wall_rate = rate
         self.wall_offset_ms = wall_offset_ms
         self._monotonic_offset_ms = monotonic_offset_ms
 
     def wall_ms(self) -> int:
-        return int(WALL_START_MS + self.wall_offset_ms + self._loop.now_us * self.rate / 1000)
+        return int(WALL_START_MS + self.wall_offset_ms + self._loop.now_us * self._wall_rate / 1000)
 
     def monotonic_ms(self) -> float:
         return self._monotonic_offset_ms + self._loop.now_us * self.rate / 1000
+
+    def suspend(self, for_ms: float) -> None:
+        """Make the monotonic clock miss the next `for_ms`. The machine's process must be paused for that long."""
+        self._monotonic_offset_ms -= for_ms * self.rate
 
     def jump(self, by_ms: float) -> None:
         """Move the wall clock forwards or backwards. The monotonic clock is unaffected."""

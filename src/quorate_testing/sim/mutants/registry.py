@@ -44,6 +44,7 @@ MUTANT_MODULES: Final = (
     "bucket_generations",
     "tables",
     "limits",
+    "leases",
 )
 ALIASES: Final = {
     "a-replica-accepts-below-its-promise": "a-voter-follows-a-deposed-leader",

@@ -61,7 +61,8 @@ class TransactionSimulation(Phases[Load]):
 
     def _create_buckets(self, suffix: str) -> None:
         for bucket in BUCKETS:
-            self._operator.set_bucket(bucket + suffix, conflicts="none", **self.cluster.placement_of(bucket))
+            settings = self.cluster.placement_of(bucket) | self.cluster.read_lease_setting()
+            self._operator.set_bucket(bucket + suffix, conflicts="none", **settings)
             self._await_operator_requests()
 
     def _schedule(self) -> None:

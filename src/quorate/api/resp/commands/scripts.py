@@ -120,7 +120,8 @@ async def _run_function_at_leader(keys: list[Key], arguments: list[bytes], only_
     if stored.was_declined(arguments[1]) or not programs.may_send(call, keys, only_reads):
         raise Declined
     try:
-        return await programs.run_command(call, keys, arguments, only_reads)
+        name = b"FCALL_RO" if only_reads else b"FCALL"
+        return await programs.run_command(call, keys, [name, *arguments[1:]], only_reads)
     except Declined:
         stored.note_declined(arguments[1])
         raise

@@ -105,6 +105,8 @@ class ProgramRunner:
         if ran is None or NOSCRIPT_ERROR in ran.replies or keys.key_count() > server.database.transaction_keys_max:
             return None
         call.add_effects(ran, keys)
+        if keys.may_use_lease() and not self._only_reads(program):
+            keys.forgo_lease()
         if call.pushed:
             fed = {*ran.pushed, *filter(server.store.transactions().watches.has_waiting_pop, call.pushed)}
             self._keys_pushed_by_batch = (
@@ -112,6 +114,14 @@ class ProgramRunner:
                 (fed | self._keys_pushed_by_batch[1] if self._keys_pushed_by_batch[0] is keys else fed),
             )
         return None if ran.published and not program.may_publish else _encode(ran)
+
+    def _only_reads(self, program: Program) -> bool:
+        """True if the program has no condition, and could not write whatever its keys hold."""
+        if program.watched or program.take is not None:
+            return False
+        table = self._server.commands.all
+        commands = program.commands if program.command is None else [program.command]
+        return all("readonly" in table[arguments[0].upper()].flags for arguments in commands)
 
     def _overtakes_waiters(self, call: Call, program: Program) -> bool:
         """True if a command would read or take elements that Redis would already have given to blocked clients."""

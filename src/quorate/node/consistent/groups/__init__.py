@@ -8,7 +8,8 @@ Read `replica.registers.tail` first, then `leader`, `follower`, `election`, `exe
 
 Invariants:
 1. A tail changes only by Paxos under one ring version, so a group's decided entries form one sequence.
-2. No reply leaves before a majority has accepted everything that it depends on. That includes reads.
+2. No reply leaves before a majority has accepted everything that it depends on. A read also needs proof that its
+   leader still leads: a round, or a lease (`values.registers.read_leases`).
 3. Storage holds only decided records that no power failure can undo. So anti-entropy may copy any record.
 4. An entry leaves the tail only when a majority has applied and synced it.
 5. A leader relies on its own storage only if that is known to be complete (`loads`).

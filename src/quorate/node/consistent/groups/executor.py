@@ -13,7 +13,7 @@ from typing import Final
 from quorate.base.errors import CallerError, Overloaded, StorageError
 from quorate.base.failure import Code, Failure, FailureKind, error_code
 from quorate.base.keyspace import bucket_of_storage_key, storage_key
-from quorate.dynamo.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.node.common.buckets.live_buckets import LiveBuckets
 from quorate.node.common.context import NodeContext
 from quorate.node.common.pages.incremental_writes import PRECOMPUTATIONS_MAX, precompute_write
@@ -35,8 +35,9 @@ from quorate.node.consistent.groups.key_writes import (
     is_group_ballot,
     latest_record,
     mark_transaction,
+    needs_no_write,
 )
-from quorate.node.consistent.groups.leader import Leader, Reply
+from quorate.node.consistent.groups.leader import Leader, Reply, answer_request
 from quorate.node.consistent.groups.loads import Loads
 from quorate.node.consistent.groups.plain_reads import PlainReads
 from quorate.node.consistent.groups.programs import NOT_RUN, GroupKeys
@@ -192,7 +193,7 @@ class Executor:
         node = self._node
         key = job.key
         held = latest_record(self._registers, leader.tail, leader, key)
-        if self._must_load(leader, key, held):
+        if self.must_load(leader, key, held):
             self._load(job, [key])
             return False
         if leader.tail.applied < leader.first and key in leader.tail.recent:
@@ -220,6 +221,8 @@ class Executor:
             if is_speculative(one.request) and not isinstance(result, Blocked):
                 # A speculative read need not wait for a majority, because the transaction's commit checks it.
                 node.ports.scheduler.call_soon(partial(one.answer, result))
+            elif type(result) is GetResult and _may_use_lease(one) and _is_leased_read(leader, [write]):
+                self._answer_under_lease(one, result)
             else:
                 self._hold(leader, key, one, result, bool(write.body), synced)
         return True
@@ -245,7 +248,7 @@ class Executor:
         if self._may_await_disk and self._pause_for_disk(job, keys):
             return False
         found = {key: latest_record(self._registers, leader.tail, leader, key) for key in keys}
-        if unloaded := [key for key, held in found.items() if self._must_load(leader, key, held)]:
+        if unloaded := [key for key, held in found.items() if self.must_load(leader, key, held)]:
             self._load(job, unloaded)
             return False
         writes = [self._begin_key_write(key, held, [others.get(key, request)], None) for key, held in found.items()]
@@ -292,7 +295,7 @@ class Executor:
             node.ports.scheduler.call_soon(partial(self._resume_job, job))
             return False
         held = latest_record(self._registers, leader.tail, leader, job.key)
-        if self._must_load(leader, job.key, held):
+        if self.must_load(leader, job.key, held):
             self._load(job, [job.key])
             return False
         keys = self._keys_for_batch(leader, job, request)
@@ -318,7 +321,10 @@ class Executor:
             if self.waiting_pops.hold(job.key, job.requests[0], delivery, read):
                 return True
         result, writes = batch.conclude(request)
-        self._append_writes(leader, job, result, [write.key for write in writes], writes)
+        if keys.may_use_lease() and not first.value.changed and _is_leased_read(leader, writes[1:]):
+            self._answer_under_lease(job.requests[0], result)
+        else:
+            self._append_writes(leader, job, result, [write.key for write in writes], writes)
         batch.count(node.load, writes)
         return True
 
@@ -326,7 +332,7 @@ class Executor:
         node = self._node
         reads = job.read_ahead
         if reads is None or not reads.is_valid_for(leader):
-            reads = PlainReads(node, leader, self._usable_key, self._must_load)
+            reads = PlainReads(node, leader, self._usable_key, self.must_load)
         begin = partial(self._open, leader, job, request)
         keys = GroupKeys(node.ports.clock.wall_ms(), begin, self._registers.watched, reads, node.gate)
         keys.warmed = job.warmed if self._may_await_disk else None
@@ -387,9 +393,14 @@ class Executor:
         held = latest_record(self._registers, leader.tail, leader, key)
         pending = pending_of(held.register)
         keys.is_held |= pending is not None and pending.intent is not None
-        if self._must_load(leader, key, held):
+        if self.must_load(leader, key, held):
             keys.unloaded.append(key)
         return None if keys.is_held else self._begin_key_write(key, held, [request], None, keys)
+
+    def _answer_under_lease(self, one: WaitingRequest, result: Result) -> None:
+        one.outcome = result
+        self._node.ports.count("leased_reads")
+        self._node.ports.scheduler.call_soon(partial(answer_request, self._node, one))
 
     def _hold(
         self,
@@ -434,7 +445,7 @@ class Executor:
         job.disk_waits += 1
         self._node.ports.scheduler.call_soon(partial(self._resume_job, job))
 
-    def _must_load(self, leader: Leader, key: bytes, held: Held) -> bool:
+    def must_load(self, leader: Leader, key: bytes, held: Held) -> bool:
         """True if the key must first be read from a majority, because the local record `held` may not be the latest.
 
         A record that no group leader wrote may be one of several undecided proposals, so it is always loaded.
@@ -459,7 +470,7 @@ class Executor:
             held = latest_record(self._registers, leader.tail, leader, job.key)
         except StorageError:
             return False  # `step` will meet the same error, and report it.
-        must_load = self._must_load(leader, job.key, held)
+        must_load = self.must_load(leader, job.key, held)
         if must_load:
             self._load(job, [job.key])
         return must_load
@@ -532,6 +543,17 @@ def _repeating_sender(one: WaitingRequest) -> Forwarder | None:
     delivery = request.delivery
     is_first = delivery is not None and delivery.member == sender.member and not delivery.attempt
     return sender if is_first and is_repeatable(request.step) else None
+
+
+def _may_use_lease(one: WaitingRequest) -> bool:
+    return type(one.request) is GetRequest and not one.request.r
+
+
+def _is_leased_read(leader: Leader, used: list[KeyWrite]) -> bool:
+    """True if a reply that depends only on the keys `used` needs no round."""
+    return leader.has_lease() and all(
+        not one.value.changed and needs_no_write(one.held) and leader.lease_covers(one.key, one.held) for one in used
+    )
 
 
 def _needs_sync(one: WaitingRequest) -> bool:

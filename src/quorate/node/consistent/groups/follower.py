@@ -62,7 +62,18 @@ class Follower:
             self._last_sent_by_group[tail.voters] = (message.term, now_ms + weigh_entries(entries) / BYTES_PER_MS_MIN)
         remembers = self._store.counts_in_takeover(tail)
         promise = Promise(message.ring_version, tail.voters, tail.promised, remembers, tail.last, previous, entries)
-        self._commits.wait(False, _call_if_stored, partial(self._node.peers.send, member, promise))
+        is_refusal = tail.promised != message.term
+        due_ms = 0.0 if is_refusal else self._store.grants.binds_until_ms(tail.voters, (member,))
+        self._commits.wait(False, _call_if_stored, partial(self._send_promise, member, promise, due_ms))
+
+    def _send_promise(self, member: int, promise: Promise, due_ms: float) -> None:
+        """Send a promise once the former leader's lease has ended. It is stored, so that lease cannot be renewed."""
+        ports = self._node.ports
+        wait_ms = due_ms - ports.clock.monotonic_ms()
+        if wait_ms > 0:  # Check again then, because a timer can fire early.
+            ports.scheduler.call_later(max(1.0, wait_ms), partial(self._send_promise, member, promise, due_ms))
+        else:
+            self._node.peers.send(member, promise)
 
     def on_accept(self, member: int, message: Accept, tail: Tail, age_ms: float) -> bool:
         """Store the entries, and answer when they are written. Returns False if the message is not accepted."""
@@ -92,6 +103,7 @@ class Follower:
 
     def answer(self, member: int, message: Accept, tail: Tail) -> None:
         """Acknowledge the accepted `message`. First drop the log entries that the leader has dropped."""
+        self._store.grants.grant(tail.voters, message.term)
         if tail.has(message.floor):
             self._store.raise_floor(tail, message.floor)
         is_whole = tail.last.step >= message.previous.step + len(message.entries)

@@ -16,6 +16,7 @@ from quorate.dynamo.versions.record import Record
 from quorate.node.common.context import NodeContext
 from quorate.values.expiry.key_epochs import holds_values
 from quorate.values.plain.results import got
+from quorate.values.registers.read_leases import r_without_lease
 from quorate.values.registers.registers import is_being_written
 
 
@@ -90,7 +91,8 @@ class RegisterGet(GetOperation):
         limit = Limit(self.node.ports.clock, CLIENT, left_ms)
         self._abandon()
         _, name, own_key = split_storage_key(self.key)
-        get = Get(self.node.view.bucket(name), GetRequest(name, own_key), self.reply, limit)
+        bucket = self.node.view.bucket(name)
+        get = Get(bucket, GetRequest(name, own_key, r_without_lease(bucket.properties)), self.reply, limit)
         get.timeout_ms = left_ms
         self._read_at_leader(get)
         return DONE

@@ -70,6 +70,8 @@ class Group:
         self._drain_waiters: set[int] = set()
         self.term_ms = self.heard_ms = node.ports.clock.monotonic_ms()
         """`term_ms` is when the term last changed, and `heard_ms` is when its leader last sent entries."""
+        self.read_ms = float("-inf")
+        """When a get that may use a lease last arrived."""
 
     # --- terms ---
 

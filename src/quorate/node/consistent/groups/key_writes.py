@@ -36,6 +36,14 @@ def latest_record(registers: RegisterStore, tail: Tail, leader: Leader | None, k
     return registers.stored(key) if body is None else registers.unstored(key, body)
 
 
+def needs_no_write(held: Held) -> bool:
+    """True if a leader can show this record as it is: a leader wrote it, and no transaction holds it."""
+    record = held.register
+    if record is None:
+        return True
+    return is_group_ballot(held.ballot) and (record.pending is None or record.pending.intent is None)
+
+
 class LeaderActors:
     """The actor ids that this node has minted since a point after which the latest records have all its writes."""
 
@@ -77,7 +85,7 @@ class KeyWrite:
         """The list or stream as a program has edited it. These edits have not been written to `value` yet."""
         self.trace = 0
         """The flags that a transaction of several keys leaves in the record (`values.transactions.traces`)."""
-        self._held = held
+        self.held = held
         self._register = Register({}, [])
         self._base = base
 
@@ -95,7 +103,7 @@ class KeyWrite:
 
         A record that no group leader wrote is rewritten even if unchanged, since it may never have been decided.
         """
-        value, held, trace = self.value, self._held, self.trace
+        value, held, trace = self.value, self.held, self.trace
         if value.record is None or not (value.changed or not is_group_ballot(held.ballot)):
             return False
         self.changes_pending = value.pending != pending_of(held.register)

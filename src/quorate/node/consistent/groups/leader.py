@@ -11,6 +11,8 @@ majority needs. The others get several entries together after `LAZY_SEND_DELAY_M
 reply travels in the `Accept`, and the follower passes it on once it has stored the entry. That takes two messages in
 all. If the follower cannot accept the entry, it sends the request again.
 
+*Leases.* A finished round lets the leader read decided records alone for a while (`values.registers.read_leases`).
+
 *Checkpoints.* Every `CHECKPOINT_INTERVAL_MS`, the voters apply the stable entries and sync their disks. The applied
 entries are then dropped, which raises the tail's *floor*. Under load the voters have already stored most of the
 records, a few with each new entry (`TailStore.store_ahead`).
@@ -29,7 +31,9 @@ from quorate.node.common.parts.key_queues import WaitingRequest
 from quorate.node.common.requests.forward import Forwarder
 from quorate.replica.pages.messages import PagesPush
 from quorate.replica.registers.messages import REPLIES_MAX, Accept, Accepted, Entry, Prepare, Promise
+from quorate.replica.registers.register_store import Held
 from quorate.replica.registers.tail import Tail, ballot_for_entry, is_same_term
+from quorate.values.registers.read_leases import ReadLease
 from quorate.values.registers.register_types import NO_BALLOT, Ballot
 from quorate.values.requests import PutRequest
 
@@ -78,11 +82,14 @@ def answer_request(node: NodeContext, one: WaitingRequest) -> None:
 class Round:
     """The replies that wait for the `Accept` numbered `serial`, which ends with the entry `last`."""
 
-    def __init__(self, serial: int, last: Ballot, replies: list[Reply], began_ms: float) -> None:
+    def __init__(
+        self, serial: int, last: Ballot, replies: list[Reply], began_ms: float, lease: ReadLease | None
+    ) -> None:
         self.serial = serial
         self.last = last
         self.replies = replies
         self.began_ms = began_ms
+        self.lease = lease
 
 
 class _Follower:
@@ -126,6 +133,9 @@ class Leader:
         self.first = 0
         """The number of this term's first entry; 0 during the takeover."""
         self.has_ended = False
+        self._lease: ReadLease | None = None
+        self._decided = 0
+        """The number of the last entry that a majority is known to have."""
         self.records: dict[bytes, bytes] = {}
         """The records that will form the next log entry, by storage key."""
         self._replies: list[Reply] = []
@@ -173,6 +183,8 @@ class Leader:
         remembering = self._store.counts_in_takeover(tail) + sum([promise.remembers for promise in promises.values()])
         if self.first or self.has_ended or (remembering < self.majority and len(promises) < len(self._followers)):
             return
+        if self._waits_for_old_lease():
+            return
         latest = max(promises.values(), key=lambda promise: promise.last, default=None)
         if latest is not None and latest.last > tail.last:
             self._store.accept(tail, latest.previous, latest.entries)
@@ -190,6 +202,16 @@ class Leader:
         self._sync_up_to = self.first
         self._begin_round(self._followers)
 
+    def _waits_for_old_lease(self) -> bool:
+        """True if this node's own vote is still bound by a lease. The takeover then continues when that ends."""
+        ports = self._node.ports
+        voters = self.tail.voters
+        wait_ms = self._store.grants.binds_until_ms(voters, self._promises) - ports.clock.monotonic_ms()
+        if wait_ms <= 0 or len(self._promises) == len(voters) - 1:
+            return False
+        ports.scheduler.call_later(max(1.0, wait_ms), self._take_over_if_possible)
+        return True
+
     def is_connected(self) -> bool:
         """True if this node is connected to enough voters to form a majority."""
         peers = self._node.peers
@@ -204,6 +226,27 @@ class Leader:
             if peers.usable(one.number) and one.read_only_until_ms <= now_ms
         ]
         return max(ranked)[2] if ranked else 0
+
+    # --- reads under a lease ---
+
+    def has_lease(self) -> bool:
+        return self._lease is not None and self._lease.is_valid()
+
+    def is_decided(self, key: bytes, latest: Held) -> bool:
+        """True if a majority has this latest record of `key`, and has synced it if necessary."""
+        if key in self.records or self.awaits_sync(key):
+            return False
+        return key not in self.tail.recent or latest.ballot.step <= self._decided
+
+    def lease_covers(self, key: bytes, latest: Held) -> bool:
+        return self._node.view.bucket_of(key).properties.read_lease is True and self.is_decided(key, latest)
+
+    def _new_lease(self) -> ReadLease | None:
+        """Return the lease for a round that begins now. There is none while keys move (`handover`)."""
+        view = self._node.view
+        if not self._store.grants.are_on() or view.ring.transition is not None or view.metadata.switching:
+            return None
+        return ReadLease(self._node.ports.clock.system)
 
     # --- the next entry ---
 
@@ -292,11 +335,12 @@ class Leader:
         if self.answers_early:
             self._answer_early(now_ms)
         needs_round = bool(self._replies or self._synced_replies)
+        lease = self._new_lease() if needs_round else None
         if self._replies:
-            self._rounds.append(Round(self._serial + 1, tail.last, self._replies, now_ms))
+            self._rounds.append(Round(self._serial + 1, tail.last, self._replies, now_ms, lease))
         if self._synced_replies:
             self._sync_up_to = tail.last.step
-            self._synced_rounds.append(Round(self._serial + 1, tail.last, self._synced_replies, now_ms))
+            self._synced_rounds.append(Round(self._serial + 1, tail.last, self._synced_replies, now_ms, lease))
         written, registers = self.records, self._node.storage.registers
         self.records, self._replies, self._synced_replies, self._records_bytes = {}, [], [], 0
         self._needs_sync = self._has_transaction = self._is_entry_open = False
@@ -476,7 +520,11 @@ class Leader:
         serial, ended = self._reached(self._serial, [one.serial for one in followers]), []
         for rounds, reached in ((self._rounds, decided), (self._synced_rounds, min(decided, synced))):
             while rounds and rounds[0].serial <= serial and rounds[0].last.step <= reached:
+                lease = rounds[0].lease
+                if lease is not None and (self._lease is None or self._lease.ends_ms <= lease.ends_ms):
+                    self._lease = lease
                 ended.append(rounds.popleft())
+        self._decided = decided
         return ended
 
     # --- checkpoints and timers ---

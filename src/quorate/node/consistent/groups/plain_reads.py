@@ -16,7 +16,7 @@ from quorate.base.limits import ONE_ROUND_RECORDS_BYTES_MAX
 from quorate.dynamo.requests import GetResult
 from quorate.net.waits import pause, run
 from quorate.node.common.context import NodeContext
-from quorate.node.consistent.groups.key_writes import is_group_ballot, latest_record
+from quorate.node.consistent.groups.key_writes import latest_record, needs_no_write
 from quorate.node.consistent.groups.leader import Leader
 from quorate.replica.registers.register_store import Held
 from quorate.values.expiry.key_epochs import has_expired
@@ -52,6 +52,8 @@ class PlainReads:
         """The storage keys that the leader has written since it began to read ahead."""
         self.size_bytes = 0
         """The size of the records that `get` has returned."""
+        self.may_use_lease = leader.has_lease()
+        """False once the batch has done anything that a read lease does not cover."""
 
     def is_valid_for(self, leader: Leader) -> bool:
         return leader is self._leader and self._ring_version == self._node.view.version
@@ -66,6 +68,7 @@ class PlainReads:
         if held is None or (held.register is not None and has_expired(held.register, now_ms)):
             return None
         self.size_bytes += len(held.body)
+        self.may_use_lease = self.may_use_lease and self._leader.lease_covers(key, held)
         return got(held.register, key_hash(key), now_ms)
 
     def _latest(self, key: bytes) -> Held | None:
@@ -76,11 +79,8 @@ class PlainReads:
             held = latest_record(self._node.storage.registers, leader.tail, leader, key)
         except StorageError:
             return None
-        record = held.register
-        if record is not None:
-            has_intent = record.pending is not None and record.pending.intent is not None
-            if has_intent or is_paged(record) or not is_group_ballot(held.ballot):
-                return None
+        if is_paged(held.register) or not needs_no_write(held):
+            return None
         return None if self._must_load(leader, key, held) else held
 
     def cold_keys(self, names: Sequence[KeyName]) -> list[bytes]:

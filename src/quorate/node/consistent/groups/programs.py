@@ -141,6 +141,12 @@ class GroupKeys:
         self._read_names.clear()
         self.is_declined = self.is_postponed = self.is_held = False
 
+    def may_use_lease(self) -> bool:
+        return self.reads.may_use_lease
+
+    def forgo_lease(self) -> None:
+        self.reads.may_use_lease = False
+
     def postpone(self) -> None:
         self.is_declined = self.is_postponed = True
 
@@ -213,6 +219,7 @@ class GroupKeys:
         return write.opened
 
     def put(self, request: PutRequest) -> GetResult | PutResult | Failure:
+        self.reads.may_use_lease = False
         if self._gate.refusal_by_name(request, True) is not None:
             return self._decline_program()  # The client's node judges the transaction as a whole.
         write = self._open((request.bucket, request.key))

@@ -89,7 +89,7 @@ class Groups:
             voters = self._voters_by_placement[placement] = tuple(sorted(placement.read_replicas))
         return voters
 
-    def _group_of(self, voters: tuple[int, ...]) -> Group:
+    def group_of(self, voters: tuple[int, ...]) -> Group:
         group = self.groups.get(voters)
         if group is None:
             tail = self._store.of(voters)
@@ -116,7 +116,7 @@ class Groups:
         if tail is None or tail.promised.ring_version <= self._store.forgot:
             return 0
         leader = tail.promised.proposer
-        if leader in voters and (self._node.peers.usable(leader) or self._group_of(voters).election.leader_answers()):
+        if leader in voters and (self._node.peers.usable(leader) or self.group_of(voters).election.leader_answers()):
             return leader
         return 0
 
@@ -124,11 +124,11 @@ class Groups:
         """The leader of a partition's group, if that is another voter and still answers; otherwise 0."""
         voters = self.voters_of(placement)
         leader = self.known_leader(voters)
-        return leader if leader and self._group_of(voters).election.leader_answers() else 0
+        return leader if leader and self.group_of(voters).election.leader_answers() else 0
 
     def election_of(self, placement: Placement) -> Election:
         """Return the `Election` of the partition's group, in which this node must be a voter."""
-        return self._group_of(self.voters_of(placement)).election
+        return self.group_of(self.voters_of(placement)).election
 
     def route(self, voters: tuple[int, ...]) -> list[int]:
         """The voters to which this node's own requests go, in order.
@@ -154,7 +154,7 @@ class Groups:
         voters = self.voters_of(placement)
         if not placement.coordinates or not self.takes_part():
             return False
-        group, own = self._group_of(voters), self._node.ports.number
+        group, own = self.group_of(voters), self._node.ports.number
         if group.leader is not None:
             return True
         leader = self.known_leader(voters)
@@ -173,7 +173,7 @@ class Groups:
 
     def take_over(self, placement: Placement) -> bool:
         """Begin to lead a partition's group. False if this node cannot vote there, or reaches no majority."""
-        return placement.coordinates and self.takes_part() and self._group_of(self.voters_of(placement)).take_over()
+        return placement.coordinates and self.takes_part() and self.group_of(self.voters_of(placement)).take_over()
 
     def hand_over(self) -> bool:
         """Ask other voters to lead this node's groups, because it is about to stop. Call this repeatedly until it
@@ -253,7 +253,7 @@ class Groups:
             return self._refuse_job(job, NOW_ALWAYS_WRITABLE_ERROR)
         if view.has_bucket_epochs and self._live_buckets.ends(key, job.requests):
             return self._refuse_job(job, BUCKET_REPLACED.message, Code.BUCKET_REPLACED)
-        group = self._group_of(voters) if placement.coordinates and self.takes_part() else None
+        group = self.group_of(voters) if placement.coordinates and self.takes_part() else None
         if group is None or (group.leader is None and self.known_leader(voters) not in (0, node.ports.number)):
             return self._forward_to_leader(job, placement)
         if (view.ring.transition is not None or bucket.converting) and (missing := self._missing_in_plan(key, voters)):
@@ -404,7 +404,7 @@ class Groups:
                 term = self._store.of(voters).promised if is_voter else NO_BALLOT
                 node.peers.send(member, Hurry(self._ring_version, voters, term))
             elif self.takes_part():
-                self._group_of(voters).hurry(own)
+                self.group_of(voters).hurry(own)
 
     def _schedule_group_check(self) -> None:
         if self._view.has_registers or self._store.busy:
@@ -418,7 +418,7 @@ class Groups:
         self._store.wake_readers()
         unfinished = [*self._store.busy, *self._forgotten_tails()]
         for tail in unfinished if self.takes_part() else ():
-            self._ensure_group_has_leader(self._group_of(tail.voters), now_ms)
+            self._ensure_group_has_leader(self.group_of(tail.voters), now_ms)
         if has_work or unfinished or self._store.readers:
             self._schedule_group_check()
 
@@ -480,7 +480,7 @@ class Groups:
         if group is None:
             if node.ports.number not in message.voters or list(message.voters) != sorted(set(message.voters)):
                 raise PeerError(f"a peer named {message.voters} as a group of this node")
-            group = self._group_of(message.voters)
+            group = self.group_of(message.voters)
         if member not in message.voters and not isinstance(message, Hurry):
             raise PeerError(f"member {member} sent a message for the group {message.voters}, in which it has no vote")
         if self.takes_part():

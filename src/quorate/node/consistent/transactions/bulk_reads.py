@@ -120,6 +120,7 @@ class BulkReads:
     def _stored_copy(self, key: bytes) -> StoredCopy:
         storage = self._node.storage
         is_undecided = key in storage.registers.syncing or storage.tails.has_key(key)
+        is_undecided = is_undecided or storage.tails.grants.may_serve_replaced_keys()
         if is_undecided or storage.registers.abstains(key) or self._node.parts.bootstrap.may_lack_writes(key):
             return None
         try:
