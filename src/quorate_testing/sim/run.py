@@ -41,7 +41,7 @@ from quorate_testing.sim.checks.availability import Availability
 from quorate_testing.sim.checks.fencing import FenceCheck
 from quorate_testing.sim.checks.placement import check_copies, check_placement
 from quorate_testing.sim.checks.ring_changes import check_quorums
-from quorate_testing.sim.cluster.cluster import Cluster, Machine, add_counts
+from quorate_testing.sim.cluster.cluster import Cluster, Machine, add_counts, read_lease_setting
 from quorate_testing.sim.cluster.swarm import COLLECT_QUIET_MS, SWEEP_INTERVAL_MS, choose
 from quorate_testing.sim.faults.bucket_settings import BucketChanges
 from quorate_testing.sim.faults.days import GRACE_MARGIN_MS
@@ -396,7 +396,7 @@ class Simulation:
             if bucket in self.choices.last_write_wins:
                 changes["conflicts"] = "lww"
             if bucket == BUCKET_REGISTERS:
-                changes = {"conflicts": "none", **self.cluster.read_lease_setting()}
+                changes = {"conflicts": "none", **read_lease_setting(self.cluster)}
             if bucket in self.choices.every_region:
                 changes["w"] = "each"
             if bucket == BUCKET_EXPIRING:

@@ -212,11 +212,6 @@ class Cluster:
         """Return the `placement` setting for `bucket`, or for the defaults if it is "". Empty for most seeds."""
         return {"placement": "together"} if self.pins and self.streams.stream("placement", bucket).chance(0.5) else {}
 
-    def read_lease_setting(self) -> dict[str, str]:
-        """Return the `read_lease` setting for `conflicts=none` buckets. Empty for most seeds."""
-        is_on = self.level >= LEVEL_0_14 and self.streams.stream("read lease").chance(0.3)
-        return {"read_lease": "true"} if is_on else {}
-
     def _make_tombstone_observer(self, observer: Observer) -> CollectedTombstones:
         """Create the observer of collected tombstones, and connect it to the disks and rings."""
         grace = GraceHistory(self.rings, self.latest_wall_ms, self.options.grace_ms)
@@ -556,6 +551,12 @@ class Cluster:
     def stored(self, number: int, stored_key: bytes) -> bytes | None:
         """Return the key's stored bytes on this member's disk, including their envelope."""
         return self.machines[number].disk.values[Space.DATA].get(stored_key)
+
+
+def read_lease_setting(cluster: Cluster) -> dict[str, str]:
+    """Return the `read_lease` setting for `conflicts=none` buckets. Empty for most seeds."""
+    is_on = cluster.level >= LEVEL_0_14 and cluster.streams.stream("read lease").chance(0.3)
+    return {"read_lease": "true"} if is_on else {}
 
 
 def add_counts(sums: dict[str, int], counts: Mapping[str, int]) -> None:

@@ -15,6 +15,7 @@ from quorate.values.registers.registers import is_being_written
 from quorate_testing.sim.base.fault_kinds import BLACKOUT
 from quorate_testing.sim.base.history import Violation
 from quorate_testing.sim.base.options import SimOptions
+from quorate_testing.sim.cluster.cluster import read_lease_setting
 from quorate_testing.sim.mixed.operator import Stuck
 from quorate_testing.sim.transactions.backups import Backup, BackupRun
 from quorate_testing.sim.transactions.blackouts import Blackouts
@@ -61,7 +62,7 @@ class TransactionSimulation(Phases[Load]):
 
     def _create_buckets(self, suffix: str) -> None:
         for bucket in BUCKETS:
-            settings = self.cluster.placement_of(bucket) | self.cluster.read_lease_setting()
+            settings = self.cluster.placement_of(bucket) | read_lease_setting(self.cluster)
             self._operator.set_bucket(bucket + suffix, conflicts="none", **settings)
             self._await_operator_requests()
 

@@ -134,8 +134,6 @@ class Leader:
         """The number of this term's first entry; 0 during the takeover."""
         self.has_ended = False
         self._lease: ReadLease | None = None
-        self._decided = 0
-        """The number of the last entry that a majority is known to have."""
         self.records: dict[bytes, bytes] = {}
         """The records that will form the next log entry, by storage key."""
         self._replies: list[Reply] = []
@@ -236,7 +234,11 @@ class Leader:
         """True if a majority has this latest record of `key`, and has synced it if necessary."""
         if key in self.records or self.awaits_sync(key):
             return False
-        return key not in self.tail.recent or latest.ballot.step <= self._decided
+        return key not in self.tail.recent or latest.ballot.step <= self._last_decided()
+
+    def _last_decided(self) -> int:
+        """The number of the last entry that a majority is known to have."""
+        return self._reached(self.tail.last.step, [one.end for one in self._followers])
 
     def lease_covers(self, key: bytes, latest: Held) -> bool:
         return self._node.view.bucket_of(key).properties.read_lease is True and self.is_decided(key, latest)
@@ -511,7 +513,7 @@ class Leader:
         tail, followers = self.tail, self._followers
         own = tail.synced.step if is_same_term(tail.synced, self.term) else 0
         synced = self._synced_by_majority = self._reached(own, [one.synced for one in followers])
-        decided = self._reached(tail.last.step, [one.end for one in followers])
+        decided = self._last_decided()
         while tail.stable < decided and (tail.stable < synced or not self._must_be_synced(tail.entry(tail.stable + 1))):
             tail.stable += 1
         for follower in followers:
@@ -524,7 +526,6 @@ class Leader:
                 if lease is not None and (self._lease is None or self._lease.ends_ms <= lease.ends_ms):
                     self._lease = lease
                 ended.append(rounds.popleft())
-        self._decided = decided
         return ended
 
     # --- checkpoints and timers ---
