@@ -47,7 +47,8 @@ async def get_each(session: Session, keys: Sequence[Key], take: Callable[[Key, G
     async def get(key: Key) -> None:
         take(key, await session.get(key))
 
-    if len(keys) < _BULK_KEYS_MIN or session.workspace is not None or not session.is_register(keys[0]):
+    asks_voters = session.workspace is None and session.local_reader is None
+    if len(keys) < _BULK_KEYS_MIN or not asks_voters or not session.is_register(keys[0]):
         await for_each(session, keys, get)
         return
     for begin in range(0, len(keys), BULK_READ_KEYS_MAX):

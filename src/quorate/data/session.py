@@ -41,6 +41,7 @@ from quorate.dynamo.versions.record import VersionVector
 from quorate.dynamo.versions.version_vectors import descends
 from quorate.interface.feeds import FeedRequest
 from quorate.interface.index_queries import EntriesRequest
+from quorate.interface.local_reads import LocalReader
 from quorate.interface.notifications.protocol import SUBSCRIBES
 from quorate.interface.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest, KeyStore, MovedCopy
 from quorate.metadata.users import ADMIN_ACCOUNT, Account
@@ -152,6 +153,8 @@ class Session:
         self.workspace: Workspace | None = None
         """The transaction's private copies of its keys, or None outside a transaction. If set, it also serves as
         `store`."""
+        self.local_reader: LocalReader | None = None
+        """A front end sets this if the command only reads, and accepts old values from this region's copies."""
         self.in_script = False
         """True while Lua is waiting for this command, which therefore cannot pause."""
         self.script_is_late: Callable[[], bool] = _ALWAYS_FALSE
@@ -249,6 +252,7 @@ class Session:
         session.client = self.client
         session.store = self.store if workspace is None else workspace
         session.workspace = self.workspace if workspace is None else workspace
+        session.local_reader = self.local_reader
         session.in_script = self.in_script
         session.script_is_late = self.script_is_late
         session.has_reader_left = self.has_reader_left
@@ -288,7 +292,10 @@ class Session:
         return self.workspace is None and not self.is_register(key)
 
     def spans(self, keys: Iterable[Key]) -> bool:
-        """True if all keys are in `conflicts=none` buckets, so that one transaction can change them together."""
+        """True if all keys are in `conflicts=none` buckets, so that one transaction can change them together. Local
+        reads use no transactions."""
+        if self.local_reader is not None:
+            return False
         store = self.database.store
         buckets = dict.fromkeys([bucket for bucket, _ in keys])
         return all(store.bucket_properties(one).serialised for one in buckets)
@@ -305,6 +312,8 @@ class Session:
         # coroutines.
         if self.workspace is not None:
             answer = self.workspace.apply(request)
+        elif self.local_reader is not None:
+            answer = await self.ask(self.local_reader.get, request)
         else:
             answer = await steps.Wait(partial(self.store.get, request))
             if type(answer) is GetResult and answer.collection is not None and answer.collection.fields_expired_ms:
@@ -477,6 +486,8 @@ class Session:
         """List a page of keys. For `ALL_BUCKETS`, the caller must drop those that the user may not read."""
         if request.bucket != ALL_BUCKETS:
             require(self.account, Need.READ, request.bucket)
+        if self.local_reader is not None:
+            request = replace(request, local=True)
         return await self.ask(self.store.keys, request)
 
     async def pause(self, delay_ms: float = 0) -> None:
