@@ -153,7 +153,7 @@ class Leader:
         entry.
         """
         self._serial = self._sync_up_to = self._synced_by_majority = self._own_sync_up_to = 0
-        self._checkpoint_ms = self._tick_ms = self._read_only_until_ms = 0.0
+        self._checkpoint_ms = self._tick_ms = 0.0
 
     # --- takeover ---
 
@@ -266,7 +266,10 @@ class Leader:
 
     def read_only_voters(self) -> list[int]:
         """The followers with full disks, if a majority cannot accept a write without them. Otherwise empty."""
-        if not self._read_only_until_ms:
+        for follower in self._followers:
+            if follower.read_only_until_ms:
+                break
+        else:
             return []
         now_ms, peers = self._node.ports.clock.monotonic_ms(), self._node.peers
         full = [one.number for one in self._followers if one.read_only_until_ms > now_ms]
@@ -474,7 +477,7 @@ class Leader:
     def _note_read_only(self, follower: _Follower) -> None:
         now_ms = self._node.ports.clock.monotonic_ms()
         if follower.read_only_until_ms < now_ms:
-            self._read_only_until_ms = follower.read_only_until_ms = now_ms + READ_ONLY_MS
+            follower.read_only_until_ms = now_ms + READ_ONLY_MS
         follower.sent, follower.asked_to_sync = follower.end, 0
 
     def hurry(self, member: int) -> None:
