@@ -270,14 +270,11 @@ class Node:
 
     def on_removed(self, reason: str) -> None:
         """Stop serving, because a member reports that this node was removed from the cluster."""
-        self._stop_permanently(f"this node was removed from the cluster: {reason}")
+        self.view.stop_serving()
+        self.read_only_mode.enter(Cause.ENDED, f"this node was removed from the cluster: {reason}")
 
     def on_displaced(self, reason: str) -> None:
         """Stop serving, because another process is running with this node's identity."""
-        self._stop_permanently(reason)
-
-    def _stop_permanently(self, reason: str) -> None:
-        """Stop serving permanently. The process logs the reason as it exits."""
         self.view.stop_serving()
         self.read_only_mode.enter(Cause.ENDED, reason)
 
