@@ -14,6 +14,8 @@ mypyc restricts the modules in src/quorate/compiled_modules.txt:
 - Do not write an endless generator expression, which mypyc turns into a list, or a `NamedTuple` with a field of type
   `object`, which fails on import.
 - Do not wait inside an `except` block. If the coroutine is closed there, the thread's exception state is corrupted.
+- Do not rely on `RecursionError`: compiled calls do not count towards the limit.
+- Leave out modules that are mostly coroutines, unless they are very hot. Each `await` becomes pages of C.
 - Prefer plain classes on hot paths: their attributes become fields. `isinstance` with a struct's class is slow when the
   answer is no, so test for the usual class.
 """
