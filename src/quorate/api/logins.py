@@ -152,7 +152,7 @@ class Logins:
         if login is None:
             return NOTHING
         renewed = self.renewed(login)
-        return Account(login.account.name, User()) if renewed is None else renewed.account
+        return Account(login.account.name, User(monitor=False)) if renewed is None else renewed.account
 
     def log_login(self, login: Login, address: str) -> None:
         """Write a successful login to the audit log."""

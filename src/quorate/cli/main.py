@@ -21,6 +21,7 @@ from quorate._process import turn_stdout_to_nowhere
 from quorate.base.errors import QuorateError
 from quorate.base.plain_text import printable
 from quorate.cli.common.number_errors import reword_number_error
+from quorate.cli.common.repeated_options import check_repeated_options
 from quorate.cli.exit_codes import BROKEN_PIPE, ERROR, INTERRUPTED, MEANINGS, exit_code
 from quorate.net.address import without_passwords
 
@@ -101,9 +102,9 @@ class LazyGroup(click.Group):
             return None
         module = COMMANDS[name][0]
         if not module:
-            return _command_of_another_package(name)
+            return check_repeated_options(_command_of_another_package(name))
         command: click.Command = getattr(importlib.import_module(f"quorate.cli.{module}"), f"{name}_command")
-        return command
+        return check_repeated_options(command)
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]

@@ -24,6 +24,15 @@ class Need(Enum):
     """The user must be an admin, and the call is written to the audit log."""
 
 
+def require_flush(account: Account) -> None:
+    """Raise `Forbidden` if an admin has denied this user flushes."""
+    if not account.user.may_flush:
+        raise Forbidden(
+            f"user '{account.name}' may not flush, nor delete tables. An admin can allow it with `quorate user set "
+            "--flush`"
+        )
+
+
 def require(account: Account, need: Need, bucket: bytes = b"") -> None:
     """Raise `Forbidden` unless the user has this right."""
     if account.everything or need is Need.NOTHING:

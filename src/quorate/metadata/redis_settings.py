@@ -6,6 +6,7 @@ from typing import Final
 
 import msgspec
 
+from quorate.base.byte_sizes import REDIS_UNITS, format_size
 from quorate.base.ranges import Count, Text
 
 SENTINEL_NAME = "mymaster"
@@ -40,3 +41,20 @@ class RedisSettings(msgspec.Struct, frozen=True):
     def shown_events(self) -> str:
         """`events` as CONFIG GET shows it, with the full set of event classes abbreviated to `A`."""
         return self.events.replace(ALL_EVENT_CLASSES, "A")
+
+
+def describe_excess(maxmemory: int, policy: str, keys: int, used_bytes: int) -> str:
+    """Describe what this limit does to databases of this size. Empty if they fit."""
+    if not 0 < maxmemory < used_bytes:
+        return ""
+    share = f"{1 - maxmemory / used_bytes:.0%} of the data"
+    if policy == NO_EVICTION:
+        effect = "writes will be refused"
+    elif policy.startswith("volatile-"):
+        effect = f"{policy} will evict keys with a TTL, up to {share}, and then writes will be refused"
+    else:
+        effect = f"{policy} will evict {share}"
+    return (
+        f"maxmemory={format_size(maxmemory, REDIS_UNITS)} is {maxmemory:,} bytes, but the Redis databases hold "
+        f"{used_bytes:,} bytes in {keys:,} keys: {effect}"
+    )

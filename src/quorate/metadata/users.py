@@ -19,9 +19,11 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Annotated, Any, Final, Literal
 
 import msgspec
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, LEVEL_0_14
 from quorate.base.keyspace import check_bucket_name, is_bucket_name
 from quorate.base.ranges import Text
 
@@ -65,6 +67,22 @@ class User(msgspec.Struct, frozen=True):
     admin: bool = False
     passwords: Annotated[list[PasswordHash], msgspec.Meta(max_length=PASSWORDS_MAX)] = []
     """The valid passwords, oldest first."""
+    flush: bool | UnsetType = UNSET
+    """False if the user may neither flush databases, scripts or functions, nor delete tables."""
+    monitor: bool | UnsetType = UNSET
+    """Whether the user gets the metrics of all buckets and users. If unset, a user without other rights does."""
+
+    @property
+    def has_rights(self) -> bool:
+        return bool(self.admin or self.read or self.write)
+
+    @property
+    def may_flush(self) -> bool:
+        return self.admin or self.flush is not False
+
+    @property
+    def may_monitor(self) -> bool:
+        return self.admin or (not self.has_rights if self.monitor is UNSET else self.monitor)
 
 
 class UserChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -75,6 +93,8 @@ class UserChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_d
     admin: bool | None = None
     drop_old: bool = False
     """True to invalidate all passwords but the newest."""
+    flush: bool | None = None
+    monitor: bool | None = None
 
 
 Users = Mapping[str, User]
@@ -124,7 +144,9 @@ def check_password(password: str) -> None:
         )
 
 
-def changed_users(users: Users, name: str, change: UserChange, password: PasswordHash | None) -> dict[str, User]:
+def changed_users(
+    users: Users, name: str, change: UserChange, password: PasswordHash | None, level: int = FEATURE_LEVEL_MAX
+) -> dict[str, User]:
     """Return `users` after applying `change` to the user `name`, who is added if new. Raises `CallerError`."""
     _check_user_name(name)
     known = users.get(name)
@@ -146,8 +168,27 @@ def changed_users(users: Users, name: str, change: UserChange, password: Passwor
         user.write if change.write is None else _normalise_patterns(change.write),
         user.admin if change.admin is None else change.admin,
         passwords,
+        user.flush if change.flush is None else change.flush,
+        user.monitor if change.monitor is None else change.monitor,
     )
+    if user.admin and False in (change.flush, change.monitor):
+        raise CallerError(f"user '{name}' would be an admin, and admins have every right. Add --no-admin")
+    if level < LEVEL_0_14:
+        return {**users, name: _in_old_format(user)}
+    if known is not None and known.has_rights and not user.has_rights and user.monitor is UNSET:
+        user = replace(user, monitor=False)  # Losing the last right must not grant another.
     return {**users, name: user}
+
+
+def _in_old_format(user: User) -> User:
+    """Return `user` without the fields of Quorate 0.14. Raises `CallerError` if that changes the user's rights."""
+    old = replace(user, flush=UNSET, monitor=UNSET)
+    if (old.may_flush, old.may_monitor) != (user.may_flush, user.may_monitor):
+        raise CallerError(
+            f"the rights to flush and to monitor need feature level {LEVEL_0_14}. Upgrade all nodes, then run "
+            "`quorate level raise`"
+        )
+    return old
 
 
 def without_user(users: Users, name: str) -> dict[str, User]:
@@ -167,6 +208,8 @@ def users_document(users: Users) -> dict[str, Any]:
     hashes."""
     return {
         name: {"admin": user.admin, "read": user.read, "write": user.write, "passwords": len(user.passwords)}
+        | ({} if user.may_flush else {"flush": False})
+        | ({"monitor": True} if user.may_monitor and not user.admin else {})
         for name, user in sorted(users.items())
     }
 
@@ -197,7 +240,7 @@ class Account:
 
     def __init__(self, name: str, user: User) -> None:
         self.name = name
-        self.user = User(user.read, user.write, user.admin)
+        self.user = replace(user, passwords=[])
         """The user's rights, without the passwords."""
         self.everything = user.admin
         """True if the user has every right."""
@@ -240,5 +283,5 @@ def covers(pattern: bytes, bucket: bytes) -> bool:
 
 ADMIN_ACCOUNT: Final = Account(DEFAULT_USER, User(admin=True))
 """The account of the user `default`."""
-NOTHING: Final = Account("", User())
+NOTHING: Final = Account("", User(monitor=False))
 """The account of a client that has not logged in."""

@@ -20,7 +20,7 @@ from quorate.api.resp.traits import Buckets
 from quorate.base import databases
 from quorate.base.errors import CallerError, Forbidden
 from quorate.base.keyspace import split_name
-from quorate.data.rights import Need, require
+from quorate.data.rights import Need, require, require_flush
 from quorate.metadata.users import NOT_ADMIN_SUFFIX, Account
 
 ARGUMENT_BYTES_SHOWN: Final = 128
@@ -49,6 +49,11 @@ def check_rights(
     if command.group == "scripting" and not account.rights(False):
         text = f"user '{account.name}' has no right to any bucket, and scripts need one. An admin can grant it with "
         return f"{text}`quorate user set`", command.name
+    if account.user.flush is False and _is_flush(command, arguments):
+        try:
+            require_flush(account)
+        except Forbidden as error:
+            return str(error), command.name
     for need, buckets in _required_rights(command, arguments, database, names):
         if need is Need.ADMIN or need is Need.ACTION:
             text = f"user '{account.name}'{NOT_ADMIN_SUFFIX}, and '{command.name}' with these arguments is for admins"
@@ -60,6 +65,13 @@ def check_rights(
                 shown = bucket[:ARGUMENT_BYTES_SHOWN].decode(errors="backslashreplace")
                 return str(error), f"{command.name} {shown}".rstrip()
     return None
+
+
+def _is_flush(command: Command, arguments: list[bytes]) -> bool:
+    if command.name not in ("script", "function"):
+        return command.name in ("flushall", "flushdb")
+    action = arguments[1].upper()
+    return action == b"FLUSH" or (action == b"RESTORE" and len(arguments) > 3 and arguments[3].upper() == b"FLUSH")
 
 
 def used_bucket(

@@ -70,6 +70,16 @@ def list_command(cluster: Cluster, as_json: bool) -> None:
 )
 @click.option("--write", multiple=True, metavar="BUCKET", help="A bucket that the user may read and write.")
 @click.option("--admin/--no-admin", default=None, help="Give the user every right.")
+@click.option(
+    "--flush/--no-flush",
+    default=None,
+    help="Allow FLUSHDB, FLUSHALL, SCRIPT FLUSH, FUNCTION FLUSH and DeleteTable.  [default: allowed]",
+)
+@click.option(
+    "--monitor/--no-monitor",
+    default=None,
+    help="Show all buckets and users in /metrics.  [default: if the user has never had another right]",
+)
 @new_password_options
 @node_options
 def set_command(
@@ -77,6 +87,8 @@ def set_command(
     read: tuple[str, ...],
     write: tuple[str, ...],
     admin: bool | None,
+    flush: bool | None,
+    monitor: bool | None,
     password_file: Path | None,
     ask: bool,
     cluster: Cluster,
@@ -89,14 +101,20 @@ def set_command(
     may write. An option that you leave out changes nothing; --write '' removes its buckets. Changes apply immediately,
     also for open connections.
     """
-    change = UserChange(_parse_bucket_option(read), _parse_bucket_option(write), admin)
+    change = UserChange(_parse_bucket_option(read), _parse_bucket_option(write), admin, flush=flush, monitor=monitor)
     with cluster.link() as link:
-        if name in link.document("KV.USERS"):
+        if before := link.document("KV.USERS").get(name):
             if ask or password_file:
                 raise CallerError(
                     f"user '{name}' already exists. To change the password, run `quorate user password {name}`"
                 )
             set_user(link, name, change)
+            if not (monitor or before.get("monitor")) and link.document("KV.USERS").get(name, {}).get("monitor"):
+                click.echo(
+                    f"warning: {name} can see all buckets and users in /metrics. Delete the user, or finish any "
+                    "upgrade with `quorate level raise`, and set --no-monitor",
+                    err=True,
+                )
             return
         _set_password(link, name, change, _read_new_password(name, password_file, ask), as_json)
     if cluster.password is None:
@@ -212,5 +230,9 @@ def _print_users(document: dict[str, Any]) -> None:
     for name, user in document.items():
         rights = ["admin"] if user["admin"] else []
         rights += [f"{right} {' '.join(user[right])}" for right in ("read", "write") if user[right]]
+        if user.get("monitor"):
+            rights.append("monitor")
+        if user.get("flush") is False:
+            rights.append("no flushes")
         changing = "  (an old password is still valid)" if user["passwords"] > 1 else ""
         click.echo(printable(f"{name}  {', '.join(rights) or 'no rights'}{changing}"))

@@ -2,15 +2,30 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import NamedTuple
 
 from quorate.base.errors import CallerError, Unavailable
 from quorate.cli.connections.link import Link
+from quorate.cli.output.tables import size_text
 
 
 class BucketSize(NamedTuple):
     keys: int
     size_bytes: int
+
+    def __str__(self) -> str:
+        return f"{self.keys} keys ({size_text(self.size_bytes)})"
+
+
+def losses_in_bucket(link: Link, bucket: bytes, effect: str) -> Iterator[str]:
+    """Describe what `bucket` holds, followed by `effect`, unless it is empty."""
+    sizes, is_complete = fetch_sizes(link, bucket)
+    name = bucket.decode(errors="replace")
+    if name in sizes:
+        yield f"bucket '{name}' has {sizes[name]}. {effect}"
+    elif not is_complete:
+        yield f"bucket '{name}' could not be counted, and may have keys. {effect}"
 
 
 def fetch_sizes(link: Link, bucket: bytes = b"") -> tuple[dict[str, BucketSize], bool]:

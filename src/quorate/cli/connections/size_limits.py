@@ -10,9 +10,10 @@ import click
 
 from quorate.base.errors import QuorateError
 from quorate.base.plain_text import printable
+from quorate.cli.connections.bucket_sizes import fetch_sizes
 from quorate.cli.connections.link import Cluster, Link
 from quorate.cli.output.tables import size_text
-from quorate.metadata.redis_settings import NO_EVICTION
+from quorate.metadata.redis_settings import NO_EVICTION, describe_excess
 from quorate.metadata.size_limits import is_in_database
 
 _PLAUSIBLE_LIMIT_BYTES_MIN: Final = 10_000
@@ -34,6 +35,21 @@ def likely_mistakes(bucket: str, changes: Mapping[str, str], properties: Mapping
             yield f"the limit is only {size_bytes} bytes. Add a unit, as in max_size={size_bytes}MB"
         if bucket.endswith("*"):
             yield "* is no wildcard here, so only the bucket with exactly this name is limited"
+
+
+def losses_by_maxmemory(link: Link, maxmemory: int, policy: str) -> Iterator[str]:
+    """Describe what this limit would do to the keys that the cluster holds."""
+    if not maxmemory:
+        return
+    sizes, is_complete = fetch_sizes(link)
+    counted = [size for name, size in sizes.items() if is_in_database(name.encode())]
+    keys = sum(size.keys for size in counted)
+    if excess := describe_excess(maxmemory, policy, keys, sum(size.size_bytes for size in counted)):
+        yield excess
+    elif not is_complete:
+        yield f"some partitions could not be counted, so the data may exceed {maxmemory:,} bytes"
+    elif maxmemory < _PLAUSIBLE_LIMIT_BYTES_MIN:
+        yield f"the limit is only {maxmemory} bytes. Add a unit, as in {maxmemory}mb"
 
 
 def warn_about_limits(cluster: Cluster, buckets: Collection[bytes] = (), size_bytes: int = 0) -> None:

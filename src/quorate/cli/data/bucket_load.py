@@ -22,8 +22,10 @@ from xxhash import xxh3_64_intdigest
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import canonical_name, slot_of_name
 from quorate.base.limits import BLOCK_BYTES_MAX, BLOCK_RECORDS_MAX, KIB
-from quorate.cli.common.options import LocalPath, bucket_bytes
+from quorate.cli.common.data_loss import warn_and_confirm
+from quorate.cli.common.options import LocalPath, bucket_bytes, yes_option
 from quorate.cli.common.retry import RetryWindow
+from quorate.cli.connections.bucket_sizes import losses_in_bucket
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.data.bucket_epochs import force_option, staged_replacement
 from quorate.cli.import_export.bulk_client import BucketSink, ClusterAccess
@@ -66,6 +68,7 @@ CONCURRENT_BLOCKS_MAX: Final = 8
 @layout_options
 @click.option("--allow-empty", is_flag=True, help="Replace the bucket even if the files have no rows.")
 @force_option
+@yes_option
 @concurrency_option
 @patience_option
 @node_options
@@ -76,6 +79,7 @@ def load_command(
     layout: Layout,
     allow_empty: bool,
     force: bool,
+    yes: bool,
     concurrency: int,
     patience_s: float,
     cluster: Cluster,
@@ -85,9 +89,14 @@ def load_command(
 
     Readers see the old keys until every row is stored and has been read back, and then only the new ones. If a row
     cannot be stored, the bucket stays as it is. `quorate bucket rollback` returns to the old keys, including writes
-    that arrived during the load. To refuse such writes, set read_only=true.
+    that arrived during the load. To refuse such writes, set read_only=true. At a terminal, the command asks before it
+    replaces keys.
     """
-    name, began = bucket_bytes(bucket), time.monotonic()
+    name = bucket_bytes(bucket)
+    with cluster.link() as link:
+        losses = list(losses_in_bucket(link, name, "The load replaces all of them"))
+    warn_and_confirm(losses, yes, as_json)
+    began = time.monotonic()
 
     async def load(staged: int, opener: _FileOpener) -> int:
         patience = RetryWindow(patience_s)

@@ -21,6 +21,7 @@ from quorate.base.plain_text import printable, printable_json
 from quorate.cli.common.options import Duration, LocalPath, bucket_bytes
 from quorate.cli.common.retry import RETRY_S_DEFAULT, RetryWindow
 from quorate.cli.connections.bucket_names import has_properties, unknown_bucket_message
+from quorate.cli.connections.bucket_sizes import fetch_sizes
 from quorate.cli.connections.link import Cluster, Link, node_options
 from quorate.cli.connections.size_limits import warn_about_limits
 from quorate.cli.exit_codes import ERROR, OK, NotFound
@@ -205,6 +206,8 @@ def _import_rows(
             await asyncio.to_thread(warn_about_limits, cluster, [name], size_of(source))
             if journal.progress is not wanted:
                 click.echo(f"resuming after line {journal.progress.line} ({journal_path})", err=True)
+            else:
+                await asyncio.to_thread(_warn_of_present_keys, cluster, name)
             with _import_progress_bar(size_of(source)) as on_progress, _report_progress_on_error(journal):
                 importer = Importer(rows, BucketSink(access, name), journal, patience, concurrency, on_progress)
                 await importer.run()
@@ -218,6 +221,14 @@ def _import_rows(
     journal_path.unlink(missing_ok=True)
     _print_import_summary(progress, time.monotonic() - began, patience.retries, rejects_path, as_json)
     return ERROR if progress.rejected else OK
+
+
+def _warn_of_present_keys(cluster: Cluster, bucket: bytes) -> None:
+    """Warn without a question, because importing several files into one bucket is routine."""
+    with contextlib.suppress(Unavailable), cluster.link() as link:
+        for size in fetch_sizes(link, bucket)[0].values():
+            if size.keys > 1 or not bucket.startswith(BUCKET_PREFIX):  # An empty table has its description.
+                click.echo(f"warning: the bucket has {size}. Rows with the same keys overwrite them", err=True)
 
 
 def _journal_base_path(file: Path) -> Path:

@@ -186,7 +186,8 @@ def restore_users(users: Users, link: Link) -> list[str]:
     added = sorted(name for name in users if name not in present)
     for name in added:
         user = users[name]
-        change = UserChange(user.read, user.write, user.admin)
+        flush, monitor = (None if right is UNSET or user.admin else right for right in (user.flush, user.monitor))
+        change = UserChange(user.read, user.write, user.admin, flush=flush, monitor=monitor)
         unusable = PasswordHash("sha256", secrets.token_bytes(SALT_BYTES), secrets.token_bytes(DIGEST_BYTES))
         for password in user.passwords or [unusable]:
             set_user(link, name, change, password)

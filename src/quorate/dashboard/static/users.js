@@ -15,12 +15,12 @@ export async function drawUsers(ringVersion) {
   table(
     byId("user-list"),
     ["user", "admin", "may write", "may read", "passwords"],
-    [DEFAULT_USER, ...users].map(({ user, admin, read, write, passwords }) =>
+    [DEFAULT_USER, ...users].map(({ user, admin, read, write, passwords, flush, monitor }) =>
       h(
         "tr",
         {},
         h("th", { scope: "row" }, user),
-        h("td", {}, admin ? "yes" : "no"),
+        h("td", {}, admin ? "yes" : "no", monitor && ", but monitors", flush === false && ", and may not flush"),
         buckets(admin ? ["*"] : write),
         buckets(admin ? ["*"] : [...write, ...read]),
         h("td", {}, passwords),

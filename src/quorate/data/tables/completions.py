@@ -27,7 +27,7 @@ import msgspec
 from quorate.base.failure import Failure
 from quorate.base.limits import KIB
 from quorate.data.keys import Key
-from quorate.data.rights import Need, require
+from quorate.data.rights import Need, require, require_flush
 from quorate.data.session import Session, raise_if_failure
 from quorate.data.tables import writes
 from quorate.data.tables.catalog import Catalog
@@ -231,6 +231,7 @@ async def table_to_delete(session: Session, catalog: Catalog, name: str, attempt
     The id is stored in `TOKEN_BUCKET` before the deletion begins, so that a retry spares a new table of the same name.
     """
     require(session.account, Need.WRITE, bucket_of(name))
+    require_flush(session.account)
     if attempt is None:
         return (await catalog.describe(session, name)).id
     key = TOKEN_BUCKET, attempt.request_id.encode()

@@ -20,7 +20,7 @@ RESTORED_FIELDS_BY_TYPE = {
     RedisSettings: "as_redis events maxmemory maxmemory_policy",
     BucketTable: "defaults buckets",
     BucketSettings: " ".join(PROPERTIES),
-    User: "read write admin passwords",
+    User: "read write admin passwords flush monitor",
     Index: "name field type attributes is_feed",
 }
 EXEMPT_FIELDS_BY_TYPE = {

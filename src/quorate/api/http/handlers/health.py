@@ -47,8 +47,7 @@ async def scrape_node(server: ServerState, with_usage: bool) -> tuple[str, bytes
 
 
 async def get_metrics(call: Call) -> web.StreamResponse:
-    # An application's user must not learn other teams' names. A user without any right exists only to monitor.
-    with_usage = call.account.everything or not call.account.rights(False)
+    with_usage = call.account.user.may_monitor  # An application's user must not learn other teams' names.
     host = call.connection.host
     scrape = await (scrape_node(call.server, with_usage) if host is None else host.scrape(with_usage))
     if scrape is None:

@@ -11,7 +11,7 @@ from quorate.api.http.problems import Problem
 from quorate.metadata.users import users_document
 
 
-class ListedUser(msgspec.Struct, frozen=True):
+class ListedUser(msgspec.Struct, frozen=True, omit_defaults=True):
     """A user's rights, and the number of valid passwords."""
 
     user: str
@@ -19,6 +19,8 @@ class ListedUser(msgspec.Struct, frozen=True):
     read: list[str]
     write: list[str]
     passwords: int
+    flush: bool = True
+    monitor: bool = False
 
 
 class UsersDocument(msgspec.Struct, frozen=True):

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable
 from functools import lru_cache
 from typing import Any, Final
 
 from msgspec import UNSET
+from msgspec.structs import replace
 
 from quorate.api.arguments import parse_integer
 from quorate.api.resp import replies
@@ -25,10 +27,15 @@ from quorate.base.failure import Failure
 from quorate.base.limits import COMMAND_BYTES_MAX
 from quorate.data.glob import compile_glob, matches
 from quorate.data.rights import Need
+from quorate.interface.reports.bucket_sizes import ClusterSizes
 from quorate.interface.reports.command_log import SLOW_LOG_LENGTH_MAX, CommandLog
-from quorate.metadata.redis_settings import ALL_EVENT_CLASSES, NO_EVICTION, POLICIES
+from quorate.interface.store import Store
+from quorate.metadata.redis_settings import ALL_EVENT_CLASSES, NO_EVICTION, POLICIES, describe_excess
+from quorate.metadata.size_limits import is_in_database
 from quorate.net.address import split_address
 from quorate.values.key_summary import summary_of
+
+_log = logging.getLogger("quorate.resp")
 
 _PATTERN_BYTES_MAX = 256
 _PATTERNS_MAX = 64
@@ -127,6 +134,9 @@ def config(connection: RespConnection, arguments: list[bytes]) -> None:
     if action == b"SET" and len(arguments) > 3 and len(arguments) % 2 == 0:
         texts = [argument.decode("utf-8", "replace") for argument in arguments[2:]]
         changes = {name.lower(): value for name, value in zip(texts[::2], texts[1::2], strict=True)}
+        for name, value in zip(texts[::2], texts[1::2], strict=True):
+            if changes[name.lower()] != value:
+                raise CallerError(f"CONFIG SET failed: duplicate parameter '{replies.quotable_text(name.encode())}'")
         _change_settings(connection, _drop_fixed_settings(changes))
         return
     if action == b"RESETSTAT" and len(arguments) == 2:
@@ -235,10 +245,28 @@ def _change_settings(connection: RespConnection, changes: dict[str, str]) -> Non
         connection.pipeline.runs_alone = False
         pending.fill(replies.OK if failure is None else replies.failure(failure))
 
+    if shared.keys() & {"maxmemory", "maxmemory_policy"}:
+        _log_excess(server.store, shared, connection.state.account.name)
     if shared:
         server.store.notifications.configure(shared, on_result)
     else:
         on_result(None)
+
+
+def _log_excess(store: Store, changes: dict[str, object], user: str) -> None:
+    """Log a warning if the data exceeds the new `maxmemory`. CONFIG SET has no way to warn its client."""
+    wanted = replace(store.notifications.settings, **changes)
+
+    def on_sizes(sizes: ClusterSizes | None) -> None:
+        if sizes is None:
+            _log.warning("user %s sets maxmemory to %s bytes, and the data's size is unknown", user, wanted.maxmemory)
+            return
+        used = sum([size for name, size in sizes.buckets.items() if is_in_database(name)], sizes.others)
+        if excess := describe_excess(wanted.maxmemory or 0, wanted.policy, used.keys, used.live_bytes):
+            _log.warning("CONFIG SET by user %s: %s", user, excess)
+
+    if wanted.maxmemory:
+        store.admin.cluster_sizes(on_sizes)
 
 
 def _extract_cluster_settings(changes: dict[str, str]) -> dict[str, object]:
