@@ -13,6 +13,7 @@ from click.testing import CliRunner
 from quorate.base.errors import CallerError, Unavailable
 from quorate.cli.connections.link import Link
 from quorate.cli.recovery import restore
+from quorate.cli.recovery.bucket_restore import BucketRestore
 from tests.support.processes.cluster import Cluster, MakeCluster
 
 pytestmark = pytest.mark.integration
@@ -88,7 +89,7 @@ def test_a_conflicts_none_bucket_refuses_client_writes_during_a_merging_restore(
         link.command("INCRBY", "ids:next", 5_000)
         run_cli_json(cluster, "backup", tmp_path / "backups")
         link.command("KV.BUCKET", "copy", "conflicts=none")
-        load = restore._Restore._load
+        load = BucketRestore._load
 
         def write_and_load(*arguments: Any) -> Any:
             link.command("SET", "shop:a", "always writable")
@@ -96,7 +97,7 @@ def test_a_conflicts_none_bucket_refuses_client_writes_during_a_merging_restore(
                 link.command("INCR", "copy:next", write=True)
             return load(*arguments)
 
-        monkeypatch.setattr(restore._Restore, "_load", write_and_load)
+        monkeypatch.setattr(BucketRestore, "_load", write_and_load)
         arguments = [str(tmp_path / "backups"), "--merge", "--bucket", "ids", "--as", "copy"]
         done = CliRunner().invoke(restore.restore_command, [*arguments, "--node", cluster.address()])
         assert done.exit_code == 0, done.output

@@ -95,6 +95,17 @@ class TableTarget:
         self._exported_table(export)
         return export
 
+    def prefix_to_restore(self) -> bytes:
+        """Return the prefix of the items' keys. Raises `CallerError` if single items cannot be restored."""
+        if self._table is None:
+            raise CallerError(f"there is no table '{self._table_name}'. Restore all of it, with --replace")
+        if self._table.stream is not None:
+            raise CallerError(
+                f"the stream of '{self._table_name}' would lack the restored items. Disable it, restore, and enable it "
+                "again"
+            )
+        return self._table.item_prefix
+
     def _check_export_to_add(self, export: ExportRows) -> None:
         exported = self._exported_table(export)
         if exported and self._table and exported.key_schema != self._table.key_schema:

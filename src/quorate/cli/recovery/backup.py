@@ -46,6 +46,7 @@ from quorate.server.backups.parts import (
     read_existing,
     verify,
 )
+from quorate.server.backups.selection import EVERYTHING, Selection
 
 CONCURRENT_NODES_MAX: Final = 1_024
 """Up to this many nodes are contacted concurrently, so that their copies are from nearly the same time."""
@@ -367,14 +368,17 @@ def verify_command(folder: Path | ObjectStore, backup_id: str | None, as_json: b
 
 
 @contextmanager
-def verified_backup(place: Path | ObjectStore, backup_id: str | None, needs_all: bool = True) -> Iterator[Backup]:
+def verified_backup(
+    place: Path | ObjectStore, backup_id: str | None, needs_all: bool = True, selection: Selection = EVERYTHING
+) -> Iterator[Backup]:
     """Verify and yield the backup `backup_id`, or the latest. A backup in S3 is downloaded to a temporary folder.
 
-    If disk space is short and `needs_all` is false, redundant parts are not downloaded.
+    If disk space is short and `needs_all` is false, redundant parts are not downloaded. Only the records in
+    `selection` are read.
     """
     if isinstance(place, Path):
         backup = chosen_backup(place, backup_id)
-        _verify_files_and_records(backup)
+        _verify_files_and_records(backup, selection)
         yield backup
         return
     archive = S3Archive(place)
@@ -384,18 +388,18 @@ def verified_backup(place: Path | ObjectStore, backup_id: str | None, needs_all:
             drop_redundant_parts(backup, shutil.disk_usage(folder).free)
         with transfer_bar(backup.size_bytes, "downloaded") as on_bytes:
             archive.download(backup, folder, on_bytes)
-        _verify_files_and_records(backup)
+        _verify_files_and_records(backup, selection)
         backup.problems = {node: text.replace(f"{folder}/", "") for node, text in backup.problems.items()}
         yield backup
 
 
-def _verify_files_and_records(backup: Backup) -> None:
+def _verify_files_and_records(backup: Backup, selection: Selection) -> None:
     from quorate.server.backups.reader import read_records  # noqa: PLC0415 - loads RocksDB
 
     with transfer_bar(backup.size_bytes, "verified") as on_bytes:
-        verify(backup, on_bytes)
+        verify(backup, on_bytes, reads_tables=selection == EVERYTHING)
     with local_job("checked", "records") as show:
-        read_records(backup, show)
+        read_records(backup, show, selection)
 
 
 def _describe_backup(backup: Backup) -> dict[str, Any]:

@@ -168,6 +168,13 @@ def report_revived_buckets(
         click.echo(f"warning: bucket {printable(bucket)}: {risk}", err=True)
 
 
+def has_tombstones_since(backup: Backup, state: dict[str, Any], bucket: bytes, age_ms: float) -> bool:
+    """True if each backed-up key of `bucket` that was deleted in the last `age_ms` still has a tombstone."""
+    if not _is_same_cluster(backup, state) or _has_forgotten_buckets(backup, state) or age_ms > state["grace_ms"]:
+        return False
+    return not SkippedBuckets(backup.newest.cluster(), state, resumes=False).is_replaced(bucket)
+
+
 def _graces_ms(state: dict[str, Any]) -> dict[bytes, float]:
     """The `grace` of `DEFAULTS`, and of the buckets with their own. Nodes before 0.14 report only the shortest."""
     found = state.get("graces_ms") or {"": state.get("grace_ms", math.inf)}
@@ -226,26 +233,24 @@ class PartialTransactionChecks:
     """Checks that a restore cannot load half a transaction. The checks raise `CallerError`, unless the operator has
     `accepted` that risk.
 
-    `source` and `target` are the bucket's old and new name, or empty for the whole cluster.
+    `target` is the new name of the only selected bucket, or empty.
     """
 
-    def __init__(self, backup: Backup, source: bytes, target: bytes, left_out: SkippedBuckets, accepted: bool) -> None:
+    def __init__(self, backup: Backup, target: bytes, left_out: SkippedBuckets, accepted: bool) -> None:
         self._backup = backup
         self._target = target
         traced = [] if accepted else sorted(backup.traces)
-        self._transactional_buckets = [
-            one for one in traced if source in (b"", one) and not left_out.reason(one, target or one)
-        ]
+        self._transactional_buckets = [one for one in traced if not left_out.reason(one, target or one)]
 
     def check_backup(self) -> None:
         backup, loaded = self._backup, self._transactional_buckets
         if loaded and backup.uncovered()[0]:
-            raise _half_applied_error(loaded, "The backup may lack some of their writes", "choose a complete backup")
+            raise half_applied_error(loaded, "The backup may lack some of their writes", "choose a complete backup")
         sharing = [one for one, trace in sorted(backup.traces.items()) if trace & ACROSS_BUCKETS]
-        others = sorted(set(sharing) - set(loaded))
+        others = sorted({*sharing, *backup.unselected_sharing} - set(loaded))
         if others and (torn := sorted(set(sharing) & set(loaded))):
             reason = f"They may also have written {format_bucket_list(others)}, which this command does not load"
-            raise _half_applied_error(torn, reason, "restore all buckets, without --bucket and --merge")
+            raise half_applied_error(torn, reason, "restore all these buckets together, without --merge")
 
     def must_be_whole(self, bucket: bytes) -> bool:
         """True if `bucket` has had transactions, so that each of its keys must get the backup's value."""
@@ -267,13 +272,13 @@ class PartialTransactionChecks:
         """Check that a merge cannot restore some keys of a transaction while others keep the cluster's values."""
         targets = [self._target or one for one in self._transactional_buckets]
         if targets and not holds_writes:
-            raise _half_applied_error(
+            raise half_applied_error(
                 targets,
                 "Keys that clients write during the restore would keep those values",
                 "leave out --no-hold-writes",
             )
         if used := [one for one in targets if not is_empty(one)]:
-            raise _half_applied_error(used, "Existing keys would keep their values", "use --replace instead of --merge")
+            raise half_applied_error(used, "Existing keys would keep their values", "use --replace instead of --merge")
 
 
 def mark_as_transactional(body: bytes) -> bytes:
@@ -281,7 +286,7 @@ def mark_as_transactional(body: bytes) -> bytes:
     return body if trace_in(body) == ANY else encode_register(decode_record(body), NO_BALLOT, trace=ANY)
 
 
-def _half_applied_error(buckets: Sequence[bytes], reason: str, way_out: str) -> CallerError:
+def half_applied_error(buckets: Sequence[bytes], reason: str, way_out: str) -> CallerError:
     return CallerError(
         f"nothing was restored: transactions could be half-applied in {format_bucket_list(buckets)}. {reason}."
         f" Either {way_out}, or add --accept-partial-transactions"

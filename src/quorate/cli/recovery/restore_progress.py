@@ -16,16 +16,15 @@ PUBLISH_INTERVAL_S: Final = 1.0
 
 
 @contextmanager
-def restore_progress(backup: Backup, bucket: bytes, cluster: Cluster) -> Iterator[Callable[[int], None]]:
-    """Yield the function to call with the number of records done. An empty `bucket` stands for all."""
-    total = backup.records_by_bucket.get(bucket) if bucket else backup.records
+def restore_progress(backup: Backup, total: int, cluster: Cluster) -> Iterator[Callable[[int], None]]:
+    """Yield the function to call with the number of records done."""
     done = 0
     ended = threading.Event()
 
     def publish() -> None:
         while not ended.wait(PUBLISH_INTERVAL_S):
             with suppress(QuorateError):  # The node may be restarting, or run an older release.
-                cluster.document("KV.RESTORE", "PROGRESS", backup.id, done, total or 0)
+                cluster.document("KV.RESTORE", "PROGRESS", backup.id, done, total)
 
     def update(records: int) -> None:
         nonlocal done

@@ -44,6 +44,7 @@ def restore_properties(
     new: Iterable[bytes] = (),
     keeps_keys: Callable[[bytes], bool] = lambda bucket: False,
     replaces: bool = False,
+    only_checks: bool = False,
 ) -> dict[bytes, BucketSettings]:
     """Set the properties in `table`. If `source` is not empty, set only those of that bucket, on `target`.
 
@@ -66,6 +67,8 @@ def restore_properties(
     unset = {bucket: one for bucket, one in wanted.items() if bucket.decode(errors="replace") not in present}
     in_use = {bucket: one for bucket, one in unset.items() if _affects_keys(one, defaults) and keeps_keys(bucket)}
     later = _defer_properties(in_use, defaults) if replaces else {}
+    if only_checks:
+        return later
     for bucket, settings in wanted.items():
         name = bucket.decode(errors="replace")
         if name in present:

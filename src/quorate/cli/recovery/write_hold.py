@@ -19,7 +19,7 @@ _WRITE_HOLD_MS: Final = 30_000
 _RENEW_INTERVAL_S: Final = 1.0
 """The interval at which the request to refuse writes is repeated. It is short, because a node accepts writes again
 after a restart."""
-_HELD_BUCKETS_MAX: Final = 32
+HELD_BUCKETS_MAX: Final = 32
 """If a restore must block writes to more buckets than this, it blocks writes to all buckets instead."""
 
 
@@ -40,7 +40,7 @@ def buckets_to_hold(conflicts: dict[bytes, str], had_registers: Callable[[bytes]
     INCR of a key that is not restored yet would replace the backup's count.
     """
     found = [name for name, present in conflicts.items() if present == "none" or had_registers(name)]
-    return found if len(found) <= _HELD_BUCKETS_MAX else [b""]
+    return found if len(found) <= HELD_BUCKETS_MAX else [b""]
 
 
 @contextmanager

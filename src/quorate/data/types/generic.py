@@ -128,7 +128,7 @@ async def _adopt_copied_tree(
     if there is not None and there.found:
         return False
     await copied.update(session, builder, found.collection)
-    expiry_ms = _expiry_in_target(session, source, found, target)
+    expiry_ms = expiry_in_target(session, source, found, target)
     ttl_change = () if expiry_ms == BUCKET else (Change(ASSIGN, EXPIRY, expiry_ms),)
     if there is None or session.is_register(target):
         request = PutRequest(*target, changes=copied.adoption().changes() + ttl_change)
@@ -150,7 +150,7 @@ async def read_target(session: Session, target: Key) -> GetResult:
     return await reader.get_before_write(target)
 
 
-def _require_target_supports_type(session: Session, found: GetResult, target: Key) -> None:
+def require_target_supports_type(session: Session, found: GetResult, target: Key) -> None:
     """Raise `CallerError` if the target's bucket cannot hold the type of collection in `found`."""
     kind = b"" if found.collection is None else found.collection.elements[0].name[:1]
     if kind == LIST:
@@ -167,7 +167,7 @@ async def _copy(
     found = await session.get_before_write(source)
     if not found.found:
         return False
-    _require_target_supports_type(session, found, target)
+    require_target_supports_type(session, found, target)
     if builder := builder_to_copy(session, found):
         return (
             None
@@ -176,11 +176,11 @@ async def _copy(
         )
     found = await paged_reads.as_one_value(session, source, found)
     if overwrite or session.is_register(target):
-        request = _copy_request(session, source, found, target)
+        request = copy_request(session, source, found, target)
         return (await session.put(replace(request, condition=ALWAYS if overwrite else IF_ABSENT))).done
     session.hold(size_of(found))
     there = await session.get_before_write(target)
-    return not there.found and await create(session, _copy_request(session, source, found, target, there.context))
+    return not there.found and await create(session, copy_request(session, source, found, target, there.context))
 
 
 async def create(session: Session, request: PutRequest) -> bool:
@@ -223,7 +223,7 @@ async def _rename(
         raise CallerError("no such key")
     if source == target:
         return overwrite
-    _require_target_supports_type(session, found, target)
+    require_target_supports_type(session, found, target)
     moves.begin(session, source, target)
     if builder := builder_to_copy(session, found):
         if copied is None:
@@ -236,12 +236,12 @@ async def _rename(
         return done
     found = await paged_reads.as_one_value(session, source, found)
     first, *others = _split_by_sibling(session, found, target)
-    request = replace(_copy_request(session, source, first, target), condition=ALWAYS if overwrite else IF_ABSENT)
+    request = replace(copy_request(session, source, first, target), condition=ALWAYS if overwrite else IF_ABSENT)
     if not (await session.put(request)).done:
         return False
     session.progress = "only some siblings were copied, and the source key still has all of them"
     for other in others:
-        await session.put(_copy_request(session, source, other, target, EMPTY_CONTEXT))
+        await session.put(copy_request(session, source, other, target, EMPTY_CONTEXT))
     if session.workspace:
         await session.put(PutRequest(*source, changes=DELETE))
     else:
@@ -261,7 +261,7 @@ def _split_by_sibling(session: Session, found: GetResult, target: Key) -> list[G
     return [replace(found, siblings=[one]) for one in found.siblings]
 
 
-def _expiry_in_target(session: Session, source: Key, found: GetResult, target: Key) -> int:
+def expiry_in_target(session: Session, source: Key, found: GetResult, target: Key) -> int:
     """Return the expiry that the value in `found` gets in the target key."""
     expiry_ms = found.own_expiry_ms
     if expiry_ms == NEVER and source[0] != target[0] and _is_permanent_by_default(session, source, found):
@@ -272,12 +272,12 @@ def _expiry_in_target(session: Session, source: Key, found: GetResult, target: K
     return expiry_ms
 
 
-def _copy_request(
+def copy_request(
     session: Session, source: Key, found: GetResult, target: Key, seen: Context | None = None
 ) -> PutRequest:
     """Build the put that copies `found` to the target. It replaces the target's whole value or, if the context `seen`
     is given, only the versions that it covers."""
-    expiry_ms = _expiry_in_target(session, source, found, target)
+    expiry_ms = expiry_in_target(session, source, found, target)
     if found.collection is None:
         string = strings.latest(session.store, found.siblings)
         assert string is not None, "the source exists"

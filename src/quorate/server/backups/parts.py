@@ -123,7 +123,10 @@ class Backup(msgspec.Struct):
     too_large: list[bytes] = []
     """The names of the first few keys whose records are too large to be restored."""
     buckets: set[bytes] = set()
-    records_by_bucket: dict[bytes, int] = {}
+    keys_by_bucket: dict[bytes, int] = {}
+    """The number of keys that have a value. Like the other statistics, it covers only the selected records."""
+    unselected_sharing: set[bytes] = set()
+    """The buckets that were not read, and may have shared transactions with others."""
     traces: dict[bytes, int] = {}
     """For each `conflicts=none` bucket that has had transactions, the combined `trace` flags of its records."""
     untraced: set[bytes] = set()
@@ -323,9 +326,10 @@ def chosen_backup(place: Path | Archive, backup_id: str | None) -> Backup:
     return next((backup for backup in map(archive.read, reversed(ids)) if backup.parts), None) or archive.read(ids[-1])
 
 
-def verify(backup: Backup, on_bytes: Callable[[int], None] = lambda count: None) -> None:
+def verify(backup: Backup, on_bytes: Callable[[int], None] = lambda count: None, reads_tables: bool = True) -> None:
     """Compare all files with their checksums, and set aside damaged parts. `on_bytes` is called for each piece read.
 
+    Without `reads_tables`, only the size of a table file is checked. Each block that is read has its own checksum.
     Raises `NewerFormat` if a part has data that this version would leave out.
     """
     from quorate.adapters.storage.rocksdb_open import refuse_unknown_families  # noqa: PLC0415 - loads RocksDB
@@ -334,7 +338,9 @@ def verify(backup: Backup, on_bytes: Callable[[int], None] = lambda count: None)
         store = backup.store_of(node)
         refuse_unknown_families(store)
         problems = {
-            file.name: found for file in part.files if (found := _verify_file(store / file.name, file, on_bytes))
+            file.name: found
+            for file in part.files
+            if (found := _verify_file(store / file.name, file, on_bytes, reads_tables))
         }
         if problems:
             backup.exclude(node, next(iter(problems.values())))
@@ -344,10 +350,13 @@ def verify(backup: Backup, on_bytes: Callable[[int], None] = lambda count: None)
                 backup.damaged[node] = part
 
 
-def _verify_file(path: Path, file: StoredFile, on_bytes: Callable[[int], None]) -> str:
+def _verify_file(path: Path, file: StoredFile, on_bytes: Callable[[int], None], reads_tables: bool) -> str:
     digest = xxh3_128()
     size = 0
     try:
+        if not reads_tables and path.suffix == ".sst" and path.stat().st_size == file.size_bytes:
+            on_bytes(file.size_bytes)
+            return ""
         for piece in read_pieces(path):
             digest.update(piece)
             size += len(piece)

@@ -12,6 +12,7 @@ correct because transactions pause while the nodes copy their stores.
 from __future__ import annotations
 
 import logging
+import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, suppress
@@ -25,6 +26,7 @@ from quorate.adapters.storage.snapshot import Snapshot
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.jobs import Walk
 from quorate.base.keyspace import (
+    BATCH_KEY_PREFIX,
     bucket_name,
     bucket_of_storage_key,
     canonical_name,
@@ -42,8 +44,10 @@ from quorate.replica.retries.deduplication import with_stale_retries_hidden
 from quorate.replica.retries.deduplication_store import ENTRY_ROW_PREFIX, read_entries
 from quorate.replica.retries.messages import DeduplicationEntry
 from quorate.server.backups.parts import Backup
+from quorate.server.backups.selection import EVERYTHING, Selection
 from quorate.storage.envelope import unpack
 from quorate.values.collections.merge import synced
+from quorate.values.expiry.key_epochs import has_live_value
 from quorate.values.intent_types import KeyName
 from quorate.values.pages.layout import may_be_paged, roots_in
 from quorate.values.pages.missing import PagesMissing
@@ -51,7 +55,7 @@ from quorate.values.pages.page_log import PageLog, log_prefix, page_ids_in, spli
 from quorate.values.pages.page_set import PAGE_KEY_PREFIX, PageSet, Rows, children_in, id_of, page_key, rows_in
 from quorate.values.registers.registers import may_have_pending, merge_encoded, trace_in
 from quorate.values.transactions.intents import resolve_for_restore
-from quorate.values.transactions.traces import ANY
+from quorate.values.transactions.traces import ACROSS_BUCKETS, ANY
 from quorate.values.versions.algebra import resolve_last_write_wins
 from quorate.values.versions.contexts import context_of
 
@@ -89,16 +93,17 @@ def _hint_as_record(key: bytes, stored: bytes) -> StoredRecord:
 
 
 class BackupReader:
-    """The records of `backup`, or of one `bucket` in it. Raises `StorageError`. Close it after use."""
+    """The records of `backup`, or of some `buckets` or `keys` in it. Raises `StorageError`. Close it after use."""
 
-    def __init__(self, backup: Backup, bucket: bytes = b"") -> None:
+    def __init__(self, backup: Backup, *buckets: bytes, keys: Iterable[KeyName] = ()) -> None:
         self._ring = backup.newest.cluster().ring
         self.partitions = self._ring.partitions
         self.damaged = 0
         """The number of records and blocks that could not be read."""
         self.gaps: dict[str, list[Gap]] = {node: [] for node in backup.readable}
         self._bucket_epochs = backup.newest.cluster().bucket_epochs
-        self._bucket = self._bucket_epochs.live(bucket) if bucket else b""
+        self._buckets = [self._bucket_epochs.live(bucket) for bucket in buckets if bucket]
+        self._keys = sorted(self._storage_key_of((self._bucket_epochs.live(bucket), key)) for bucket, key in keys)
         self._newest_bucket_table = backup.newest.cluster().read_table()
         self._bucket_tables = [part.cluster().read_table() for part in backup.readable.values()]
         self._snapshots = {node: Snapshot(backup.store_of(node), damaged=True) for node in backup.readable}
@@ -139,6 +144,19 @@ class BackupReader:
                     key if named == prefix else named + key[len(prefix) :],
                     _resolve_siblings(body) if shows_one else body,
                 )
+
+    def bucket_names(self) -> set[bytes]:
+        """Return the buckets that have records. This reads only the first of each in each partition."""
+        found: set[bytes] = set()
+        for node, snapshot in self._snapshots.items():
+            note = partial(self._record_gap, node)
+            for space, prefix in [(Space.DATA, b""), *[(Space.HINTS, one) for one in self._hinted_replicas(node)]]:
+                start = prefix
+                while first := next(readable_pairs(snapshot, space, start, prefix + PAGE_KEY_PREFIX, note), None):
+                    partition, stored, _ = split_storage_key(first[0][len(prefix) :])
+                    found.add(stored)
+                    start = prefix + prefix_end(storage_key(partition, stored, b""))
+        return {bucket_name(stored) for stored in found if self._bucket_epochs.is_live(stored)}
 
     def pages(self, body: bytes) -> Iterator[bytes]:
         """Yield the encoded pages of the record that `records` has just yielded, children first."""
@@ -181,10 +199,13 @@ class BackupReader:
         for node in self._snapshots:
             self._record_gap(node, Gap(Space.DATA, key, key + b"\0"))
 
+    def _storage_key_of(self, name: KeyName) -> bytes:
+        return storage_key(self._ring.partition_of_slot(slot_of_name(canonical_name(*name))), *name)
+
     def _body_of(self, name: KeyName) -> bytes | None:
         """Return the merged record of one key in any `conflicts=none` bucket, to look up a transaction's commit
         record."""
-        key = storage_key(self._ring.partition_of_slot(slot_of_name(canonical_name(*name))), *name)
+        key = self._storage_key_of(name)
         bodies = []
         for snapshot in self._snapshots.values():
             with suppress(DamagedRecord):  # Skip a damaged copy. It is counted when the scan reaches its key.
@@ -231,12 +252,14 @@ class BackupReader:
             gaps[:] = [Gap(Space.DATA, b"", END)]
 
     def _key_ranges(self) -> Iterator[tuple[bytes, bytes]]:
-        if not self._bucket:
+        if self._keys:
+            yield from ((key, key + b"\0") for key in self._keys)
+        elif not self._buckets:
             yield b"", PAGE_KEY_PREFIX
-            return
-        for partition in range(self.partitions):
-            begin = storage_key(partition, self._bucket, b"")
-            yield begin, prefix_end(begin)
+        else:
+            for partition in range(self.partitions):
+                for begin in sorted(storage_key(partition, bucket, b"") for bucket in self._buckets):
+                    yield begin, prefix_end(begin)
 
 
 def _read_page_log(snapshot: Snapshot, key: bytes) -> PageLog:
@@ -306,8 +329,24 @@ def _make_trace_lookup(backup: Backup) -> Callable[[bytes], int]:
     return lambda name: ANY if epochs.entry(name).live < all_before or epochs.live(name) in noted else 0
 
 
-def read_records(backup: Backup, on_progress: Callable[[int, int | None], None] = lambda done, total: None) -> None:
-    """Read all records, and store their statistics and unreadable ranges in `backup`. Raises `StorageError`.
+def _buckets_sharing_transactions(backup: Backup, reader: BackupReader) -> set[bytes]:
+    """Return the buckets that may have shared transactions, from the nodes' notes instead of their records."""
+    metadata = backup.newest.cluster()
+    notes = [part.noted_traces() for part in backup.readable.values()]
+    noted = {stored for one in notes for stored, trace in one.buckets.items() if trace & ACROSS_BUCKETS}
+    found = {bucket_name(stored) for stored in noted if metadata.bucket_epochs.is_live(stored)}
+    if any(one.all_before for one in notes):
+        found.update(filter(_make_trace_lookup(backup), reader.bucket_names()))
+    table = metadata.read_table()
+    return {name for name in found if table.properties(name).serialised}
+
+
+def read_records(
+    backup: Backup,
+    on_progress: Callable[[int, int | None], None] = lambda done, total: None,
+    selection: Selection = EVERYTHING,
+) -> None:
+    """Read the selected records, and store their statistics and gaps in `backup`. Raises `StorageError`.
 
     The checksums in `part.json` show only that the files are as the node copied them, not that they were intact then.
     """
@@ -318,34 +357,47 @@ def read_records(backup: Backup, on_progress: Callable[[int, int | None], None] 
             backup.exclude(node, backup.problems.get(node) or f"its store cannot be opened: {error.__cause__}")
     if not backup.readable:
         return
+    buckets = list(selection.patterns)
+    gaps: dict[str, list[Gap]] = {}
+    if selection.has_wildcards:
+        with closing(BackupReader(backup)) as reader:
+            buckets = selection.among(reader.bucket_names())[:BUCKETS_LISTED_MAX] or buckets
+        gaps = reader.gaps  # A matching bucket may be hidden in them.
+    with closing(BackupReader(backup, *buckets, keys=selection.keys)) as reader:
+        _count_records(backup, reader, on_progress)
+        if buckets and any(trace & ACROSS_BUCKETS for trace in backup.traces.values()):
+            backup.unselected_sharing = _buckets_sharing_transactions(backup, reader) - set(buckets)
+    backup.gaps = {node: gaps.get(node, []) + found for node, found in reader.gaps.items()}
+    for node, found in backup.gaps.items():
+        if found:
+            backup.problems.setdefault(node, f"its store is damaged: {len(found)} ranges of keys are unreadable")
+
+
+def _count_records(backup: Backup, reader: BackupReader, on_progress: Callable[[int, int | None], None]) -> None:
+    now_ms = int(1000 * time.time())
     reached = -1
     walk = Walk()
     table = backup.newest.cluster().read_table()
     trace_of = lru_cache(BUCKETS_LISTED_MAX)(_make_trace_lookup(backup))
-    with closing(BackupReader(backup)) as reader:
-        for key, body in reader.records():
-            partition, bucket, name = split_storage_key(key)
-            try:
-                decode_record(body)
-            except msgspec.DecodeError as error:
-                raise DamagedRecord(f"backup {backup.id} has an unreadable record under {key!r}: {error}") from error
-            backup.records += 1
-            if len(body) > RESTORE_RECORD_BYTES_MAX and len(backup.too_large) < _KEYS_LISTED_MAX:
-                backup.too_large.append(bucket + b":" + name)
-            if len(backup.buckets) < BUCKETS_LISTED_MAX:
-                backup.buckets.add(bucket)
-            if bucket in backup.buckets:
-                backup.records_by_bucket[bucket] = backup.records_by_bucket.get(bucket, 0) + 1
-            trace = trace_in(body) | trace_of(bucket)
-            if trace & ~backup.traces.get(bucket, 0) and table.properties(bucket).serialised:
-                backup.traces[bucket] = backup.traces.get(bucket, 0) | trace
-            if partition != reached or walk.records % _RECORDS_PER_REPORT == 0:
-                reached = partition
-                on_progress(walk.records, walk.estimate_total(reader.partitions - partition))
-            walk.records += 1
+    for key, body in reader.records():
+        partition, bucket, name = split_storage_key(key)
+        try:
+            record = decode_record(body)
+        except msgspec.DecodeError as error:
+            raise DamagedRecord(f"backup {backup.id} has an unreadable record under {key!r}: {error}") from error
+        backup.records += 1
+        if len(body) > RESTORE_RECORD_BYTES_MAX and len(backup.too_large) < _KEYS_LISTED_MAX:
+            backup.too_large.append(bucket + b":" + name)
+        if len(backup.buckets) < BUCKETS_LISTED_MAX:
+            backup.buckets.add(bucket)
+        if bucket in backup.buckets and has_live_value(record, now_ms) and not name.startswith(BATCH_KEY_PREFIX):
+            backup.keys_by_bucket[bucket] = backup.keys_by_bucket.get(bucket, 0) + 1
+        trace = trace_in(body) | trace_of(bucket)
+        if trace & ~backup.traces.get(bucket, 0) and table.properties(bucket).serialised:
+            backup.traces[bucket] = backup.traces.get(bucket, 0) | trace
+        if partition != reached or walk.records % _RECORDS_PER_REPORT == 0:
+            reached = partition
+            on_progress(walk.records, walk.estimate_total(reader.partitions - partition))
+        walk.records += 1
     on_progress(walk.records, walk.records)
     backup.untraced = set(filter(trace_of, backup.traces))
-    backup.gaps = reader.gaps
-    for node, gaps in reader.gaps.items():
-        if gaps:
-            backup.problems.setdefault(node, f"its store is damaged: {len(gaps)} ranges of keys are unreadable")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -13,9 +12,8 @@ import pytest
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import storage_key
 from quorate.base.options import NodeOptions
-from quorate.cli.recovery import restore
+from quorate.cli.recovery import record_loader
 from quorate.cli.recovery.restore_checks import (
-    MergeSources,
     PartialTransactionChecks,
     SkippedBuckets,
     check_no_bucket_is_revived,
@@ -47,9 +45,7 @@ def check_regional_restore(regions: set[str], traces: dict[bytes, int], copied: 
         for name, number in members.items()
     }
     backup = Backup("id", Path(), parts, {}, traces=traces)
-    PartialTransactionChecks(
-        backup, b"", b"", SkippedBuckets(metadata, state, resumes=False), accepted=False
-    ).check_backup()
+    PartialTransactionChecks(backup, b"", SkippedBuckets(metadata, state, resumes=False), accepted=False).check_backup()
 
 
 @pytest.mark.slow
@@ -82,12 +78,12 @@ def backup_and_state(**more: Any) -> tuple[Backup, dict[str, Any]]:
 def test_a_restore_of_a_bucket_with_transactions_fails_if_clients_overwrite_its_keys() -> None:
     backup, _ = backup_and_state(traces={b"bank": WRITTEN})
     left_out = SkippedBuckets(backup.newest.cluster(), {}, resumes=False)
-    whole = PartialTransactionChecks(backup, b"bank", b"copy", left_out, accepted=False)
+    whole = PartialTransactionChecks(backup, b"copy", left_out, accepted=False)
     assert whole.must_be_whole(b"bank") and not whole.must_be_whole(b"carts")
     whole.check_result(0)
     with pytest.raises(CallerError, match="half-applied in bucket 'copy'"):
         whole.check_result(1)
-    assert not PartialTransactionChecks(backup, b"bank", b"copy", left_out, accepted=True).must_be_whole(b"bank")
+    assert not PartialTransactionChecks(backup, b"copy", left_out, accepted=True).must_be_whole(b"bank")
 
 
 def test_a_merging_restore_is_refused_if_the_cluster_may_have_collected_tombstones(
@@ -172,28 +168,17 @@ def test_a_resumed_merging_restore_revives_no_deleted_bucket() -> None:
         check_no_bucket_is_revived(backup, deleted, b"")
 
 
-@pytest.mark.parametrize("incomplete", [False, True])
 def test_a_record_that_is_too_large_fails_the_restore(
-    incomplete: bool, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+    monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(restore, "RESTORE_RECORD_BYTES_MAX", 100)
+    monkeypatch.setattr(record_loader, "RESTORE_RECORD_BYTES_MAX", 100)
     backup, _ = backup_and_state()
-    left_out = SkippedBuckets(backup.newest.cluster(), {}, resumes=False)
-    whole = PartialTransactionChecks(backup, b"", b"", left_out, accepted=False)
-    job = SimpleNamespace(
-        backup=backup,
-        target=b"",
-        left_out=left_out,
-        sources=MergeSources(backup, []),
-        whole=whole,
-        incomplete=incomplete,
-    )
     records = [
         (storage_key(1, b"b", key), encode_record(Record({1: 1}, [Sibling(1, 1, 1, value)])))
         for key, value in ((b"large", bytes(100)), (b"small", b"v"))
     ]
-    loader = restore._RecordLoader(SimpleNamespace(records=lambda: records), job, 0)
-    assert [count for _, count, _ in loader._batches()] == [1]
+    loader = record_loader.RecordLoader(backup, SimpleNamespace(), lambda bucket: record_loader.staged_route(bucket, 1))
+    assert [count for _, count, _ in loader._batches(records)] == [1]
     assert "b:large" in capfd.readouterr().err
-    with nullcontext() if incomplete else pytest.raises(CallerError, match="--incomplete"):
+    with pytest.raises(CallerError, match="--incomplete"):
         loader.check_sizes("so they are missing")

@@ -30,7 +30,11 @@ EXEMPT_FIELDS_BY_TYPE = {
         "used_bucket_epochs migration": "They decide how the backup's records are read.",
         "from_first_release": "Only an upgrade sets it. The restore names it.",
     },
-    BucketTable: {"copies": "It follows the number of hosts.", "converts": "It describes a running change."},
+    BucketTable: {
+        "copies": "It follows the number of hosts.",
+        "converts": "It describes a running change.",
+        "pins": "The new cluster places its own buckets.",
+    },
     Index: {"id": "The index is built again."},
 }
 

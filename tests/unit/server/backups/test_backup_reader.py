@@ -21,6 +21,7 @@ from quorate.dynamo.versions.record import Record, Sibling, decode_record, encod
 from quorate.server.backups import reader as reader_module
 from quorate.server.backups.parts import chosen_backup, verify
 from quorate.server.backups.reader import BackupReader, read_records
+from quorate.server.backups.selection import Selection
 from quorate.storage.envelope import digest_of, pack
 from quorate.values.pages.layout import unpaged
 from quorate.values.transactions.traces import ANY, Traces
@@ -60,6 +61,19 @@ def read_backup(nodes: list[Node], bucket: bytes = b"") -> tuple[dict[bytes, byt
     reader.close()
     assert [key for key, _ in found] == sorted({key for key, _ in found})
     return dict(found), reader.damaged
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("patterns", [(b"b", b"bb"), (b"b*",)])
+def test_a_restore_reads_only_the_selected_buckets(nodes: list[Node], patterns: tuple[bytes, ...]) -> None:
+    store_record(nodes[0], A, encoded_record(1))
+    store_record(nodes[0], C, b"decoding this would fail")
+    store_hint(nodes[1], 3, storage_key(1, b"bb", b"k"), encoded_record(1))
+    for node in nodes:
+        node.back_up(BACKUP_IDS[0])
+    backup = chosen_backup(nodes[0].folder, None)
+    read_records(backup, selection=Selection(patterns))
+    assert backup.keys_by_bucket == {b"b": 1, b"bb": 1}
 
 
 @pytest.mark.extended

@@ -71,6 +71,19 @@ def test_uploads_succeed_whether_a_service_requires_checksums_or_refuses_them(se
     assert server.accepted and sum(server.accepted.values()) == size
 
 
+@pytest.mark.parametrize("size", [5, PIECE_BYTES + 1])
+@pytest.mark.parametrize(("method", "key_id"), [("AES256", None), ("aws:kms", "alias/backups")])
+def test_uploads_request_the_server_side_encryption_in_the_environment(server, monkeypatch, size, method, key_id):
+    monkeypatch.setenv("AWS_SERVER_SIDE_ENCRYPTION", method)
+    if key_id:
+        monkeypatch.setenv("AWS_SSE_KMS_KEY_ID", key_id)
+    headers = []
+    server.refuse = lambda request: headers.append(request.headers)
+    upload(size)
+    assert headers[0]["x-amz-server-side-encryption"] == method
+    assert headers[0]["x-amz-server-side-encryption-aws-kms-key-id"] == key_id
+
+
 def test_an_upload_that_is_refused_halfway_fails_and_names_the_setting_that_helps(server, monkeypatch):
     server.refuse = lambda request: request.command == "PUT" and refuse_checksums(request)
     with pytest.raises(CallerError, match="AWS_REQUEST_CHECKSUM_CALCULATION"):

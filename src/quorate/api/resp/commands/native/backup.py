@@ -15,6 +15,7 @@ from quorate.api.resp import replies
 from quorate.api.resp.call import ClientCall
 from quorate.api.resp.command import ADMIN, Command
 from quorate.api.resp.commands.native.requester import Requester
+from quorate.api.resp.commands.native.restored_keys import KEY_SUBCOMMANDS, run_key_subcommand
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.traits import by_subcommand
 from quorate.base.errors import CallerError
@@ -72,7 +73,7 @@ def kv_restore(connection: RespConnection, arguments: list[bytes]) -> None:
     STAGED id works like RECORDS, but writes to a staged bucket epoch (new contents that clients cannot see yet). MERGE
     source works like RECORDS, for buckets that may already hold keys. HOLD milliseconds [bucket] makes this node refuse
     clients' writes for that long. PROGRESS id done total lists the restore among this node's jobs. `quorate bucket
-    load` uses ROWS and CHECK.
+    load` uses ROWS and CHECK. `restored_keys` has the subcommands for single keys.
     """
     action = arguments[1].upper()
     rest = arguments[2:]
@@ -96,6 +97,9 @@ def kv_restore(connection: RespConnection, arguments: list[bytes]) -> None:
         backup_id = _parse_backup_id(rest[0])
         done, total = (parse_integer(one, "a number of records", 0, COUNT_MAX) for one in rest[1:])
         connection.store.admin.note_restore_progress(backup_id, done, total or None, connection.pending_reply().tell)
+    elif action in KEY_SUBCOMMANDS:
+        call = ClientCall(connection)
+        call.run(run_key_subcommand(call, arguments), call.reply)
     elif action == b"ROWS" and len(rest) == 5:
         _store_rows(connection, arguments)
     elif action == b"CHECK" and len(rest) == 3:
@@ -215,7 +219,8 @@ COMMANDS = [
         ADMIN,
         group="kv",
         need=by_subcommand(
-            dict.fromkeys((b"STAGED", b"RECORDS", b"ROWS", b"CHECK", b"PROGRESS"), Need.ADMIN), Need.ACTION
+            dict.fromkeys((b"STAGED", b"RECORDS", b"ROWS", b"CHECK", b"PROGRESS", b"LIST", b"TIMES"), Need.ADMIN),
+            Need.ACTION,
         ),
     ),
 ]

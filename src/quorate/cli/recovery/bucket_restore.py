@@ -1,0 +1,362 @@
+"""Restores whole buckets: reads all parts of a backup as one sorted stream, and sends each key's merged record.
+
+The cluster merges these records with its own, so a restore can be repeated, and the cluster can have any size. A merge
+respects later writes and deletes: in a bucket that is in use, old values would not return, or would appear as siblings.
+So a bucket that holds data is refused without `--merge`. While an empty bucket is restored, the nodes refuse clients'
+writes to it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
+from dataclasses import dataclass
+from functools import lru_cache, partial
+from typing import Any, Final
+
+import click
+
+from quorate.base.errors import CallerError, QuorateError, Unavailable
+from quorate.base.keyspace import ALL_BUCKETS
+from quorate.base.limits import (
+    REQUEST_TIMEOUT_MAX_MS,
+)
+from quorate.base.plain_text import printable
+from quorate.cli.common.data_loss import warn_and_confirm
+from quorate.cli.connections.bucket_sizes import fetch_sizes, losses_in_bucket
+from quorate.cli.connections.cluster_link import ClusterLink
+from quorate.cli.connections.link import Cluster, Link
+from quorate.cli.connections.size_limits import losses_by_maxmemory, warn_about_limits
+from quorate.cli.data.bucket_epochs import staged_replacement
+from quorate.cli.import_export.table_rows import renew_streams
+from quorate.cli.output.tables import show_document, show_line
+from quorate.cli.recovery.record_loader import RecordLoader, Route, staged_route
+from quorate.cli.recovery.restore_checks import (
+    MergeSources,
+    PartialTransactionChecks,
+    SkippedBuckets,
+    check_feature_level,
+    check_no_bucket_is_revived,
+    check_tombstones_are_kept,
+    report_revived_buckets,
+)
+from quorate.cli.recovery.restored_properties import (
+    restore_indexes,
+    restore_properties,
+    restore_read_only,
+    restore_users,
+    set_after_swap,
+)
+from quorate.cli.recovery.restored_settings import restore_settings
+from quorate.cli.recovery.write_hold import HELD_BUCKETS_MAX, buckets_to_hold, fetch_conflict_modes, writes_held
+from quorate.dynamo.ring.buckets import BucketSettings
+from quorate.interface.partial_transactions import format_bucket_list
+from quorate.server.backups.parts import Backup
+from quorate.server.backups.reader import BUCKETS_LISTED_MAX, BackupReader
+
+_LOSSES_SHOWN_MAX: Final = 100
+
+
+@dataclass
+class BucketRestore:
+    """One restore with its options. `buckets` is `[ALL_BUCKETS]` for the whole cluster. Only one bucket can get a
+    `new_name`."""
+
+    backup: Backup
+    buckets: list[bytes]
+    new_name: bytes
+    merge: bool
+    replace: bool
+    incomplete: bool
+    accept_partial_transactions: bool
+    accept_revived_keys: bool
+    hold_writes: bool | None
+    users: bool | None
+    cluster: Cluster
+    as_json: bool
+    dry_run: bool
+    yes: bool
+
+    def run(self) -> None:
+        self._targets = {source: self.new_name or source for source in self.buckets}
+        self._is_whole = self.buckets == [ALL_BUCKETS]
+        if len(self.buckets) > HELD_BUCKETS_MAX and (self.hold_writes or not self.replace):
+            raise CallerError(
+                f"the nodes can hold back writes to only {HELD_BUCKETS_MAX} named buckets. Restore them in parts, or "
+                "use --replace without --hold-writes"
+            )
+        self._members = self._read_members()
+        self._is_empty_by_source = {source: self._is_empty(target) for source, target in self._targets.items()}
+        self._check_targets()
+        if self.replace:
+            self._restore_properties(only_checks=True)
+        warn_about_limits(self.cluster, [self.new_name] if self.new_name else self.backup.buckets)
+        with self.cluster.link() as link:
+            losses = list(self._describe_losses(link))
+        warn_and_confirm(losses, self.yes or self.dry_run, self.as_json)
+        if not self.dry_run:
+            self._restore()
+            return
+        loaded = [
+            {"bucket": printable(self.new_name or one), "keys": self.backup.keys_by_bucket.get(one, 0)}
+            | {"left_out": self.left_out.reason(one, self.new_name or one)}
+            for one in sorted(self.backup.buckets)
+        ]
+        plan = {"id": self.backup.id, "dry_run": True, "buckets": loaded, "warnings": losses}
+        show_document(plan, self.as_json, _print_plan)
+
+    def _restore(self) -> None:
+        backup = self.backup
+        cluster = self.cluster
+        began = time.monotonic()
+        backed_up = backup.newest.cluster()
+        with ExitStack() as stack:
+            if self.hold_writes or not (self.merge or self.replace):
+                stack.enter_context(writes_held(self._members, cluster, list(self._targets.values())))
+                self._check_again()
+            empty = all(self._is_empty_by_source.values())
+            later = self._restore_properties()
+            if self.merge and self.hold_writes is None and (held := self._buckets_to_hold()):
+                stack.enter_context(writes_held(self._members, cluster, held))
+                # Check again, because a client may have written before the hold began.
+                self.whole.check_merge(self._is_empty, holds_writes=True)
+            for source, target in self._targets.items():
+                restore_indexes(backed_up.indexes, source, target, cluster)
+            with cluster.link() as link:
+                adds_users = empty and self._is_whole if self.users is None else self.users
+                added = restore_users(backup.users, link) if adds_users else []
+                present_users = link.document("KV.USERS")
+            loader = self._load_and_swap() if self.replace else self._load()
+        self.whole.check_result(loader.displaced)
+        set_after_swap(later, cluster)
+        if not self.replace:
+            renew_streams(loader.tables, cluster)
+        self.left_out.report()
+        applies = bool(empty or self.replace or self.hold_writes)
+        for source, target in self._targets.items():
+            restore_read_only(backed_up.buckets, source, target, cluster, applies or self._is_empty_by_source[source])
+        if self._is_whole:
+            with cluster.link(patience_ms=REQUEST_TIMEOUT_MAX_MS) as link:
+                restore_settings(backed_up, link, applies)
+            if skipped := ", ".join(sorted(backup.users.keys() - present_users)):
+                click.echo(printable(f"users not restored: {skipped}. --users adds them"), err=True)
+        result = {"id": backup.id, **loader.document(), "users": added, "has_users": bool(present_users)}
+        result["seconds"] = round(time.monotonic() - began, 1)
+        show_document(result, self.as_json, partial(_print_restore_result, self._is_whole))
+        if not self.incomplete:
+            loader.check_sizes("so they are missing")
+
+    def _describe_losses(self, link: Link) -> Iterator[str]:
+        backup = self.backup
+        if self.replace and self._is_whole:
+            yield from _losses_in_cluster(backup, link)
+        elif self.replace:
+            for source, target in self._targets.items():
+                yield from losses_in_bucket(link, target, _describe_replacement(backup, source))
+        elif self._is_whole and self.hold_writes:  # The backup's limit then applies to the present keys too.
+            redis = backup.newest.cluster().redis
+            yield from losses_by_maxmemory(link, redis.maxmemory or 0, redis.policy)
+
+    def _read_members(self) -> list[dict[str, Any]]:
+        """Return the cluster's members. Raises `CallerError` if its feature level is too low for this backup."""
+        with self.cluster.link() as link:
+            check_feature_level(self.backup, link.document("KV.STATUS"))
+            return list(link.document("KV.RING")["members"])
+
+    def _prepare_members(self, bucket: bytes) -> list[Any]:
+        """Prepare every member for the restore, and return their replies. Raises `Unavailable` if one is down."""
+        epoch = 0 if self.dry_run else max(part.epochs for part in self.backup.readable.values())
+        named = [bucket] if bucket else []
+        states = []
+        for member in self._members:
+            try:
+                states.append(self.cluster.at(member).document("KV.RESTORE", "BEGIN", epoch, *named))
+            except Unavailable as error:
+                advice = "A restore needs all nodes: start it, or remove it from the cluster"
+                raise Unavailable(f"{member['name']}: {error}. {advice}") from None
+        return states
+
+    def _is_empty(self, bucket: bytes) -> bool:
+        return all(state["empty"] for state in self._prepare_members(bucket))
+
+    def _check_again(self) -> None:
+        """Repeat the checks if a client has written to an empty bucket before the hold began."""
+        before = self._is_empty_by_source
+        self._is_empty_by_source = {source: self._is_empty(target) for source, target in self._targets.items()}
+        if self._is_empty_by_source != before:
+            self._check_targets()
+        elif self.merge:
+            self.whole.check_merge(self._is_empty, holds_writes=True)
+
+    def _check_targets(self) -> None:
+        """Decide which buckets to load, and how. Refuse if deleted keys could return, or transactions be split."""
+        backup = self.backup
+        resumes = bool(self.hold_writes)
+        used = [target for source, target in self._targets.items() if not self._is_empty_by_source[source]]
+        if used and not (self.merge or self.replace):
+            what = f"bucket {used[0].decode(errors='replace')}" if used[0] else "the cluster"
+            raise CallerError(
+                f"{what} already holds data. To restore into another bucket, add --bucket BUCKET --as NAME. To fill "
+                "in only what is missing, add --merge. To return to the backup, or to finish an interrupted restore, "
+                "add --replace"
+            )
+        states = self._prepare_members(self._targets[self.buckets[0]]) if self.merge else []
+        self.left_out = SkippedBuckets(backup.newest.cluster(), states[0] if states else {}, resumes)
+        for source in self.buckets if self.merge else ():
+            self._check_revived_keys(source, self._targets[source])
+        self.whole = PartialTransactionChecks(backup, self.new_name, self.left_out, self.accept_partial_transactions)
+        self.sources = MergeSources(backup, [] if resumes and not used else states)
+        self.whole.check_backup()
+        if self.merge:
+            self.whole.check_merge(self._is_empty, holds_writes=self.hold_writes is not False)
+
+    def _check_revived_keys(self, source: bytes, target: bytes) -> None:
+        backup = self.backup
+        states = self._prepare_members(target)
+        if self.accept_revived_keys and source == target:
+            named = [source] if source else sorted(backup.buckets)
+            loaded = [one for one in named if not self.left_out.reason(one, one)]
+            report_revived_buckets(backup, states[0], loaded, time.time(), self._is_empty)
+        elif not (self.accept_revived_keys or self._is_empty_by_source[source]):
+            self.left_out.outlived |= check_tombstones_are_kept(
+                backup, states, source == target, time.time(), self._target_has_keys
+            )
+            if self.hold_writes and source == target:
+                check_no_bucket_is_revived(backup, states[0], source)
+
+    def _target_has_keys(self) -> bool:
+        buckets = self.backup.buckets
+        return not self._is_whole or len(buckets) >= BUCKETS_LISTED_MAX or not all(map(self._is_empty, buckets))
+
+    def _restore_properties(self, only_checks: bool = False) -> dict[bytes, BucketSettings]:
+        """Apply the backup's bucket properties, and return those that can only be set after the swap of `--replace`."""
+
+        def keeps_keys(bucket: bytes) -> bool:
+            return not (all(self._is_empty_by_source.values()) or self._is_empty(bucket))
+
+        table = self.backup.newest.cluster().buckets
+        new = filter(self._is_empty, sorted(self.backup.buckets))
+        later: dict[bytes, BucketSettings] = {}
+        with ClusterLink(*self.cluster) as link:
+            for source, target in self._targets.items():
+                empty = self._is_empty_by_source[source]
+                later |= restore_properties(
+                    table, source, target, empty, link, new, keeps_keys, self.replace, only_checks
+                )
+        return later
+
+    def _buckets_to_hold(self) -> list[bytes]:
+        with self.cluster.link() as link:
+            conflicts = fetch_conflict_modes(self.backup, self.new_name, link)
+        renamed = self.buckets[0] if self.new_name else b""
+        return buckets_to_hold(conflicts, lambda name: self.sources.had_registers(renamed or name))
+
+    def _load_and_swap(self) -> RecordLoader:
+        """Load the backup into staged epochs. Once all are complete, make them live, one after the other."""
+        with ExitStack() as stack:
+            swaps = {target: stack.enter_context(ExitStack()) for target in self._targets.values()}
+            staged = {one: swap.enter_context(staged_replacement(one, self.cluster)) for one, swap in swaps.items()}
+            loader = self._load(staged)
+            if not self.incomplete:
+                loader.check_sizes("so nothing was replaced")
+            for table in loader.tables:
+                renew_streams([table], self.cluster, staged.get(table) or staged[ALL_BUCKETS])
+            if len(swaps) > 1 and not self.hold_writes:
+                # No transaction may write to one bucket before its swap, and to another after it.
+                held = self._buckets_to_hold()
+                # Too many to name: stop other buckets' writers only if these buckets are known to use transactions.
+                if held != [ALL_BUCKETS] or self.backup.traces:
+                    stack.enter_context(writes_held(self._members, self.cluster, held))
+            _swap_all(swaps)
+        return loader
+
+    def _load(self, staged: dict[bytes, int] | None = None) -> RecordLoader:
+        """Send the records. If that stops halfway, print how to continue."""
+
+        @lru_cache(BUCKETS_LISTED_MAX)
+        def choose_route(bucket: bytes) -> Route:
+            target = self.new_name or bucket
+            if staged:
+                return staged_route(target, staged.get(target) or staged[ALL_BUCKETS])
+            source = self.sources.of(bucket, target)
+            subcommand = (b"RECORDS",) if source is None else (b"MERGE", source.value)
+            return Route(target, subcommand, self.whole.must_be_whole(bucket))
+
+        def route_of(bucket: bytes) -> Route | None:
+            return None if self.left_out.skips(bucket, self.new_name or bucket) else choose_route(bucket)
+
+        with closing(BackupReader(self.backup, *self.buckets)) as reader:
+            loader = RecordLoader(self.backup, reader, route_of)
+            try:
+                asyncio.run(loader.run(self.cluster, reader.records(), self.backup.records))
+            except (Unavailable, KeyboardInterrupt):
+                progress = f"{loader.outcomes['restored']} keys were restored. {self._resume_advice()}"
+                click.echo("nothing was replaced" if staged else progress, err=True)
+                raise
+        return loader
+
+    def _resume_advice(self) -> str:
+        if self.merge:  # Do not suggest --hold-writes here: it would also load the buckets that this merge left out.
+            return "To continue, run the same command again"
+        return "To finish the restore, run the same command with --replace"
+
+
+def _swap_all(swaps: dict[bytes, ExitStack]) -> None:
+    replaced: list[bytes] = []
+    try:
+        for bucket, swap in swaps.items():
+            swap.close()
+            replaced.append(bucket)
+    except (QuorateError, KeyboardInterrupt):
+        if replaced:
+            click.echo(f"replaced only {format_bucket_list(replaced)}. Run the same command again", err=True)
+        raise
+
+
+def _describe_replacement(backup: Backup, bucket: bytes) -> str:
+    if keys := backup.keys_by_bucket.get(bucket):
+        return f"The {keys} keys of backup {backup.id} replace them"
+    if len(backup.buckets) >= BUCKETS_LISTED_MAX:
+        return f"Those of backup {backup.id}, if any, replace them"
+    return f"It will be EMPTY, because backup {backup.id} has none"
+
+
+def _losses_in_cluster(backup: Backup, link: Link) -> Iterator[str]:
+    """Describe the buckets that lose their keys, beginning with those that the backup lacks."""
+    sizes, is_complete = fetch_sizes(link)
+    names = sorted(sizes, key=lambda name: (name.encode() in backup.keys_by_bucket, -sizes[name].keys, name))
+    for name in names[:_LOSSES_SHOWN_MAX]:
+        yield f"bucket '{name}' has {sizes[name]}. {_describe_replacement(backup, name.encode())}"
+    if others := names[_LOSSES_SHOWN_MAX:]:
+        yield f"{len(others)} more buckets have {sum(sizes[name].keys for name in others)} keys"
+    if not is_complete:
+        yield "some partitions could not be counted, so more buckets may have keys"
+    if names or not is_complete:
+        yield "this replaces ALL buckets. To replace only some, name them with --bucket"
+
+
+def _print_plan(document: dict[str, Any]) -> None:
+    for one in document["buckets"]:
+        effect = f"would be left out: {one['left_out']}" if one["left_out"] else f"would load {one['keys']} keys"
+        click.echo(f"{one['bucket']}: {effect}")
+    click.echo(f"dry run with backup {document['id']}: nothing was changed")
+
+
+def _print_restore_result(is_whole: bool, document: dict[str, Any]) -> None:
+    click.echo(f"restored {document['keys']} keys of backup {document['id']} in {document['seconds']} s")
+    if document["deleted_since"]:
+        click.echo(f"{document['deleted_since']} keys were deleted after the backup, and stay deleted")
+    if document["written_since"]:
+        click.echo(f"{document['written_since']} keys have been written in the cluster, and keep those values")
+    if document["deleted_since"] or document["written_since"]:
+        show_line("To get their old values, restore with --key, or with --bucket BUCKET --as NAME.")
+    if document["damaged_copies"]:
+        click.echo(f"{document['damaged_copies']} damaged records or blocks were left out")
+    if document["too_large"]:
+        click.echo(f"{document['too_large']} records are too large to be restored")
+    if document["users"]:
+        show_line(f"added users: {', '.join(document['users'])}")
+    elif is_whole and not document["has_users"]:
+        show_line("This cluster has no users. Add them with `quorate user set`.")

@@ -1,0 +1,242 @@
+"""`restore --key` and `--written-between`: return some keys to the backup, while clients use the others.
+
+`key_plan` finds the keys. Their records go to a staged epoch, from which the nodes copy them (`data.restored_keys`).
+A restored key has a new write, outside the window, so repeating an interrupted command continues it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+import time
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import chain, islice
+from typing import Any, Final
+
+import click
+
+from quorate.base.errors import CallerError, QuorateError
+from quorate.base.feature_level import LEVEL_0_14
+from quorate.base.keyspace import canonical_name, slot_of_name, split_storage_key
+from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
+from quorate.base.plain_text import printable, printable_line
+from quorate.cli.common.data_loss import warn_and_confirm
+from quorate.cli.common.retry import RetryWindow
+from quorate.cli.connections.bucket_names import may_hold_keys
+from quorate.cli.connections.cluster_link import ClusterLink
+from quorate.cli.connections.link import Cluster, Link
+from quorate.cli.exit_codes import NotFound
+from quorate.cli.import_export.bulk_client import ClusterAccess
+from quorate.cli.import_export.table_rows import TableTarget
+from quorate.cli.output.jobs import local_job
+from quorate.cli.output.tables import show_document
+from quorate.cli.recovery.key_plan import Action, KeyPlan, in_batches
+from quorate.cli.recovery.record_loader import CONCURRENT_BATCHES, RecordLoader, staged_route
+from quorate.cli.recovery.restore_checks import NAMES_SHOWN_MAX, half_applied_error, has_tombstones_since
+from quorate.cli.recovery.restored_properties import restore_properties
+from quorate.cli.recovery.time_window import TimeWindow
+from quorate.client.wire.protocol import Command, Safety, encode
+from quorate.dynamo.ring.buckets import read_only_message
+from quorate.metadata.table_names import BUCKET_PREFIX, TOKEN_BUCKET
+from quorate.server.backups.parts import Backup
+from quorate.server.backups.reader import BackupReader
+from quorate.values.intent_types import KeyName
+
+_COPIES: Final[tuple[Action, ...]] = ("overwrite", "recreate")
+_CHANGES: Final[tuple[Action, ...]] = (*_COPIES, "delete")
+_REASONS_BY_OUTCOME: Final = {
+    "written_since": "it was written during the restore, and keeps that value",
+    "missing": "its old value has just expired, or could not be loaded",
+}
+
+
+@dataclass
+class KeyRestore:
+    """One restore of `keys`, or else of the keys in the backup's selected buckets that were written in `window`."""
+
+    backup: Backup
+    keys: tuple[KeyName, ...]
+    window: TimeWindow | None
+    new_name: bytes
+    accept_partial_transactions: bool
+    dry_run: bool
+    yes: bool
+    cluster: Cluster
+    as_json: bool
+    _plan: KeyPlan = field(default_factory=KeyPlan)
+    _outcomes: Counter[str] = field(default_factory=Counter)
+
+    def run(self) -> None:
+        try:
+            with closing(self._plan), self.cluster.link(patience_ms=REQUEST_TIMEOUT_MAX_MS) as link:
+                self._plan_and_restore(link)
+        except sqlite3.Error as error:
+            raise CallerError(f"cannot store the list of keys: {error}. Set TMPDIR to a larger folder") from None
+
+    def _plan_and_restore(self, link: Link) -> None:
+        if link.document("KV.STATUS").get("feature_level", 0) < LEVEL_0_14:
+            raise CallerError(
+                f"--key and --written-between need feature level {LEVEL_0_14}. Upgrade all nodes, then run `quorate "
+                "level raise`. Or load the bucket under another name, with --bucket BUCKET --as NAME"
+            )
+        plans = {source: self._plan_bucket(link, source) for source in sorted(self.backup.buckets - {TOKEN_BUCKET})}
+        for bucket, key in self.keys:
+            if not self._plan.action_of(self.new_name or bucket, key):
+                raise NotFound(
+                    f"nothing was restored: backup {self.backup.id} has no key '{printable(key)}' in bucket "
+                    f"'{printable(bucket)}', or the key has expired. `quorate backup list` shows the other backups"
+                )
+        changed = [source for source, plan in plans.items() if any(plan[action] for action in _CHANGES)]
+        warnings = [text for plan in plans.values() for text in self._describe(plan)]
+        result: dict[str, Any] = {"id": self.backup.id, "buckets": list(plans.values())}
+        if self.dry_run:
+            show_document(result | {"dry_run": True}, self.as_json, _print_plan)
+        warnings += self._check_transactions(link, changed)
+        warn_and_confirm(warnings, self.yes or self.dry_run or not changed, self.as_json)
+        if self.dry_run:
+            return
+        began = time.monotonic()
+        try:
+            for source in changed:
+                self._restore_bucket(link, source)
+        except (QuorateError, KeyboardInterrupt):
+            advice = "To continue, run the same command again"
+            if self.window:  # Times such as `now` would have moved.
+                advice += f", with --written-between {self.window.start_ms / 1000} {self.window.end_ms / 1000}"
+            click.echo(f"Only some keys may be restored. {advice}", err=True)
+            raise
+        result["keys"] = self._outcomes["restored"]
+        result |= {name: self._outcomes[name] for name in ("deleted", *_REASONS_BY_OUTCOME)}
+        result["seconds"] = round(time.monotonic() - began, 1)
+        show_document(result, self.as_json, _print_result)
+        if left := self._outcomes["missing"] + sum(plan["undated"] for plan in plans.values()):
+            raise CallerError(f"{left} keys were not restored: see the warnings")
+
+    def _open_reader(self, source: bytes) -> closing[BackupReader]:
+        return closing(BackupReader(self.backup, source, keys=[one for one in self.keys if one[0] == source]))
+
+    def _plan_bucket(self, link: Link, source: bytes) -> dict[str, Any]:
+        """Add the keys of `source` to the plan, and return their numbers and the first names."""
+        bucket = self.new_name or source
+        with self._open_reader(source) as reader:
+            if self.window is None:
+                self._plan.add_records(link, bucket, reader.records())
+            else:
+                is_table = bucket.startswith(BUCKET_PREFIX)
+                prefix = TableTarget(bucket, self.cluster).prefix_to_restore() if is_table else b""
+                self._plan.add_window(link, bucket, prefix, reader.records(), self.window)
+        counts = self._plan.counts(bucket)
+        if any(counts[action] for action in _CHANGES) and link.document("KV.BUCKET", bucket).get("read_only"):
+            raise CallerError(read_only_message(bucket))
+        if counts["undated"] and self.window is not None:
+            state = link.document("KV.RESTORE", "BEGIN", 0, bucket)
+            if has_tombstones_since(self.backup, state, bucket, 1000 * time.time() - self.window.start_ms):
+                del counts["undated"]
+        examples = {
+            action: [printable_line(key) for key, _ in islice(self._plan.keys(bucket, action), NAMES_SHOWN_MAX)]
+            for action in _CHANGES
+        }
+        reported: tuple[Action, ...] = (*_CHANGES, "undated", "gone_later", "in_backup")
+        return {"bucket": printable(bucket), **{action: counts[action] for action in reported}, "examples": examples}
+
+    def _describe(self, plan: dict[str, Any]) -> Iterator[str]:
+        subject = f"bucket '{plan['bucket']}':"
+        which = f"keys last written {self.window}" if self.window else "keys"
+        if plan["overwrite"]:
+            yield f"{subject} {plan['overwrite']} {which} lose all writes since backup {self.backup.id}"
+        if plan["delete"]:
+            yield f"{subject} {plan['delete']} {which} are deleted, because backup {self.backup.id} lacks them"
+        if plan["in_backup"]:
+            yield f"{subject} {plan['in_backup']} {which} stay as they are, because the backup has the same write"
+        if plan["gone_later"]:
+            yield (
+                f"{subject} {plan['gone_later']} keys were deleted or found expired after TO, and stay deleted. "
+                "If they had a wrong TTL, run the command again with a later TO, or use --key"
+            )
+        if plan["undated"]:
+            yield (
+                f"{subject} {plan['undated']} keys stay deleted, because the time of their deletion is unknown, as "
+                "after a flush or after `grace`. Use `quorate bucket rollback`, --key or --replace"
+            )
+
+    def _check_transactions(self, link: Link, buckets: list[bytes]) -> list[str]:
+        """Refuse to load a part of a transaction, or to undo a part of one by time. Return any warnings."""
+        if self.accept_partial_transactions or self.new_name:
+            return []
+        traced = [one for one in buckets if one in self.backup.traces or link.command("KV.SNAPSHOT", one, "TRACED")]
+        if torn := [one for one in traced if self.window or one in self.backup.traces]:
+            raise half_applied_error(torn, "Their other keys would keep their values", "replace whole buckets")
+        return [f"bucket '{printable(one)}' has had transactions, whose other keys stay as they are" for one in traced]
+
+    def _restore_bucket(self, link: Link, source: bytes) -> None:
+        bucket = self.new_name or source
+        if bucket != source and not may_hold_keys(link, bucket):
+            with ClusterLink(*self.cluster) as members:
+                restore_properties(self.backup.newest.cluster().buckets, source, bucket, True, members)
+        counts = self._plan.counts(bucket)
+        with _staged_epoch(link, bucket) as staged, self._open_reader(source) as reader:
+            loader = RecordLoader(self.backup, reader, lambda _: staged_route(bucket, staged))
+            records = (
+                one for one in reader.records() if self._plan.action_of(bucket, split_storage_key(one[0])[2]) in _COPIES
+            )
+            asyncio.run(loader.run(self.cluster, records, sum(counts[action] for action in _COPIES)))
+            asyncio.run(self._write_keys(bucket, staged, sum(counts[action] for action in _CHANGES)))
+
+    def _commands(self, bucket: bytes, staged: int) -> Iterator[tuple[Command, list[bytes]]]:
+        for action in reversed(_CHANGES):  # Deletes come first, to make room in a full bucket.
+            head = [b"DELETE", bucket] if action == "delete" else [b"COPY", bucket, b"%d" % staged]
+            for batch in in_batches(self._plan.keys(bucket, action)):
+                pairs = [(key, b"%d" % written if self.window else b"ANY") for key, written in batch]
+                payload = encode(b"KV.RESTORE", *head, *chain.from_iterable(pairs))
+                slot = slot_of_name(canonical_name(bucket, batch[0][0]))
+                yield Command("KV.RESTORE", payload, list, Safety.ONCE, slot), [key for key, _ in batch]
+
+    async def _write_keys(self, bucket: bytes, staged: int, total: int) -> None:
+        commands = self._commands(bucket, staged)
+        retries = RetryWindow()
+        before = self._outcomes.total()
+
+        async def work() -> None:
+            for command, keys in commands:
+                outcomes = await retries.call(partial(access.calls.execute, command, bucket, REQUEST_TIMEOUT_MAX_MS))
+                for key, outcome in zip(keys, map(bytes.decode, outcomes), strict=True):
+                    self._outcomes[outcome] += 1
+                    if outcome in _REASONS_BY_OUTCOME and self._outcomes[outcome] <= NAMES_SHOWN_MAX:
+                        name = printable_line(canonical_name(bucket, key))
+                        click.echo(f"warning: key {name}: {_REASONS_BY_OUTCOME[outcome]}", err=True)
+                show(self._outcomes.total() - before, total)
+
+        with local_job("written", "records") as show:
+            async with ClusterAccess(*self.cluster, retries.attempt_ms) as access:
+                await asyncio.gather(*(work() for _ in range(CONCURRENT_BATCHES)))
+
+
+@contextmanager
+def _staged_epoch(link: Link, bucket: bytes) -> Iterator[int]:
+    # FORCE is safe, because this epoch never becomes live.
+    staged = link.document("KV.SWAP", "STAGE", bucket, "FORCE", write=True)["staged"]
+    try:
+        yield staged
+    finally:
+        with suppress(QuorateError):  # If this fails, the next load drops the epoch.
+            link.document("KV.SWAP", "CANCEL", bucket, staged, write=True)
+
+
+def _print_plan(document: dict[str, Any]) -> None:
+    for plan in document["buckets"]:
+        for action, names in plan["examples"].items():
+            shown = ", ".join(names + ["…"] * (plan[action] > len(names)))
+            click.echo(f"{plan['bucket']}: would {action} {plan[action]} keys{shown and ': '}{shown}")
+    click.echo(f"dry run with backup {document['id']}: nothing was changed")
+
+
+def _print_result(document: dict[str, Any]) -> None:
+    click.echo(f"restored {document['keys']} keys of backup {document['id']} in {document['seconds']} s")
+    if document["deleted"]:
+        click.echo(f"deleted {document['deleted']} keys that the backup lacks")
+    if document["written_since"]:
+        click.echo(f"{document['written_since']} keys were written during the restore, and keep those values")

@@ -1,0 +1,220 @@
+"""Restores of some buckets, of single keys, and of the keys that were written in a window of time."""
+
+from __future__ import annotations
+
+import io
+import time
+from contextlib import redirect_stdout
+
+import pytest
+
+from quorate.cli.connections.link import Link
+from quorate.cli.main import run
+from quorate.cli.recovery import key_restore
+from tests.support.processes.boto_clients import BOTO_SESSION, STREAM_OPTIONS, connection_options
+
+pytestmark = pytest.mark.integration
+
+KINDS = ["siblings", pytest.param("lww", marks=pytest.mark.slow), "none"]
+LARGE = " ".join(f"{number} m{number}" for number in range(5_000))
+
+
+class Operator:
+    def __init__(self, cluster, folder, link):
+        self.cluster = cluster
+        self.folder = str(folder)
+        self.link = link
+
+    def send(self, bucket, *commands):
+        """Run commands whose first argument is a key of `bucket`."""
+        return [self.link.command(verb, f"{bucket}:{key}", *rest) for verb, key, *rest in map(str.split, commands)]
+
+    def contents(self, bucket):
+        return sorted(self.cluster.output("export", bucket, "--allow-empty").splitlines())
+
+    def back_up(self):
+        self.cluster.output("backup", self.folder)
+
+    def restore(self, *options, code=0):
+        done = self.cluster.cli("restore", self.folder, *options)
+        assert done.returncode == code, done.stderr.decode()
+        return done.stderr.decode()
+
+    def run_here(self, *arguments):
+        with redirect_stdout(io.StringIO()):
+            return run([*arguments, "--node", self.cluster.address()])
+
+
+@pytest.fixture
+def operator(shared_cluster, tmp_path):
+    with Link(shared_cluster.address()) as link:
+        yield Operator(shared_cluster, tmp_path / "backups", link)
+
+
+def moment():
+    """Return a time that shares its millisecond with no write."""
+    time.sleep(0.002)
+    now = time.time()
+    time.sleep(0.002)
+    return str(now)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_window_undoes_every_kind_of_write_and_no_other(operator, kind):
+    bucket = f"window-{kind}"
+    operator.cluster.output("bucket", "set", bucket, f"conflicts={kind}")
+    good_and_bad = [
+        ("SET text good EX 9000", "SET text bad"),
+        ("SET permanent good", "SET permanent bad EX 9000"),
+        ("KV.PUT typed {} TYPE application/json", "KV.DEL typed"),
+        ("SET deleted good", "DEL deleted"),
+        ("SET appended good", "APPEND appended bad"),
+        ("INCRBY counter 5", "INCRBY counter 100"),
+        ("HSET hash a 1 b 2", "HDEL hash a"),
+        ("EXPIRE hash 9000", "HINCRBY hash b 7"),
+        ("HSET fewer a 1 b 2", "HDEL fewer a"),
+        ("SADD emptied a", "SREM emptied a"),
+        ("SADD gone a", "DEL gone"),
+        ("SADD retyped a", "SET retyped bad"),
+        ("SADD timed a", "EXPIRE timed 9000"),
+        ("PFADD visitors a", "PFADD visitors b"),
+        (f"ZADD large {LARGE}", "ZREM large m7"),
+        ("GET new", "SET new bad"),
+        ("GET new-hash", "HSET new-hash a 1"),
+        ("GET new-counter", "INCR new-counter"),
+    ]
+    if kind == "none":
+        good_and_bad += [
+            ("RPUSH list a b c", "LPOP list"),
+            ("XADD stream 1-1 a 1", "XADD stream 2-1 a 2"),
+            ("HEXPIRE fewer 9000 FIELDS 1 b", "HPERSIST fewer FIELDS 1 b"),
+            ("SET timed-text good", "EXPIRE timed-text 9000"),
+        ]
+    for value in ("one", "two", "three"):
+        operator.link.command("KV.PUT", f"{bucket}:siblings", value, "CTX", "")
+    operator.send(bucket, *dict(good_and_bad), "SET earlier old", "SET later old", "SET dropped old")
+    operator.back_up()
+    operator.send(bucket, "SET earlier new", "SET later new", "DEL dropped")
+    expected = operator.contents(bucket)
+    start = moment()
+    operator.send(bucket, *dict(good_and_bad).values(), "SET siblings bad", "SET later bad")
+    options = "--bucket", bucket, "--written-between", start, moment()
+    operator.send(bucket, "SET later new")
+    damaged = operator.contents(bucket)
+    assert bucket in operator.restore(*options, "--dry-run")
+    assert operator.contents(bucket) == damaged
+    operator.restore(*options)
+    assert operator.contents(bucket) == expected
+    assert operator.cluster.document("restore", operator.folder, *options)["keys"] == 0
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_write_between_the_plan_and_the_restore_stays(operator, kind, monkeypatch):
+    bucket = f"race-{kind}"
+    operator.cluster.output("bucket", "set", bucket, f"conflicts={kind}")
+    operator.send(bucket, "SET a good", "SET b good", "SET d good")
+    operator.back_up()
+    start = moment()
+    operator.send(bucket, "SET a bad", "DEL b", "SET c bad", "SET d bad")
+    monkeypatch.setattr(
+        key_restore, "warn_and_confirm", lambda *_: operator.send(bucket, "DEL a", "SET b 1", "SET c 2")
+    )
+    assert operator.run_here("restore", operator.folder, "--bucket", bucket, "--written-between", start, moment()) == 0
+    assert operator.send(bucket, "GET a", "GET b", "GET c", "GET d") == [None, b"1", b"2", b"good"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_key_that_got_a_short_ttl_is_restored_or_reported(operator, kind):
+    bucket = f"short-{kind}"
+    operator.cluster.output("bucket", "set", bucket, f"conflicts={kind}")
+    operator.send(bucket, "SET k good")
+    operator.back_up()
+    options = "--bucket", bucket, "--written-between", moment()
+    operator.send(bucket, "SET k bad PX 1")
+    if operator.cluster.document("restore", operator.folder, *options, moment())["buckets"][0]["gone_later"]:
+        operator.restore(*options, "now")
+    assert operator.send(bucket, "GET k") == [b"good"]
+
+
+def test_single_keys_return_and_the_others_stay(operator):
+    operator.send("single", "SET a good", "SET b good", "SET c good")
+    operator.back_up()
+    start = moment()
+    operator.send("single", "SET a bad", "DEL b", "SET c new")
+    operator.restore("--key", "single:a", "--key", "single:typo", code=4)
+    operator.restore("--key", "single:a", "--as", "single-before")
+    assert operator.link.command("MGET", "single:a", "single-before:a") == [b"bad", b"good"]
+    operator.restore("--bucket", "single", "--key", "a", "--key", "b", "--replace")
+    assert operator.send("single", "GET a", "GET b", "GET c") == [b"good", b"good", b"new"]
+
+    operator.link.command("KV.DROP", "single")
+    assert "rollback" in operator.restore("--bucket", "single", "--written-between", start, "now", code=1)
+    operator.restore("--key", "single:c")
+    assert operator.send("single", "GET a", "GET c") == [None, b"good"]
+
+
+def test_buckets_that_share_transactions_are_restored_together(operator):
+    for bucket in ("shop-a", "shop-bb"):
+        operator.cluster.output("bucket", "set", bucket, "conflicts=none")
+    operator.link.command("MSET", "shop-a:k", "good", "shop-bb:k", "good")
+    names = ["shop-a:k", "shop-bb:k", "stock:k", "other:k", "shop-new:k"]
+    operator.link.command("MSET", "stock:k", "good", "other:k", "good")
+    operator.back_up()
+    start = moment()
+    for name in names:
+        operator.link.command("SET", name, "new")
+    assert "shop-bb" in operator.restore("--bucket", "shop-a", "--replace", code=1)
+    operator.restore("--key", "shop-a:k", code=1)
+    operator.restore("--bucket", "shop-a", "--written-between", start, "now", code=1)
+    operator.restore("--bucket", "stock", "--bucket", "typo*", "--replace", code=4)
+    assert "shop-new" in operator.restore("--replace", "--dry-run")
+    assert operator.link.command("MGET", *names) == [b"new"] * 5
+    assert "shop-new" in operator.restore("--bucket", "shop-*", "--bucket", "stock", "--replace")
+    assert operator.link.command("MGET", *names) == [b"good"] * 3 + [b"new"] * 2
+
+
+def test_a_person_who_answers_no_loses_nothing(operator, monkeypatch, tmp_path):
+    operator.send("asked", "SET k old")
+    operator.cluster.output("export", "asked", str(tmp_path / "rows"))
+    operator.back_up()
+    operator.send("asked", "SET k " + "x" * 50_000)
+    before = operator.contents("asked")
+    for command in (
+        ["restore", operator.folder, "--replace"],
+        ["restore", operator.folder, "--replace", "--bucket", "asked"],
+        ["restore", operator.folder, "--key", "asked:k"],
+        ["bucket", "load", "asked", str(tmp_path / "rows")],
+        ["maxmemory", "20kb", "--policy", "allkeys-lru"],
+    ):
+        terminal = io.StringIO("n\n")
+        terminal.isatty = lambda: True
+        monkeypatch.setattr("sys.stdin", terminal)
+        assert operator.run_here(*command) == 1
+        assert not terminal.read()
+    assert operator.contents("asked") == before
+    assert operator.cluster.document("maxmemory")["maxmemory"] == 0
+
+
+@pytest.mark.slow
+def test_a_window_restores_items_unless_a_stream_would_miss_them(operator):
+    dynamodb = BOTO_SESSION.resource("dynamodb", **connection_options(operator.cluster))
+    table = dynamodb.create_table(
+        TableName="orders",
+        KeySchema=[{"AttributeName": "id", "KeyType": "HASH"}],
+        AttributeDefinitions=[{"AttributeName": "id", "AttributeType": "S"}],
+        BillingMode="PAY_PER_REQUEST",
+    )
+    for name in "ab":
+        table.put_item(Item={"id": name, "state": "good"})
+    expected = table.scan()["Items"]
+    operator.back_up()
+    options = "--bucket", "dynamodb*", "--written-between", moment(), "now"
+    table.delete_item(Key={"id": "a"})
+    for name in "bc":
+        table.put_item(Item={"id": name, "state": "bad"})
+    operator.restore(*options)
+    assert table.scan()["Items"] == expected
+    table.update(**STREAM_OPTIONS)
+    assert "stream" in operator.restore(*options, code=1)
