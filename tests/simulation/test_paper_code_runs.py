@@ -28,6 +28,7 @@ NOT_IN_THE_SERVER = {
     "the server's reads and merges hide retries, and know collections": """Values.* Operations.new_get
         Operations.batched_result GetOperation._conclude live_result live_siblings context_of resolve_last_write_wins
         _greater_sibling""",
+    "the server's links have flow control": "BulkSender.ask BulkSender.reply BulkSender.block_bytes",
     "only clients call it": "default_properties",
 }
 

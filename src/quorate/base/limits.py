@@ -416,10 +416,18 @@ HINTS_BYTES_IN_FLIGHT_MAX: Final = 16 * MIB
 """The most bytes of hints in flight to one replica. A larger hint is sent alone."""
 HINTS_IN_FLIGHT_MAX: Final = 64
 """How many hints may be in flight to one replica. It is low because many nodes deliver at once after an outage."""
+HINTS_IN_FLIGHT_FAR_MAX: Final = 512
+"""The same for a replica in another region, where round trips are long."""
 
-# Between regions.
-CROSS_REGION_BYTES_MAX: Final = 64 * MIB
-"""The most bytes of writes in flight to other regions. Further writes are stored as hints and delivered later."""
+# Links: the flow control of hints, repair and writes to other regions.
+LINK_WINDOW_BYTES_MAX: Final = 64 * MIB
+"""The most bytes in flight to one other region or near peer. The actual window follows the acknowledged rate."""
+LINK_QUEUE_BYTES_MAX: Final = 64 * MIB
+"""The most bytes of one kind that wait in memory for a link. Further writes are stored as hints."""
+LINK_WAIT_MAX_MS: Final = 90_000
+"""The longest time that a record, unless it is a hint, may take to leave through a link."""
+LINK_BYTES_PER_MS_MIN: Final = 64
+"""The smallest share of a link that is expected, where a time limit must cover a transfer."""
 
 # Anti-entropy.
 ANTI_ENTROPY_INTERVAL_MS: Final = 10_000
@@ -634,6 +642,7 @@ assert PIPELINE_REQUESTS_MIN < PIPELINE_REQUESTS_MAX <= PIPELINE_COMMANDS_MAX
 assert EXCHANGE_KEYS_MAX * (KEY_BYTES_MAX + BUCKET_NAME_BYTES_MAX + 32) + EXCHANGE_BYTES_MAX < FRAME_BYTES_MAX
 assert COLLECT_BATCH_ENTRIES <= COLLECT_ENTRIES_MAX
 assert 2 * EXCHANGE_RECORDS_HELD_MAX_MS < COLLECT_QUIET_MS
+assert LINK_WAIT_MAX_MS + max(REQUEST_TIMEOUT_MAX_MS, EXCHANGE_RECORDS_HELD_MAX_MS) < COLLECT_QUIET_MS
 assert 2 * REQUEST_TIMEOUT_MAX_MS < COLLECT_QUIET_MS < GRACE_DEFAULT_MS // 8
 assert STALENESS_PEER_SAMPLES_MIN <= STALENESS_SAMPLES_MIN and STALENESS_KEPT_MS < STALENESS_GENERATION_MS
 assert STALENESS_SLICE_REPLICAS >= REPLICAS_MAX

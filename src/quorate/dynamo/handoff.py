@@ -12,15 +12,22 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from functools import partial
+from typing import Any
 
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.keyspace import is_storage_key
-from quorate.base.limits import BYTES_PER_MS_MIN, HINTS_BYTES_IN_FLIGHT_MAX, HINTS_IN_FLIGHT_MAX, REQUEST_TIMEOUT_MAX_MS
-from quorate.dynamo.gossip.answers import Answers, GatherOperation
+from quorate.base.limits import (
+    HINTS_BYTES_IN_FLIGHT_MAX,
+    HINTS_IN_FLIGHT_FAR_MAX,
+    HINTS_IN_FLIGHT_MAX,
+)
+from quorate.dynamo.bulk import Lane
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.messages import Write
 from quorate.dynamo.store.hint import Hint, record_of, split_hint_key, unpack_hint
 from quorate.net.messages import PeerMessage, Status
+from quorate.net.waits import together
 
 log = logging.getLogger(__name__)
 
@@ -61,6 +68,7 @@ class Handoff:
         self._read_only_mode = parts.read_only_mode
         self._view = parts.view
         self._peers = parts.peers
+        self._bulk = parts.bulk
         self._background = parts.load.background
         self._transfers = parts.load.transfers
         self._storage = parts.storage
@@ -147,11 +155,15 @@ class Handoff:
                 self._failed_key_by_replica[delivery.replica] = delivery.after
             raise
 
+    def _in_flight_max(self, delivery: Delivery) -> int:
+        return HINTS_IN_FLIGHT_MAX if self._view.is_near(delivery.replica) else HINTS_IN_FLIGHT_FAR_MAX
+
     def _send_more_hints(self, delivery: Delivery) -> None:
         """Send up to `HINTS_PER_STEP_MAX` hints, if the limits on hints in flight and on background work allow it."""
-        has_room = delivery.in_flight + HINTS_PER_STEP_MAX <= HINTS_IN_FLIGHT_MAX
+        has_room = delivery.in_flight + HINTS_PER_STEP_MAX <= self._in_flight_max(delivery)
+        room_bytes = min(HINTS_BYTES_IN_FLIGHT_MAX, self._bulk.block_bytes(delivery.replica)) - delivery.bytes_in_flight
         has_more = not (delivery.failed or delivery.finished_reading)
-        if not (has_more and has_room and delivery.bytes_in_flight < HINTS_BYTES_IN_FLIGHT_MAX):
+        if not (has_more and has_room and room_bytes > 0):
             return
         granted = self._background.take(HINTS_PER_STEP_MAX, self._ports.clock.monotonic_ms())
         if granted < HINTS_PER_STEP_MAX:
@@ -160,7 +172,7 @@ class Handoff:
         if granted == 0:
             return
         try:
-            page = self._storage.hints.page(delivery.replica, delivery.after, granted)
+            page = self._storage.hints.page(delivery.replica, delivery.after, granted, bytes_max=room_bytes)
         except StorageError as error:
             self._task.record_error(error)
             delivery.failed = True
@@ -198,18 +210,18 @@ class Handoff:
             return
         others = [member for member in targets if member != self._ports.number]
 
-        def done(answers: Answers) -> None:
-            if sum(answer.status == Status.OK for answer in answers.values()) < len(others):
-                is_stale = any(answer.status == Status.STALE_RING for answer in answers.values())
-                self._on_outcome(delivery, stored_key, stored, gone=False, is_stale=is_stale)
+        def done(replies: list[Any]) -> None:
+            statuses = [reply.status for reply in replies if reply is not None]
+            if statuses.count(Status.OK) < len(others):
+                self._on_outcome(delivery, stored_key, stored, gone=False, is_stale=Status.STALE_RING in statuses)
             elif len(targets) > len(others):
                 self._merge_locally(delivery, stored_key, stored, hint)
             else:
                 self._delivered(delivery, stored_key, stored)
 
-        timeout_ms = min(HINT_TIMEOUT_MS + len(hint.body) // BYTES_PER_MS_MIN, REQUEST_TIMEOUT_MAX_MS)
-        gather = GatherOperation(self._peers, timeout_ms, done)
-        gather.send({member: self._message(gather.id, member, key, hint, timeout_ms) for member in others})
+        timeout_ms = self._bulk.timeout_ms(HINT_TIMEOUT_MS, len(hint.body))
+        write = partial(self._message, key=key, hint=hint, timeout_ms=timeout_ms)
+        together(self._bulk.ask(one, partial(write, member=one), Lane.HINTS, timeout_ms) for one in others).start(done)
 
     def _targets(self, delivery: Delivery, key: bytes) -> list[int]:
         """The members that must all store the hint for `key` before it is removed. If empty, the hint is kept."""
@@ -266,7 +278,7 @@ class Handoff:
             # The intended replica failed to store this hint, and would probably fail the next ones too. End the pass.
             delivery.failed = True
             self._failed_key_by_replica[replica] = stored_key
-        if delivery.in_flight < HINTS_IN_FLIGHT_MAX // 2:
+        if delivery.in_flight < self._in_flight_max(delivery) // 2:
             self._continue_delivery(delivery)
 
     def _finish_delivery(self, delivery: Delivery) -> None:

@@ -6,6 +6,7 @@ from typing import Final
 
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
+from quorate.dynamo.bulk import BulkSender
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.load import Load
 from quorate.dynamo.ring.local_ring import LocalRing
@@ -36,3 +37,4 @@ class Parts:
         self.rings: Final = rings
         self.storage: Final = storage
         self.bootstrap: Final = bootstrap
+        self.bulk = BulkSender(peers)

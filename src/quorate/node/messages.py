@@ -18,6 +18,7 @@ from quorate.node.available.expiry import messages as expiry
 from quorate.node.available.leases import messages as leases
 from quorate.node.common.buckets import messages as buckets
 from quorate.node.common.introductions import messages as peers
+from quorate.node.common.links import messages as links
 from quorate.node.common.parts import messages as regions
 from quorate.node.consistent import messages as consensus
 from quorate.node.consistent.transactions import messages as transactions
@@ -47,6 +48,7 @@ CODEC: Final = Codec(
     groups,
     indexes,
     leases,
+    links,
     listing,
     membership,
     notifications,

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import groupby
 from typing import Final, Generic, TypeVar
 
@@ -32,13 +33,14 @@ from quorate.base.limits import (
     SCAN_RECORDS_PER_OPERATION,
 )
 from quorate.base.ports import Space
-from quorate.dynamo.gossip.answers import answers
+from quorate.dynamo.bulk import Lane
+from quorate.dynamo.gossip.answers import answer, answers
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.messages import Read, ReadReply, Write
 from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.store.hint import split_hint_key, unpack_hint
 from quorate.net.messages import Status
-from quorate.net.waits import Wait, admission, pause
+from quorate.net.waits import Wait, admission, pause, together
 from quorate.replica.bucket_ranges import bucket_prefix, first_bucket
 from quorate.replica.tombstones.messages import HoldsAsk, HoldsReply
 from quorate.storage.commit_queue import no_waiter
@@ -125,6 +127,7 @@ class RangeStreamer:
     """Scans this node's store and contacts other replicas for one job. Scans raise `StorageError`."""
 
     def __init__(self, parts: Parts) -> None:
+        self._parts = parts
         self._ports = parts.ports
         self._view = parts.view
         self._peers = parts.peers
@@ -308,10 +311,14 @@ class RangeStreamer:
         self, members: Sequence[int], key: bytes, body: bytes, bucket: BucketView, version: int, timeout_ms: int
     ) -> list[int]:
         """Merge a record into the stores of other `members`. Returns those that have acknowledged it."""
-        replies = await answers(
-            self._peers, members, lambda id: Write(id, timeout_ms, version, key, body, bucket.flags), timeout_ms
+        write = partial(Write, remaining_ms=timeout_ms, ring_version=version, key=key, body=body, flags=bucket.flags)
+        replies = await together(
+            answer(self._peers, member, write, timeout_ms)
+            if self._view.is_near(member)
+            else self._parts.bulk.ask(member, write, Lane.REPAIR, timeout_ms)
+            for member in members
         )
-        return [member for member, reply in replies.items() if reply.status == Status.OK]
+        return [member for member, reply in zip(members, replies, strict=True) if reply and reply.status == Status.OK]
 
     def store_here(self, key: bytes, body: bytes, bucket: BucketView) -> Wait[bool]:
         """Merge a record into this node's store. True once it is as durable as its bucket demands."""

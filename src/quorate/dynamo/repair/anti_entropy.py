@@ -173,12 +173,15 @@ class AntiEntropy:
             usable = [member for member in usable if member not in self._peers.detector.bootstrapping]
         return sorted(usable, key=lambda member: self._last_with.get(member, 0))
 
+    def _is_awaiting_first_exchange(self, peer: int) -> bool:
+        return self._peers.usable(peer) and peer not in self._last_with
+
     def _ended(self, figures: ExchangeStats) -> None:
         """Schedule the next periodic exchange."""
         delay_ms = self._with_jitter(float(self._ports.options.anti_entropy_interval_ms or UNREADY_DELAY_MS))
         if figures.unhashed:
             delay_ms = min(delay_ms, self._with_jitter(UNREADY_DELAY_MS))
-        has_new_peer = any(self._peers.usable(m) and m not in self._last_with for m in self._view.other_numbers)
+        has_new_peer = any(self._is_awaiting_first_exchange(member) for member in self._view.other_numbers)
         if (
             has_new_peer
             or figures.received + figures.sent >= MANY_RECORDS_MOVED

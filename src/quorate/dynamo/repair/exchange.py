@@ -40,6 +40,7 @@ from quorate.base.limits import (
     EXCHANGE_RECORDS_PER_OPERATION,
     EXCHANGE_WRITES_IN_FLIGHT_MAX,
 )
+from quorate.dynamo.bulk import Lane
 from quorate.dynamo.gossip.answers import answer
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.messages import Write, WriteReply
@@ -84,7 +85,11 @@ REMOTE_RECHECKS: Final = 4
 """How many times differing roots are rechecked with a peer in another region, because writes arrive there later."""
 EXCHANGE_TIMEOUT_MS: Final = 10_000
 """The timeout of one request. It is long because the peer may be throttling its background work."""
+SLOW_RANGE_MS: Final = 2_000.0
+"""If one range of keys takes longer to repair, the link is full, and fewer ranges are repaired concurrently."""
 
+_RANGES_INITIAL: Final = BOOTSTRAP_WORKERS
+_RANGE_POLL_MS: Final = 20.0
 _MERGED_RECORDS_MAX: Final = 512
 """A longer reply is stored in several steps, between which clients are served."""
 _STALE_RETRIES_MAX: Final = 8
@@ -187,6 +192,7 @@ class Exchange:
         self._wanted_partitions = wanted
         self._skipped_partitions = skipped
         self._is_periodic = periodic
+        self.covers_all = not bucket and wanted is None and not skipped
         self.ring_version = parts.view.version
         self._leaf_count = parts.storage.trees.leaf_count
         self._incomplete_at_peer: set[int] = set()
@@ -194,6 +200,11 @@ class Exchange:
         """The partitions whose differences are being repaired."""
         self.figures = ExchangeStats()
         """The results of this exchange so far."""
+        self._ranges_began_ms: list[float] = []
+        """When each of the ranges that are being repaired began, oldest first."""
+        self._ranges_max = _RANGES_INITIAL
+        self.is_redundant: Callable[[], bool] = lambda: False
+        """Returns True if the records are reaching the peer in another way, which ends the exchange."""
 
     async def run(self) -> ExchangeStats:
         figures = self.figures
@@ -314,12 +325,18 @@ class Exchange:
             after, limit = bounds_of_bucket(found.partition, self._bucket)
         keys_max = EXCHANGE_KEYS_MAX
         while leaves and keys != []:
-            after, used = await self._reconcile_next_range(
-                found, [] if every_leaf else leaves, keys, after, limit, keys_max
-            )
+            began_ms = await self._begin_range()
+            try:
+                after, used = await self._reconcile_next_range(
+                    found, [] if every_leaf else leaves, keys, after, limit, keys_max
+                )
+            except Exception:
+                self._end_range(began_ms)
+                raise
+            self._end_range(began_ms)
             # The peer's reply covered only `used` of the listed keys. List at most twice that many next time, because
             # keys beyond the reply's end are read in vain.
-            if found.is_transfer or keys:
+            if found.is_transfer or keys or (used and not self._view.is_near(self.peer)):
                 keys_max = min(EXCHANGE_KEYS_MAX, max(LISTED_KEYS_MIN, 2 * used))
             if after == limit:
                 break
@@ -328,6 +345,25 @@ class Exchange:
                 self.figures.equal_except_unrepairable.append(found)
             raise _PartitionGivenUp(f"{found.left_out} of its records could not be repaired")
         self._mark_equal([found])
+
+    async def _begin_range(self) -> float:
+        """Wait until another range may be repaired, and return the time. Each can move a megabyte, and too many would
+        time out in the queue of a narrow link."""
+        while len(self._ranges_began_ms) >= self._ranges_max:
+            await pause(self._ports, _RANGE_POLL_MS)
+        self._check_still_valid()
+        self._ranges_began_ms.append(self._ports.clock.monotonic_ms())
+        return self._ranges_began_ms[-1]
+
+    def _end_range(self, began_ms: float) -> None:
+        self._ranges_began_ms.remove(began_ms)
+        is_slow = self._ports.clock.monotonic_ms() - began_ms > SLOW_RANGE_MS
+        self._ranges_max = max(2, self._ranges_max - 1) if is_slow else min(REMOTE_WORKERS, self._ranges_max + 1)
+
+    def is_slow(self) -> bool:
+        """True if the link seems to limit this exchange."""
+        began_ms = self._ranges_began_ms
+        return bool(began_ms) and self._ports.clock.monotonic_ms() - began_ms[0] > SLOW_RANGE_MS / 2
 
     def _snapshot_tree(self, found: PartitionProgress) -> HashTree:
         if not self._storage.trees.ready(found.partition, found.n):
@@ -477,7 +513,7 @@ class Exchange:
             size_bytes = 0
             # Flush first, so that the peer never gets a write that a crash of this node could undo.
             self._storage.commits.flush()
-            while count and size_bytes < EXCHANGE_BYTES_MAX:
+            while count and size_bytes < min(EXCHANGE_BYTES_MAX, self._parts.bulk.block_bytes(self.peer)):
                 key = keys.pop(0)
                 count = count - 1
                 if body := self._body_to_send(found, key, received):
@@ -531,6 +567,8 @@ class Exchange:
             raise _ExchangeGivenUp("this node is stopping")
         if self._parts.read_only_mode.reason:
             raise _ExchangeGivenUp("this node is in read-only mode")
+        if self.is_redundant():
+            raise _ExchangeGivenUp("the records are already being sent")
         if self._is_outdated():
             raise _ExchangeGivenUp("the ring has changed")
         if any(partition in self._parts.bootstrap.held_back for partition in self._partitions_in_repair):
@@ -547,7 +585,13 @@ class Exchange:
         """Send the peer a request of this `kind`, and wait for its reply, or None if none comes in time."""
         version = self._view.version
         timeout_ms = EXCHANGE_TIMEOUT_MS
-        return answer(self._parts.peers, self.peer, lambda id: kind(id, timeout_ms, version, *fields), timeout_ms)
+
+        def request(number: int) -> PeerRequest:
+            return kind(number, timeout_ms, version, *fields)
+
+        if kind is TreeRoots:  # Roots that have waited in a queue would differ.
+            return answer(self._parts.peers, self.peer, request, timeout_ms)
+        return self._parts.bulk.ask(self.peer, request, Lane.REPAIR, timeout_ms)
 
     async def _ask_peer(self, expected: type[Reply], kind: Callable[..., PeerRequest], *fields: object) -> Reply:
         """The peer's successful reply to a request. Raises `_PartitionGivenUp`, `_ExchangeGivenUp`."""

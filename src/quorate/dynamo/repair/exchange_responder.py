@@ -23,6 +23,7 @@ from quorate.base.limits import (
     EXCHANGE_RECORDS_MAX,
     EXCHANGE_RECORDS_PER_OPERATION,
 )
+from quorate.dynamo.bulk import Lane
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.repair.blocks import may_have_pages
 from quorate.dynamo.repair.leaf_scan import LeafScan, Records
@@ -128,7 +129,7 @@ class ExchangeResponder:
                 f"a peer listed {len(message.entries)} keys in one message; the limit is {EXCHANGE_KEYS_MAX}"
             )
         if (status := self._status_for_reading_records(message)) == Status.OK:
-            self._reply_when_done(member, self._compare_key_list(message))
+            self._reply_when_done(member, self._compare_key_list(member, message))
         else:
             self._ports.transport.send(member, LeafKeysReply(message.id, status, [], [], b""))
 
@@ -157,7 +158,7 @@ class ExchangeResponder:
 
         def done(reply: PeerReply) -> None:
             self._answers_in_progress -= 1
-            self._ports.transport.send(member, reply)
+            self._parts.bulk.reply(member, reply, Lane.REPAIR)
 
         run(work, done)
 
@@ -170,13 +171,13 @@ class ExchangeResponder:
         digests, remainders = split or ({}, [])
         return RecentKeysReply(message.id, Status.OK, list(digests.items()), remainders)
 
-    async def _compare_key_list(self, message: KeyList) -> LeafKeysReply:
+    async def _compare_key_list(self, member: int, message: KeyList) -> LeafKeysReply:
         """Compare this node's records in the range with the peer's list, until the reply is full."""
         comparison = KeyListComparison(message.entries)
         records: list[tuple[bytes, bytes]] = []
         size_bytes = 0
         is_transfer = isinstance(message, FillKeys)
-        bytes_max = BLOCK_BYTES_MAX if is_transfer else EXCHANGE_BYTES_MAX
+        bytes_max = BLOCK_BYTES_MAX if is_transfer else min(EXCHANGE_BYTES_MAX, self._parts.bulk.block_bytes(member))
         count_max = BULK_RECORDS_MAX if is_transfer else EXCHANGE_RECORDS_MAX
 
         def see(found: Records) -> bytes:

@@ -134,7 +134,9 @@ class HintStore:
         if backlog := self.backlog_by_replica.get(replica):
             backlog.since_ms = max(backlog.since_ms, before_ms)
 
-    def page(self, replica: int, after: bytes, limit: int, prefix: bytes = b"") -> list[tuple[bytes, bytes]]:
+    def page(
+        self, replica: int, after: bytes, limit: int, prefix: bytes = b"", bytes_max: int = HINTS_BYTES_IN_FLIGHT_MAX
+    ) -> list[tuple[bytes, bytes]]:
         """Up to `limit` hints for `replica` that follow the stored key `after`, as (stored key, stored bytes).
 
         Only storage keys with `prefix` are included. Large hints shorten a page, so only an empty page means the end.
@@ -146,7 +148,7 @@ class HintStore:
         for pair in self._ports.engine.scan(Space.HINTS, after + b"\x00" if after else begin, prefix_end(begin)):
             found.append(pair)
             size_bytes += len(pair[1])
-            if len(found) >= limit or size_bytes >= HINTS_BYTES_IN_FLIGHT_MAX:
+            if len(found) >= limit or size_bytes >= bytes_max:
                 break
         return found
 

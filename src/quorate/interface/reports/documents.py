@@ -103,6 +103,8 @@ class MembersDocument(msgspec.Struct, frozen=True):
     members: list[MemberDocument]
     candidates: list[dict[str, Any]]
     departed: list[dict[str, Any]]
+    deciding_region: str | msgspec.UnsetType = msgspec.UNSET
+    """Set if the cluster has several regions."""
 
 
 class NodeJob(JobReport, frozen=True):

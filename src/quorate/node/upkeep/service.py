@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from quorate.dynamo.health import HealthMonitor
 from quorate.dynamo.versions.record_types import Record
@@ -43,11 +44,13 @@ class Upkeep:
         has_former_members: Callable[[], bool],
     ) -> None:
         self._node = node
+        node.parts.bulk = node.cross_region.links
         self.missed = MissedCollections(node, introductions)
         self.handoff = NodeHandoff(node)
         self.handoff.on_all_hints_tried = introductions.begin
         self.health = HealthMonitor(node.ports, node.peers, node.load, self.handoff.wake)
         self.anti_entropy = NodeAntiEntropy(node, plan_bootstrap, consensus.groups.loads, self.handoff.is_delivering_to)
+        self.handoff.on_long_delivery = partial(self.anti_entropy.notices.announce, by_repair=False)
         self.transfer_progress = TransferProgress(node, plan_bootstrap)
 
         self.collector = TombstoneCollector(node, has_former_members)
@@ -79,6 +82,7 @@ class Upkeep:
         self.anti_entropy.wake(member)
 
     def on_disconnected(self, member: int) -> None:
+        self._node.cross_region.links.on_disconnected(member)
         self.handoff.on_disconnected(member)
         self.page_transfer.on_disconnected(member)
 

@@ -91,6 +91,8 @@ OPAQUE: Final = frozenset(
     {
         *CACHES,
         *_EARLIER_RINGS,
+        "Backlogs._samples",
+        "Links.by_destination",
         "OneWayLatencies._current_window",
         "OneWayLatencies._previous_window",
         "PutBatches._batches_by_member",
@@ -100,12 +102,17 @@ OPAQUE: Final = frozenset(
 
 _SINGLE_ROWS: Final = ("META filled", "META forgot", "META traced")
 _BY_MEMBER: Final = (
+    "Backlogs._dropped_ms",
+    "Backlogs._samples",
     "ColdRequests._disconnection_counts",
     "CurrentRing._asked_versions",
     "CurrentRing._sent_versions",
     "FailureDetector.farther",
     "FailureDetector.slow",
     "Feed.watchers",
+    "Links._fragments",
+    "Links._queued_notice_ms",
+    "Links.by_destination",
     "NodeHandoff._replicas_fully_tried",
     "PageTransfer._disconnection_counts",
     "Proposer._abstainers",
@@ -114,6 +121,7 @@ _BY_MEMBER: Final = (
     "Proposer._refusing_voters",
     "PutBatches._batches_by_member",
     "RecoveryRound._blank_voters",
+    "RegionSender.delays_ms",
     "SubscriberCounts._counts_by_peer",
     "SubscriberCounts._outboxes_by_peer",
     "TombstoneCollector._unconfirming_members",

@@ -31,9 +31,9 @@ _WHY_THESE_OPTIONS: Final = "most seeds have one region"
 )
 def other_regions_are_not_awaited(patches: Patches) -> None:
     def send(
-        self: Any, key: bytes, body: bytes, flags: int, placement: Any, done: Any = None, push: Any = None
+        self: Any, key: bytes, body: bytes, flags: int, placement: Any, done: Any = None, previous: bytes = b""
     ) -> None:
-        genuine(self, key, body, flags, placement, None, push)
+        genuine(self, key, body, flags, placement, None, previous)
         for _ in placement.far if done is not None else ():
             done(True)
 

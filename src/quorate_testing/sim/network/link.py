@@ -11,6 +11,23 @@ if TYPE_CHECKING:
 
 HELD_FRAMES_MAX = 10_000
 """The most frames that a blocked link buffers, as a socket would. Further frames are lost."""
+PACKET_OVERHEAD_BYTES = 90
+"""The headers of a frame, TLS, TCP and IP."""
+
+
+class Bottleneck:
+    """A limited bandwidth that several links share. Frames wait in one queue, which drops none."""
+
+    def __init__(self, bytes_per_s: float) -> None:
+        self.bytes_per_s = bytes_per_s
+        self.carried_bytes = 0
+        self._free_us = 0
+
+    def passed_us(self, now_us: int, size_bytes: int) -> int:
+        """Queue a frame, and return when its last byte has passed."""
+        self.carried_bytes += size_bytes
+        self._free_us = max(self._free_us, now_us) + int(size_bytes * 1e6 / self.bytes_per_s)
+        return self._free_us
 
 
 class Link:
@@ -21,6 +38,7 @@ class Link:
         "_last_arrival_us",
         "_rng",
         "blocked",
+        "bottleneck",
         "delay_mean_ms",
         "delay_min_ms",
         "distance_ms",
@@ -30,10 +48,11 @@ class Link:
         "reordering",
     )
 
-    def __init__(self, rng: SeededRng, distance_ms: float = 0.0) -> None:
+    def __init__(self, rng: SeededRng, distance_ms: float = 0.0, bottleneck: Bottleneck | None = None) -> None:
         """`distance_ms` is added to the delay of every frame, whatever the link's condition."""
         self._rng = rng
         self.distance_ms = distance_ms
+        self.bottleneck = bottleneck
         self._held_frames: list[tuple[Connection, bytes, float]] = []
         self._last_arrival_us = 0
         self.blocked = False
@@ -59,8 +78,10 @@ class Link:
     def duplicates_frame(self) -> bool:
         return self.duplication > 0.0 and self._rng.chance(self.duplication)
 
-    def arrival_us(self, now_us: int) -> int:
+    def arrival_us(self, now_us: int, size_bytes: int = 0) -> int:
         """Return when a frame that is sent now arrives. That is after the previous frame, unless it is reordered."""
+        if self.bottleneck is not None:
+            now_us = self.bottleneck.passed_us(now_us, size_bytes + PACKET_OVERHEAD_BYTES)
         least_ms = self.distance_ms + self.delay_min_ms
         arrival_us = now_us + int((least_ms + self._rng.exponential(self.delay_mean_ms)) * 1000)
         if self.reordering > 0.0 and self._rng.chance(self.reordering):

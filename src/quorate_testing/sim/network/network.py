@@ -16,6 +16,7 @@ Pings are not simulated, because their result follows from the links' state, and
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from math import inf
 
 from quorate.base.limits import (
     PEER_PING_INTERVAL_MS,
@@ -29,10 +30,12 @@ from quorate_testing.sim.base.loop import Process, VirtualLoop
 from quorate_testing.sim.base.random_streams import SeededRng, Streams
 from quorate_testing.sim.base.trace import KIND_CONNECTION, KIND_FRAME, KIND_LOST, Trace
 from quorate_testing.sim.machine.clocks import MachineClock
-from quorate_testing.sim.network.link import Link
+from quorate_testing.sim.network.link import Bottleneck, Link
 from quorate_testing.sim.network.transport import CLOSED, OPEN, Connection, SimTransport
 
 Pair = tuple[int, int]
+BANDWIDTHS_BYTES_PER_S = (150e3, 500e3, 500e3, 5e6, inf)
+"""Each direction between two regions draws one of these. The workloads' values are small, so the lowest is too."""
 
 
 class Network:
@@ -48,6 +51,10 @@ class Network:
         self._dial_rngs: dict[Pair, SeededRng] = {}
         self.links: dict[Pair, Link] = {}
         self._members: list[int] = []
+        self._site_of: dict[int, int] = {}
+        """For each member, the first member of its region."""
+        self.bottlenecks: dict[Pair, Bottleneck] = {}
+        """The bandwidth from each site to each other one."""
         for member in members:
             self.add(member)
         self.frames_delivered = 0
@@ -58,15 +65,25 @@ class Network:
 
     def add(self, member: int, distances_ms: Mapping[int, float] | None = None) -> None:
         """Create the links between a new member and all others. `distances_ms` adds a minimum delay to those in other
-        regions."""
+        regions, which also share a bandwidth."""
+        near = [other for other in self._members if not (distances_ms and distances_ms[other])]
+        self._site_of[member] = near[0] if near else member
         for other in self._members:
             for source, target in ((other, member), (member, other)):
                 distance_ms = distances_ms[other] if distances_ms else 0.0
-                self.links[source, target] = Link(self._streams.stream("link", source, target), distance_ms)
+                bottleneck = self._bottleneck((self._site_of[source], self._site_of[target])) if distance_ms else None
+                self.links[source, target] = Link(self._streams.stream("link", source, target), distance_ms, bottleneck)
             pair = _ordered_pair(other, member)
             self._dial_rngs[pair] = self._streams.stream("dial", *pair)
             self._pending_dials[pair] = False
         self._members.append(member)
+
+    def _bottleneck(self, sites: Pair) -> Bottleneck:
+        if sites not in self.bottlenecks:
+            self.bottlenecks[sites] = Bottleneck(
+                self._streams.stream("bandwidth", *sites).choice(BANDWIDTHS_BYTES_PER_S)
+            )
+        return self.bottlenecks[sites]
 
     # Starting and ending processes.
 
@@ -163,7 +180,7 @@ class Network:
     def _schedule_delivery(
         self, connection: Connection, source: int, target: int, frame: bytes, sent_ms: float
     ) -> None:
-        arrival_us = self.links[source, target].arrival_us(self._loop.now_us)
+        arrival_us = self.links[source, target].arrival_us(self._loop.now_us, len(frame))
         receiver = connection.transports[target]
         self._loop.at(
             arrival_us,

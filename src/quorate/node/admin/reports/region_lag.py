@@ -25,7 +25,7 @@ def region_lags(node: NodeContext) -> dict[str, Document]:
 
 def _region_lag(node: NodeContext, region: str) -> Document:
     members = [number for number, name in node.view.region_of.items() if name == region]
-    confirmed_ms, hints = node.cross_region.delays_ms, node.storage.hints.backlog_by_replica
+    confirmed_ms, hints = node.cross_region.sender.delays_ms, node.storage.hints.backlog_by_replica
     measured = [number for number in members if number in confirmed_ms and node.peers.usable(number)]
     delays = [max(0.0, confirmed_ms[number] - node.peers.detector.distance_ms(number) / 2) for number in measured]
     kept = [hints[number] for number in members if number in hints]

@@ -182,6 +182,8 @@ class ExpiryOperation:
             operation.on_written(True)
             operation.on_committed(False)
             return
+        if placement.far:
+            operation.previous_body = node.cross_region.stored_body(key)
         try:
             node.storage.records.merge(key, body, bucket.last_write_wins, False, PutOperation.on_written, operation)
             node.storage.commits.wait(bucket.synced, PutOperation.on_committed, operation)

@@ -170,4 +170,6 @@ def new_element_put(
         stored = storage.records.read(key)
         if stored is not None and stored[0] == previous_digest:
             put.edits = edits_between(stored[2], body)
+    if placement.far and placement.coordinates:
+        put.previous_body = node.cross_region.stored_body(key)
     return put

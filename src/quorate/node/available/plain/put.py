@@ -94,6 +94,8 @@ class ExtendedPut(PutOperation):
         that replica unless it is slow."""
         self.push: PagesPush | None = None
         """The new pages of a large collection, which are sent with the record."""
+        self.previous_body = b""
+        """The record that this put changes in this node's store. If it is set, other regions get only the changes."""
         self._regions_awaited = len(record.placement.far) if record.bucket.every_region else 0
         self._regions_missed = 0
         self.limits: list[Limit] = []
@@ -137,7 +139,9 @@ class ExtendedPut(PutOperation):
         super()._send()
         if self.placement.far:
             done = self._on_region_answer if self.bucket.every_region else None
-            self.node.cross_region.send(self.key, self.body, self.bucket.flags, self.placement, done, self.push)
+            self.node.cross_region.send(
+                self.key, self.body, self.bucket.flags, self.placement, done, self.previous_body
+            )
 
     def _on_region_answer(self, stored: bool) -> None:
         self._regions_awaited -= 1

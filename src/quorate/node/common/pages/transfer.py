@@ -27,6 +27,7 @@ from quorate.base.limits import (
     PAGES_TIMEOUT_MS,
 )
 from quorate.base.ports import Space
+from quorate.dynamo.bulk import Lane
 from quorate.dynamo.gossip.answers import answer
 from quorate.dynamo.quorum.messages import WriteReply
 from quorate.dynamo.versions.record_types import Record
@@ -94,6 +95,9 @@ class PageTransfer(Component):
         key = message.key
         found = list[bytes]()
         size_bytes = 0
+        bytes_max = PAGES_REPLY_BYTES_MAX
+        if not self._view.is_near(member):
+            bytes_max = min(bytes_max, self._node.cross_region.links.block_bytes(member))
         wanted = list(message.pages)
         try:
             for root in message.roots:
@@ -104,14 +108,17 @@ class PageTransfer(Component):
                     continue
                 found.append(encoded)
                 size_bytes += len(encoded)
-                if size_bytes >= PAGES_REPLY_BYTES_MAX or len(found) == PAGES_ASKED_MAX:
+                if size_bytes >= bytes_max or len(found) == PAGES_ASKED_MAX:
                     break
                 if message.ends and (children := children_in(encoded)):
                     wanted += dict.fromkeys([children[0], children[-1]])
         except (StorageError, msgspec.DecodeError):
             self._ports.transport.send(member, PagesReply(message.id, Status.FENCED, []))
             return
-        self._ports.transport.send(member, PagesReply(message.id, Status.OK, found))
+        if self._view.is_near(member):  # Clients' requests wait for these pages.
+            self._ports.transport.send(member, PagesReply(message.id, Status.OK, found))
+        else:
+            self._node.cross_region.links.reply(member, PagesReply(message.id, Status.OK, found), Lane.PAGES)
 
     # --- receiving ---
 
@@ -254,9 +261,12 @@ class PageTransfer(Component):
         front of `sources`.
         """
         asked = list(ids[:PAGES_ASKED_MAX])
-        kept = list(roots[:PAGES_ASKED_MAX])
+        question = partial(PagesAsk, key=key, pages=asked, roots=list(roots[:PAGES_ASKED_MAX]), ends=ends)
         for member in list(sources):
-            reply = await answer(self._peers, member, lambda id_: PagesAsk(id_, key, asked, kept, ends), timeout_ms)
+            if self._view.is_near(member):
+                reply = await answer(self._peers, member, question, timeout_ms)
+            else:
+                reply = await self._node.cross_region.links.ask(member, question, Lane.PAGES, timeout_ms)
             found = {id_of(encoded): encoded for encoded in reply.pages} if isinstance(reply, PagesReply) else {}
             wanted = {page: found[page] for page in asked if page in found}
             if wanted:
@@ -291,6 +301,9 @@ class PageTransfer(Component):
         if pages.is_cold is not None and await self._load_from_disk(pages, ids):
             return None
         sources = self._source_members(pages.key, 0)
+        # Pages never change, so a non-voting copy serves as well as a voter, and a local read stays in its region.
+        copies = [one for one in self._view.placement_of(pages.key).copies if not self._peers.has_stopped(one)]
+        sources.sort(key=lambda member: member not in copies)
         timeout_ms = self._ports.options.request_timeout_ms
         # Lists that serve as queues are accessed at their ends, so fetch both ends in one round trip.
         ends = len(ids) == 1 and pages.misses <= _MISSES_BEFORE_PREFETCH

@@ -4,6 +4,8 @@ After its own region has a write, the coordinator sends the record to the first 
 That replica passes it on within its region, and acknowledges when enough replicas have it. So the record crosses each
 long link once, and no node is a fixed gateway.
 
+`region_sender` chooses what to send, and `node.common.links` when.
+
 If that replica refuses or disconnects, the next one is asked. An unacknowledged write becomes a hint
 (`dynamo.handoff`). If the coordinator dies before it stores the hint, anti-entropy repairs the other region.
 
@@ -16,112 +18,45 @@ Rejected alternatives:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import ClassVar, Final
 
 from quorate.base.errors import Overloaded, PeerError, StorageError
-from quorate.base.limits import BYTES_PER_MS_MIN, CROSS_REGION_BYTES_MAX
+from quorate.base.limits import BYTES_PER_MS_MIN
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.answers import Answers, answers_until
 from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.quorum import messages as quorum_messages
 from quorate.dynamo.quorum.messages import Conflict, Write, WriteReply
+from quorate.dynamo.repair import messages as repair_messages
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.write_flags import FLAG_MAJORITY
 from quorate.metadata.current_ring import CurrentRing
 from quorate.metadata.view import NodeView
+from quorate.net.codec import Codec
 from quorate.net.messages import Status
-from quorate.node.common.parts.messages import FarWrite
-from quorate.replica.pages.messages import PagesPush
+from quorate.node.common.links.service import Links
+from quorate.node.common.parts import messages as region_messages
+from quorate.node.common.parts.backlogs import Backlogs
+from quorate.node.common.parts.messages import FarEdits, FarWrite
+from quorate.node.common.parts.region_sender import OnRegionStored, RegionSender, Transfer
+from quorate.replica.pages import messages as page_messages
 from quorate.replica.storage import NodeStorage
+from quorate.storage.envelope import digest_of
+from quorate.values.crdt.edits import apply_edits
 from quorate.values.pages.layout import may_be_paged
 
 FAR_TIMEOUT_MS: Final = 10_000
-"""How long a sender waits for another region."""
+"""How long a sender waits for another region, once the record has left."""
 OWN_REGION_TIMEOUT_MS: Final = 2_000
 """How long a receiver waits for the replicas in its own region."""
 FAR_HINTS_DIVISOR: Final = 2
 """Hints for other regions may use only half of the space for hints."""
-DELAY_SMOOTHING_WEIGHT: Final = 0.05
-"""The weight of the newest sample in the moving averages of `delays_ms`."""
-
-OnRegionStored = Callable[[bool], None]
-"""Called with True if the region has stored the record."""
-
-
-class _RegionTransfer:
-    """The transfer of one record to another region. It tries that region's replicas in turn."""
-
-    __slots__ = (
-        "_cross_region",
-        "_other_replicas",
-        "body",
-        "done",
-        "flags",
-        "id",
-        "key",
-        "replica",
-        "sent_ms",
-        "write_replicas",
-    )
-    reply_kinds: ClassVar[tuple[type, ...]] = (WriteReply,)
-
-    def __init__(
-        self,
-        far: CrossRegionReplication,
-        replica: int,
-        write_replicas: tuple[int, ...],
-        key: bytes,
-        body: bytes,
-        flags: int,
-        done: OnRegionStored | None,
-    ) -> None:
-        """`write_replicas` are the key's replicas in the target region, and `replica` is the one to ask first."""
-        self._cross_region = far
-        self.replica, self.write_replicas = replica, write_replicas
-        self._other_replicas = [other for other in write_replicas if other != replica]
-        self.key, self.body, self.flags = key, body, flags
-        self.done = done
-        self.sent_ms = far.ports.clock.monotonic_ms()
-        self.id = far.peers.requests.open(self, FAR_TIMEOUT_MS)
-
-    def send_to_replica(self) -> None:
-        far = self._cross_region
-        left_ms = int(self.sent_ms + FAR_TIMEOUT_MS - far.ports.clock.monotonic_ms())
-        message = FarWrite(self.id, max(1, left_ms), far.view.version, self.key, self.body, self.flags)
-        if not far.ports.transport.send(self.replica, message):
-            self._try_next_replica()
-
-    def _try_next_replica(self) -> None:
-        while self._other_replicas:
-            other = self._other_replicas.pop(0)
-            if self._cross_region.peers.usable(other):
-                self.replica = other
-                self.send_to_replica()
-                return
-        self._cross_region.end(self, False)
-
-    def on_reply(self, member: int, message: WriteReply) -> None:
-        if member == self.replica and message.status == Status.OK:
-            self._cross_region.end(self, True)
-        elif member == self.replica:
-            self._try_next_replica()
-
-    def on_disconnected(self, member: int) -> None:
-        if member == self.replica:
-            self._try_next_replica()
-
-    def on_time(self) -> None:
-        self._cross_region.end(self, False)
-
-    def owed(self) -> Iterable[tuple[int, float]]:
-        """Return nothing, because a transfer reports no unanswered requests to the failure detector."""
-        return ()
-
-    def on_silent(self, member: int) -> None:
-        pass
+_BULK_CODEC: Final = Codec(quorum_messages, repair_messages, page_messages, region_messages)
 
 
 class CrossRegionReplication:
@@ -142,9 +77,12 @@ class CrossRegionReplication:
         self.view = view
         self._rings = rings
         self._storage = storage
-        self.in_flight_bytes = 0
-        self.delays_ms: dict[int, float] = {}
-        """For each member of another region, a moving average of how long it takes to acknowledge a write."""
+        self.links = Links(ports, view, peers, _BULK_CODEC)
+        self.sender = RegionSender(
+            ports, view, peers, storage, self.links, FAR_TIMEOUT_MS, self._keep_cross_region_hint
+        )
+        self.backlogs = Backlogs(ports.clock, view, storage.hints, self.links, self.sender)
+        peers.dispatch.register({FarEdits: self._on_far_edits})
 
     # --- to other regions ---
 
@@ -155,24 +93,22 @@ class CrossRegionReplication:
         flags: int,
         placement: Placement,
         done: OnRegionStored | None = None,
-        push: PagesPush | None = None,
+        previous: bytes = b"",
     ) -> None:
         """Send a stored record to each other region, and call `done` once per region.
 
-        `push` has the new pages of a large collection, which are sent before the record.
+        If `body` is in this node's store, pass the record that it replaced as `previous`, so only changes are sent.
         """
-        for write_replicas in placement.far:
-            target = self.peers.first_usable(write_replicas)
-            if not target or self.in_flight_bytes + len(body) > CROSS_REGION_BYTES_MAX:
-                self._keep_cross_region_hint(target or write_replicas[0], key, body, flags)
-                if done is not None:
-                    done(False)
-                continue
-            copy = _RegionTransfer(self, target, write_replicas, key, body, flags, done)
-            self.in_flight_bytes += len(body)
-            if push is not None:
-                self.ports.transport.send(target, push)
-            copy.send_to_replica()
+        for replicas in placement.far:
+            self.sender.start(Transfer(key, body, flags, replicas, self.ports.clock.monotonic_ms(), previous, done))
+
+    def stored_body(self, key: bytes) -> bytes:
+        """This node's record of `key`, or b"" if it is absent or unreadable."""
+        try:
+            stored = self._storage.records.read(key)
+        except StorageError:
+            return b""
+        return b"" if stored is None else stored[2]
 
     async def store_on_majority(self, key: bytes, body: bytes, write_replicas: Sequence[int], timeout_ms: int) -> bool:
         """Send the record to one region, and return True once a majority there has it. No hint is stored if this fails.
@@ -192,40 +128,40 @@ class CrossRegionReplication:
         members = sorted(write_replicas, key=lambda one: not peers.usable(one))
         return _is_stored(await answers_until(self.ports, peers, members, write, timeout_ms, _is_stored, hedge_ms))
 
-    def end(self, copy: _RegionTransfer, stored: bool) -> None:
-        """End the transfer `copy`. If the region has not acknowledged the record, keep a hint for it."""
-        self.peers.requests.close(copy.id)
-        self.in_flight_bytes -= len(copy.body)
-        if stored:
-            delay_ms = self.ports.clock.monotonic_ms() - copy.sent_ms
-            before_ms = self.delays_ms.get(copy.replica, delay_ms)
-            self.delays_ms[copy.replica] = before_ms + DELAY_SMOOTHING_WEIGHT * (delay_ms - before_ms)
-        else:
-            replica = copy.replica if self.peers.usable(copy.replica) else copy.write_replicas[0]
-            self._keep_cross_region_hint(replica, copy.key, copy.body, copy.flags)
-        if copy.done is not None:
-            copy.done(stored)
-
-    def _keep_cross_region_hint(self, replica: int, key: bytes, body: bytes, flags: int) -> None:
+    def _keep_cross_region_hint(self, replica: int, transfer: Transfer) -> None:
         """Keep a hint for another region, unless half of the space for hints is in use. The other half is reserved for
         this region.
         """
         hints = self._storage.hints
-        if hints.size_bytes + len(body) > hints.bytes_max // FAR_HINTS_DIVISOR:
+        if hints.size_bytes + len(transfer.body) > hints.bytes_max // FAR_HINTS_DIVISOR:
             self.ports.count("hints_lost")
-        else:
-            self.keep_hint(replica, key, body, flags)
-
-    def keep_hint(self, replica: int, key: bytes, body: bytes, flags: int) -> None:
-        if self.read_only_mode.reason:
-            self.ports.count("hints_lost")
+        elif self.keep_hint(replica, transfer.key, transfer.body, transfer.flags):
+            backlog = hints.backlog_by_replica[replica]
+            backlog.since_ms = min(backlog.since_ms, transfer.written_ms)
             return
-        try:
-            self._storage.hints.keep(replica, key, body, flags, 0)
-        except (Overloaded, StorageError):
-            self.ports.count("hints_lost")
+        self.backlogs.on_dropped(replica, transfer.written_ms)
+
+    def keep_hint(self, replica: int, key: bytes, body: bytes, flags: int) -> bool:
+        """Store a hint. Returns False if that fails, which leaves the write to anti-entropy."""
+        if not self.read_only_mode.reason:
+            with suppress(Overloaded, StorageError):
+                self._storage.hints.keep(replica, key, body, flags, 0)
+                return True
+        self.ports.count("hints_lost")
+        return False
 
     # --- from other regions ---
+
+    def _on_far_edits(self, member: int, message: FarEdits, age_ms: float) -> None:
+        key = message.key
+        stored = self.stored_body(key)
+        body = apply_edits(stored, message.edits) if digest_of(key, stored) == message.previous_digest else b""
+        if body and digest_of(key, body) == message.digest:
+            whole = FarWrite(message.id, message.remaining_ms, message.ring_version, key, body, message.flags)
+            self.on_far_write(member, whole, age_ms)
+        else:
+            self.ports.count("partial_writes_refused")
+            self.ports.transport.send(member, WriteReply(message.id, Status.WANTS_WHOLE))
 
     def on_far_write(self, member: int, message: FarWrite, age_ms: float) -> None:
         """Store a record from another region, and pass it on to the other replicas in this one."""

@@ -18,6 +18,7 @@ from quorate.dynamo.quorum.messages import ForwardReply, WriteReply
 from quorate.metadata.users import PATTERNS_MAX
 from quorate.net.messages import PeerMessage, PeerReply, PeerRequest
 from quorate.replica.retries.messages import DeduplicationReply
+from quorate.values.crdt.messages import PartialWrite
 
 USES_KEYS_MAX: Final = 256
 
@@ -33,6 +34,13 @@ class FarWrite(PeerRequest, frozen=True, tag=61):
 
     replies = (WriteReply,)
     is_light = True
+    checks_key = True
+
+
+class FarEdits(PartialWrite, frozen=True, tag=102):
+    """A `FarWrite` in the form of edits to the receiver's record. Since level 13."""
+
+    replies = (WriteReply,)
     checks_key = True
 
 

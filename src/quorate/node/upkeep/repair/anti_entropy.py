@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from quorate.dynamo.repair.anti_entropy import FOLLOW_UP_DELAY_MS, TICK_MS, AntiEntropy
@@ -18,6 +19,7 @@ from quorate.net.waits import pause
 from quorate.node.common.context import NodeContext
 from quorate.node.consistent.groups.loads import Loads
 from quorate.node.upkeep.repair.bootstrap import PlanBootstrap
+from quorate.node.upkeep.repair.catching_up import CatchUpNotices
 
 
 @dataclass
@@ -49,6 +51,8 @@ class NodeAntiEntropy(AntiEntropy):
         """The history of comparisons, keyed by replica placement (`dynamo.ring.schemes`) and then by partition."""
         self._last_end_reason = ""
         self._bucket_task = node.ports.tasks.add("bucket-transfer", self._exchange_for_bucket_plan, 0)
+        self._backlogs = node.cross_region.backlogs
+        self.notices = CatchUpNotices(node, self._peer_of_slow_exchange)
 
     def on_ring(self) -> None:
         """Forget the peers that have left, and start an exchange immediately if this node needs data. Call this with
@@ -71,6 +75,20 @@ class NodeAntiEntropy(AntiEntropy):
     def release(self) -> None:
         """Allow periodic exchanges again after `hold`."""
         self._is_paused = False
+
+    # --- backlogs ---
+
+    def _peer_of_slow_exchange(self) -> int:
+        return self._exchange.peer if self._exchange is not None and self._exchange.is_slow() else 0
+
+    def _is_postponed(self, peer: int, has_begun: bool) -> bool:
+        return self.notices.postpones(peer, has_begun) and not self._is_bootstrap_waiting()
+
+    def _peers_to_compare(self) -> list[int]:
+        return [peer for peer in super()._peers_to_compare() if not self._is_postponed(peer, has_begun=False)]
+
+    def _is_awaiting_first_exchange(self, peer: int) -> bool:
+        return super()._is_awaiting_first_exchange(peer) and not self._is_postponed(peer, has_begun=False)
 
     # --- plans ---
 
@@ -124,7 +142,9 @@ class NodeAntiEntropy(AntiEntropy):
             return Exchange(self._parts, peers[0], self.note, self._needs_transfer, periodic=True, skipped=skipped)
         source = next(self._plan_sources(peers), None)
         if source is None:
-            return super()._next_exchange(peers)
+            exchange = super()._next_exchange(peers)
+            exchange.is_redundant = partial(self._is_postponed, exchange.peer, has_begun=True)
+            return exchange
         peer, wanted = source
         return self.exchange(peer, self.note, wanted=wanted, periodic=True)
 
@@ -146,7 +166,12 @@ class NodeAntiEntropy(AntiEntropy):
 
     async def exchange_with(self, exchange: Exchange) -> ExchangeStats:
         self._loads_epoch = self._loads.epoch
+        began_ms = self._ports.clock.monotonic_ms()
         figures = await super().exchange_with(exchange)
+        if figures.received:
+            self._plan_bootstrap.on_records_received()
+        if figures.complete and exchange.covers_all:
+            self._backlogs.on_repaired(exchange.peer, began_ms)
         self._last_end_reason = figures.ended_because
         return figures
 

@@ -6,7 +6,7 @@ plan's ring when it began (`metadata.plans.advance`, rule S). When every partiti
 sources, the node records that durably and reports it.
 
 Data from another region crosses the slow link only once. The first new replica in the preference list fetches it, and
-the other new replicas in that region fetch it from the first. They stop waiting if no partition arrives for
+the other new replicas in that region fetch it from the first. They stop waiting if no record arrives for
 `FIRST_REPLICA_WAIT_MS`. Afterwards they are compared with the old replicas too, which finds few differences.
 """
 
@@ -68,7 +68,7 @@ class PlanBootstrap(Component):
         """
         self._began_ms = 0.0
         self._last_received_ms = 0.0
-        """When this node last received a complete partition."""
+        """When this node last received records, or completed a partition."""
         self._awaits_first_replica = True
         self._converted_rank: RingRank = NOT_BOOTSTRAPPED
         """Identifies the last plan for which this node has converted its records to a bucket's new `conflicts` mode."""
@@ -170,6 +170,11 @@ class PlanBootstrap(Component):
             if not self._just_compared:
                 self._ports.scheduler.call_soon(self._finish_just_compared)
             self._just_compared[n, partition] = True
+
+    def on_records_received(self) -> None:
+        """Keep waiting for the first new replica. Over a narrow link, one partition can take minutes."""
+        self._awaits_first_replica = True
+        self._last_received_ms = self._ports.clock.monotonic_ms()
 
     def on_converted(self, rank: RingRank) -> None:
         """Record that this node has converted its records to a bucket's new `conflicts` mode. `rank` identifies the

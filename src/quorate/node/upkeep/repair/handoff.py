@@ -3,7 +3,9 @@ change `conflicts`."""
 
 from __future__ import annotations
 
-from quorate.dynamo.handoff import Delivery, Handoff
+from collections.abc import Callable
+
+from quorate.dynamo.handoff import HINTS_PER_STEP_MAX, PASS_INTERVAL_MS, Delivery, Handoff
 from quorate.dynamo.store.hint import Hint, split_hint_key
 from quorate.net.messages import PeerMessage
 from quorate.node.common.context import NodeContext
@@ -17,6 +19,8 @@ class NodeHandoff(Handoff):
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node.parts)
         self._node = node
+        self.on_long_delivery: Callable[[int], None] = lambda replica: None
+        """Called now and then while a delivery that has taken over a second makes progress."""
 
     def _send(self, delivery: Delivery, stored_key: bytes, stored: bytes, hint: Hint) -> None:
         key, storage = split_hint_key(stored_key)[1], self._node.storage
@@ -36,6 +40,9 @@ class NodeHandoff(Handoff):
     def _delivered(self, delivery: Delivery, stored_key: bytes, stored: bytes) -> None:
         if self._node.storage.on_merged is not None:
             self._node.storage.on_merged(split_hint_key(stored_key)[1])
+        is_long = self._ports.clock.monotonic_ms() - delivery.began_ms > PASS_INTERVAL_MS
+        if is_long and not delivery.redirected and delivery.delivered_count % HINTS_PER_STEP_MAX == 0:
+            self.on_long_delivery(delivery.replica)
         super()._delivered(delivery, stored_key, stored)
 
     def _withholds(self, key: bytes, hint: Hint) -> bool:

@@ -30,7 +30,8 @@ wrong. An older version, or the record itself, could be in these places when it 
 6. A hint. Its holder does not confirm until the hint is delivered.
 7. A write, read repair or forwarded request in flight. It is dropped after its deadline, at most
    `REQUEST_TIMEOUT_MAX_MS`, or twice that for a read repair. `COLLECT_QUIET_MS` is longer, and no member has an older
-   version to send in that time. The second round finds any that has arrived as a hint.
+   version to send in that time. The second round finds any that has arrived as a hint. A record that waits for a full
+   link leaves within `LINK_WAIT_MAX_MS`, and then has its deadline. `COLLECT_QUIET_MS` is longer than both together.
 8. A record that anti-entropy is moving. It is stored within `EXCHANGE_RECORDS_HELD_MAX_MS`, or dropped.
 9. The memory of a suspended machine. A member confirms the second round only if `COLLECT_QUIET_MS` has passed on its
    own monotonic clock, in the same process.

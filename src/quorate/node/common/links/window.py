@@ -1,0 +1,92 @@
+"""Decides how many bytes may be in flight on a link, from the rate at which they are acknowledged.
+
+    window = acknowledged rate × (round trip without the queue + `QUEUE_TARGET_MS`) + a share of `_FAIRNESS_BYTES`
+
+For example, 500 KB/s and 80 ms give 62 KB: 40 KB fill the link, and the rest waits about 40 ms in front of it. If a
+second node starts to send, each sees half the rate, and halves its window. While there is no queue, the window doubles
+in each round trip.
+
+The queue is the amount by which a round trip exceeds the shortest recent one. A queue that never empties would come to
+look like distance. So all nodes let it drain periodically, at the same time on their wall clocks.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final
+
+from quorate.base.limits import KIB, LINK_WINDOW_BYTES_MAX
+
+QUEUE_TARGET_MS: Final = 40.0
+"""The delay that bulk traffic may add to other messages. The failure detector tolerates it in both directions."""
+WINDOW_BYTES_MIN: Final = 2 * KIB
+_INITIAL_BYTES: Final = 96 * KIB
+"""The first windows of all senders together."""
+_FAIRNESS_BYTES: Final = 6 * KIB
+"""Divided equally among the senders. That favours small windows, so they converge on equal shares."""
+_LATE_SAMPLES_MIN: Final = 3
+"""The window shrinks only after this many late acknowledgements in a row. Fewer may be a pause of the receiver."""
+_DRAIN_INTERVAL_MS: Final = 20_000
+_DRAIN_MS: Final = 1_000
+_DRAIN_FRACTION: Final = 0.6
+_UNUSED_HALF_LIFE_MS: Final = 10_000.0
+"""A window that is not filled shrinks, because other senders may have taken its share."""
+
+
+class Window:
+    """The congestion window of one link."""
+
+    def __init__(self, now_ms: float, senders: int) -> None:
+        """`senders` is the number of nodes that may share the link."""
+        self._initial_bytes = max(WINDOW_BYTES_MIN, _INITIAL_BYTES / senders)
+        self._fairness_bytes = _FAIRNESS_BYTES / senders
+        self._size_bytes = self._initial_bytes
+        self._filled_ms = now_ms
+        self._late_samples = 0
+        self._queue_seen_ms = -inf
+        self._period_began_ms = now_ms
+        self._distance_ms = inf
+        """The shortest round trip in this period of `_DRAIN_INTERVAL_MS` and the one before."""
+        self._period_distance_ms = inf
+
+    def limit_bytes(self, now_ms: float, wall_ms: int) -> int:
+        """The bytes that may be in flight now."""
+        unused_ms = now_ms - self._filled_ms
+        if unused_ms > _UNUSED_HALF_LIFE_MS:
+            self._filled_ms = now_ms
+            self._size_bytes = max(self._initial_bytes, self._size_bytes * 0.5 ** (unused_ms / _UNUSED_HALF_LIFE_MS))
+        if wall_ms % _DRAIN_INTERVAL_MS < _DRAIN_MS and now_ms - self._queue_seen_ms < 2 * _DRAIN_MS:
+            without_queue = self._size_bytes * self._distance_ms / (self._distance_ms + QUEUE_TARGET_MS)
+            return max(WINDOW_BYTES_MIN, int(_DRAIN_FRACTION * without_queue))
+        return int(self._size_bytes)
+
+    def on_filled(self, now_ms: float) -> None:
+        self._filled_ms = now_ms
+
+    def on_acknowledged(self, size_bytes: int, round_trip_ms: float, return_queue_ms: float, now_ms: float) -> None:
+        """Note that `size_bytes` were acknowledged within one round trip. Of that time, the acknowledgement has spent
+        `return_queue_ms` behind traffic in the other direction, which a smaller window would not shorten."""
+        outward_ms = max(0.0, round_trip_ms - return_queue_ms)
+        self.note_distance(outward_ms, now_ms)
+        queue_ms = outward_ms - self._distance_ms
+        wanted = 2.0 * size_bytes
+        if queue_ms > QUEUE_TARGET_MS / 4:
+            rate = size_bytes / round_trip_ms
+            wanted = min(wanted, rate * (round_trip_ms - queue_ms + QUEUE_TARGET_MS) + self._fairness_bytes)
+        self._late_samples = self._late_samples + 1 if queue_ms > QUEUE_TARGET_MS else 0
+        if self._late_samples >= _LATE_SAMPLES_MIN:
+            self._queue_seen_ms = now_ms
+            self._size_bytes = max(WINDOW_BYTES_MIN, self._size_bytes / 2, wanted)
+        elif not self._late_samples:
+            self._size_bytes = min(LINK_WINDOW_BYTES_MAX, max(self._size_bytes, wanted))
+
+    def on_unacknowledged(self) -> None:
+        self._size_bytes = max(min(self._size_bytes, self._initial_bytes), self._size_bytes / 2)
+
+    def note_distance(self, round_trip_ms: float, now_ms: float) -> None:
+        if now_ms - self._period_began_ms > _DRAIN_INTERVAL_MS:
+            self._period_began_ms = now_ms
+            self._distance_ms = self._period_distance_ms
+            self._period_distance_ms = inf
+        self._period_distance_ms = min(self._period_distance_ms, round_trip_ms)
+        self._distance_ms = min(self._distance_ms, round_trip_ms)

@@ -1,0 +1,82 @@
+"""A small cluster whose two sides share a link of limited bandwidth."""
+
+from __future__ import annotations
+
+from collections import Counter
+from random import Random
+from typing import Any
+
+from quorate.net.codec import encode_messages
+from quorate.net.messages import PeerMessage
+from quorate.node.messages import CODEC
+from quorate.values.requests import PutRequest
+from quorate_testing.sim.network.link import Bottleneck
+from tests.support.clusters.redis_cluster import RedisCluster
+
+EU, US = (1, 3, 5), (2, 4, 6)
+
+
+class NarrowCluster(RedisCluster):
+    """The nodes in `far` are behind the link. By default they are a second region, with a round trip of 80 ms."""
+
+    def __init__(
+        self, bytes_per_s: float, *properties: str, far: tuple[int, ...] = US, way_ms: float = 40, **more: Any
+    ) -> None:
+        self.far = far
+        self.way_ms = way_ms
+        self.outward = Bottleneck(bytes_per_s)
+        self.inward = Bottleneck(bytes_per_s)
+        self.bytes_by_kind: Counter[str] = Counter()
+        self.waits_ms: list[float] = []
+        """How long each message has waited for the link."""
+        self.suspicions: set[tuple[int, int]] = set()
+        self._random = Random(1)
+        super().__init__(*properties, **{"size": 6, "regions": ("eu", "us"), "places": {0: "far"}, **more})
+        self.world.run(2_000)
+        self.bytes_by_kind.clear()
+
+    def send_on_link(self, sender: int, target: int, message: PeerMessage) -> None:
+        if (sender in self.far) == (target in self.far):
+            super().send_on_link(sender, target, message)
+            self.sent.clear()
+            return
+        frame = encode_messages([message])
+        now_us = self.world.loop.now_us
+        wait_ms = ((self.outward if target in self.far else self.inward).passed_us(now_us, len(frame)) - now_us) / 1000
+        self.waits_ms.append(wait_ms)
+        self.bytes_by_kind[type(message).__name__] += len(frame)
+        self.suspicions.update((sender, other) for other in self.nodes[sender].peers.detector.suspects)
+        self.frames[sender, target, "sent"] += 1
+
+        def deliver() -> None:
+            if self.linked(sender, target):
+                self.heard_ms[target, sender] = self.world.now_ms
+                self.frames[target, sender, "received"] += 1
+                self.nodes[target].on_message(sender, CODEC.decode(frame)[0], wait_ms)
+
+        self.world.loop.at(now_us + round((wait_ms + self.way_ms) * 1000), deliver)
+
+    def call(self, *arguments: Any) -> Any:
+        """Run Redis commands at a node, or a function that takes a callback."""
+        return self._call(*arguments) if len(arguments) == 1 else super().call(*arguments)
+
+    def burst(self, count: int, size_bytes: int, writers: tuple[int, ...] = EU) -> None:
+        """Write `count` new keys within moments."""
+        for number in range(count):
+            request = PutRequest(b"b", self._random.randbytes(8), self._random.randbytes(size_bytes))
+            self.nodes[writers[number % len(writers)]].put(request, lambda result: None)
+            if number % 10 == 0:
+                self.world.run(3)
+        self.world.run(10)
+
+    def stores_agree(self) -> bool:
+        roots = {
+            tuple(trees.root(partition, n) for n in trees.schemes() for partition in range(self.ring.partitions))
+            for trees in (node.storage.trees for node in self.nodes.values())
+        }
+        return len(roots) == 1
+
+    def seconds_to_agree(self) -> float:
+        began_ms = self.world.now_ms
+        self.run_until(self.stores_agree, "the backlog drains", 300_000, 100)
+        return (self.world.now_ms - began_ms) / 1000
