@@ -41,7 +41,7 @@ from quorate.node.admin.reports.messages import StatusReply, StatusRequest
 from quorate.node.admin.reports.region_lag import region_lags, regions_document
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.node.common.ring.obstacles import removal_command
+from quorate.node.common.ring.obstacles import lost_vote_notice, removal_command
 from quorate.storage.envelope import digest_of
 from quorate.values.elements.elements import COUNTER, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM, elements_of_type
 from quorate.values.expiry.key_epochs import key_epoch_of
@@ -113,7 +113,8 @@ class Inspection(Component):
         reason = self._read_only_mode.no_growth_reason
         if state == "up" and not self._view.serves:
             state, reason = "waiting", self._rings.why_not_serving
-        reason = "; ".join(filter(None, [reason, self._out_of_touch_advice(), self._peers.clocks.notice]))
+        notices = [self._out_of_touch_advice(), self._peers.clocks.notice, lost_vote_notice(self._node)]
+        reason = "; ".join(filter(None, [reason, *notices]))
         regions = region_lags(self._node)
         connected = [number for number in self._view.other_numbers if self._ports.transport.connected(number)]
         sizes = self._node.sizes.report()
