@@ -18,6 +18,7 @@ from quorate.dynamo.requests import PutResult
 from quorate.dynamo.store import hints as store
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
 from quorate.net.messages import PeerMessage, Status
+from quorate.node.common.links.messages import Fragment
 from tests.support.clusters.small_cluster import SmallCluster
 
 
@@ -253,7 +254,7 @@ def test_large_hints_are_sent_a_few_at_a_time() -> None:
     in_flight: list[int] = [0]
     while cluster.hints():
         cluster.world.run(1)
-        writes = sum(isinstance(message, Write) and target == 3 for _, target, message in cluster.sent)
+        writes = sum(isinstance(message, Fragment) and not message.offset for _, _, message in cluster.sent)
         answers = sum(isinstance(message, WriteReply) and sender == 3 for sender, _, message in cluster.sent)
         in_flight.append(writes - answers)
     assert 0 < max(in_flight) <= 8, "another page is read when less than the bound is on its way"

@@ -162,6 +162,8 @@ def test_truncated_repair_answers_are_continued() -> None:
     cluster = SmallCluster(size=2, partitions=2)
     for index, key in enumerate(numbered_keys(900)):
         plant_record(cluster, 1 + index % 2, key, record_of(b"v" * 8_000))
+    bulk = cluster.nodes[2].router.parts.bulk
+    bulk.reply = lambda member, message, lane: cluster.transmit(2, member, message)  # Whole, to be inspected.
     figures = run_exchange(cluster, 1, 2)
     assert (figures.complete, figures.received, figures.sent) == (True, 450, 450)
     assert stored_bodies(cluster, 1) == stored_bodies(cluster, 2)

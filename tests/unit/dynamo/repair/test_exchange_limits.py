@@ -31,6 +31,7 @@ from quorate.dynamo.repair.messages import (
 )
 from quorate.dynamo.versions.record import encode_record
 from quorate.net.messages import PeerMessage, Status
+from quorate.node.common.links.messages import Fragment
 from quorate.storage.envelope import unpack
 from tests.support.clusters.exchange_cluster import (
     damage_record,
@@ -248,8 +249,8 @@ def test_an_exchange_limits_the_bytes_that_it_has_in_flight() -> None:
 
     def counted(sender: int, target: int, message: PeerMessage) -> None:
         nonlocal most
-        if isinstance(message, Write):
-            sizes.append(len(message.body))
+        if isinstance(message, Write) or (isinstance(message, Fragment) and not message.offset):
+            sizes.append(EXCHANGE_BYTES_MAX // 3 + 1)
         elif isinstance(message, WriteReply):
             sizes.pop()
         most = max(most, sum(sizes))

@@ -39,6 +39,8 @@ restart, and merges with later writes of its key. Hints may wait, as the window 
 _TICK_MS: Final = 100.0
 _PROBE_TIMEOUT_MS: Final = 2_000.0
 _FRAGMENT_BYTES_MAX: Final = MIB
+_NEAR_WHOLE_BYTES_MAX: Final = 128 * KIB
+"""Within a region, smaller parcels are sent whole until the link proves narrow."""
 _PROBED_BYTES_MAX: Final = 256 * KIB
 _MESSAGE_OVERHEAD_BYTES: Final = 24
 _GIVEN_UP_PER_STEP_MAX: Final = 32
@@ -152,11 +154,15 @@ class Link:
         while self.sent_bytes < end and (parcel := self.next_in(lane)):
             if self._is_overdue(lane, parcel, LINK_WAIT_MAX_MS):
                 self._remove_next(lane, False)
-            elif parcel.encoded or (parcel.size_bytes > turn_bytes and self._view.metadata.level >= LEVEL_0_14):
+            elif parcel.encoded or (parcel.size_bytes > turn_bytes and self._should_fragment(parcel)):
                 self._send_fragment(lane, parcel, end - self.sent_bytes)
             else:
                 self._count_sent(parcel.member, parcel.size_bytes)
                 self._remove_next(lane, all(self._peers.send(parcel.member, one) for one in parcel.messages))
+
+    def _should_fragment(self, parcel: Parcel) -> bool:
+        is_fast = self._view.is_near(parcel.member) and not self._window.was_congested
+        return self._view.metadata.level >= LEVEL_0_14 and not (is_fast and parcel.size_bytes <= _NEAR_WHOLE_BYTES_MAX)
 
     def _send_fragment(self, lane: Lane, parcel: Parcel, size_bytes: int) -> None:
         if not parcel.encoded:

@@ -60,6 +60,10 @@ class Window:
             return max(WINDOW_BYTES_MIN, int(_DRAIN_FRACTION * without_queue))
         return int(self._size_bytes)
 
+    @property
+    def was_congested(self) -> bool:
+        return self._queue_seen_ms > -inf
+
     def on_filled(self, now_ms: float) -> None:
         self._filled_ms = now_ms
 
