@@ -438,3 +438,17 @@ def test_the_limit_recovers_without_traffic():
     concurrency.limit = LIMIT_MIN
     cluster.world.run(7_000)
     assert concurrency.limit == concurrency.limit_max
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize(("write", "read"), [("SET b:k v", "GET b:k"), ("HSET b:k f v", "HGET b:k f")])
+def test_a_returning_node_gets_no_write_to_coordinate_before_it_can_reach_the_other_replicas(write, read):
+    cluster, servers = start("siblings", 5)
+    (returning, second, _), (outsider, _) = cluster.preference_list(b"k")
+    cluster.isolate(returning)
+    cluster.world.run(4_000)
+    cluster.cut_links -= {(returning, outsider), (outsider, returning)}
+    cluster.connect(returning, outsider)
+    cluster.world.run(500)
+    assert ClusterClient(cluster, servers[outsider - 1]).pipeline(write)[0] in (b"OK", 1)
+    assert ClusterClient(cluster, servers[second - 1]).pipeline(read) == [b"v"]

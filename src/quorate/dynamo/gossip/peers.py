@@ -7,12 +7,13 @@ from itertools import islice
 from typing import Final
 
 from quorate.base.failure import Code, Failure, FailureKind
-from quorate.base.limits import CATCH_UP_PAUSE_MS
+from quorate.base.limits import CATCH_UP_PAUSE_MS, RECONNECT_DELAY_MAX_MS
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.failure_detector import FailureDetector
 from quorate.dynamo.gossip.messages import Probe, ProbeReply
 from quorate.dynamo.gossip.silence import SILENCE_MS_MIN
+from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import ClusterView
 from quorate.net.checks import Checks
 from quorate.net.dispatch import Dispatch
@@ -23,6 +24,8 @@ TIMER_LATE_MS: Final = TICK_MS / 2
 """If the timer fires more than this late, skip the check for unresponsive peers: this node may be the slow one."""
 OPERATIONS_CHECKED_MAX: Final = 512
 """One check for unresponsive peers examines at most this many of the oldest requests in flight."""
+RETURN_MS: Final = 2 * RECONNECT_DELAY_MAX_MS
+"""A member that has reconnected to this node may need this long to reach all others."""
 
 
 class Peers:
@@ -37,6 +40,7 @@ class Peers:
         self.detector = FailureDetector()
         self.disconnected: dict[int, float] = dict.fromkeys(view.other_numbers, ports.clock.monotonic_ms())
         """Maps each member without a usable connection to the monotonic time at which the connection was lost."""
+        self._returning_until_ms: dict[int, float] = {}
         self.requests = RequestTable(ports.clock, ports.scheduler, ports.rng, self.on_stall, self._check_silence)
         checks = Checks(view.ring.partitions, ports.clock, lambda: view.ring.last_number)
         self.dispatch = Dispatch(self.requests.pending, checks)
@@ -82,8 +86,21 @@ class Peers:
         return self._sort_by_health(members, self.detector.farther)
 
     def in_order(self, members: tuple[int, ...]) -> list[int]:
-        """Return the connected `members`, healthy ones first. Distance is ignored, so that nodes agree on the order."""
-        return self._sort_by_health(members, self.detector.slow)
+        """Return the connected `members`, healthy ones first. Distance is ignored, so that nodes agree on the order.
+
+        A member that has just returned counts as slow. If it cannot reach the other replicas yet, it would give a write
+        to fallbacks, and reads would miss that.
+        """
+        if not self._returning_until_ms:
+            return self._sort_by_health(members, self.detector.slow)
+        now_ms = self._ports.clock.monotonic_ms()
+        self._returning_until_ms = {one: end_ms for one, end_ms in self._returning_until_ms.items() if end_ms > now_ms}
+        return self._sort_by_health(members, dict.fromkeys(self._returning_until_ms, 1) | self.detector.slow)
+
+    def note_return(self, member: int) -> None:
+        """Note that a lost connection is back. That matters only in a ring that has fallbacks."""
+        if self.count >= self._view.bucket(DEFAULTS).n:
+            self._returning_until_ms[member] = self._ports.clock.monotonic_ms() + RETURN_MS
 
     def _sort_by_health(self, members: tuple[int, ...], later: Mapping[int, int]) -> list[int]:
         """Sort the connected `members` by health. Among equally healthy ones, those with a higher value in `later` come

@@ -82,6 +82,7 @@ class NodePeers(Peers):
         super().on_connected(member)
         if member in self._disconnected_members:
             self._disconnected_members.remove(member)
+            self.note_return(member)
             self._record_lost_contact()
         self.losses.on_returned(member, self._ports.clock.monotonic_ms())
         self._on_contact_changed()
