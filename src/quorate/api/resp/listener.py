@@ -36,6 +36,7 @@ from quorate.base.tasks import Tasks
 from quorate.compat import first_release
 from quorate.data.database import Database
 from quorate.interface.backups.backups import Backups
+from quorate.interface.notifications.channels import subject_of
 from quorate.interface.notifications.messages import Changed
 from quorate.interface.notifications.protocol import SUBSCRIBES, TRACKS
 from quorate.interface.reports.command_log import CommandLog, Usage
@@ -114,7 +115,11 @@ class RespListener:
             self._disconnect_clients,
         )
         self.subscriber_counts = SubscriberCounts(
-            self.store, self.clock, self.scheduler, self.subscriptions, lambda: self.as_redis
+            self.store,
+            self.clock,
+            self.scheduler,
+            self.subscriptions,
+            lambda: self.as_redis and self.subscriptions.channels is None,
         )
         self.announces = self.configured_as_redis = False
         self.store.on_published(self._on_published)
@@ -213,15 +218,25 @@ class RespListener:
         for connection in list(self.connections.values()):
             connection.renew_login()
 
-    def publish(self, channel: bytes, message: bytes, sharded: bool) -> int:
-        """Send a message to the subscribers on all nodes. Returns the number of subscribers on this node, or on all
-        nodes if `as_redis` is set."""
+    def publish(
+        self, channel: bytes, message: bytes, sharded: bool, reply: Callable[[int], None] | None = None
+    ) -> None:
+        """Send a message to the subscribers on all nodes. Once it has left, reply with the number of subscribers on
+        this node, or on all nodes if `as_redis` is set."""
         if self.announces:
             self.store.notifications.send_announced()  # The message must not overtake the events of earlier commands.
-        self.store.publish(channel, message, sharded)
-        return self.subscriptions.deliver(channel, message, sharded) + self.subscriber_counts.elsewhere(
-            channel, sharded
-        )
+        here = self.subscriptions.deliver(channel, message, sharded)
+
+        def on_sent(elsewhere: int) -> None:
+            if reply is not None:
+                reply(here + elsewhere if elsewhere and self.as_redis else here)
+
+        channels = self.subscriptions.channels
+        if channels is None:
+            self.store.publish(channel, message, sharded)
+            on_sent(self.subscriber_counts.elsewhere(channel, sharded))
+        else:
+            channels.publish(subject_of(channel, sharded), message, on_sent)
 
     def _on_published(self, channel: bytes, message: bytes, sharded: bool) -> None:
         # Do not deliver this to subscribers, who must not see the scripts of other users.

@@ -17,14 +17,13 @@ from quorate.base import databases, limits
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import DEFAULT_BUCKET, split_name
 from quorate.data.glob import Glob, compile_glob, literal_prefix, matches
+from quorate.interface.notifications import channels as kinds
+from quorate.interface.notifications.channels import Channels
 from quorate.metadata.users import WILDCARD, Account
 
-CHANNEL: Final = 0
-"""The kind of a subscription to one channel (SUBSCRIBE)."""
-PATTERN: Final = 1
-"""The kind of a subscription to a pattern (PSUBSCRIBE)."""
-SHARDED: Final = 2
-"""The kind of a subscription to a sharded channel (SSUBSCRIBE)."""
+CHANNEL: Final = kinds.CHANNEL
+PATTERN: Final = kinds.PATTERN
+SHARDED: Final = kinds.SHARDED
 SENTINEL_CHANNELS: Final = frozenset(
     b"+switch-master switch-master +sdown -sdown [-+]sdown +odown -odown [-+]odown +slave +sentinel "
     b"+slave-reconf-done +replica-reconf-done +reboot".split()
@@ -128,6 +127,8 @@ class Patterns:
         self._globs.pop(pattern, None)
 
     def matching_patterns(self, channel: bytes) -> list[bytes]:
+        if not self._prefixes:
+            return []
         possible = [pattern for pattern, prefix in self._prefixes.items() if channel.startswith(prefix)]
         self._globs.update({pattern: compile_glob(pattern) for pattern in possible if pattern not in self._globs})
         return [pattern for pattern in possible if matches(self._globs[pattern], channel)]
@@ -142,9 +143,18 @@ class Subscriptions:
         self._patterns = Patterns()
         self.on_change: Callable[[int, bytes], None] = lambda kind, name: None
         """Called when a channel or pattern gains or loses a subscriber."""
+        self.channels: Channels | None = None
+        """None below level 13, where every message goes to all nodes."""
         self._held_bytes = 0
         self.keyspace_count = 0
         """How many subscriptions are to keyspace notifications."""
+
+    def use_channels(self, channels: Channels) -> None:
+        self.channels = channels
+        self.on_change = channels.on_change
+
+    def new_patterns(self) -> Patterns:
+        return Patterns()
 
     def check_room(self, subscriber: Subscriber, kind: int, names: list[bytes]) -> None:
         """Raise `CallerError` if subscribing to these channels would exceed a limit."""

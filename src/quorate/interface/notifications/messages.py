@@ -1,4 +1,4 @@
-"""The messages that report changed keys to other nodes, and that query another node's Redis clients."""
+"""The messages that report changed keys, query another node's Redis clients, and carry pub/sub."""
 
 from __future__ import annotations
 
@@ -7,8 +7,10 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
-from quorate.base.ranges import Body, Bucket, Count, Key, Numbers, Small
-from quorate.net.messages import PeerMessage
+from quorate.base.limits import MEMBERS_MAX
+from quorate.base.ranges import Body, Bucket, Count, Hash, Key, KeyPart, Number, Numbers, Small
+from quorate.interface.notifications.channels import SHARDED
+from quorate.net.messages import LIGHT_BYTES, PeerMessage, PeerReply
 
 CHANGES_PER_MESSAGE: Final = 1_024
 Words = Annotated[list[Body], Meta(max_length=1 << 20)]
@@ -67,3 +69,69 @@ class FrontEndAsk(PeerMessage, frozen=True, tag=153):
     words: Words
 
     replies = (FrontEndReply,)
+
+
+# --- Pub/sub, since level 13 (`node.queries.channels`) ---
+
+SUBJECTS_PER_MESSAGE: Final = 256
+
+_Subject = tuple[Annotated[int, Meta(ge=0, le=SHARDED)], KeyPart]
+_Counts = Annotated[dict[Number, Count], Meta(max_length=MEMBERS_MAX)]
+
+
+class SubscriptionsReply(PeerReply, frozen=True, tag=76):
+    """Confirms a `SubscriptionsUpdate` or a `SubscribersChanged`. `WANTS_WHOLE` means that an update is missing."""
+
+
+class SubscriptionsUpdate(PeerMessage, frozen=True, tag=75):
+    """Registers how many subscribers the sender now has for some channels or patterns."""
+
+    id: Count
+    follows: Count
+    """The id of the previous update. With 0, this one replaces all of the sender's registrations."""
+    layout: Hash
+    """The sender's `Directories.id`."""
+    counts: Annotated[list[tuple[_Subject, Count]], Meta(max_length=SUBJECTS_PER_MESSAGE)]
+    has_more: bool
+
+    replies = (SubscriptionsReply,)
+
+
+class SubscribersReply(PeerReply, frozen=True, tag=78):
+    """For each channel of a `SubscribersAsk`, the number of subscribers by member."""
+
+    counts: Annotated[list[_Counts], Meta(max_length=SUBJECTS_PER_MESSAGE)] = []
+    unknown: Numbers = []
+    """The members that may have subscribers which are not registered here."""
+
+
+class SubscribersAsk(PeerMessage, frozen=True, tag=77):
+    """Asks a directory for the subscribers of channels. Each flag is True if the sender will cache the answer."""
+
+    id: Count
+    layout: Hash
+    subjects: Annotated[list[tuple[_Subject, bool]], Meta(max_length=SUBJECTS_PER_MESSAGE)]
+
+    replies = (SubscribersReply,)
+
+
+class SubscribersChanged(PeerMessage, frozen=True, tag=79):
+    """Invalidates the receiver's cached subscribers of these channels."""
+
+    id: Count
+    subjects: Annotated[list[_Subject], Meta(max_length=SUBJECTS_PER_MESSAGE)]
+
+    replies = (SubscriptionsReply,)
+
+
+class ChannelMessage(PeerMessage, frozen=True, tag=80):
+    """A published message. It is neither acknowledged nor repeated."""
+
+    channel: KeyPart
+    message: Body
+    sharded: bool
+    onward: Numbers = []
+    """The other members of the receiver's region to which it passes the message on."""
+
+    def weigh(self) -> int:
+        return LIGHT_BYTES + len(self.message) + 3 * len(self.onward)

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 from typing import Final, Protocol
 
 from quorate.base.failure import Failure
+from quorate.interface.notifications.channels import LocalSubscriptions
 from quorate.interface.notifications.messages import Changed
 from quorate.metadata.redis_settings import RedisSettings
 
@@ -20,6 +21,9 @@ Event = tuple[str, bytes]
 
 class FrontEnd(Protocol):
     """The Redis server, as the node's notifications see it."""
+
+    @property
+    def subscriptions(self) -> LocalSubscriptions: ...
 
     def set_announcing(self, announces: bool) -> None:
         """Set whether any node wants reports of changed keys. The front end keeps this in a flag, which is cheap to

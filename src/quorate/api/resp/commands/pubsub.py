@@ -27,6 +27,7 @@ from quorate.api.resp.subscriptions import (
     is_open_to_all,
     may_read_channel,
 )
+from quorate.api.resp.traffic.pipeline import PendingReply
 from quorate.api.resp.traits import Buckets, NeedOf
 from quorate.api.sockets import keep_alive
 from quorate.base import steps
@@ -46,7 +47,20 @@ _PATTERN_BYTES_MAX: Final = 1024
 def _publish(sharded: bool, connection: RespConnection, arguments: list[bytes]) -> None:
     _, channel, message = arguments
     check_channel(channel)
-    connection.reply(replies.integer(connection.server.publish(channel, message, sharded)))
+    counts: list[int] = []
+    pending: PendingReply | None = None
+
+    def on_sent(count: int) -> None:
+        if pending is None:
+            counts.append(count)
+        else:
+            pending.fill(replies.integer(count))
+
+    # Reserve the reply only afterwards: a client that subscribes to this channel gets the message first.
+    connection.server.publish(channel, message, sharded, on_sent)
+    pending = connection.pending_reply()
+    if counts:
+        on_sent(counts[0])
 
 
 def _subscribe(kind: int, connection: RespConnection, arguments: list[bytes]) -> None:
@@ -73,8 +87,15 @@ def _subscribe(kind: int, connection: RespConnection, arguments: list[bytes]) ->
         connection.pipeline.runs_alone = False
         pending.fill(b"".join(confirmations))
 
-    confirm_when_counted = partial(connection.server.subscriber_counts.when_counted, confirm)
-    connection.server.store.notifications.listen(SUBSCRIBES * bool(subscriptions.keyspace_count), confirm_when_counted)
+    def confirm_when_registered() -> None:
+        if subscriptions.channels is None:
+            connection.server.subscriber_counts.when_counted(confirm)
+        else:
+            subscriptions.channels.when_registered(confirm)
+
+    connection.server.store.notifications.listen(
+        SUBSCRIBES * bool(subscriptions.keyspace_count), confirm_when_registered
+    )
 
 
 def _unsubscribe(kind: int, connection: RespConnection, arguments: list[bytes]) -> None:

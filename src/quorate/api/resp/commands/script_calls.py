@@ -10,6 +10,7 @@ from quorate.api.resp import replies
 from quorate.api.resp.call import Call, DataCommand, execute
 from quorate.api.resp.command import Command
 from quorate.api.resp.scripting.sandbox import NEEDS_STEPS
+from quorate.api.resp.scripting.subscriber_counts import ScriptCounts
 from quorate.api.resp.subscriptions import SHARDED, check_channel
 from quorate.base import steps
 from quorate.base.errors import CallerError
@@ -20,6 +21,7 @@ from quorate.data.failures import Abandoned
 from quorate.data.keys import Key
 from quorate.data.session import Operation
 from quorate.data.transactions.lookahead import Lookahead
+from quorate.interface.notifications.channels import subject_of
 from quorate.metadata.users import Account
 
 _RERUN_SCRIPT: Final = replies.error("ERR", "the script needs data that is not loaded yet, and will run again")
@@ -38,6 +40,7 @@ class ScriptCalls:
         self._read_only = read_only
         call.selected = call.state.database
         self._published_bytes = 0
+        self._counts: ScriptCounts | None = None
         self._randomkey_calls = 0
         self._is_killed = False
 
@@ -191,6 +194,10 @@ class ScriptCalls:
                 f"a script can publish at most {SCRIPT_DATA_BYTES_MAX // MIB} MiB. Publish less in each call"
             )
         workspace.after_commit.append(partial(self._call.publish, channel, message, sharded))
-        return replies.integer(
-            server.subscriptions.count(channel, sharded) + server.subscriber_counts.elsewhere(channel, sharded)
-        )
+        here = server.subscriptions.count(channel, sharded)
+        channels = server.subscriptions.channels
+        if channels is None or not server.as_redis:
+            return replies.integer(here + server.subscriber_counts.elsewhere(channel, sharded))
+        if self._counts is None:
+            self._counts = ScriptCounts(channels, workspace, ("subscribers", len(workspace.after_commit)))
+        return replies.integer(here + self._counts.of(subject_of(channel, sharded)))

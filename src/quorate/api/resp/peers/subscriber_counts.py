@@ -1,7 +1,6 @@
 """Copies each node's subscriber counts to the other nodes, so that with `as_redis`, PUBLISH can count all subscribers.
 
-Asking the other nodes at each PUBLISH would cost a round trip, stall while any node is frozen, and make scripts run
-twice.
+This is only for level 12. From level 13 on, `node.queries.channels` has the counts.
 
 A node sends each peer numbered updates, one at a time. Update 0 replaces the peer's copy. After a failure or a gap, the
 sender starts again at 0. The sender also sends empty updates, to detect a peer that has lost its copy.
@@ -17,6 +16,7 @@ from typing import Final
 from quorate.api.resp.subscriptions import CHANNEL, PATTERN, SHARDED, Patterns, Subscriptions
 from quorate.base.failure import Failure
 from quorate.base.ports import Clock, Scheduler
+from quorate.interface.notifications.channels import Subject
 from quorate.interface.store import Store
 
 UPDATE_COMMAND: Final = b"SUBSCRIBERS"
@@ -26,9 +26,6 @@ _PEER_WAIT_MS: Final = 250
 count, and not the delivery of messages."""
 _SILENCE_MS: Final = 1_500
 """An unreachable node's subscribers still count for this long after its last update, since it may soon be back."""
-
-Subject = tuple[int, bytes]
-"""The kind of a subscription, and its channel or pattern."""
 
 
 @dataclass

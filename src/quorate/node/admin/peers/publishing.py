@@ -3,8 +3,7 @@
 Each message is sent once, so unreachable nodes miss it. Messages for a slow node are dropped before they can delay the
 writes that share its connection.
 
-Messages go to every node, with or without subscribers. If they went only to nodes with subscribers, a client would miss
-the messages published between the reply to its SUBSCRIBE and the moment when the other nodes learn of it.
+Scripts and the cursors of scans travel this way. Clients' messages do so only below level 13 (`node.queries.channels`).
 """
 
 from __future__ import annotations

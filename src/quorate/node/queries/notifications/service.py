@@ -34,6 +34,7 @@ from quorate.metadata.redis_settings import RedisSettings
 from quorate.net.waits import run
 from quorate.node.common.context import NodeContext
 from quorate.node.common.ring.decisions import RingDecisions
+from quorate.node.queries.channels.service import ChannelService
 from quorate.node.queries.notifications.expiries import ExpiryTimers
 from quorate.values.indexes.declarations import feed_in
 
@@ -65,6 +66,7 @@ class NotificationService:
         self._node, self._decisions = node, decisions
         self._ports, self._view, self._peers = node.ports, node.view, node.peers
         self._front_end: FrontEnd | None = None
+        self._channels = ChannelService(node)
         self.expiries = ExpiryTimers(node, self.announce)
         self.interest = 0
         """A bit mask of the kinds of event that some node is listening for."""
@@ -84,6 +86,7 @@ class NotificationService:
 
     def attach(self, front_end: FrontEnd) -> None:
         self._front_end = front_end
+        self._channels.attach(front_end.subscriptions)
         front_end.set_announcing(bool(self.interest))
 
     @property
@@ -103,12 +106,15 @@ class NotificationService:
         return await self._decisions.apply(changed)
 
     def on_connected(self, member: int) -> None:
+        self._channels.on_connected(member)
         self.renew()
 
     def on_disconnected(self, member: int) -> None:
+        self._channels.on_disconnected(member)
         self.renew()
 
     def on_ring(self) -> None:
+        self._channels.on_ring()
         before, self._previous_metadata = self._previous_metadata, self._view.metadata
         # Report lost events if a bucket was deleted, replaced or converted, because that changes its keys without a
         # write.

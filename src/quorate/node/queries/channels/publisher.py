@@ -1,0 +1,130 @@
+"""Sends published messages to the nodes that may want them, in the order of publication, and at most once.
+
+Another region gets one copy, which a *relay* there passes on. A node keeps its relay while that works, even for a
+message with one receiver, because messages on two routes could overtake each other.
+
+Messages for a slow node are dropped before they can delay the writes that share its connection.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from quorate.base.limits import KEY_IN_USE_BYTES, PUBLISHED_WAITING_BYTES_MAX
+from quorate.interface.notifications.channels import SHARDED, Subject
+from quorate.interface.notifications.messages import ChannelMessage
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+from quorate.node.queries.channels.lookups import Lookup, Lookups
+from quorate.node.queries.channels.registry import Registry
+
+_AFTER_STALL_MS: Final = 500
+"""For this long after a stall, a node sends to all members. Subscriptions may have been confirmed without it."""
+
+
+class _Queued(NamedTuple):
+    subject: Subject
+    message: bytes
+    lookup: Lookup | None
+    layout: int
+    reply: Callable[[int], None]
+
+    def size_bytes(self) -> int:
+        return KEY_IN_USE_BYTES + len(self.subject[1]) + len(self.message)
+
+
+class ChannelPublisher(Component):
+    def __init__(self, node: NodeContext, registry: Registry, lookups: Lookups) -> None:
+        super().__init__(node)
+        self._registry = registry
+        self._lookups = lookups
+        self._queue: deque[_Queued] = deque()
+        """The messages that wait for a lookup, or behind one that does."""
+        self._queued_bytes = 0
+        self._relays: dict[str, int] = {}
+        self.deliver: Callable[[bytes, bytes, bool], object] = lambda channel, message, sharded: None
+        self._peers.dispatch.register({ChannelMessage: self._on_message})
+
+    def publish(self, subject: Subject, message: bytes, reply: Callable[[int], None]) -> None:
+        lookup = self._lookups.find(subject)
+        if not self._queue and (lookup is None or lookup.waiters is None):
+            reply(self._route(subject, message, lookup, True))
+            return
+        self._queue.append(_Queued(subject, message, lookup, self._registry.directories.id, reply))
+        self._queued_bytes += self._queue[-1].size_bytes()
+        if lookup is not None:
+            lookup.when_done(self._send_queued)
+        self._send_queued()
+
+    def count(self, subject: Subject, reply: Callable[[int], None]) -> None:
+        def add_up() -> None:
+            reply(sum(self._subscribers(subject, lookup).values()))
+
+        lookup = self._lookups.find(subject)
+        if lookup is None:
+            add_up()
+        else:
+            lookup.when_done(add_up)
+
+    def _send_queued(self) -> None:
+        while self._queue:
+            subject, message, lookup, layout, reply = self._queue[0]
+            if lookup is not None and lookup.waiters is not None and self._queued_bytes <= PUBLISHED_WAITING_BYTES_MAX:
+                return
+            self._queued_bytes -= self._queue.popleft().size_bytes()
+            reply(self._route(subject, message, lookup, layout == self._registry.directories.id))
+
+    def _subscribers(self, subject: Subject, lookup: Lookup | None) -> dict[int, int]:
+        found = self._registry.subscribers(subject, {} if lookup is None else lookup.counts)
+        found.pop(self._ports.number, None)
+        return found
+
+    def _route(self, subject: Subject, message: bytes, lookup: Lookup | None, has_same_directory: bool) -> int:
+        """Send a message, and return its number of subscribers on other nodes."""
+        view = self._view
+        counts = self._subscribers(subject, lookup)
+        unknown = () if lookup is None else lookup.unknown
+        has_stalled = self._peers.detector.ms_since_last_stall(self._ports.clock.monotonic_ms()) < _AFTER_STALL_MS
+        targets: Iterable[int] = counts
+        if unknown is None or has_stalled or not has_same_directory or not view.is_member:
+            targets = view.other_numbers
+        elif unknown or self._registry.unknown:
+            targets = sorted({*counts, *unknown, *self._registry.unknown} - {self._ports.number})
+        sent = ChannelMessage(subject[1], message, subject[0] == SHARDED)
+        for member in self._send_to_regions(targets, sent) if view.region_of else targets:
+            self._send(member, sent)
+        return sum(counts.values())
+
+    def _send_to_regions(self, targets: Iterable[int], message: ChannelMessage) -> list[int]:
+        """Send one copy to each other region that has one of `targets`. Returns the targets in this region."""
+        far: dict[str, list[int]] = {}
+        for member in targets:
+            if not self._view.is_near(member) and self._ports.transport.connected(member):
+                far.setdefault(self._view.region_of[member], []).append(member)
+        for region, members in far.items():
+            relay = self._relay_in(region) or members[0]
+            self._send(relay, replace(message, onward=[member for member in members if member != relay]))
+        return list(filter(self._view.is_near, targets))
+
+    def _relay_in(self, region: str) -> int:
+        relay = self._relays.get(region, 0)
+        if self._view.region_of.get(relay) != region or not self._peers.usable(relay):
+            usable = list(filter(self._peers.usable, self._registry.directories.regions.get(region, ())))
+            relay = usable[self._ports.number % len(usable)] if usable else 0
+            self._relays[region] = relay
+        return relay
+
+    def _send(self, member: int, message: ChannelMessage) -> None:
+        transport = self._ports.transport
+        is_sent = transport.waiting_bytes(member) <= PUBLISHED_WAITING_BYTES_MAX and transport.send(member, message)
+        if not is_sent and transport.connected(member):
+            self._ports.count("published_messages_dropped")
+
+    def _on_message(self, member: int, message: ChannelMessage, age_ms: float) -> None:
+        for target in message.onward:
+            self._send(target, replace(message, onward=[]))
+        self.deliver(message.channel, message.message, message.sharded)

@@ -1,0 +1,78 @@
+"""Assembles a node's pub/sub, and passes changes of the ring and of connections on to its parts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from quorate.base.feature_level import LEVEL_0_14
+from quorate.interface.notifications.channels import LocalSubscriptions, Subject
+from quorate.interface.notifications.messages import SubscriptionsReply
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+from quorate.node.queries.channels.directories import Directories
+from quorate.node.queries.channels.lookups import Lookups
+from quorate.node.queries.channels.publisher import ChannelPublisher
+from quorate.node.queries.channels.registrations import Registrations
+from quorate.node.queries.channels.registry import Registry
+
+
+class ChannelService(Component):
+    """Implements `interface.notifications.channels.Channels`.
+
+    It answers peers at any level, because they may learn of level 13 first.
+    """
+
+    def __init__(self, node: NodeContext) -> None:
+        super().__init__(node)
+        self._registry = Registry(node)
+        self._lookups = Lookups(node, self._registry)
+        self._publisher = ChannelPublisher(node, self._registry, self._lookups)
+        self._local: LocalSubscriptions | None = None
+        self._registrations: Registrations | None = None
+        """None below level 13, and without a front end."""
+        self._peers.dispatch.register({SubscriptionsReply: self._peers.dispatch.on_reply})
+
+    def attach(self, local: LocalSubscriptions) -> None:
+        if self._registrations is not None:
+            self._registrations.stop()
+            self._registrations = None
+        self._local = local
+        self._publisher.deliver = local.deliver
+        self._registry.use_patterns(local.new_patterns())
+        self.on_ring()
+
+    def on_ring(self) -> None:
+        directories = Directories(self._view.ring, self._ports.number)
+        if directories.id != self._registry.directories.id:
+            self._registry.use_directories(directories)
+            self._lookups.clear()
+            if self._registrations is not None:
+                self._registrations.start_over()
+        if self._registrations is None and self._local is not None and self._view.level >= LEVEL_0_14:
+            self._registrations = Registrations(self._node, self._registry, self._local)
+            self._registrations.start_over()
+            self._local.use_channels(self)
+
+    def on_connected(self, member: int) -> None:
+        if self._registrations is not None:
+            self._registrations.on_connected(member)
+
+    def on_disconnected(self, member: int) -> None:
+        self._registry.forget(member)
+        self._lookups.clear()  # The member's invalidations no longer arrive, and its subscribers no longer count.
+        if self._registrations is not None:
+            self._registrations.on_disconnected(member)
+
+    def on_change(self, kind: int, name: bytes) -> None:
+        assert self._registrations is not None
+        self._registrations.on_change(kind, name)
+
+    def when_registered(self, reply: Callable[[], None]) -> None:
+        assert self._registrations is not None
+        self._registrations.when_registered(reply)
+
+    def publish(self, subject: Subject, message: bytes, reply: Callable[[int], None]) -> None:
+        self._publisher.publish(subject, message, reply)
+
+    def count(self, subject: Subject, reply: Callable[[int], None]) -> None:
+        self._publisher.count(subject, reply)
