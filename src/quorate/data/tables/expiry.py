@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from quorate.base.keyspace import prefix_end
+from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.limits import LISTED_READS_MAX
 from quorate.data.fan_out import for_each
 from quorate.data.indexes import FIRST_BATCH_KEYS, Hit, IndexWalk
@@ -23,14 +23,15 @@ from quorate.data.tables.storage import UndecodedItems
 from quorate.data.tables.table import Table
 from quorate.data.tables.values import Item
 from quorate.dynamo.versions.record import Context
-from quorate.interface.index_queries import IndexRange
+from quorate.interface.index_queries import EntriesPage, EntriesRequest, IndexRange
 from quorate.interface.store import Store
-from quorate.values.indexes.declarations import TTL_INDEX_NAME, Index
-from quorate.values.indexes.item_keys import term_of
+from quorate.values.indexes.declarations import TTL_INDEX_NAME
+from quorate.values.indexes.item_expiry import expired_places, expired_ttl_range
 
 SHARES_MAX: Final = 8
-"""The most members that share a table. Each queries the index every few seconds, even if nothing has expired."""
+"""The most members that share a table. Each queries the index while a replica reports expired items."""
 _PASS_INTERVAL_MS: Final = 5_000
+_IDLE_INTERVAL_MS: Final = 2_500
 _INCOMPLETE_INTERVAL_MS: Final = 1_000
 """The pause after a pass that may have skipped items, as while the index is being built."""
 _RETRY_MS_MIN: Final = 50
@@ -76,6 +77,8 @@ class Expiry:
     async def step(self, session: Session) -> float:
         """Delete about a page of items, and return the milliseconds until the next step."""
         node = self._catalog.node
+        if self._rest is None and node.level() >= LEVEL_0_14 and not await self._has_expired_items(session):
+            return _IDLE_INTERVAL_MS
         table = await self._catalog.read(session, self._bucket)
         index = None if table is None or table.deleting else indexes.ttl_index(node, table)
         # One member's deletes share their commits to a stream. Those of several members would make each other retry.
@@ -84,7 +87,7 @@ class Expiry:
         segment = (self._share.number, self._share.total if table.stream is None else 1)
         # A walk remembers all its hits, and its later listings search the removed entries too. So each step begins a
         # new walk, and uses only its first listing.
-        span = self._rest or _expired_span(session, table, index)
+        span = self._rest or IndexRange(*expired_places(index, session.now_ms()))
         walk = IndexWalk(session, node, self._bucket, index, span, is_partial=True, segment=segment)
         for _ in range(_BATCHES_PER_STEP):
             hits = await walk.step(self._batch_items if walk.has_unread_entries else limits.LISTED_ITEMS_MAX)
@@ -100,6 +103,17 @@ class Expiry:
                 break
         self._batch_items = min(self._batch_items + 1, LISTED_READS_MAX)
         return 0
+
+    async def _has_expired_items(self, session: Session) -> bool:
+        """True if the table may have expired items. It sends no message unless a replica has reported some."""
+        service = self._catalog.node.indexes
+        index = next((one for one in service.declared(self._bucket) if one.name == TTL_INDEX_NAME), None)
+        if index is None:
+            return False
+        span = IndexRange(*expired_places(index, session.now_ms()))
+        request = EntriesRequest(self._bucket, index.id, span, 1, partial=True, only_if_reported=True)
+        page: EntriesPage = await session.ask(service.entries, request)
+        return bool(page.entries) or page.rest is not None or page.incomplete
 
     async def _delete_hits(self, session: Session, table: Table, hits: Sequence[Hit]) -> None:
         versions = {hit.key: hit.result.context for hit in hits}
@@ -117,7 +131,7 @@ async def delete_expired(
     session: Session, catalog: Catalog, table: Table, items: Sequence[Item], versions: Mapping[bytes, Context]
 ) -> None:
     """Delete those of `items` whose TTL has passed. `versions` has the versions that were read, by key, where known."""
-    bounds = [Constant({"N": str(bound)}) for bound in _expired_ttl_range(session)]
+    bounds = [Constant({"N": str(bound)}) for bound in expired_ttl_range(session.now_ms())]
     is_expired = Call("BETWEEN", (Path((table.ttl_attribute,)), *bounds))
     olds = [item for item in items if is_condition_met(is_expired, item)]
     deletes = [writes.Write(table, writes.EXPIRE, table.key_attributes(item), is_expired) for item in olds]
@@ -131,16 +145,3 @@ async def delete_expired(
             catalog.node.count("dynamodb_expired_items")
     else:
         await for_each(session, range(len(olds)), expire)
-
-
-def _expired_ttl_range(session: Session) -> tuple[int, int]:
-    """Return the range of TTL attribute values, in Unix seconds, for which an item counts as expired."""
-    now_s = session.now_ms() // 1000
-    return now_s - limits.TTL_AGE_MS_MAX // 1000, now_s - 1
-
-
-def _expired_span(session: Session, table: Table, index: Index) -> IndexRange:
-    bounds = _expired_ttl_range(session)
-    first, last = [term_of({table.ttl_attribute: {"N": str(bound)}}, index.attributes) for bound in bounds]
-    assert first and last, "every number has a term"
-    return IndexRange(first, prefix_end(last))

@@ -38,9 +38,6 @@ STREAM_RECORDS_PER_READ_MAX: Final = 1_000
 """The most stream records that one GetRecords request returns."""
 COUNT_INTERVAL_MS: Final = 6 * 3_600_000
 """How often the items of a table are counted."""
-TTL_AGE_MS_MAX: Final = 5 * 365 * 86_400_000
-"""An item does not expire if its TTL attribute is more than this far in the past, because the number is probably not a
-Unix time."""
 
 PARENTHESES_MAX: Final = 200
 """The maximum nesting depth of an expression. It keeps the parser within Python's recursion limit."""

@@ -6,18 +6,24 @@ A refusal deletes nothing, and assumes 4, which a majority confirms. If fewer th
 keys do not count at all.
 
 A member abstains where it knows that it is behind: it is read-only, awaits hints, bootstraps or recounts.
+
+Once two surveys agree, a node *rests*: it checks only its own holdings, and reuses the other replies. The first member
+whose holdings change asks everyone again, and its question ends their rest.
 """
 
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
+from msgspec.structs import replace
+
 from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.keyspace import ALL_BUCKETS
-from quorate.dynamo.gossip.answers import answers_with_own, serve_questions
+from quorate.dynamo.gossip.answers import Answers, answers, serve_questions, with_request_id
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.ring.preference import Replicas
 from quorate.metadata.size_limits import ALL_DATABASES, SizeLimit
@@ -31,6 +37,8 @@ from quorate.replica.storage import NodeStorage
 
 _COMPARED_SHARE_MIN: Final = 0.4
 """Replicas are not compared for a bucket that uses less of its limit, which keeps the replies of a large ring small."""
+_RESTING_POLLS_MAX: Final = 30
+"""Bounds the harm of a lost question."""
 
 Counts = dict[Replicas, dict[int, tuple[int, int]]]
 """For each list of replicas, the live and evictable bytes that each member counts."""
@@ -91,7 +99,19 @@ class LimitSurvey:
         self._view = view
         self._storage = storage
         self._sizes = sizes
-        serve_questions(parts.peers, HoldingsAsk, self._answer)
+        self._question: HoldingsAsk | None = None
+        self._replies: Answers = {}
+        """The replies to `_question`, without their ids."""
+        self._resting_polls = 0
+        """How many more polls may reuse `_replies`."""
+        self._wakes = 0
+        self.on_rest_ended: Callable[[], None] = lambda: None
+        serve_questions(parts.peers, HoldingsAsk, self._answer_peer)
+
+    def wake(self) -> None:
+        """Make the next poll ask all members."""
+        self._resting_polls = 0
+        self._wakes += 1
 
     async def measure(
         self, limits: list[SizeLimit], before: dict[SizeLimit, Measure], age_ms_max: int
@@ -109,9 +129,7 @@ class LimitSurvey:
         self, limits: list[SizeLimit], roomy: set[SizeLimit], age_ms_max: int
     ) -> dict[SizeLimit, Measure]:
         compared = [one.name for one in limits if one not in roomy]
-        ask = partial(HoldingsAsk, ring_version=self._view.version, age_ms_max=age_ms_max, compared=compared)
-        others = list(filter(self._peers.usable, self._view.other_numbers))
-        replies = await answers_with_own(self._peers, others, ask, TIMEOUT_MS, self._answer)
+        replies = await self._collect(HoldingsAsk(0, self._view.version, age_ms_max, compared))
         estimates: Counter[bytes] = Counter()
         counts: dict[bytes, Counts] = {}
         abstentions: dict[int, set[Replicas]] = {}
@@ -129,6 +147,34 @@ class LimitSurvey:
                 found[limit] = compare_replicas(counts.get(limit.name, {}), abstentions, self._ports.number)
                 await pause(self._ports, 0)
         return found
+
+    async def _collect(self, question: HoldingsAsk) -> Answers:
+        """Return the replies of this node and of all usable members."""
+        own = self._ports.number
+        own_reply = await self._answer(question)
+        has_changed = own_reply != self._replies.get(own)
+        others = list(filter(self._peers.usable, self._view.other_numbers))
+        members = {own, *others}
+        if self._resting_polls and not has_changed and question == self._question and members == self._replies.keys():
+            self._resting_polls -= 1
+            return self._replies
+        self.wake()
+        wakes = self._wakes
+        ask = partial(with_request_id, replace(question, has_changed=has_changed))
+        found = await answers(self._peers, others, ask, TIMEOUT_MS)
+        replies = {own: own_reply} | {member: replace(reply, id=0) for member, reply in found.items()}
+        if wakes == self._wakes and replies == self._replies:
+            self._resting_polls = _RESTING_POLLS_MAX
+        self._question = question
+        self._replies = replies
+        return replies
+
+    async def _answer_peer(self, ask: HoldingsAsk) -> HoldingsReply:
+        if ask.has_changed:
+            if self._resting_polls:
+                self.on_rest_ended()
+            self.wake()
+        return await self._answer(ask)
 
     async def _answer(self, ask: HoldingsAsk) -> HoldingsReply:
         view = self._view

@@ -84,6 +84,7 @@ class Quotas:
         self._waiting_writes: list[Callable[[], None]] = []
         self._awaiting_poll: list[Callable[[None], None]] = []
         self._task = parts.ports.tasks.add("quotas", self._poll, 0 if self.limits else None)
+        self._survey.on_rest_ended = self._task.hurry
 
     def on_ring(self) -> None:
         """Forget what a new limit or a flush has outdated, so that the very next write finds room."""
@@ -174,6 +175,8 @@ class Quotas:
         evicts = any(one.policy != NO_EVICTION for one in self.limits)
         # Eviction needs exact sizes. Older ones would make it remove the same excess twice.
         age_ms_max = 0 if awaiting or evicts else _FAST_POLL_MS
+        if awaiting or self.excesses or began_ms >= self._valid_until_ms:
+            self._survey.wake()
         measures = await self._survey.measure(self.limits, self.measures, age_ms_max) if self.limits else {}
         if version != self._view.version:  # The limits may have changed, or a bucket may have been flushed.
             self._awaiting_poll += awaiting

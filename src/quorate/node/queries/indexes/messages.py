@@ -88,3 +88,9 @@ class FeedChanged(PeerMessage, frozen=True, tag=136):
     """Reports that the sender's change feed has new entries since the receiver last sent a `FeedAsk`."""
 
     bucket: Bucket
+
+
+class ItemsExpired(PeerMessage, frozen=True, tag=81):
+    """Lists the TTL indexes in which the sender has expired entries (`expired_items`). Since level 13."""
+
+    indexes: Annotated[list[Hash], Meta(max_length=1 << 16)]

@@ -19,6 +19,7 @@ from quorate.node.common.context import NodeContext
 from quorate.node.common.ring.decisions import RingDecisions
 from quorate.node.queries.indexes.backfill import Backfill
 from quorate.node.queries.indexes.entries import IndexEntries
+from quorate.node.queries.indexes.expired_items import ExpiredItems
 from quorate.node.queries.indexes.feeds import Feeds
 from quorate.node.queries.indexes.lookup import IndexLookup
 from quorate.node.queries.indexes.messages import IndexProgressAsk, IndexProgressReply
@@ -46,6 +47,7 @@ class IndexService(Component):
         self._index_entries = IndexEntries(self._ports, self._view, node.storage, on_disk_failed)
         self._lookup = IndexLookup(node, scanner, self._index_entries)
         self._feeds = Feeds(node, scanner, self._index_entries)
+        self._expired_items = ExpiredItems(node, self._index_entries)
         self.backfill = Backfill(node, self._index_entries)
         dispatch = self._peers.dispatch
         dispatch.register({IndexProgressAsk: self._on_progress_ask, IndexProgressReply: dispatch.on_reply})
@@ -53,6 +55,7 @@ class IndexService(Component):
     def load(self) -> None:
         """Resume the index builds and change feeds that are stored on disk. Raises `StorageError`."""
         self.backfill.load()
+        self._expired_items.on_ring()
         self._feeds.on_ring()
 
     def on_ring(self) -> None:
@@ -60,6 +63,7 @@ class IndexService(Component):
             self._index_entries.follow_ring()
         except StorageError as error:
             self._on_disk_failed(error)
+        self._expired_items.on_ring()
         self._feeds.on_ring()
 
     def indexed_buckets(self) -> list[bytes]:
@@ -71,7 +75,10 @@ class IndexService(Component):
 
     def entries(self, request: EntriesRequest, reply: Callable[[EntriesPage | Failure], None]) -> None:
         """Reply with one page of an index's entries."""
-        run(self._lookup.page(request), reply)
+        if request.only_if_reported and not self._expired_items.may_exist(request.index):
+            reply(EntriesPage([], None))
+        else:
+            run(self._lookup.page(request), reply)
 
     def feed_lists(self, request: FeedRequest, reply: Callable[[dict[int, FeedList] | Failure], None]) -> None:
         run(self._feeds.lists(request), reply)

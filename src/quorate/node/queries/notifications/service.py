@@ -4,6 +4,9 @@ A listener renews a lease at every member each second. The reply has the number 
 have received. So one comparison detects a dropped message, a broken connection, a restart and an expired lease. A
 listener also assumes lost messages if a member stops answering it, and for as long as other members can still reach
 that member.
+
+In a larger ring, renewals *rotate* while all members answer: only `_RENEWALS_PER_TICK` are sent each second, and leases
+last longer. A member then sends its number unasked, within a second of any change.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.base.failure import Failure
+from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.keyspace import bucket_name, split_storage_key
 from quorate.base.limits import PUBLISHED_WAITING_BYTES_MAX
 from quorate.dynamo.gossip.answers import Answers, ask, serve_questions
@@ -40,6 +44,8 @@ from quorate.values.indexes.declarations import feed_in
 
 RENEWAL_MS: Final = 1_000
 LEASE_MS: Final = 10_000
+_RENEWALS_PER_TICK: Final = 2
+_UNASKED_ID: Final = 0
 _ANSWER_TIMEOUT_MS: Final = 2_000
 _DOUBT_MS: Final = 2_000
 """For this long after a call of `doubt`, listeners must assume that they have missed changes, because a write with an
@@ -55,7 +61,9 @@ class _ListenerLease(msgspec.Struct):
 
     sequence: int
     interest: int = 0
-    ends_ms: float = 0.0
+    renewed_ms: float = 0.0
+    reported_sequence: int = 0
+    """The last `sequence` that the listener was sent."""
 
 
 class NotificationService:
@@ -79,6 +87,9 @@ class NotificationService:
         self._expected_sequences: dict[int, int] = {}
         """For each member, the `ListenReply.sequence` to expect if nothing was lost."""
         self._answered_members: set[int] = set()
+        self._is_complete = False
+        """True if the last renewals found no member that may write without this node hearing of it."""
+        self._rotation = node.ports.number
         self._previous_metadata = node.view.metadata
         dispatch = node.peers.dispatch
         dispatch.register({Listen: self._on_listen, ListenReply: self._on_listen_reply, KeysChanged: self._on_changed})
@@ -174,26 +185,46 @@ class NotificationService:
         self._peers.send(member, ListenReply(message.id, self._grant_lease(member, message.interest), usable))
 
     def _grant_lease(self, member: int, interest: int) -> int:
-        """Register `member` as a listener for another `LEASE_MS`, and return the sequence number by which it detects
+        """Register `member` as a listener, or renew its lease, and return the sequence number by which it detects
         lost messages.
         """
         now_ms = self._ports.clock.monotonic_ms()
         lease = self._leases_by_member.get(member) or _ListenerLease(self._ports.rng.below(1 << 52))
         self._leases_by_member[member] = lease
         lease.sequence += now_ms < self._doubt_ends_ms or bool(interest & ~lease.interest & TRACKS)
-        lease.interest, lease.ends_ms = interest, now_ms + LEASE_MS
+        lease.interest = interest
+        lease.renewed_ms = now_ms
+        lease.reported_sequence = lease.sequence
         self._update_interest()
         self._task.wake(RENEWAL_MS)
         return lease.sequence
 
+    def _rotation_ms(self) -> float:
+        """How long a listener takes to renew all its leases in rotation, or 0 if renewals do not rotate."""
+        rotates = self._view.level >= LEVEL_0_14 and self._peers.count > _RENEWALS_PER_TICK
+        return RENEWAL_MS * self._peers.count / _RENEWALS_PER_TICK if rotates else 0
+
     def _renew_and_expire_leases(self) -> float | None:
-        self.renew()
-        now_ms = self._ports.clock.monotonic_ms()
+        rotation_ms = self._rotation_ms()
+        self.renew(may_rotate=bool(rotation_ms))
+        oldest_ms = self._ports.clock.monotonic_ms() - LEASE_MS - 2 * rotation_ms
         self._leases_by_member = {
-            member: lease for member, lease in self._leases_by_member.items() if lease.ends_ms > now_ms
+            member: lease for member, lease in self._leases_by_member.items() if lease.renewed_ms > oldest_ms
         }
+        if rotation_ms:
+            self._report_sequences()
         self._update_interest()
         return RENEWAL_MS if self._leases_by_member else None
+
+    def _report_sequences(self) -> None:
+        """Let the listeners whose clients cache keys check for lost messages, before their next renewal."""
+        is_in_doubt = self._ports.clock.monotonic_ms() < self._doubt_ends_ms
+        for member, lease in self._leases_by_member.items():
+            if lease.interest & TRACKS and member != self._ports.number:
+                lease.sequence += is_in_doubt
+                has_changed = lease.sequence != lease.reported_sequence
+                if has_changed and self._peers.send(member, ListenReply(_UNASKED_ID, lease.sequence, [])):
+                    lease.reported_sequence = lease.sequence
 
     def _update_interest(self) -> None:
         self.interest, metadata = 0, self._view.metadata
@@ -216,7 +247,7 @@ class NotificationService:
         else:
             reply()
 
-    def renew(self, reply: Callable[[], None] = lambda: None) -> None:
+    def renew(self, reply: Callable[[], None] = lambda: None, may_rotate: bool = False) -> None:
         """Renew this node's registration as a listener at every member, if it has clients that listen."""
         interest = 0 if self._front_end is None else self._front_end.interest()
         self._confirmed_interest &= interest
@@ -227,11 +258,16 @@ class NotificationService:
         own = self._ports.number
         self._check_sequence(own, self._grant_lease(own, interest))
         others = list(filter(self._peers.usable, self._view.other_numbers))
+        is_steady = self._is_complete and interest == self._confirmed_interest and self._answered_members == set(others)
+        if may_rotate and is_steady and others:
+            self._renew_next(others, interest)
+            return
 
         def done(answers: Answers) -> None:
             writers = self._answered_members.union(others, *[answer.usable for answer in answers.values()])
             self._answered_members = set(answers)
-            if writers - self._answered_members - {own}:
+            self._is_complete = not writers - self._answered_members - {own}
+            if not self._is_complete:
                 self._report_lost_events()
             self._confirmed_interest = (
                 interest & self._leases_by_member[own].interest if own in self._leases_by_member else 0
@@ -239,6 +275,18 @@ class NotificationService:
             reply()
 
         ask(self._peers, others, partial(Listen, interest=interest), _ANSWER_TIMEOUT_MS, done)
+
+    def _renew_next(self, others: list[int], interest: int) -> None:
+        self._rotation += _RENEWALS_PER_TICK
+        asked = sorted({others[(self._rotation + step) % len(others)] for step in range(_RENEWALS_PER_TICK)})
+
+        def done(answers: Answers) -> None:
+            writers = {member for answer in answers.values() for member in answer.usable}
+            if len(answers) < len(asked) or writers - {*others, self._ports.number}:
+                self._is_complete = False
+                self._report_lost_events()
+
+        ask(self._peers, asked, partial(Listen, interest=interest), _ANSWER_TIMEOUT_MS, done)
 
     def _on_listen_reply(self, member: int, message: ListenReply, age_ms: float) -> None:
         self._check_sequence(member, message.sequence)
