@@ -15,7 +15,7 @@ from quorate.node.common.ring.decisions import RingDecisions
 from quorate.node.queries.indexes.service import IndexService
 from quorate.node.queries.listing.empty_partitions import EmptyPartitions
 from quorate.node.queries.listing.live_listing import list_page
-from quorate.node.queries.listing.messages import Scan, ScanReply
+from quorate.node.queries.listing.messages import LocalScan, Scan, ScanReply
 from quorate.node.queries.listing.scanner import Scanner
 from quorate.node.queries.notifications.service import NotificationService
 
@@ -35,7 +35,9 @@ class Queries:
         self.indexes = IndexService(node, scanner, decisions, on_disk_failed)
         self.notifications = NotificationService(node, decisions)
         self._empty_partitions = EmptyPartitions(node, scanner)
-        node.peers.dispatch.register({Scan: scanner.on_scan, ScanReply: node.peers.dispatch.on_reply})
+        node.peers.dispatch.register(
+            {Scan: scanner.on_scan, LocalScan: scanner.on_scan, ScanReply: node.peers.dispatch.on_reply}
+        )
 
     def keys(self, request: KeysRequest, reply: Callable[[KeysPage | Failure], None]) -> None:
         list_page(self._node, self._scanner, self._empty_partitions, request, reply)

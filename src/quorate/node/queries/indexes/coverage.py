@@ -7,12 +7,15 @@ from collections.abc import Iterable
 from quorate.base.failure import Code, Failure
 from quorate.base.keyspace import split_storage_key
 from quorate.dynamo.gossip.answers import Answers
+from quorate.dynamo.ring.view import BucketView
 from quorate.node.common.context import NodeContext
 from quorate.node.queries.indexes.builds import IndexBuild
 from quorate.node.queries.listing.scanner import Scanner
 
 
-def complete(node: NodeContext, scanner: Scanner, build: IndexBuild, stored: bytes, asked: Iterable[int]) -> list[int]:
+def complete(
+    node: NodeContext, scanner: Scanner, build: IndexBuild, stored: bytes, asked: Iterable[int], is_local: bool = False
+) -> list[int]:
     """Return the partitions in `asked` for which this replica has stored and indexed the whole bucket. `stored` is the
     bucket's name with its epoch.
     """
@@ -20,7 +23,9 @@ def complete(node: NodeContext, scanner: Scanner, build: IndexBuild, stored: byt
     placements, done = bucket.placements, build.partitions_done(node.view.ring.partitions)
 
     def may_lack(partition: int) -> bool:
-        return bootstrap.may_lack_keys(partition, bucket.scheme) or scanner.abstains(partition, stored)
+        return bootstrap.may_lack_keys(partition, bucket.scheme) or (
+            not is_local and scanner.abstains(partition, stored)
+        )
 
     found = [partition for partition in asked if partition < done and placements[partition].stores]
     # `may_lack` gives the same answer for all partitions that are not bootstrapping, so check only one of them.
@@ -35,13 +40,20 @@ def complete(node: NodeContext, scanner: Scanner, build: IndexBuild, stored: byt
 
 
 def coverage_failure(
-    node: NodeContext, name: bytes, wanted: range, answers: Answers, building: str, needs_all: bool = False
+    node: NodeContext,
+    name: bytes,
+    wanted: range,
+    answers: Answers,
+    building: str,
+    needs_all: bool = False,
+    local: BucketView | None = None,
 ) -> Failure | None:
     """Return a failure if too few replicas answered for some partition, and otherwise None.
 
-    `building` is the error message to use if a replica is still building the index.
+    `building` is the error message to use if a replica is still building the index. `local` has the replicas of a local
+    read.
     """
-    bucket = node.view.bucket(name)
+    bucket = local or node.view.bucket(name)
     listed = {member: set(answer.partitions) for member, answer in answers.items()}
     found = None
     for partition in wanted:

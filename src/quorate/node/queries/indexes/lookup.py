@@ -20,6 +20,7 @@ from quorate.base.failure import Failure
 from quorate.base.limits import LIST_PAGE_KEYS_MAX, SLOTS
 from quorate.dynamo.gossip.answers import Answers, GatherOperation
 from quorate.dynamo.quorum.replica import is_current
+from quorate.dynamo.ring.view import BucketView
 from quorate.interface.index_queries import EntriesPage, EntriesRequest, merge_entry_lists
 from quorate.interface.store import partitions_of_segment
 from quorate.net.messages import Status
@@ -28,7 +29,7 @@ from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.queries.indexes.coverage import complete, coverage_failure
 from quorate.node.queries.indexes.entries import IndexEntries
-from quorate.node.queries.indexes.messages import IndexAsk, IndexReply
+from quorate.node.queries.indexes.messages import IndexAsk, IndexReply, LocalIndexAsk
 from quorate.node.queries.listing.scanner import Scanner
 
 ATTEMPTS_MAX: Final = 3
@@ -47,7 +48,9 @@ class IndexLookup(Component):
         super().__init__(node)
         self._scanner = scanner
         self._index_entries = entries
-        self._peers.dispatch.register({IndexAsk: self._on_index_ask, IndexReply: self._peers.dispatch.on_reply})
+        self._peers.dispatch.register(
+            {IndexAsk: self._on_index_ask, LocalIndexAsk: self._on_index_ask, IndexReply: self._peers.dispatch.on_reply}
+        )
 
     async def page(self, request: EntriesRequest) -> EntriesPage | Failure:
         """Collect one page of index entries from the replicas."""
@@ -65,8 +68,12 @@ class IndexLookup(Component):
             timeout_ms = max(1, int(ends_ms - clock.monotonic_ms()) // 2)
             answers = await Wait[Answers](partial(self._ask_replicas, request, timeout_ms, removed_ms))
             answers = {member: one for member, one in answers.items() if member in (request.members or answers)}
-            wanted, needs_all = self._partitions_to_ask(request), request.slot is not None
-            failure = coverage_failure(self._node, request.bucket, wanted, answers, STILL_BUILDING_TEXT, needs_all)
+            local = self._local_view(request)
+            wanted = self._partitions_to_ask(request)
+            needs_all = request.slot is not None and local is None
+            failure = coverage_failure(
+                self._node, request.bucket, wanted, answers, STILL_BUILDING_TEXT, needs_all, local
+            )
             if (failure is None or request.partial) and version == self._view.version:
                 lists = [(answer.entries, answer.upto) for answer in answers.values()]
                 members = [member for member, answer in answers.items() if answer.partitions]
@@ -81,6 +88,9 @@ class IndexLookup(Component):
             await pause(self._ports, RING_DELAY_MS)
         return Failure("unavailable", "the ring kept changing during the query; try again")
 
+    def _local_view(self, request: EntriesRequest) -> BucketView | None:
+        return self._node.local_copies.view_of(self._view.bucket(request.bucket)) if request.local else None
+
     def _partitions_to_ask(self, request: EntriesRequest) -> range:
         count = self._view.ring.partitions
         if request.slot is None:
@@ -92,7 +102,10 @@ class IndexLookup(Component):
     ) -> None:
         assert 1 <= request.limit <= LIST_PAGE_KEYS_MAX
         view, peers, own = self._view, self._peers, self._ports.number
-        bucket, wanted = view.bucket(request.bucket), self._partitions_to_ask(request)
+        local = self._local_view(request)
+        bucket = local or view.bucket(request.bucket)
+        kind = IndexAsk if local is None else LocalIndexAsk
+        wanted = self._partitions_to_ask(request)
         asked: dict[int, list[int]] = {}
         unusable = {member for member in view.other_numbers if not peers.usable(member)}
         for partition in wanted:
@@ -105,7 +118,7 @@ class IndexLookup(Component):
         questions: dict[int, IndexAsk] = {}
         for member, partitions in asked.items():
             limit = min(request.limit, request.limit * len(partitions) // len(wanted) + SPARE_ENTRIES)
-            questions[member] = IndexAsk(
+            questions[member] = kind(
                 gather.id, timeout_ms, view.version, stored, request.index, partitions, request.span, limit, removed_ms
             )
         gather.send(questions)
@@ -124,7 +137,7 @@ class IndexLookup(Component):
                 status = Status.OVERLOADED
             reply(self._build_reply(question) if status == Status.OK else IndexReply(question.id, status))
 
-        self._scanner.when_ready(question.bucket, answer)
+        self._scanner.when_ready(question.bucket, answer, type(question) is LocalIndexAsk)
 
     def _build_reply(self, question: IndexAsk) -> IndexReply:
         build, count = self._index_entries.builds.get(question.index), self._view.ring.partitions
@@ -135,7 +148,8 @@ class IndexLookup(Component):
             self._node.storage.commits.flush()
             if not build.index.attributes:
                 self._index_entries.rebuild_if_clock_was_ahead(build)
-            partitions = complete(self._node, self._scanner, build, question.bucket, question.partitions)
+            is_local = type(question) is LocalIndexAsk
+            partitions = complete(self._node, self._scanner, build, question.bucket, question.partitions, is_local)
             if question.removed_ms and not self._index_entries.removals.reaches_back(question.removed_ms):
                 return IndexReply(question.id, Status.NOT_READY)
             # A query usually asks again for the same page (`removed_ms` is then set) because some listed keys had

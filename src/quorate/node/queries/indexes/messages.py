@@ -39,6 +39,10 @@ class IndexAsk(PeerRequest, frozen=True, tag=130, omit_defaults=True):
     replies = (IndexReply,)
 
 
+class LocalIndexAsk(IndexAsk, frozen=True, tag=124):
+    """An `IndexAsk` for a local read: the replica lists what it has stored, even without a leader or a vote."""
+
+
 class IndexProgressReply(PeerMessage, frozen=True, tag=133):
     """The answer to an `IndexProgressAsk`."""
 

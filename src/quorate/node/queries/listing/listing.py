@@ -60,6 +60,7 @@ from quorate.node.common.requests.get import result_of, without_expired_in_conte
 from quorate.node.queries.listing.empty_partitions import EmptyPartitions, RootSurvey
 from quorate.node.queries.listing.messages import (
     UNKNOWN_DIGEST,
+    LocalScan,
     Scan,
     ScannedKey,
     ScannedPartition,
@@ -138,7 +139,7 @@ class Listing:
         self._partitions_per_request = SCAN_PARTITIONS_MAX
         """How many partitions the next request asks for. It shrinks if replies cover only a few."""
         self._root_survey: RootSurvey | None = None
-        self._has_surveyed = False
+        self._has_surveyed = request.local  # A survey would ask the voters.
 
     async def page(self, empty: EmptyPartitions) -> KeysPage | Failure:
         """Collect the page of keys, or return why that has failed."""
@@ -263,10 +264,12 @@ class Listing:
         """Choose R replicas of the partition for each bucket that is being listed."""
         node = self._node
         asked: dict[int, bool] = {}
-        for bucket in node.view.listed(self._request.bucket, self._request.among):
+        is_local = self._request.local
+        for listed in node.view.listed(self._request.bucket, self._request.among):
+            bucket = (node.local_copies.view_of(listed) if is_local else None) or listed
             placement = bucket.placements[partition]
             readable = placement.coordinates and not node.bootstrap.may_lack_keys(partition, bucket.scheme)
-            readable = readable and not self._scanner.abstains(partition, self._request.bucket)
+            readable = readable and (is_local or not self._scanner.abstains(partition, self._request.bucket))
             chosen = [node.ports.number] if readable else []
             chosen += node.peers.nearest_first(placement.other_read_replicas, 0)
             chosen = [member for member in chosen if member not in self._silent_replicas]
@@ -304,8 +307,9 @@ class Listing:
         gather = GatherOperation(node.peers, remaining_ms, done)
         questions: dict[int, Scan] = {}
         now_ms = node.ports.clock.wall_ms()
+        kind = LocalScan if self._request.local else Scan
         for member, wanted in positions.items():
-            questions[member] = Scan(
+            questions[member] = kind(
                 gather.id,
                 remaining_ms,
                 node.view.version,
@@ -319,7 +323,7 @@ class Listing:
             )
         gather.send(questions)
         if (own := questions.get(node.ports.number)) is not None:
-            self._scanner.when_ready(own.bucket, partial(self._scan_here, gather, own))
+            self._scanner.when_ready(own.bucket, partial(self._scan_here, gather, own), self._request.local)
 
     def _scan_here(self, gather: GatherOperation, message: Scan, status: Status) -> None:
         own, scanned = self._node.ports.number, []
@@ -505,7 +509,8 @@ class Listing:
                         self._read_bytes += len(msgspec.msgpack.encode(result))
                 done(None)
 
-            self._node.get(GetRequest(*split_listed_key(self._request.bucket, key), 0, timeout_ms), on_result)
+            reader = self._node.local_reader if self._request.local else self._node
+            reader.get(GetRequest(*split_listed_key(self._request.bucket, key), 0, timeout_ms), on_result)
 
         for first in range(0, len(keys), LISTED_READS_MAX):
             if not self._charge_memory_budget():

@@ -47,13 +47,17 @@ async def _list_live_page(
         return Failure("caller", BUCKET_REPLACED_TEXT)
     ends_ms = clock.monotonic_ms() + (request.timeout_ms or node.ports.options.request_timeout_ms)
     stored = request.bucket if request.bucket == ALL_BUCKETS else table.live(request.bucket)
-    page = await Listing(node, scanner, replace(request, bucket=stored, cursor=position)).page(empty)
+    is_local = request.local and node.local_copies.covers(request.bucket)
+    page = await Listing(node, scanner, replace(request, bucket=stored, cursor=position, local=is_local)).page(empty)
     # Start again if bucket epochs have changed, or if the page failed during a ring change: replicas with a newer ring
     # refuse a scan.
     outdated = view.bucket_epochs is not table or (isinstance(page, Failure) and view.version != version)
     left_ms = int(ends_ms - clock.monotonic_ms())
     if outdated and restarts and left_ms > 0:
         return await _list_live_page(node, scanner, empty, replace(request, timeout_ms=left_ms), restarts - 1)
+    if is_local and isinstance(page, Failure) and page.kind == "unavailable" and left_ms > 0:
+        # No copy in this region answers, so ask the voters.
+        return await _list_live_page(node, scanner, empty, replace(request, timeout_ms=left_ms, local=False), restarts)
     if tag != _epoch_tag(node, request.bucket):
         return Failure("caller", BUCKET_REPLACED_TEXT)
     return replace(page, cursor=page.cursor + tag) if isinstance(page, KeysPage) and page.cursor else page

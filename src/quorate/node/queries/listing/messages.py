@@ -82,6 +82,10 @@ class Scan(PeerRequest, frozen=True, tag=8):
         checks.partitions(position.partition for position in self.positions)
 
 
+class LocalScan(Scan, frozen=True, tag=123):
+    """A `Scan` for a local read: the replica lists what it has stored, even without a leader or a vote."""
+
+
 class RootsReply(PeerReply, frozen=True, tag=247):
     """One hash of all records for each partition. Empty if the member may lack writes, or its trees are not ready."""
 

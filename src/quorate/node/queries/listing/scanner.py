@@ -28,6 +28,7 @@ from quorate.node.common.context import NodeContext
 from quorate.node.queries.listing.dead_runs import DeadRuns, SkippingScan
 from quorate.node.queries.listing.messages import (
     UNKNOWN_DIGEST,
+    LocalScan,
     Scan,
     ScannedKey,
     ScannedPartition,
@@ -90,9 +91,9 @@ class Scanner:
         self._meter = Meter()
         self._scan_queue = ScanQueue(node.ports)
 
-    def when_ready(self, bucket: bytes, then: Callable[[Status], None]) -> None:
+    def when_ready(self, bucket: bytes, then: Callable[[Status], None], is_local: bool = False) -> None:
         """Call `then(Status.OK)` once all accepted writes of `bucket` are applied, and the scan is first in the
-        queue."""
+        queue. A local read waits for no writes."""
 
         def on_applied(is_applied: bool) -> None:
             if is_applied:
@@ -100,7 +101,10 @@ class Scanner:
             else:
                 then(Status.NOT_READY)
 
-        self._storage.tails.when_applied(bucket, on_applied)
+        if is_local:
+            on_applied(True)
+        else:
+            self._storage.tails.when_applied(bucket, on_applied)
 
     def scan(self, message: Scan) -> list[ScannedPartition]:
         """List the requested live keys, partition by partition, until the limit or the scan's budget is reached.
@@ -223,7 +227,9 @@ class Scanner:
 
     def on_scan(self, member: int, message: Scan, age_ms: float) -> None:
         sent_ms = self._node.ports.clock.monotonic_ms() - age_ms
-        self.when_ready(message.bucket, partial(self._answer_scan, member, message, sent_ms))
+        self.when_ready(
+            message.bucket, partial(self._answer_scan, member, message, sent_ms), type(message) is LocalScan
+        )
 
     def _answer_scan(self, member: int, message: Scan, sent_ms: float, status: Status) -> None:
         age_ms = self._node.ports.clock.monotonic_ms() - sent_ms
@@ -235,7 +241,7 @@ class Scanner:
         scheme = max(self._view.listed(message.bucket), key=lambda view: view.n_max).scheme
         if any(
             self._node.bootstrap.may_lack_keys(position.partition, scheme)
-            or self.abstains(position.partition, message.bucket)
+            or (type(message) is not LocalScan and self.abstains(position.partition, message.bucket))
             for position in message.positions
         ):
             self._send(member, ScanReply(message.id, Status.NOT_READY, []))
