@@ -126,8 +126,7 @@ class Heartbeats:
         now_ms = self._clock.monotonic_ms()
         pulse = link.pulse
         pulse.watched_until_ms = now_ms + _WATCH_MS
-        if now_ms - link.received_ms > WATCHED_MS and pulse.queried_ms <= link.received_ms:
-            self._query(link, now_ms)
+        self._query_if_idle(link, now_ms)
         return max(link.received_ms, pulse.queried_ms - WATCHED_MS)
 
     def on_signal(self, link: Link, body: bytes) -> None:
@@ -138,6 +137,8 @@ class Heartbeats:
             _send(link, ANSWER)
         elif body == ALARM:
             self._alarm_ends_ms = now_ms + _WATCH_MS
+            for other in self._links.values() if self.is_on else ():
+                self._query_if_idle(other, now_ms)
         elif body == ANSWER and pulse.open_queries:
             pulse.open_queries -= 1
             if not pulse.open_queries:
@@ -168,6 +169,10 @@ class Heartbeats:
                     self._query(link, now_ms)
             if pulse.silent_ms > late_ms:
                 pulse.burst_frames = 0
+
+    def _query_if_idle(self, link: Link, now_ms: float) -> None:
+        if now_ms - link.received_ms > WATCHED_MS and link.pulse.queried_ms <= link.received_ms:
+            self._query(link, now_ms)
 
     def _query(self, link: Link, now_ms: float) -> None:
         pulse = link.pulse
