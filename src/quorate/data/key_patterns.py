@@ -72,7 +72,8 @@ class KeyPattern:
     def request(self, bucket: bytes, limit: int, cursor: str, rights: list[bytes]) -> KeysRequest:
         """Build the request for a page of candidate keys."""
         among = self.among(rights) if bucket == ALL_BUCKETS else ()
-        return KeysRequest(bucket, self.prefix, limit, cursor, among=() if b"*" in among else among)
+        hidden = tuple([prefix[:-1] for prefix in self._hidden_prefixes]) if bucket == ALL_BUCKETS else ()
+        return KeysRequest(bucket, self.prefix, limit, cursor, among=() if b"*" in among else among, hidden=hidden)
 
     def names(self, bucket: bytes, page: KeysPage, account: Account) -> list[bytes]:
         """Return the canonical names of the keys in `page` that match, and that the user may read."""

@@ -62,6 +62,8 @@ class Expiry:
         self._share = share
         self._rest: IndexRange | None = None
         """The part of the index that the current pass has not reached."""
+        self._is_idle = False
+        """True between passes, from level 13 on. The next pass then begins only if there are expired items."""
         self._has_skipped = False
         self._retry_ms = _RETRY_MS_MIN
         self._batch_items = LISTED_READS_MAX
@@ -77,12 +79,14 @@ class Expiry:
     async def step(self, session: Session) -> float:
         """Delete about a page of items, and return the milliseconds until the next step."""
         node = self._catalog.node
-        if self._rest is None and node.level() >= LEVEL_0_14 and not await self._has_expired_items(session):
+        if self._is_idle and not await self._has_expired_items(session):
             return _IDLE_INTERVAL_MS
+        self._is_idle = False
         table = await self._catalog.read(session, self._bucket)
         index = None if table is None or table.deleting else indexes.ttl_index(node, table)
         # One member's deletes share their commits to a stream. Those of several members would make each other retry.
         if table is None or index is None or (table.stream is not None and self._share.number):
+            self._is_idle = node.level() >= LEVEL_0_14
             return _PASS_INTERVAL_MS
         segment = (self._share.number, self._share.total if table.stream is None else 1)
         # A walk remembers all its hits, and its later listings search the removed entries too. So each step begins a
@@ -98,6 +102,7 @@ class Expiry:
             if walk.rest is None:
                 pause_ms = _INCOMPLETE_INTERVAL_MS if self._has_skipped else _PASS_INTERVAL_MS
                 self._has_skipped = False
+                self._is_idle = node.level() >= LEVEL_0_14
                 return pause_ms
             if not walk.has_unread_entries:
                 break

@@ -1,10 +1,10 @@
 """Looks up a range of an index, by collecting its entries from the replicas of all partitions.
 
-Each member has one ordered list for all its partitions, so a query costs it one seek. Every reachable replica is asked,
-and r replicas of each partition must answer. So the entries include those of every write that a get would see.
+Each member has one ordered list for all its partitions, so a query costs it one seek. R replicas of each partition must
+answer (`cover`). So the entries include those of every write that a get would see.
 
-Asking only r replicas of each partition would save little, because that still involves nearly all members. It could
-also miss a key, because a replica may have replaced a decided value with a Paxos proposal that is later lost.
+All replicas are asked while a plan runs, because a replica may then have replaced a decided value with a Paxos proposal
+that is later lost.
 """
 
 from __future__ import annotations
@@ -18,8 +18,9 @@ from msgspec.structs import replace
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.limits import LIST_PAGE_KEYS_MAX, SLOTS
-from quorate.dynamo.gossip.answers import Answers, GatherOperation
+from quorate.dynamo.gossip.answers import Answers
 from quorate.dynamo.quorum.replica import is_current
+from quorate.dynamo.ring.preference import Replicas
 from quorate.dynamo.ring.view import BucketView
 from quorate.interface.index_queries import EntriesPage, EntriesRequest, merge_entry_lists
 from quorate.interface.store import partitions_of_segment
@@ -27,6 +28,7 @@ from quorate.net.messages import Status
 from quorate.net.waits import Wait, pause
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
+from quorate.node.queries.indexes.cover import CoverGather, by_preference, spare_members
 from quorate.node.queries.indexes.coverage import complete, coverage_failure
 from quorate.node.queries.indexes.entries import IndexEntries
 from quorate.node.queries.indexes.messages import IndexAsk, IndexReply, LocalIndexAsk
@@ -66,17 +68,13 @@ class IndexLookup(Component):
             version = self._view.version
             # Wait at most half of the remaining time, because the caller needs the rest to read the keys.
             timeout_ms = max(1, int(ends_ms - clock.monotonic_ms()) // 2)
-            answers = await Wait[Answers](partial(self._ask_replicas, request, timeout_ms, removed_ms))
-            answers = {member: one for member, one in answers.items() if member in (request.members or answers)}
-            local = self._local_view(request)
-            wanted = self._partitions_to_ask(request)
-            needs_all = request.slot is not None and local is None
-            failure = coverage_failure(
-                self._node, request.bucket, wanted, answers, STILL_BUILDING_TEXT, needs_all, local
-            )
+            ask = partial(self._ask_replicas, request, timeout_ms, removed_ms)
+            answers, spare = await Wait[tuple[Answers, list[int]]](ask)
+            # Spare members are left only if the others have covered the query.
+            failure = None if spare else self._coverage_failure(request, answers)
             if (failure is None or request.partial) and version == self._view.version:
                 lists = [(answer.entries, answer.upto) for answer in answers.values()]
-                members = [member for member, answer in answers.items() if answer.partitions]
+                members = [member for member, answer in answers.items() if answer.partitions] + spare
                 return replace(
                     merge_entry_lists(lists, request.span, request.limit), members=members, incomplete=bool(failure)
                 )
@@ -88,6 +86,15 @@ class IndexLookup(Component):
             await pause(self._ports, RING_DELAY_MS)
         return Failure("unavailable", "the ring kept changing during the query; try again")
 
+    def _needs_all(self, request: EntriesRequest) -> bool:
+        return request.slot is not None and self._local_view(request) is None
+
+    def _coverage_failure(self, request: EntriesRequest, answers: Answers) -> Failure | None:
+        wanted = self._partitions_to_ask(request)
+        local = self._local_view(request)
+        needs_all = self._needs_all(request)
+        return coverage_failure(self._node, request.bucket, wanted, answers, STILL_BUILDING_TEXT, needs_all, local)
+
     def _local_view(self, request: EntriesRequest) -> BucketView | None:
         return self._node.local_copies.view_of(self._view.bucket(request.bucket)) if request.local else None
 
@@ -98,29 +105,50 @@ class IndexLookup(Component):
         return range(request.slot * count // SLOTS, request.slot * count // SLOTS + 1)
 
     def _ask_replicas(
-        self, request: EntriesRequest, timeout_ms: int, removed_ms: int, done: Callable[[Answers], None]
+        self,
+        request: EntriesRequest,
+        timeout_ms: int,
+        removed_ms: int,
+        done: Callable[[tuple[Answers, list[int]]], None],
     ) -> None:
+        """Call `done` with the answers, and the members that were not needed."""
         assert 1 <= request.limit <= LIST_PAGE_KEYS_MAX
         view, peers, own = self._view, self._peers, self._ports.number
         local = self._local_view(request)
         bucket = local or view.bucket(request.bucket)
         kind = IndexAsk if local is None else LocalIndexAsk
         wanted = self._partitions_to_ask(request)
-        asked: dict[int, list[int]] = {}
-        unusable = {member for member in view.other_numbers if not peers.usable(member)}
+        groups: dict[Replicas, list[int]] = {}
         for partition in wanted:
-            replicas = bucket.placements[partition].read_replicas
-            usable = [member for member in replicas if member not in unusable] if unusable else replicas
-            for member in usable if len(usable) >= bucket.r or request.partial else replicas:
-                asked.setdefault(member, []).append(partition)
+            groups.setdefault(bucket.placements[partition].read_replicas, []).append(partition)
+        asked: dict[int, list[int]] = {}
+        allowed = set(request.members or view.names)
+        usable = {member for member in allowed if member == own or peers.usable(member)}
+        for replicas, partitions in groups.items():
+            chosen = usable if request.partial or len(usable.intersection(replicas)) >= bucket.r else allowed
+            for member in filter(chosen.__contains__, replicas):
+                asked.setdefault(member, []).extend(partitions)
         stored = view.bucket_epochs.live(request.bucket)
-        gather = GatherOperation(peers, timeout_ms + peers.patience_ms(list(asked)), done)
+        asks_all = self._needs_all(request) or view.ring.transition is not None
+        patience_ms = peers.patience_ms(list(asked))
+        gather: CoverGather = CoverGather(
+            self._node,
+            patience_ms + (timeout_ms if asks_all else min(self._ports.options.retry_ms, timeout_ms / 2)),
+            patience_ms + timeout_ms,
+            lambda answers: self._coverage_failure(request, answers) is None,
+            lambda answers: done((answers, list(gather.spare_questions))),
+        )
         questions: dict[int, IndexAsk] = {}
         for member, partitions in asked.items():
             limit = min(request.limit, request.limit * len(partitions) // len(wanted) + SPARE_ENTRIES)
             questions[member] = kind(
                 gather.id, timeout_ms, view.version, stored, request.index, partitions, request.span, limit, removed_ms
             )
+        if not asks_all:
+            # A later request for the same page prefers the members that have answered the earlier ones.
+            preferred = [member for member in request.members if member in asked] or by_preference(self._node, asked)
+            spare = spare_members(preferred, groups, bucket.r)
+            gather.spare_questions = {member: questions.pop(member) for member in spare if member != own}
         gather.send(questions)
         if own in questions:
             self._answer_after_pending_writes(questions[own], partial(gather.on_reply, own))

@@ -78,6 +78,11 @@ class SkippingScan:
         self._horizon_ms = horizon_ms
         self.digest = 0
         """The XOR of the digests of the records left out."""
+        self._scheme = -1
+        self._buckets_by_scheme: dict[int, bytes] = {}
+        self._digests_by_scheme: dict[int, int] = {}
+        self._counted_digest = 0
+        """The part of `digest` that `_digests_by_scheme` has."""
         self._last_skipped_key = b""
         """The last key that was left out."""
         self._run_first_key = b""
@@ -106,6 +111,24 @@ class SkippingScan:
                     break
             else:
                 return
+
+    def enter_bucket(self, bucket: bytes, scheme: int) -> None:
+        """Name the bucket of the record that is left out next. No run spans buckets with different replicas."""
+        if scheme != self._scheme:
+            self._count_digest()
+            self._scheme = scheme
+            self._buckets_by_scheme[scheme] = bucket
+            self._run_first_key = b""
+
+    def digests_by_scheme(self) -> list[tuple[bytes, int]]:
+        """Return `ScannedPartition.left_out_by_scheme`."""
+        self._count_digest()
+        return [(bucket, self._digests_by_scheme[scheme]) for scheme, bucket in self._buckets_by_scheme.items()]
+
+    def _count_digest(self) -> None:
+        before = self._digests_by_scheme.get(self._scheme, 0)
+        self._digests_by_scheme[self._scheme] = before ^ self.digest ^ self._counted_digest
+        self._counted_digest = self.digest
 
     def leave_out(self, key: bytes, digest: int, dead_ms: int) -> bytes:
         """Leave the current record out of the listing, along with any known runs of dead records that directly follow

@@ -21,6 +21,7 @@ from quorate.interface.store import KeysRequest
 from quorate.net.messages import Status
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
+from quorate.node.queries.listing.merging import listed_views
 from quorate.node.queries.listing.messages import RootsAsk, RootsReply
 from quorate.node.queries.listing.scanner import Scanner
 
@@ -70,7 +71,7 @@ class EmptyPartitions(Component):
         view, version = self._view, self._view.version
         if view.ring.transition is not None:
             return None
-        others = sorted(set[int]().union(*self._replica_sets(request.bucket, request.among)) - {self._ports.number})
+        others = sorted(set[int]().union(*self._replica_sets(listed_views(view, request))) - {self._ports.number})
         if not all(map(self._peers.usable, others)):
             return None
         now_ms = 0 if request.deleted else self._ports.clock.wall_ms()
@@ -82,16 +83,16 @@ class EmptyPartitions(Component):
         before_ms, self._surveyed_ms = self._surveyed_ms, self._ports.clock.wall_ms()
         if self._surveyed_ms < before_ms:
             self._roots_when_empty.clear()  # The clock was ahead, so live keys may have looked expired.
-        listing = version, request.bucket, request.prefix, request.start, request.stop, request.among, request.deleted
+        buckets = request.bucket, request.among, request.hidden
+        listing = version, buckets, request.prefix, request.start, request.stop, request.deleted
         when_empty = self._roots_when_empty.pop(listing, None) or [bytearray(len(one)) for one in roots]
         self._roots_when_empty[listing] = when_empty
         while len(self._roots_when_empty) * len(roots) * self._roots_struct.size > CACHED_ROOTS_BYTES_MAX:
             del self._roots_when_empty[next(iter(self._roots_when_empty))]
         return RootSurvey(roots, when_empty)
 
-    def _replica_sets(self, bucket: bytes, among: tuple[bytes, ...] = ()) -> dict[tuple[int, ...], int]:
-        """Map each distinct replica set that a listing of `bucket` reads from to one of that set's partitions."""
-        listed = self._view.listed(bucket, among)
+    def _replica_sets(self, listed: list[BucketView]) -> dict[tuple[int, ...], int]:
+        """Map each distinct replica set that a listing reads from to one of that set's partitions."""
         return {
             replicas: partition for view in listed for replicas, partition in self._cached_replica_sets(view).items()
         }
@@ -119,4 +120,7 @@ class EmptyPartitions(Component):
             return False
         if self._bootstrap.lacks_writes() or self._storage.trees.inexact_partitions():
             return False
-        return not any(self._scanner.abstains(one, ask.bucket) for one in self._replica_sets(ask.bucket).values())
+        return not any(
+            self._scanner.abstains(one, ask.bucket)
+            for one in self._replica_sets(self._view.listed(ask.bucket)).values()
+        )

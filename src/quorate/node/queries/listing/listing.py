@@ -22,6 +22,7 @@ from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import chain
 from typing import Final
 
 import msgspec
@@ -50,6 +51,7 @@ from quorate.base.ranges import STORAGE_KEY_BYTES_MAX
 from quorate.dynamo.gossip.answers import Answers, GatherOperation
 from quorate.dynamo.quorum.get_operation import NO_MEMORY_ERROR
 from quorate.dynamo.requests import GetRequest, GetResult
+from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.versions.record import decode_record
 from quorate.interface.store import OTHER_SEGMENT, KeysPage, KeysRequest, partitions_of_segment
 from quorate.metadata.users import covers
@@ -58,6 +60,7 @@ from quorate.net.waits import Wait, pause, together
 from quorate.node.common.context import NodeContext
 from quorate.node.common.requests.get import result_of, without_expired_in_context
 from quorate.node.queries.listing.empty_partitions import EmptyPartitions, RootSurvey
+from quorate.node.queries.listing.merging import Quorums, listed_views, merge_by_bucket, skipped_the_same
 from quorate.node.queries.listing.messages import (
     UNKNOWN_DIGEST,
     LocalScan,
@@ -128,6 +131,7 @@ class Listing:
         self._next_key = b""
         self._asked_replicas: dict[int, list[int]] = {}
         """The replicas to which the latest scan was sent, by partition."""
+        self._quorums: dict[int, Quorums] = {}
         self._silent_replicas: dict[int, bool] = {}
         """The members that have failed to answer. They are not asked again for this page."""
         self._lagging_replicas: list[int] = []
@@ -242,15 +246,19 @@ class Listing:
         """Request the keys of the next partitions, from R replicas each."""
         positions: dict[int, list[ScanPosition]] = {}
         self._asked_replicas = {}
+        self._quorums = {}
+        version = self._node.view.version
+        buckets = listed_views(self._node.view, self._request)
         for partition in self._partitions_left()[: self._partitions_per_request]:
-            chosen = self._choose_replicas(partition)
+            chosen = self._choose_replicas(partition, buckets)
             if isinstance(chosen, Failure):
                 if self._asked_replicas:
                     break  # The partitions before this one can be listed, so the page may end here.
                 return chosen
-            self._asked_replicas[partition] = chosen
+            self._quorums[partition] = chosen
+            self._asked_replicas[partition] = list(dict.fromkeys(chain(*chosen.values())))
             position = self._remaining_range(partition)
-            for member in chosen:
+            for member in self._asked_replicas[partition]:
                 positions.setdefault(member, []).append(position)
         # Leave half of the time for asking others, in case these members do not answer.
         remaining_ms = int(min(self._deadline_ms - self._node.ports.clock.monotonic_ms(), self._timeout_ms / 2))
@@ -258,14 +266,17 @@ class Listing:
             return self._node.peers.too_few_replicas_failure(
                 "the keys could not be listed in time", [*self._silent_replicas], self._lagging_replicas, 0
             )
-        return await Wait[Answers](partial(self._send_scans, positions, remaining_ms))
+        answers = await Wait[Answers](partial(self._send_scans, positions, remaining_ms))
+        if version != self._node.view.version:
+            self._quorums = {}  # A bucket may have another scheme by now.
+        return answers
 
-    def _choose_replicas(self, partition: int) -> list[int] | Failure:
+    def _choose_replicas(self, partition: int, buckets: list[BucketView]) -> Quorums | Failure:
         """Choose R replicas of the partition for each bucket that is being listed."""
         node = self._node
-        asked: dict[int, bool] = {}
+        asked: Quorums = {}
         is_local = self._request.local
-        for listed in node.view.listed(self._request.bucket, self._request.among):
+        for listed in buckets:
             bucket = (node.local_copies.view_of(listed) if is_local else None) or listed
             placement = bucket.placements[partition]
             readable = placement.coordinates and not node.bootstrap.may_lack_keys(partition, bucket.scheme)
@@ -281,8 +292,8 @@ class Listing:
                 problem = f"partition {partition} cannot be listed, because too few of its replicas are available"
                 advice = "Check `quorate status`, and retry when they are back"
                 return node.peers.too_few_replicas_failure(f"{problem}. {advice}", missing, lagging, spare)
-            asked.update(dict.fromkeys(chosen[: bucket.r], True))
-        return list(asked)
+            asked[listed.scheme, listed.r] = chosen[: bucket.r]
+        return asked
 
     def _remaining_range(self, partition: int) -> ScanPosition:
         """The part of a partition that has not been listed yet."""
@@ -394,12 +405,12 @@ class Listing:
         candidates: list[Candidate] = []
         reached: WalkPosition | None = None
         for partition, asked in self._asked_replicas.items():
-            found = [listed.get(partition, {}).get(member) for member in asked]
-            whole = [scanned for scanned in found if scanned is not None]
-            if len(whole) < len(asked):
+            lists = {member: listed[partition][member] for member in asked if member in listed.get(partition, ())}
+            if len(lists) < len(asked):
                 break
-            merged, end = merge_partition(whole, self._request.reverse)
-            if any(scanned.left_out != whole[0].left_out for scanned in whole):
+            quorums = self._quorums.get(partition, {})
+            merged, end = merge_by_bucket(self._node.view, quorums, lists, self._request.reverse)
+            if not skipped_the_same(self._node.view, quorums, lists):
                 if reached is not None:
                     break
                 # The replicas skipped different deleted records. One replica may just have cached fewer of them
@@ -427,9 +438,14 @@ class Listing:
         if view.has_bucket_epochs:
             is_live = view.bucket_epochs.is_live
             merged = [item for item in merged if is_live(split_listed_key(self._request.bucket, item.key)[0])]
-        if among := self._request.among:
+        among = self._request.among
+        hidden = self._request.hidden
+        if merged and (among or hidden):
             names = [bucket_name(split_listed_key(self._request.bucket, item.key)[0]) for item in merged]
-            wanted = {name: any(covers(pattern, name) for pattern in among) for name in dict.fromkeys(names)}
+            wanted = {
+                name: name not in hidden and (not among or any(covers(pattern, name) for pattern in among))
+                for name in dict.fromkeys(names)
+            }
             merged = [item for item, name in zip(merged, names, strict=True) if wanted[name]]
         if not view.has_registers:
             return [(partition, item.key, item.digest) for item in merged if item.live]
@@ -543,29 +559,3 @@ class Listing:
             return False
         self._counted_bytes = self._read_bytes
         return True
-
-
-def merge_partition(lists: list[ScannedPartition], reverse: bool = False) -> tuple[list[ScannedKey], bytes | None]:
-    """Merge several replicas' lists of one partition. Also returns the last key that all lists cover, or None if all
-    reach the end of the partition.
-
-    A merged key is live if any replica lists it as live, and has `UNKNOWN_DIGEST` unless all list the same digest.
-    """
-    ends = [scanned.keys[-1].key for scanned in lists if not scanned.complete]
-    end = (max(ends) if reverse else min(ends)) if ends else None
-    if all(scanned.keys == lists[0].keys for scanned in lists[1:]):
-        return lists[0].keys, end
-    by_key: dict[bytes, list[ScannedKey]] = {}
-    for scanned in lists:
-        for item in scanned.keys:
-            if end is None or (item.key >= end if reverse else item.key <= end):
-                by_key.setdefault(item.key, []).append(item)
-    merged = []
-    for key in sorted(by_key, reverse=reverse):
-        items = by_key[key]
-        first = items[0]
-        if items.count(first) == len(lists):
-            merged.append(first)
-        else:
-            merged.append(ScannedKey(key, UNKNOWN_DIGEST, any(item.live for item in items)))
-    return merged, end

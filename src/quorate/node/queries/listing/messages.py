@@ -9,7 +9,7 @@ from msgspec import Meta
 
 from quorate.base.errors import PeerError
 from quorate.base.limits import SCAN_PARTITIONS_MAX
-from quorate.base.ranges import BucketOrAll, Count, Hash, KeyBegin, KeyPart, ListedKey, Partition, Sums
+from quorate.base.ranges import Bucket, BucketOrAll, Count, Hash, KeyBegin, KeyPart, ListedKey, Partition, Sums
 from quorate.net.checks import Checks
 from quorate.net.messages import LIGHT_BYTES, PeerMessage, PeerReply, PeerRequest
 
@@ -48,6 +48,9 @@ class ScannedPartition(msgspec.Struct, array_like=True, frozen=True, gc=False):
     complete: bool
     left_out: Hash = 0
     """The XOR of the digests of the dead `conflicts=none` records that are not listed (`dead_runs`)."""
+    left_out_by_scheme: Annotated[list[tuple[Bucket, Hash]], Meta(max_length=1 << 16)] = []
+    """In a listing of all buckets, the part of `left_out` for each placement, which is named by one of its buckets.
+    Empty below level 13."""
 
 
 class ScanReply(PeerReply, frozen=True, tag=9):

@@ -8,6 +8,7 @@ from functools import partial
 import msgspec
 
 from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.keyspace import (
     ALL_BUCKETS,
     bucket_of_storage_key,
@@ -60,6 +61,10 @@ class _ScanBudget:
 
 def _empty_reply(number: int, status: int) -> ScanReply:
     return ScanReply(number, status, [])
+
+
+def _scanned(partition: int, keys: list[ScannedKey], is_complete: bool, scan: SkippingScan) -> ScannedPartition:
+    return ScannedPartition(partition, keys, is_complete, scan.digest, scan.digests_by_scheme() if scan.digest else [])
 
 
 def _listed_name(listed: bytes, stored_key: bytes) -> bytes:
@@ -147,7 +152,7 @@ class Scanner:
         horizon_ms = message.horizon_ms
         for stored_key, stored in skipping_scan.records(scan):
             if budget.is_spent() or (time.ends_before_row() and (keys or dead is not None)):
-                return ScannedPartition(partition, keys if dead is None else [*keys, dead], False, skipping_scan.digest)
+                return _scanned(partition, keys if dead is None else [*keys, dead], False, skipping_scan)
             budget.records -= 1
             budget.size_bytes -= len(stored)
             if not is_storage_key(stored_key, self._partitions):
@@ -162,6 +167,8 @@ class Scanner:
             elif dead_ms and not (is_register and view.bucket_of(stored_key).placements[partition].sides):
                 # Skip the dead record, except a `conflicts=none` key in a moving partition. Such a key needs a get,
                 # which asks a majority of both the old and the new replicas.
+                if bucket == ALL_BUCKETS and view.level >= LEVEL_0_14:
+                    skipping_scan.enter_bucket(bucket_of_storage_key(stored_key), view.bucket_of(stored_key).scheme)
                 last = skipping_scan.leave_out(stored_key, found.digest if is_register else 0, dead_ms)
                 dead = found if last == stored_key else ScannedKey(_listed_name(bucket, last), UNKNOWN_DIGEST, False)
                 continue
@@ -169,7 +176,7 @@ class Scanner:
             if dead is None:
                 keys.append(found)
                 budget.keys -= found.live
-        return ScannedPartition(partition, keys, True, skipping_scan.digest)
+        return _scanned(partition, keys, True, skipping_scan)
 
     def _scan_rows(self, limit: int, begin: bytes, end: bytes, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
         """Scan a range of stored records. A long forward scan reads ahead. Otherwise its time would run out after a few

@@ -177,7 +177,8 @@ def test_a_query_removes_index_entries_of_expired_keys_and_a_new_write_restores_
     cluster.world.run(2_000)
     before = len(index_rows(cluster))
     for _ in range(2):
-        assert query_all_pages(cluster, "FROM", 0, "LIMIT", 2) == KEYS[20:]
+        for node in (1, 3):  # Each asks two replicas.
+            assert query_all_pages(cluster, "FROM", 0, "LIMIT", 2, node=node) == KEYS[20:]
         assert len(index_rows(cluster)) < before // 3
     put(cluster, KEYS[10], 10)
     assert query_all_pages(cluster, "FROM", 0, "LIMIT", 2) == [KEYS[10], *KEYS[20:]]

@@ -1,0 +1,83 @@
+"""Asks only as many members as *cover* a query: together they are r replicas of each partition.
+
+With three hosts and r = 2, those are the workers of two hosts. The *spare* members are asked if an answer is late or
+incomplete.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+
+from quorate.dynamo.gossip.answers import Answers, GatherOperation
+from quorate.dynamo.ring.preference import Replicas
+from quorate.net.messages import PeerMessage
+from quorate.node.common.context import NodeContext
+
+
+def by_preference(node: NodeContext, members: Iterable[int]) -> list[int]:
+    """Sort `members` by health, and then by host. Each node begins with its own host, which spreads the load."""
+    own = node.ports.number
+    hosts = node.view.hosts
+    detector = node.peers.detector
+
+    def rank(member: int) -> tuple[bool, bool, bool, int, bool, str]:
+        is_slow = node.peers.has_stopped(member) or member in detector.slow or member in detector.bootstrapping
+        is_far = not node.view.is_near(member)
+        host = hosts[member]
+        return member != own, is_slow, is_far, detector.farther.get(member, 0), host < hosts.get(own, ""), host
+
+    return sorted(members, key=rank)
+
+
+def spare_members(preferred: Sequence[int], groups: Iterable[Replicas], r: int) -> list[int]:
+    """Return the last members of `preferred` without which each of `groups` keeps `r` replicas."""
+    groups_of: dict[int, list[set[int]]] = {member: [] for member in preferred}
+    for replicas in groups:
+        left = groups_of.keys() & replicas
+        for member in left:
+            groups_of[member].append(left)
+    spare = []
+    for member in reversed(preferred):
+        if all(len(left) > r for left in groups_of[member]):
+            spare.append(member)
+            for left in groups_of[member]:
+                left.remove(member)
+    return spare
+
+
+class CoverGather(GatherOperation):
+    """Collects answers until they satisfy `is_enough`, no more can arrive, or the time is up."""
+
+    def __init__(
+        self,
+        node: NodeContext,
+        hedge_ms: float,
+        timeout_ms: float,
+        is_enough: Callable[[Answers], bool],
+        done: Callable[[Answers], None],
+    ) -> None:
+        super().__init__(node.peers, hedge_ms, done)
+        self._left_ms = timeout_ms - hedge_ms
+        self._is_enough = is_enough
+        self._is_late = False
+        self.spare_questions: Mapping[int, PeerMessage] = {}
+        """The questions that have not been needed yet."""
+
+    def on_time(self) -> None:
+        if self._is_late:
+            super().on_time()
+            return
+        self._is_late = True
+        self._peers.requests.remind(self.id, self._left_ms)
+        self._finish_if_complete()
+
+    def _finish_if_complete(self) -> None:
+        if self._is_late or (self.spare_questions and not self.awaited):
+            if self._is_enough(self.answers):
+                self.awaited.clear()
+            else:
+                self.awaited += [
+                    one for one, question in self.spare_questions.items() if self._peers.send(one, question)
+                ]
+                self.spare_questions = {}
+        super()._finish_if_complete()
