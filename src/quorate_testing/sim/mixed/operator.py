@@ -201,6 +201,27 @@ class Operator:
 
         self.order(join)
 
+    def add_member(self) -> None:
+        name = self._candidates.create_candidate()
+
+        def join(node: Node, reply: Reply) -> None:
+            if any(member.name == name for member in self._cluster.ring.members):
+                reply(Admin({}))
+            else:
+                self._candidates.introduce(node, [name])
+                _plan_and_commit(node, Join(name), reply)
+
+        self.order(join)
+
+    def remove_member(self, number: int) -> None:
+        def leave(node: Node, reply: Reply) -> None:
+            if any(member.number == number for member in self._cluster.ring.members):
+                _plan_and_commit(node, Leave(self._cluster.machines[number].own.name), reply)
+            else:
+                reply(Admin({}))
+
+        self.order(leave)
+
     def _start_newcomers(self, before: Transition | None, ring: StagedRing) -> None:
         cluster = self._cluster
         for member in ring.members:

@@ -69,6 +69,10 @@ class Connection(asyncio.Transport):
     def _end_input(self) -> None:
         self._protocol.eof_received()
 
+    def pushed_messages(self) -> list[Any]:
+        """Return what has arrived since the replies to the last pipeline."""
+        return self._replies[self._expected_reply_count :]
+
     def hang_up(self) -> None:
         if self.open and self._process is not None:
             self.open = False

@@ -1,0 +1,1 @@
+"""The workload of publishers and subscribers. `run` has its checks."""

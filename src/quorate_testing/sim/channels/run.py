@@ -1,0 +1,202 @@
+"""One run of the channels workload: clients publish and subscribe while members join and leave, and the level rises.
+
+A subscriber must get every message that is published after its confirmation, once, and in each node's order. Pub/sub
+promises that only while connections hold, so the faults are slow links and pauses that end no connection.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from fnmatch import fnmatchcase
+from functools import partial
+from typing import Any, Final
+
+from quorate.base.options import NodeOptions
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate_testing.sim.base.history import Violation
+from quorate_testing.sim.base.layout import Layout
+from quorate_testing.sim.base.loop import VirtualLoop
+from quorate_testing.sim.base.options import Outcome, SimOptions
+from quorate_testing.sim.base.random_streams import Streams
+from quorate_testing.sim.base.trace import Trace
+from quorate_testing.sim.cluster.cluster import Cluster
+from quorate_testing.sim.mixed.operator import Operator
+from quorate_testing.sim.mixed.redis_port import Connection, RedisPorts
+from quorate_testing.sim.observers.observer import Observer
+
+CHECK_NAME: Final = "messages"
+SHAPES: Final = (((3,), 1), ((4,), 1), ((6,), 1), ((6,), 2), ((9,), 3), ((3, 3), 1), ((5, 4), 1))
+"""The members of each region, and the workers of each host."""
+BUSY_CHANNELS: Final = 12
+PAUSE_MS_MAX: Final = 900
+LISTENING_MS: Final = 200
+DELIVERY_MS_MAX: Final = 2_000
+SETTLING_MS_MAX: Final = 120_000
+
+
+class _Subscriber:
+    def __init__(self, number: int, command: str, name: str, connection: Connection) -> None:
+        self.number = number
+        self.command = command
+        self.name = name
+        self.connection = connection
+        self.expected: list[str] = []
+        """Each message is its node's number, and a serial number."""
+
+    def wants(self, command: str, channel: str) -> bool:
+        return (command == "SPUBLISH") == (self.command == "SSUBSCRIBE") and fnmatchcase(channel, self.name)
+
+    def problem(self, checks_order: bool) -> str:
+        received = [one[-1] for one in self.connection.pushed_messages()]
+        if missed := [one for one in self.expected if one not in received]:
+            return f"missed {missed[:5]}"
+        if len(set(received)) < len(received):
+            return "got a message twice"
+        by_node = sorted([tuple(map(int, one.split())) for one in received], key=lambda one: one[0])
+        return "got messages out of order" if checks_order and by_node != sorted(by_node) else ""
+
+
+class ChannelSimulation:
+    """One run of the channels workload, built from its seed."""
+
+    def __init__(self, seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None) -> None:
+        self.seed = seed
+        self.options = options
+        self.loop = VirtualLoop()
+        self.trace = Trace(transcript)
+        self.observer = Observer(judges=False)
+        streams = Streams(seed)
+        self._rng = streams.stream("channels")
+        sizes, workers = ((options.nodes,), 1) if options.nodes else self._rng.choice(SHAPES)
+        if options.regions > 1:
+            sizes, workers = (5, 4, 3)[: options.regions], 1
+        n = min(3, *sizes)
+        self.cluster = Cluster(
+            nodes=sum(sizes),
+            defaults=BucketProperties(n=n, r=n // 2 + 1, w=n // 2 + 1),
+            loop=self.loop,
+            streams=streams,
+            trace=self.trace,
+            observer=self.observer,
+            options=NodeOptions(anti_entropy_interval_ms=0),
+            layout=Layout(32, workers, regions=sizes if len(sizes) > 1 else (), distances_ms=(40.0, 20.0, 50.0)),
+            level=options.level,
+            may_upgrade=True,
+        )
+        self._ports = RedisPorts(self.cluster, as_redis=self._rng.chance(0.5))
+        self._operator = Operator(self.cluster)
+        self._has_pauses = "pause" in options.faults and self._rng.chance(0.5)
+        self._leaver = 0 if len(sizes) > 1 else 1 + self._rng.below(sizes[0])
+        """A member without clients, which leaves after the join. In a region, it could take messages with it."""
+        self._nodes: list[int] = []
+        """The members that clients use."""
+        self._listening: list[_Subscriber] = []
+        self._counts: Counter[str] = Counter()
+        self._pauses = 0
+        self._violations: list[Violation] = []
+
+    def names(self) -> list[tuple[bytes, bytes]]:
+        return []
+
+    def all_violations(self) -> list[Violation]:
+        return self.cluster.rings.violations + self._violations
+
+    def run(self) -> Outcome:
+        cluster = self.cluster
+        for link in cluster.network.links.values():
+            link.set_delay(self._rng.choice((0.05, 0.05, 0.05, 3.0, 20.0)), 0.2)
+        for number in cluster.machines:
+            cluster.start(number)
+        self._work_until_settled()
+        if cluster.upgrades:
+            self._operator.raise_level()
+            self._work_until_settled()
+        self._operator.add_member()
+        self._work_until_settled()
+        if self._leaver:
+            self._operator.remove_member(self._leaver)
+        self._work_until_settled()
+        self.loop.run_until(self.loop.now_us + 3_000 * DELIVERY_MS_MAX)
+        if self._counts["subscribers checked"] < self._counts["subscribe"] or not self._counts["deliveries checked"]:
+            self._violations.append(Violation(CHECK_NAME, "a subscription was never confirmed"))
+        return Outcome(
+            seed=self.seed,
+            trace_hash=self.trace.digest(),
+            events=self.trace.events,
+            virtual_ms=self.loop.now_us // 1000,
+            durability=cluster.defaults.durability,
+            operations=dict(sorted(self._counts.items())),
+            faults={"pause": self._pauses},
+            violations=self.all_violations(),
+            reached={},
+            occurred=[],
+        )
+
+    def _work_until_settled(self) -> None:
+        """Run the clients for a third of the run's time, and until the operator's change has ended."""
+        cluster = self.cluster
+        for elapsed_ms in range(0, SETTLING_MS_MAX + int(1_000 * self.options.seconds), 20):
+            self.loop.run_until(self.loop.now_us + 20_000)
+            self._admit_clients()
+            if self._nodes:
+                self._subscribe()
+                self._publish("PUBLISH", f"busy{self._rng.below(BUSY_CHANNELS)}")
+                if self._has_pauses and elapsed_ms % DELIVERY_MS_MAX == PAUSE_MS_MAX:
+                    self._pause()
+            is_settled = not self._operator.pending and cluster.ring.transition is None
+            if elapsed_ms >= 333 * self.options.seconds and is_settled and cluster.whole():
+                return
+        self._violations.append(Violation("heal", f"the cluster did not settle: {self._operator.last_failure}"))
+
+    def _admit_clients(self) -> None:
+        """Begin to use each node as soon as it has reached all others."""
+        for number, machine in self.cluster.machines.items():
+            if number not in self._nodes and machine.ready and machine.node and not machine.node.peers.disconnected:
+                self._ports.connect(number).hang_up()  # This starts its front end.
+                if number != self._leaver:
+                    self._nodes.append(number)
+
+    def _pause(self) -> None:
+        process = self.cluster.machines[self._rng.choice(self._nodes)].process
+        assert process is not None
+        process.pause(self.loop.now_us + 1_000 * self._rng.below(PAUSE_MS_MAX))
+        self._pauses += 1
+
+    def _subscribe(self) -> None:
+        rng = self._rng
+        self._counts["subscribe"] += 1
+        channel = f"busy{rng.below(BUSY_CHANNELS)}" if rng.chance(0.25) else f"job{self._counts['subscribe']}"
+        command = rng.choice(("SUBSCRIBE",) * 6 + ("SSUBSCRIBE", "PSUBSCRIBE"))
+        name = channel[:-1] + "?" if command == "PSUBSCRIBE" else channel
+        number = rng.choice(self._nodes)
+        subscriber = _Subscriber(number, command, name, self._ports.connect(number))
+
+        def on_confirmed(replies: list[Any]) -> None:
+            self._listening.append(subscriber)
+            publish = partial(self._publish, "SPUBLISH" if command == "SSUBSCRIBE" else "PUBLISH", channel)
+            for delay_ms in (0, 0, rng.below(LISTENING_MS)):
+                self.loop.after_ms(delay_ms, publish)
+            self.loop.after_ms(LISTENING_MS, partial(self._listening.remove, subscriber))
+            self.loop.after_ms(LISTENING_MS + DELIVERY_MS_MAX, partial(self._check, subscriber))
+
+        subscriber.connection.send([[command, name]], on_confirmed)
+
+    def _publish(self, command: str, channel: str) -> None:
+        number = self._rng.choice(self._nodes)
+        self._counts["publish"] += 1
+        message = f"{number} {self._counts['publish']}"
+        for subscriber in self._listening:
+            if subscriber.wants(command, channel):
+                subscriber.expected.append(message)
+        connection = self._ports.connect(number)
+        connection.send([[command, channel, message]], lambda replies: connection.hang_up())
+
+    def _check(self, subscriber: _Subscriber) -> None:
+        self._counts["subscribers checked"] += 1
+        self._counts["deliveries checked"] += len(subscriber.expected)
+        # After a pause, a node reads its clients in any order, and others may have replaced it as their relay.
+        if problem := subscriber.problem(checks_order=not self._has_pauses):
+            who = f"{subscriber.command} {subscriber.name} at n{subscriber.number}"
+            self._violations.append(Violation(CHECK_NAME, f"{who} {problem}, by {self.loop.now_us // 1000} ms"))
+        subscriber.connection.hang_up()

@@ -1,0 +1,34 @@
+"""Pub/sub in the simulator, and planted bugs that its check must find."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate.node.queries.channels.registrations import Registrations
+from quorate.node.queries.channels.registry import Registry
+from quorate_testing.sim.base.options import SimOptions
+from quorate_testing.sim.channels.run import CHECK_NAME, ChannelSimulation
+from tests.simulation.tiers import tiers
+
+
+@pytest.mark.parametrize("seed", tiers([1, 2, 3, 4, 5, 6], default=1))
+@pytest.mark.extended
+def test_a_confirmed_subscriber_misses_nothing_while_members_change(seed: int) -> None:
+    outcome = ChannelSimulation(seed, SimOptions(seconds=5)).run()
+    assert outcome.violations == []
+    assert outcome.operations["deliveries checked"] > 500
+
+
+BUGS = {
+    "confirms before registering": (Registrations, "when_registered", lambda self, reply: reply()),
+    "keeps outdated caches": (Registry, "_invalidate", lambda self, subjects, done: done()),
+    "trusts incomplete registrations": (Registry, "_find_unknown", lambda self: setattr(self, "unknown", ())),
+}
+
+
+@pytest.mark.parametrize("bug", BUGS)
+@pytest.mark.slow
+def test_the_check_finds_a_planted_bug(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(*BUGS[bug])
+    outcomes = (ChannelSimulation(seed, SimOptions(seconds=5, nodes=6)).run() for seed in range(1, 9))
+    assert any(violation.check == CHECK_NAME for outcome in outcomes for violation in outcome.violations)
