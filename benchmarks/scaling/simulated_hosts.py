@@ -17,6 +17,7 @@ from quorate.api.resp.server import RespServer
 from quorate.base import steps
 from quorate.data.session import Session
 from quorate.data.tables.catalog import Catalog
+from quorate.data.tables.upkeep import TableUpkeep
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.server.cluster.cluster_file import found_cluster
 from quorate.server.configuration import NodeConfiguration
@@ -105,6 +106,17 @@ class SimulatedHosts:
             self._servers[member] = server
             self._catalogs[member] = Catalog(machine.node)
         self.settle()
+
+    def start_table_upkeep(self) -> None:
+        """Run the background work on tables, which belongs to the HTTP server."""
+
+        async def step(upkeep: TableUpkeep, pause_ms: float) -> float:
+            await upkeep.round()
+            return pause_ms
+
+        for member, server in self._servers.items():
+            upkeep = TableUpkeep(server.store, server.database, self._catalogs[member])
+            server.tasks.add("dynamodb-tables", partial(step, upkeep, server.timeouts.sweep_ms), 0)
 
     def _charge(self, member: int, duration_us: float) -> None:
         self._loop.charge(self.cluster.machines[member].process, duration_us)
