@@ -141,7 +141,9 @@ def is_affected_bucket_moving(
     New replicas would then serve those keys, although they may hold half a transaction. Only the buckets in `names` are
     checked, or all if it is None.
     """
-    for name in {DEFAULTS, *before.buckets, *after.buckets, *table.buckets} if names is None else names:
+    for name in (
+        {DEFAULTS, *before.special_buckets(), *after.special_buckets(), *table.buckets} if names is None else names
+    ):
         old, new = before.properties(name), after.properties(name)
         moves = (old.conflicts, old.n, old.regions, old.pin) != (new.conflicts, new.n, new.regions, new.pin)
         if moves and old.serialised and min(table.entry(name).kept()) <= version:
@@ -240,7 +242,8 @@ def _affected_if_exposed(
 
 
 def _own_name_or_defaults(metadata: ClusterMetadata, name: bytes) -> bytes:
-    return name if name in metadata.buckets.buckets else DEFAULTS
+    table = metadata.buckets
+    return name if name in table.buckets or table.properties(name) != table.properties(DEFAULTS) else DEFAULTS
 
 
 def _traces_by_name(metadata: ClusterMetadata, notes: Sequence[Traces]) -> dict[bytes, int]:
@@ -251,7 +254,7 @@ def _traces_by_name(metadata: ClusterMetadata, notes: Sequence[Traces]) -> dict[
             if not generations.is_dropped(stored):
                 found[bucket_name(stored)] = found.get(bucket_name(stored), 0) | trace
     all_before = max([traces.all_before for traces in notes], default=0)
-    names = [DEFAULTS, *metadata.buckets.buckets, *generations.buckets]
+    names = [DEFAULTS, *metadata.buckets.special_buckets(), *generations.buckets]
     return found | {name: ANY for name in names if min(generations.entry(name).kept()) < all_before}
 
 

@@ -91,6 +91,14 @@ class Layout:
                     extra_moves -= moves
                     crowding = self._score_crowding(place)
 
+    def crowding_with(self, place: int, owner: int) -> int:
+        """Return the crowding that the token at `place` would have if `owner` had it."""
+        present = self.owners[place]
+        self.owners[place] = owner
+        crowding = self._score_crowding(place)
+        self.owners[place] = present
+        return crowding
+
     def _nearby_hosts_and_zones(self, place: int) -> tuple[list[str], list[str]]:
         """Return the hosts and zones of the members that own the tokens fewer than n positions from `place`."""
         size = len(self.owners)

@@ -8,7 +8,7 @@ Every plan guarantees that:
 - the new ring is balanced, and keeps replicas on different hosts where possible;
 - it leaves no fewer replicas or hosts for any bucket's n than before, which the proof in `advance` needs;
 - no removed member returns;
-- at most 5% more tokens move than necessary.
+- at most 5% more tokens move than necessary, apart from those that keep workers aligned or pinned buckets in place.
 
 A plan can affect several members, so that a host joins or leaves with all its workers, and its data is copied only
 once.
@@ -27,18 +27,17 @@ from msgspec.structs import replace
 from quorate.base.errors import CallerError
 from quorate.base.limits import MEMBER_TEXT_CHARACTERS_MAX, REPLICAS_MAX
 from quorate.base.members import Member
-from quorate.dynamo.ring.claim import EXTRA_MOVES_PER_CENT
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.schemes import Quorum, Scheme, is_copied, replica_counts_of
 from quorate.dynamo.ring.transition import Side, StagedRing, side_of
 from quorate.dynamo.ring.validation import check_members, check_ring
-from quorate.metadata.placement.create import claim_regions
+from quorate.metadata.placement.create import align_regions, claim_regions
 from quorate.metadata.placement.joint import JointPlacements
 from quorate.metadata.placement.regions import in_region, members_by_region, owners_by_region, tokens_by_member
 from quorate.metadata.placement.stages import begin_plan, check_no_plan_running, forced, steady_ring
 from quorate.metadata.plans.removal_advice import describe_shortage, removal
 
-Kind = Literal["join", "leave", "replace", "weight", "relocate", "force"]
+Kind = Literal["join", "leave", "replace", "weight", "relocate", "align", "force"]
 _PLAN_VERSIONS_MAX = 512
 """A plan can be committed after this many ring changes that move no key, such as flushes."""
 PLAN_ID_DIGITS = 16
@@ -158,6 +157,12 @@ def plan_relocate(ring: StagedRing, numbers: Sequence[int], host: str, zone: str
     return _build_plan(ring, "relocate", members, quorums, [])
 
 
+def plan_align(ring: StagedRing, quorums: Sequence[Quorum]) -> Plan:
+    """Plan to align the workers of all hosts (`metadata.placement.alignment`). Raises `CallerError`."""
+    check_no_plan_running(ring)
+    return plan_for(ring, "align", align_regions(side_of(ring), max(quorum.n for quorum in quorums)), quorums, [])
+
+
 def plan_rename(ring: StagedRing, region: str, name: str, quorums: Sequence[Quorum]) -> Plan:
     """Plan to rename a region, or to name one that has no name yet. No data moves. Raises `CallerError`."""
     check_no_plan_running(ring)
@@ -230,7 +235,13 @@ def _build_plan(
     assert counts, "a cluster has default properties, so some n is in use"
     check_members(members)
     _check_enough_members(ring, members, counts, stopped)
-    after = claim_regions(side_of(ring), members, ring.partitions, counts[-1])
+    return plan_for(ring, kind, claim_regions(side_of(ring), members, ring.partitions, counts[-1]), quorums, stopped)
+
+
+def plan_for(ring: StagedRing, kind: Kind, after: Side, quorums: Sequence[Quorum], stopped: list[int]) -> Plan:
+    """Return the plan that leads to the members and owners `after`. Raises `CallerError` if they are invalid."""
+    counts = sorted({quorum.n for quorum in quorums})
+    members = after.members
     moves: list[Move] = []
     fewest = 0
     for region, found in members_by_region(members).items():
@@ -250,6 +261,9 @@ def _build_plan(
         )
         for scheme in schemes
     }
+    warnings = _data_loss_warnings(placements, joint, schemes, stopped)
+    if kind == "align" and any(copied.values()):
+        warnings.append("workers keep their old data until the plan ends, so each may need twice its disk space")
     return Plan(
         _compute_plan_id(ring, kind, after, stopped),
         kind,
@@ -260,7 +274,7 @@ def _build_plan(
         fewest,
         copied,
         _compute_shares(placements, joint, schemes),
-        _data_loss_warnings(placements, joint, schemes, stopped),
+        warnings,
     )
 
 
@@ -270,9 +284,7 @@ def _find_moves(before: list[int], after: list[int], members: Sequence[Member]) 
         return [], 0  # The region is new, so its partitions have no previous owners.
     both = enumerate(zip(before, after, strict=True))
     moves = [Move(partition, old, new) for partition, (old, new) in both if old != new]
-    fewest = fewest_moves(Counter(before), members, len(before))
-    assert len(moves) * 100 <= fewest * (100 + EXTRA_MOVES_PER_CENT), "claim moves too much"
-    return moves, fewest
+    return moves, fewest_moves(Counter(before), members, len(before))
 
 
 def fewest_moves(held: Mapping[int, int], members: Sequence[Member], partitions: int) -> int:

@@ -19,15 +19,18 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
+from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.members import Member
 from quorate.dynamo.ring.buckets import DEFAULTS, PROPERTIES, USE_DEFAULT, BucketTable, copies_for
 from quorate.dynamo.ring.schemes import Quorum
 from quorate.dynamo.ring.transition import side_of
 from quorate.metadata.contents import ClusterMetadata, quorums
+from quorate.metadata.placement.create import has_lanes
 from quorate.metadata.placement.joint import JointPlacements
+from quorate.metadata.placement.pinning import repinned
 from quorate.metadata.placement.regions import check_region_count, members_by_region
 from quorate.metadata.placement.stages import abort, begin_plan, next_stage, steady_ring, with_connect_stage
-from quorate.metadata.plans.plan import PLAN_ID_DIGITS, Plan, plan_force, start
+from quorate.metadata.plans.plan import PLAN_ID_DIGITS, Plan, plan_for, plan_force, start
 from quorate.metadata.plans.region_changes import is_renaming, with_deciding_region
 from quorate.metadata.size_limits import is_in_database
 from quorate.metadata.workers import by_host
@@ -50,14 +53,28 @@ def plan_with_bucket_table(present: ClusterMetadata, make_plan: MemberPlanner) -
     """Build a plan by calling `make_plan`. Return the plan, and the bucket properties that apply after it. Raises
     `CallerError`.
 
-    If the plan adds enough hosts to raise the default n, it is built again with the higher n.
+    If the plan adds enough hosts to raise the default n, it is built again with the higher n. The same plan
+    balances the buckets with `placement=together` (`metadata.placement.pinning`).
     """
     plan, table = make_plan(quorums(present)), present.buckets
     copies = copies_for(count_hosts(plan.after.members))
-    if copies <= table.copies:
-        return plan, table
-    table = replace(table, copies=copies)
-    return make_plan(quorums(replace(present, buckets=table, former=present.buckets))), table
+    if copies > table.copies:
+        table = replace(table, copies=copies)
+        plan = make_plan(quorums(replace(present, buckets=table, former=present.buckets)))
+    if plan.kind == "align":
+        present.require_level(LEVEL_0_14, "aligning workers")
+    if _may_change_pins(present, plan):
+        after, table = repinned(side_of(present.ring), present.buckets, plan.after, table)
+        used = quorums(replace(present, buckets=table, former=present.buckets))
+        plan = plan_for(present.ring, plan.kind, after, used, plan.stopped)
+    return plan, table
+
+
+def _may_change_pins(present: ClusterMetadata, plan: Plan) -> bool:
+    if present.level < LEVEL_0_14 or is_renaming(present.ring, plan.after):
+        return False
+    moves_replicas = plan.kind == "align" or plan.after.members != present.ring.members
+    return moves_replicas and (present.buckets.pins is not msgspec.UNSET or has_lanes(plan.after))
 
 
 def with_changes(present: ClusterMetadata, bucket: bytes, changes: Mapping[str, str]) -> BucketTable:

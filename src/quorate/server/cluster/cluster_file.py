@@ -29,11 +29,13 @@ from quorate.base.members import Member
 from quorate.compat.format_1.ring import converted_ring, founding_ring
 from quorate.compat.rings import first_ring, migrated_ring
 from quorate.dynamo.ring.buckets import BucketSettings, BucketTable, Conflicts, PlacementMode, copies_for
+from quorate.dynamo.ring.pins import Pins
 from quorate.dynamo.ring.ring import Ring
-from quorate.dynamo.ring.transition import staged
+from quorate.dynamo.ring.transition import side_of, staged
 from quorate.metadata.contents import ClusterMetadata, decode_ring_value, encode_metadata
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.metadata.placement.create import create_ring
+from quorate.metadata.placement.pinning import with_first_pins
 from quorate.metadata.plans.succession import count_hosts
 from quorate.metadata.redis_settings import RedisSettings
 from quorate.metadata.secrets import ClusterSecret, newest_secret
@@ -84,6 +86,8 @@ class ClusterFile(msgspec.Struct, frozen=True):
     """The default placement in the ring of a new cluster."""
     as_redis: bool | msgspec.UnsetType = msgspec.UNSET
     """True if a new cluster presents itself as one Redis server."""
+    pins: Pins | msgspec.UnsetType = msgspec.UNSET
+    """Where a new cluster stores its buckets with `placement=together`."""
 
     @property
     def cluster_id(self) -> str:
@@ -113,7 +117,7 @@ class ClusterFile(msgspec.Struct, frozen=True):
         # Make the unusual `grace` a property, so that `bucket show` reports it and backups carry it.
         grace = self.grace_s if self.as_redis and self.feature_level >= LEVEL_0_13 else None
         defaults = BucketSettings(conflicts=self.conflicts or None, placement=self.placement or None, grace=grace)
-        buckets = BucketTable(copies_for(count_hosts(self.ring.members)), defaults)
+        buckets = BucketTable(copies_for(count_hosts(self.ring.members)), defaults, pins=self.pins)
         redis = RedisSettings(as_redis=True) if self.as_redis else msgspec.UNSET
         secret = ClusterSecret(self.secret, self.membership_key)
         return ClusterMetadata(staged(self.ring), buckets, secrets=[secret], used_redis=redis)
@@ -164,7 +168,8 @@ def found_cluster(cluster_id: str, members: Sequence[Member], settings: NodeConf
     partitions, conflicts, as_redis = settings.partitions, settings.conflicts, settings.as_redis
     check_as_redis(as_redis, conflicts)
     try:
-        ring = create_ring(cluster_id, members, partitions or PARTITIONS_DEFAULT, copies_for(count_hosts(members)))
+        n = copies_for(count_hosts(members))
+        ring = create_ring(cluster_id, members, partitions or PARTITIONS_DEFAULT, n)
     except CallerError as error:
         raise StartupError(f"cannot create a cluster: {error}") from None
     return ClusterFile(
@@ -179,6 +184,7 @@ def found_cluster(cluster_id: str, members: Sequence[Member], settings: NodeConf
         conflicts="none" if as_redis else conflicts or msgspec.UNSET,
         placement="together" if as_redis else msgspec.UNSET,
         as_redis=as_redis or msgspec.UNSET,
+        pins=with_first_pins(BucketTable(n), side_of(ring), as_redis).pins,
     )
 
 

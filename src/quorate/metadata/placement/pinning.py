@@ -1,0 +1,171 @@
+"""Spreads the buckets with `placement=together` over the members, by choosing the partitions of their pins.
+
+Redis's databases are balanced among themselves, and so are the pins that buckets get by name (`dynamo.ring.pins`).
+Each pin counts as one, whatever its size, because a plan must be the same on every node.
+
+When the owners change, a pin follows its replicas to any partition that still has them. It gets other replicas only
+if one of its own leaves, or if that lowers the highest load among the members concerned. For example, if a fourth node
+joins three, it takes one replica each of 12 databases. If a fourth host joins three with 16 workers, no database moves,
+since no worker stores more than one. Among equals, database 0 moves last, because it is usually the largest.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.base.databases import BUCKETS, DATABASES
+from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
+from quorate.dynamo.ring.pins import NAMED_PINS, Pins
+from quorate.dynamo.ring.preference import PreferenceLists
+from quorate.dynamo.ring.transition import Side
+from quorate.metadata.placement.create import claim_regions, has_lanes
+from quorate.metadata.placement.regions import in_region, owners_by_region
+
+Group = frozenset[int]
+"""The replicas of one partition, in all regions."""
+
+_CANDIDATES_MAX: Final = 1_024
+"""Only the largest groups are tried, which bounds the time that a plan takes."""
+
+
+def with_first_pins(table: BucketTable, side: Side, as_redis: bool) -> BucketTable:
+    """Return the bucket table of a new cluster with the pins that it needs."""
+    if not as_redis and not has_lanes(side):
+        return table
+    ring = _Groups(side, table)
+    named = _Spread(ring, {}).partitions(NAMED_PINS, {})
+    databases = _Spread(ring, {}).partitions(DATABASES, {}) if as_redis else None
+    return replace(table, pins=Pins(named, databases))
+
+
+def repinned(before: Side, former: BucketTable, after: Side, table: BucketTable) -> tuple[Side, BucketTable]:
+    """Return the owners and the bucket table after a plan, given those that it would have without regard to pins."""
+    old = _Groups(before, former)
+    new = _Groups(after, table)
+    used = _used_pins(former, len(before.owners))
+    present = [{pin: old.by_partition[partition] for pin, partition in one.items()} for one in used]
+    spreads = [_Spread(new, one, may_keep_vanished=True) for one in present]
+    if any(group not in new.sizes for spread in spreads for group in spread.groups.values()):
+        # No partition would have the replicas of some pin any more, so their tokens must stay.
+        kept = [
+            partitions[pin]
+            for partitions, spread in zip(used, spreads, strict=True)
+            for pin, group in spread.groups.items()
+            if group == old.by_partition[partitions[pin]]
+        ]
+        n = max(one.n for one in table.all_properties().values())
+        after = claim_regions(before, after.members, len(after.owners), n, kept)
+        new = _Groups(after, table)
+        spreads = [_Spread(new, one) for one in present]
+    named = spreads[0].partitions(NAMED_PINS, used[0])
+    databases = spreads[1].partitions(DATABASES, used[1]) if former.pins and former.pins.databases else None
+    return after, replace(table, pins=Pins(named, databases))
+
+
+def _used_pins(table: BucketTable, partitions: int) -> tuple[dict[int, int], dict[int, int]]:
+    """Return the partitions of the named pins that buckets have, and of the databases that inherit their placement."""
+    pins = table.pins or Pins()
+    defaults = table.properties(DEFAULTS)
+    hashed = [one.over(defaults, name).pin for name, one in table.buckets.items() if one.placement]
+    named = {pin: pins.named_partition(pin) % partitions for pin in hashed if pin is not None}
+    databases = {
+        number: partition % partitions
+        for number, partition in enumerate(pins.databases or ())
+        if defaults.placement and (number == 0 or table.settings(BUCKETS[number]).placement is None)
+    }
+    return named, databases
+
+
+class _Groups:
+    """The groups of one ring, for the default n."""
+
+    def __init__(self, side: Side, table: BucketTable) -> None:
+        n = table.properties(DEFAULTS).n
+        lists = [PreferenceLists(in_region(side, region)) for region in owners_by_region(side)]
+        self.members = {member.number: member for member in side.members}
+        self.by_partition = [
+            frozenset(number for one in lists for number in one.replicas(partition, n))
+            for partition in range(len(side.owners))
+        ]
+        self.sizes = Counter(self.by_partition)
+        self.candidates = [group for group, _ in self.sizes.most_common(_CANDIDATES_MAX)]
+        self.group_size = len(self.candidates[0])
+
+
+class _Spread:
+    """Assigns pins to groups. A member's *load* is the number of its pins for each unit of weight."""
+
+    def __init__(self, ring: _Groups, present: Mapping[int, Group], may_keep_vanished: bool = False) -> None:
+        """Place the pins in use, which have the `present` groups before the plan."""
+        self._ring = ring
+        self.groups: dict[int, Group] = {}
+        self._stored: Counter[int] = Counter()
+        self._stored_by_host: Counter[str] = Counter()
+        self._pins_by_group: Counter[Group] = Counter()
+        for pin, group in present.items():
+            is_whole = len(group) == ring.group_size and group <= ring.members.keys()
+            if group in ring.sizes or (may_keep_vanished and is_whole):
+                self._place(pin, group)
+        for pin in sorted(present.keys() - self.groups.keys()):
+            most = max(len(group & present[pin]) for group in ring.sizes)
+            self._place(pin, min((one for one in ring.sizes if len(one & present[pin]) == most), key=self._cost))
+        self._balance(present)
+
+    def partitions(self, count: int, present: Mapping[int, int]) -> list[int]:
+        """Place the unused pins too, and return the partitions of all `count`.
+
+        Pins with the same replicas share a partition, and so their Merkle trees. If possible, it is a `present` one.
+        """
+        unused = [pin for pin in range(count) if pin not in self.groups]
+        for pin in unused:
+            self._place(pin, min(self._ring.candidates, key=self._cost))
+        self._balance({pin: self.groups[pin] for pin in unused})
+        groups = self._ring.by_partition
+        chosen = {groups[one]: one for one in reversed([*present.values(), *range(len(groups))])}
+        return [chosen[self.groups[pin]] for pin in range(count)]
+
+    def _balance(self, origins: Mapping[int, Group]) -> None:
+        """Move these pins while that improves the balance. The moves that copy the fewest replicas come first."""
+        order = sorted(origins, key=lambda pin: (origins[pin] in self._ring.sizes, -pin))
+        for copies in range(1, self._ring.group_size + 1):
+            while sum(self._improve(pin, origins[pin], copies) for pin in order):
+                pass
+
+    def _improve(self, pin: int, origin: Group, copies_max: int) -> bool:
+        group = self.groups[pin]
+        self._count(group, -1)
+        highest = self._loads(group)[0]
+        lighter = {number for number in self._ring.members if self._load(number) < highest} - group
+        near = [one for one in self._ring.candidates if not lighter.isdisjoint(one) and len(one - origin) <= copies_max]
+        self._place(pin, min(filter(partial(self._is_better, group), near), key=self._cost, default=group))
+        return self.groups[pin] != group
+
+    def _is_better(self, present: Group, other: Group) -> bool:
+        return self._loads(other) < self._loads(present)
+
+    def _load(self, number: int) -> float:
+        """Return the load that the member would have with one more pin."""
+        return (self._stored[number] + 1) / self._ring.members[number].weight
+
+    def _loads(self, group: Group) -> list[float]:
+        return sorted(map(self._load, group), reverse=True)
+
+    def _cost(self, group: Group) -> tuple[list[float], int, int]:
+        """Among equally loaded groups, prefer one with few pins, because the pins of a group share its leader."""
+        on_hosts = sum(self._stored_by_host[self._ring.members[number].host] for number in group)
+        return self._loads(group), self._pins_by_group[group], on_hosts
+
+    def _place(self, pin: int, group: Group) -> None:
+        self.groups[pin] = group
+        self._count(group, 1)
+
+    def _count(self, group: Group, change: int) -> None:
+        self._pins_by_group[group] += change
+        for number in group:
+            self._stored[number] += change
+            self._stored_by_host[self._ring.members[number].host] += change
