@@ -65,12 +65,29 @@ def first_owners(members: Sequence[Member], partitions: int, n: int) -> list[int
     """Return the aligned owners of a new region."""
     hosts = hosts_of(members)
     whole = [replace(host[0], weight=sum(worker.weight for worker in host)) for host in hosts]
-    layout = Layout([UNOWNED] * partitions, whole, n)
-    layout.distribute_tokens(range(partitions), compute_token_quotas(whole, partitions, {}))
-    layout.reduce_crowding(None, 0)
     lanes = {host[0].number: arcs(host, partitions) for host in hosts}
-    owners = [lanes[host][place] for place, host in enumerate(layout.owners)]
+    if len(hosts) <= n and len({host.weight for host in whole}) == 1:
+        owners = _owners_in_rotation(hosts, partitions)
+    else:
+        layout = Layout([UNOWNED] * partitions, whole, n)
+        layout.distribute_tokens(range(partitions), compute_token_quotas(whole, partitions, {}))
+        layout.reduce_crowding(None, 0)
+        owners = [lanes[host][place] for place, host in enumerate(layout.owners)]
     return _Levelling(Side(list(members), owners), n, lanes, [UNOWNED] * partitions, ()).level()
+
+
+def _owners_in_rotation(hosts: Sequence[Host], partitions: int) -> list[int]:
+    """Let equal hosts take turns, and change lanes only between rounds.
+
+    The small groups at the borders then cover all workers evenly, so databases can use them to get more leaders.
+    """
+    rounds = partitions // len(hosts)
+    owners = [worker for turn in zip(*(arcs(host, rounds) for host in hosts), strict=True) for worker in turn]
+    for host in hosts[: partitions % len(hosts)]:
+        held = Counter(owners)
+        poorest = min((held[one.number] / one.weight, one.number) for one in host if held[one.number])[1]
+        owners.insert(owners.index(poorest), poorest)
+    return owners
 
 
 def realigned_owners(side: Side, n: int) -> list[int]:

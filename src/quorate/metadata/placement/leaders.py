@@ -61,12 +61,12 @@ class Leaders:
         order = self._orders.get(voters)
         if order is None:
             order = in_leader_order(voters)
-            if leader := self.of_groups_like(voters).get(voters):
+            if leader := self._of_groups_like(voters).get(voters):
                 order = (leader, *[voter for voter in order if voter != leader])
             self._orders[voters] = order
         return order
 
-    def of_groups_like(self, voters: Voters) -> Mapping[Voters, int]:
+    def _of_groups_like(self, voters: Voters) -> Mapping[Voters, int]:
         """Return the leaders of all groups with the size and the regions of `voters`. Empty below feature level 13."""
         if not self._is_balanced or any(voter not in self._region_by_member for voter in voters):
             return {}

@@ -4,7 +4,7 @@ Redis's databases are balanced among themselves, and so are the pins that bucket
 Each pin counts as one, whatever its size, because a plan must be the same on every node.
 
 When the owners change, a pin follows its replicas to any partition that still has them. It gets other replicas only
-if one of its own leaves, or if that lowers the highest load among the members concerned. For example, if a fourth node
+if one of its own leaves, or if that spreads the pins more evenly over the members. For example, if a fourth node
 joins three, it takes one replica each of 12 databases. If a fourth host joins three with 16 workers, no database moves,
 since no worker stores more than one. Among equals, database 0 moves last, because it is usually the largest.
 """
@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
-from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -31,6 +30,8 @@ Group = frozenset[int]
 
 _CANDIDATES_MAX: Final = 1_024
 """Only the largest groups are tried, which bounds the time that a plan takes."""
+_LOAD_UNIT: Final = 720_720
+"""Loads are integers, so that equal ones compare as equal. All weights up to 16 divide this."""
 
 
 def with_first_pins(table: BucketTable, side: Side, as_redis: bool) -> BucketTable:
@@ -98,7 +99,8 @@ class _Groups:
 
 
 class _Spread:
-    """Assigns pins to groups. A member's *load* is the number of its pins for each unit of weight."""
+    """Assigns pins to groups, so that the sum of all loads is low. A member's *load* is the square of its number of
+    pins, divided by its weight."""
 
     def __init__(self, ring: _Groups, present: Mapping[int, Group], may_keep_vanished: bool = False) -> None:
         """Place the pins in use, which have the `present` groups before the plan."""
@@ -139,26 +141,21 @@ class _Spread:
     def _improve(self, pin: int, origin: Group, copies_max: int) -> bool:
         group = self.groups[pin]
         self._count(group, -1)
-        highest = self._loads(group)[0]
-        lighter = {number for number in self._ring.members if self._load(number) < highest} - group
+        highest = max(map(self._added_load, group))
+        lighter = {number for number in self._ring.members if self._added_load(number) < highest} - group
         near = [one for one in self._ring.candidates if not lighter.isdisjoint(one) and len(one - origin) <= copies_max]
-        self._place(pin, min(filter(partial(self._is_better, group), near), key=self._cost, default=group))
+        best = min(near, key=self._cost, default=group)
+        self._place(pin, best if self._cost(best)[0] < self._cost(group)[0] else group)
         return self.groups[pin] != group
 
-    def _is_better(self, present: Group, other: Group) -> bool:
-        return self._loads(other) < self._loads(present)
+    def _added_load(self, number: int) -> int:
+        """Return how much one more pin would add to the member's load."""
+        return (2 * self._stored[number] + 1) * _LOAD_UNIT // self._ring.members[number].weight
 
-    def _load(self, number: int) -> float:
-        """Return the load that the member would have with one more pin."""
-        return (self._stored[number] + 1) / self._ring.members[number].weight
-
-    def _loads(self, group: Group) -> list[float]:
-        return sorted(map(self._load, group), reverse=True)
-
-    def _cost(self, group: Group) -> tuple[list[float], int, int]:
+    def _cost(self, group: Group) -> tuple[int, int, int]:
         """Among equally loaded groups, prefer one with few pins, because the pins of a group share its leader."""
         on_hosts = sum(self._stored_by_host[self._ring.members[number].host] for number in group)
-        return self._loads(group), self._pins_by_group[group], on_hosts
+        return sum(map(self._added_load, group)), self._pins_by_group[group], on_hosts
 
     def _place(self, pin: int, group: Group) -> None:
         self.groups[pin] = group

@@ -204,7 +204,7 @@ def plan_force(ring: StagedRing, lost: Sequence[int], quorums: Sequence[Quorum])
     counts = sorted({quorum.n for quorum in quorums})
     after = claim_regions(side_of(steady), survivors, ring.partitions, counts[-1])
     stopped = sorted(member.number for member in steady.members if member.number in given_up)
-    joint = forced(steady, _compute_plan_id(ring, "force", after, stopped), after, stopped)
+    joint = forced(steady, compute_plan_id(ring, "force", after, stopped), after, stopped)
     schemes = sorted({quorum.n if quorum.pinned_to is None else quorum.scheme for quorum in quorums})
     return joint, _data_loss_warnings(JointPlacements(joint), joint, schemes, stopped)
 
@@ -265,7 +265,7 @@ def plan_for(ring: StagedRing, kind: Kind, after: Side, quorums: Sequence[Quorum
     if kind == "align" and any(copied.values()):
         warnings.append("workers keep their old data until the plan ends, so each may need twice its disk space")
     return Plan(
-        _compute_plan_id(ring, kind, after, stopped),
+        compute_plan_id(ring, kind, after, stopped),
         kind,
         ring.version,
         after,
@@ -356,12 +356,12 @@ def had_id(plan: Plan, plan_id: str, ring: StagedRing, oldest_version: int) -> b
     """True if the same plan had the id `plan_id` in a recent version of `ring`, from `oldest_version` on."""
     versions = range(ring.version, oldest_version - 1, -1)[:_PLAN_VERSIONS_MAX]
     return any(
-        _compute_plan_id(replace(ring, version=version), plan.kind, plan.after, plan.stopped) == plan_id
+        compute_plan_id(replace(ring, version=version), plan.kind, plan.after, plan.stopped) == plan_id
         for version in versions
     )
 
 
-def _compute_plan_id(ring: StagedRing, kind: Kind, after: Side, stopped: Sequence[int]) -> str:
+def compute_plan_id(ring: StagedRing, kind: Kind, after: Side, stopped: Sequence[int]) -> str:
     planned = msgspec.msgpack.encode([ring.cluster_id, ring.version, kind, after, list(stopped)])
     return hashlib.sha256(planned).hexdigest()[:PLAN_ID_DIGITS]
 
