@@ -19,7 +19,7 @@ from quorate.base.limits import RECONNECT_DELAY_MIN_MS, REPLICAS_MAX, RING_POLL_
 from quorate.client.policy.routing import NodeT, Router
 from quorate.client.wire.commands import read_command, ring_command, ring_of_reply
 from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply, failure_of
-from quorate.client.wire.ring_reply import Placement
+from quorate.client.wire.ring_reply import Placement, groups_of_reply
 
 _REFRESH_INTERVAL_MIN_MS: Final = 500
 """The shortest interval between two requests for the ring, however many failures suggest that it has changed."""
@@ -79,7 +79,7 @@ def learn_ring(
             continue
         try:
             ring, default_n, defaults = ring_of_reply(reply)
-            departed = router.install(ring, node, default_n, defaults)
+            departed = router.install(ring, node, default_n, defaults, groups_of_reply(reply))
         except (PeerError, CallerError) as error:
             failures.append((node.address, AttemptFailure(FailureKind.UNAVAILABLE, str(error))))
             continue

@@ -133,6 +133,8 @@ class Schemes:
     ) -> None:
         self.of_bucket = {name: _encode_scheme(one.n, one, regions) for name, one in placement.items()}
         self.default = _encode_scheme(default_n, defaults, regions)
+        self.has_leaders = {name: one.conflicts == "none" for name, one in placement.items()}
+        self.default_has_leaders = defaults.conflicts == "none"
         self._region_trips_by_bucket = {name: _count_region_trips(one, regions) for name, one in placement.items()}
         """For each bucket, the number of round trips between regions that a write takes."""
         self._default_region_trips = _count_region_trips(defaults, regions)

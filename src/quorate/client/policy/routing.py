@@ -11,6 +11,9 @@ it (Dynamo paper, §6.4). The replica with the lowest score wins:
   all nodes are suspected.
 - The latency of an unused node halves about once a second, so a slow node is eventually tried again.
 
+In a `conflicts=none` bucket, the other replicas would forward to the leader, which the ring names. So it gets all
+requests, unless it is suspected or silent.
+
 Time limits depend on a node's *distance*, which is its shortest round trip so far. If that exceeds `FAR_MS`, the node's
 latency never decays below it. Such a node also starts as suspected, so that a probe connects to it before a call needs
 it.
@@ -50,6 +53,8 @@ _IN_FLIGHT_OFFSET: Final = 8
 """Added to a node's requests in flight in its score, so that small differences in load matter less than latency."""
 FAR_MS: Final = 100
 """The client connects in advance to nodes whose round trip exceeds this, so that no call waits for the connection."""
+_LEADER_SILENCE_MS: Final = 50
+"""After this much silence, the next replica gets a leader's requests, so that it can take over."""
 _PROBE_TIMEOUT_DOUBLINGS: Final = 2
 """How many times the time limit of a probe doubles while a node keeps failing."""
 _DECAY_INTERVAL_MS: Final = 1_000
@@ -159,12 +164,16 @@ class Node:
 
 
 NodeT = TypeVar("NodeT", bound=Node)
+Groups = Mapping[frozenset[int], tuple[int, ...]]
+"""Maps each replica group to its members, leader first."""
 
 
 class _RoutingTables(Generic[NodeT]):
     """The routing tables for one ring. They are replaced as a whole, so threads never see a mix of two rings."""
 
-    def __init__(self, ring: Ring, by_number: Mapping[int, NodeT], schemes: Schemes, region: str) -> None:
+    def __init__(
+        self, ring: Ring, by_number: Mapping[int, NodeT], schemes: Schemes, region: str, groups: Groups
+    ) -> None:
         self.ring = ring
         self.by_number = by_number
         self.region = region
@@ -177,6 +186,26 @@ class _RoutingTables(Generic[NodeT]):
         self._replicas_by_scheme: dict[int, list[tuple[NodeT, ...] | None]] = {}
         """For each placement scheme (see `Schemes`), the replicas of each partition. Entries are computed on first
         use."""
+        self._groups = groups
+        self._leaders_by_scheme: dict[int, dict[int, tuple[NodeT, ...]]] = {}
+
+    def in_leader_order(self, bucket: bytes, slot: int) -> tuple[NodeT, ...]:
+        """Return the replicas of a `conflicts=none` key, leader first. Empty for other keys, or if it is unknown."""
+        if not self._groups or not self.schemes.has_leaders.get(bucket, self.schemes.default_has_leaders):
+            return ()
+        scheme = self._schemes_by_bucket.get(bucket, self._default_scheme)
+        table = self._leaders_by_scheme.setdefault(scheme, {})
+        partition = slot // self._slots_per_partition
+        found = table.get(partition)
+        if found is None:
+            order = self._groups.get(frozenset(self._replica_numbers(scheme, partition)), ())
+            found = table[partition] = tuple(self.by_number[m] for m in order if m in self.by_number)
+        return found
+
+    def _replica_numbers(self, scheme: int, partition: int) -> tuple[int, ...]:
+        n, bits, pin = decode_scheme(scheme)
+        lists = self._preference_lists.serving_lists(self.region, n, bits)
+        return lists.replicas(placement_partition(pin, partition, self.ring.partitions), n)
 
     def replicas(self, bucket: bytes, slot: int) -> tuple[NodeT, ...]:
         scheme = self._schemes_by_bucket.get(bucket, self._default_scheme)
@@ -186,10 +215,7 @@ class _RoutingTables(Generic[NodeT]):
         partition = slot // self._slots_per_partition
         found = table[partition]
         if found is None:
-            n, bits, pin = decode_scheme(scheme)
-            numbers = self._preference_lists.serving_lists(self.region, n, bits).replicas(
-                placement_partition(pin, partition, len(table)), n
-            )
+            numbers = self._replica_numbers(scheme, partition)
             found = table[partition] = tuple(self.by_number[m] for m in numbers if m in self.by_number)
         return found
 
@@ -217,6 +243,7 @@ class Router(Generic[NodeT]):
         self._default_n = 0
         self._placements_by_bucket: Mapping[bytes, Placement] = {}
         self._default_placement = Placement()
+        self._groups: Groups = {}
         self._reserve_ms = 0.0
         """The time that a call reserves for trying another region if its own does not answer."""
         self._farthest_ms = 0.0
@@ -229,7 +256,7 @@ class Router(Generic[NodeT]):
         view = self._tables
         if view is not None:
             router.set_buckets(self._placements_by_bucket)
-            router.install(view.ring, None, self._default_n, self._default_placement)
+            router.install(view.ring, None, self._default_n, self._default_placement, self._groups)
             for address, node in router.nodes.items():
                 if (known := self.nodes.get(address)) is not None:
                     node.suspected, node.distance_ms, node.measured = known.suspected, known.distance_ms, known.measured
@@ -265,7 +292,12 @@ class Router(Generic[NodeT]):
         return None if self._tables is None else self._tables.ring.cluster_id
 
     def install(
-        self, ring: Ring, source: NodeT | None = None, default_n: int = 0, defaults: Placement | None = None
+        self,
+        ring: Ring,
+        source: NodeT | None = None,
+        default_n: int = 0,
+        defaults: Placement | None = None,
+        groups: Groups | None = None,
     ) -> list[NodeT]:
         """Adopt `ring`, which the node `source` has sent. Returns the nodes that are no longer members, for the caller
         to close.
@@ -312,6 +344,7 @@ class Router(Generic[NodeT]):
         self.nodes = nodes
         self._default_n = default_n or default_properties(largest_region_size(ring.members)).n
         self._default_placement = defaults or Placement()
+        self._groups = groups or {}
         self.regions.nodes = by_region
         self._build_tables(ring, by_number)
         return departed
@@ -337,7 +370,7 @@ class Router(Generic[NodeT]):
         self.regions.settle()
         self._reserve_ms, self._farthest_ms = self.regions.next_ms, self.regions.farthest_ms
         schemes = Schemes(self._placements_by_bucket, self._default_n, self._default_placement, regions_of(ring))
-        self._tables = _RoutingTables(ring, by_number, schemes, self.regions.own)
+        self._tables = _RoutingTables(ring, by_number, schemes, self.regions.own, self._groups)
 
     def replicas(self, bucket: bytes, slot: int) -> tuple[NodeT, ...]:
         """Return the replicas of `slot` in `bucket`. For a command without a slot, return all nodes of the region."""
@@ -351,6 +384,10 @@ class Router(Generic[NodeT]):
 
         Changes of counters and collections go to the first replica, because the others would forward them there.
         """
+        if self._tables is not None and command.slot != NO_SLOT:
+            for node in self._tables.in_leader_order(bucket, command.slot):
+                if not (node.suspected or node.abroad or node in tried or node.silent_ms > _LEADER_SILENCE_MS):
+                    return node
         replicas = self.replicas(bucket, command.slot)
         if command.safety is Safety.ONCE and command.slot != NO_SLOT and replicas:
             first = replicas[0]

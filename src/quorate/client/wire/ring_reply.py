@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 import msgspec
 
+from quorate.base.errors import PeerError
 from quorate.dynamo.ring.transition import StagedRing
 
 
@@ -21,4 +24,19 @@ class RingReply(StagedRing, frozen=True):
     default_n: int = 0
     """The n of buckets without properties; 0 if the node does not report it."""
     defaults: Placement = Placement()
-    """The placement of buckets without properties, if they are pinned or the cluster has several regions."""
+    """The placement of buckets without properties, if more than their n affects routing."""
+
+
+class _Groups(msgspec.Struct, frozen=True):
+    groups: list[Annotated[tuple[int, ...], msgspec.Meta(min_length=1)]] = []
+
+
+def groups_of_reply(reply: bytes) -> dict[frozenset[int], tuple[int, ...]]:
+    """Map each replica group of the `conflicts=none` buckets to its members, leader first. Raises `PeerError`.
+
+    Nodes before 0.14 report none.
+    """
+    try:
+        return {frozenset(group): group for group in msgspec.json.decode(reply, type=_Groups).groups}
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise PeerError(f"the node's reply to KV.RING has invalid groups: {error}") from None

@@ -1,8 +1,9 @@
 """Presents the ring to Redis Cluster clients as ranges of slots, each with one master and no replicas.
 
 A partition's master is the first reachable member of its preference list, so clients that refresh their slots route
-around a dead node. Replicas are never listed, because some clients remember a node's first role forever. If the bucket
-`default` has `placement=together`, one master has all slots.
+around a dead node. If the bucket `default` has `conflicts=none`, the group's leader comes first. If it has
+`placement=together`, one master has all slots. Replicas are never listed, because some clients remember a node's first
+role forever.
 
 During a membership change, the view uses the ring that serves reads. With several regions, it has only the members of
 this node's region.
@@ -15,19 +16,21 @@ from __future__ import annotations
 
 import msgspec
 
+from quorate.base.databases import BUCKETS
 from quorate.base.errors import CallerError
+from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.keyspace import DEFAULT_BUCKET
 from quorate.base.limits import SLOTS
 from quorate.base.members import Departed, Member
-from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties
 from quorate.dynamo.ring.preference import PreferenceLists
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.schemes import placement_partition
-from quorate.dynamo.ring.transition import StagedRing
+from quorate.dynamo.ring.transition import StagedRing, side_of
 from quorate.interface.store import Store
 from quorate.metadata.contents import read_ring
-from quorate.metadata.placement.leaders import in_leader_order
-from quorate.metadata.placement.regions import in_region, region_of
+from quorate.metadata.placement.leaders import Leaders, Voters
+from quorate.metadata.placement.regions import RegionalLists, in_region, region_bits_of, region_of, regions_of
 
 _NODE_ID_DIGITS = 40
 
@@ -47,10 +50,25 @@ class View(msgspec.Struct, frozen=True):
     ranges: list[SlotRange]
     """Sorted ranges that cover all slots. Adjacent ranges have different coordinators."""
     reachable: frozenset[int]
-    candidates: list[Member]
-    """All members, in order of preference for the role of master that Sentinel clients see."""
-    voters: tuple[int, ...]
-    """The replicas of the default bucket's first partition, sorted. They are the first candidates."""
+    leaders: Leaders
+    voters_by_database: list[Voters]
+    """The replicas of each Redis database. For one that is spread, those of its first partition."""
+    spreads_databases: bool
+    """True if database 0 is kept together, and another database has other replicas."""
+
+    @property
+    def voters(self) -> Voters:
+        return self.voters_by_database[0]
+
+    @property
+    def candidates(self) -> list[Member]:
+        return self.candidates_for(self.voters)
+
+    def candidates_for(self, voters: Voters) -> list[Member]:
+        """Return all members, in order of preference as the master that the Sentinel clients of a group see."""
+        members = {member.number: member for member in self.ring.members}
+        first = [members.pop(number) for number in self.leaders.in_order(voters) if number in members]
+        return first + list(members.values())
 
     def ranges_of(self, member: int) -> list[SlotRange]:
         return [found for found in self.ranges if found.coordinator.number == member]
@@ -64,27 +82,42 @@ class Topology:
         self._view_cache_key: tuple[int, BucketProperties, tuple[bool, ...]] | None = None
         self._cached_view: View | None = None
         self._cached_preference_lists: tuple[int, PreferenceLists] | None = None
+        self._cached_groups: tuple[object, list[Voters]] | None = None
 
     def view(self) -> View:
         """Return the current view. It is rebuilt only when the ring, the default bucket or reachability changes."""
         store = self._store
-        ring = read_ring(store.ring())
-        ring = in_region(ring, region_of(ring, store.self_number()))
+        whole = read_ring(store.ring())
+        ring = in_region(whole, region_of(whole, store.self_number()))
         bucket = store.bucket_properties(DEFAULT_BUCKET)
         up = tuple([store.reachable(member.number) for member in ring.members])
         if self._cached_view is None or self._view_cache_key != (ring.version, bucket, up):
             reachable = frozenset(member.number for member, is_up in zip(ring.members, up, strict=True) if is_up)
-            first = placement_partition(bucket.pin, 0, ring.partitions)
-            voters = tuple(sorted(self._preference_lists_of(ring).of(first, bucket.n).replicas))
-            self._cached_view = View(
-                ring,
-                self._compute_slot_ranges(ring, bucket, reachable),
-                reachable,
-                self._master_candidates(ring, voters),
-                voters,
-            )
+            leaders = Leaders(whole, store.level(), store.bucket_properties)
+            voters = [self._voters_of(ring, name) for name in (DEFAULT_BUCKET, *BUCKETS.values())]
+            spreads = store.level() >= LEVEL_0_14 and bucket.pin is not None and len(set(voters)) > 1
+            ranges = self._compute_slot_ranges(ring, bucket, reachable, leaders)
+            self._cached_view = View(ring, ranges, reachable, leaders, voters, spreads)
             self._view_cache_key = (ring.version, bucket, up)
         return self._cached_view
+
+    def groups_by_leader(self) -> list[Voters]:
+        """Return the groups of all `conflicts=none` buckets, each with its preferred leader first."""
+        store = self._store
+        ring = read_ring(store.ring())
+        regions = regions_of(ring)
+        buckets = [store.bucket_properties(DEFAULTS), *store.buckets().values()]
+        kinds = sorted({(one.n, region_bits_of(one, regions)) for one in buckets if one.serialised})
+        if self._cached_groups is None or self._cached_groups[0] != (side_of(ring), kinds):
+            lists = RegionalLists(ring, regions)
+            groups = {
+                tuple(sorted(lists.serving_lists(regions[0], n, bits).replicas(partition, n)))
+                for n, bits in kinds
+                for partition in range(ring.partitions)
+            }
+            self._cached_groups = ((side_of(ring), kinds), sorted(groups))
+        leaders = Leaders(ring, store.level(), store.bucket_properties)
+        return [leaders.in_order(group) for group in self._cached_groups[1]]
 
     def own_id(self) -> str:
         """Return this node's id, even if the node is still joining or has already left."""
@@ -102,19 +135,24 @@ class Topology:
             self._cached_preference_lists = (ring.version, PreferenceLists(ring))
         return self._cached_preference_lists[1]
 
-    def _master_candidates(self, ring: Ring, voters: tuple[int, ...]) -> list[Member]:
-        members = {member.number: member for member in ring.members}
-        leaders = [members.pop(number) for number in in_leader_order(voters)]
-        return leaders + list(members.values())
+    def _voters_of(self, ring: Ring, name: bytes) -> Voters:
+        bucket = self._store.bucket_properties(name)
+        first = placement_partition(bucket.pin, 0, ring.partitions)
+        return tuple(sorted(self._preference_lists_of(ring).replicas(first, bucket.n)))
 
-    def _compute_slot_ranges(self, ring: Ring, bucket: BucketProperties, reachable: frozenset[int]) -> list[SlotRange]:
+    def _compute_slot_ranges(
+        self, ring: Ring, bucket: BucketProperties, reachable: frozenset[int], leaders: Leaders
+    ) -> list[SlotRange]:
         lists = self._preference_lists_of(ring)
         members = {member.number: member for member in ring.members}
         slots_each = SLOTS // ring.partitions
         ranges: list[SlotRange] = []
         for partition in range(ring.partitions):
             preference = lists.of(placement_partition(bucket.pin, partition, ring.partitions), bucket.n)
-            candidates = preference.replicas + preference.fallbacks
+            replicas = preference.replicas
+            if bucket.serialised:
+                replicas = leaders.in_order(tuple(sorted(replicas)))
+            candidates = replicas + preference.fallbacks
             number = next((member for member in candidates if member in reachable), candidates[0])
             first = partition * slots_each
             if ranges and ranges[-1].coordinator.number == number:

@@ -140,7 +140,8 @@ def test_clients_are_routed_to_the_replicas_of_a_pinned_bucket_and_any_node_list
     (usual,), (own,) = replica_sets(cluster), replica_sets(cluster, b"jobs")
     client = cluster.client(min(set(cluster.nodes) - {*usual}))
     ((first, last, master),) = client.call("CLUSTER", "SLOTS")
-    assert (first, last) == (0, 16383) and member(usual[0]).client_address.endswith(f":{master[1]}")
+    leader = cluster.nodes[1].view.leaders.in_order(tuple(sorted(usual)))[0]
+    assert (first, last) == (0, 16383) and member(leader).client_address.endswith(f":{master[1]}")
 
     router: Router[Node] = Router(Node)
     ring, default_n, defaults = ring_of_reply(client.call("KV.RING"))

@@ -9,6 +9,8 @@ from quorate.api.resp import replies
 from quorate.api.resp.call import Call, handler_of
 from quorate.api.resp.command import CONNECTION, USUAL_ARGUMENTS_MAX, Command
 from quorate.api.resp.listener import RespListener
+from quorate.api.resp.peers.master_choice import MasterChoice
+from quorate.api.resp.peers.sentinel import DATABASE_BY_SUFFIX
 from quorate.api.resp.peers.topology import node_id
 from quorate.base import steps
 from quorate.base.errors import CallerError
@@ -24,36 +26,38 @@ _USAGE: Final = (
 
 async def _run_sentinel_command(call: Call, arguments: list[bytes]) -> bytes:
     server = call.server
-    sentinel = server.sentinel
-    if arguments[1].upper() == b"MASTERS":
+    subcommand = arguments[1].upper()
+    if subcommand == b"MASTERS":
         call.state.has_listed_masters = True
-    await steps.Wait(sentinel.when_chosen)
+    name = arguments[2].decode(errors="replace") if len(arguments) > 2 else server.sentinel.name
+    choice = server.sentinel.choice_named(name)
+    if choice is None:
+        return _refuse_name(call, subcommand)
+    await steps.Wait(choice.when_chosen)
     found: Any
-    match [arguments[1].upper(), *arguments[2:]]:
+    match [subcommand, *arguments[2:]]:
         case [b"MASTERS"]:
-            found = [_describe_master(server)]
+            found = [_describe_master(server, name, choice), *await _describe_databases(server)]
         case [b"MYID"]:
             found = server.topology.own_id()
-        case [b"GET-MASTER-ADDR-BY-NAME", name]:
-            master = sentinel.named_master()
-            if name != sentinel.name.encode() or master is None:
+        case [b"GET-MASTER-ADDR-BY-NAME", _]:
+            master = choice.named_master()
+            if master is None:
                 return replies.null_array(call.resp3)  # A null reply makes most clients ask their next Sentinel.
             found = list(map(str, split_address(master.client_address)))
-        case [b"MASTER" | b"SENTINELS" | b"REPLICAS" | b"SLAVES" | b"CKQUORUM", name] if name != sentinel.name.encode():
-            raise CallerError(f"No such master with that name. Use '{sentinel.name}', or set sentinel_name")
         case [b"MASTER", _]:
-            found = _describe_master(server)
+            found = _describe_master(server, name, choice)
         case [b"SENTINELS", _]:
             found = [
                 _describe_member(one, "sentinel", not server.store.reachable(one.number))
                 for one in _other_sentinels(server)
             ]
         case [b"REPLICAS" | b"SLAVES", _]:
-            found = await _list_replicas(call)
+            found = await _list_replicas(call, name, choice)
         case [b"CKQUORUM", _]:
             return (
                 replies.error("NOQUORUM", "no ready node can be reached. Check `quorate status`")
-                if sentinel.is_down
+                if choice.is_down
                 else replies.OK
             )
         case _:
@@ -61,12 +65,33 @@ async def _run_sentinel_command(call: Call, arguments: list[bytes]) -> bytes:
     return replies.encode(found, call.resp3)
 
 
-async def _list_replicas(call: Call) -> list[dict[str, str]]:
-    sentinel = call.server.sentinel
+def _refuse_name(call: Call, subcommand: bytes) -> bytes:
+    if subcommand == b"GET-MASTER-ADDR-BY-NAME":
+        return replies.null_array(call.resp3)
+    if subcommand not in (b"MASTER", b"SENTINELS", b"REPLICAS", b"SLAVES", b"CKQUORUM"):
+        raise CallerError(_USAGE)
+    name = call.server.sentinel.name
+    raise CallerError(f"No such master with that name. Use '{name}', or set sentinel_name")
+
+
+async def _describe_databases(server: RespListener) -> list[dict[str, str]]:
+    """Describe the master of each database, because redis-py finds a name only in the list of all masters."""
+    sentinel = server.sentinel
+    if not server.as_redis and len(set(server.topology.view().voters_by_database)) == 1:
+        return []
+    await steps.Wait(sentinel.when_all_chosen)
+    return [
+        _describe_master(server, sentinel.name + suffix, sentinel.choice_of(database))
+        for suffix, database in DATABASE_BY_SUFFIX.items()
+        if suffix
+    ]
+
+
+async def _list_replicas(call: Call, name: str, choice: MasterChoice) -> list[dict[str, str]]:
     replicas: list[Member] = await steps.Wait(
-        partial(sentinel.roles.announce_reader, call.state.address, sentinel.possible_replicas())
+        partial(call.server.sentinel.roles.announce_reader, call.state.address, choice.possible_replicas())
     )
-    master = _describe_master(call.server)
+    master = _describe_master(call.server, name, choice)
     link = {
         "role-reported": "slave",
         "master-link-down-time": "0",
@@ -89,16 +114,15 @@ def _describe_member(member: Member, role: str, is_down: bool) -> dict[str, str]
     return {"name": node_id(member), "ip": host, "port": str(port), "runid": node_id(member), "flags": flags}
 
 
-def _describe_master(server: RespListener) -> dict[str, str]:
-    sentinel = server.sentinel
+def _describe_master(server: RespListener, name: str, choice: MasterChoice) -> dict[str, str]:
     view = server.topology.view()
-    return _describe_member(
-        sentinel.named_master() or sentinel.master or view.candidates[0], "master", sentinel.is_down
-    ) | {
-        "name": sentinel.name,
+    master = choice.probable_master() if choice.is_deciding else choice.named_master()
+    is_down = master is None if choice.is_deciding else choice.is_down
+    return _describe_member(master or choice.master or choice.candidates()[0], "master", is_down) | {
+        "name": name,
         "role-reported": "master",
-        "config-epoch": str(view.ring.version + sentinel.claim.epoch),
-        "num-slaves": str(len(sentinel.possible_replicas())),
+        "config-epoch": str(view.ring.version + choice.claim.epoch),
+        "num-slaves": str(len(choice.possible_replicas())),
         "num-other-sentinels": str(len(_other_sentinels(server))),
         "quorum": "1",
     }

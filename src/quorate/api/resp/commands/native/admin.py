@@ -49,8 +49,8 @@ def kv_staleness(connection: RespConnection, arguments: list[bytes]) -> None:
 def kv_ring(connection: RespConnection, arguments: list[bytes]) -> None:
     """KV.RING [version] returns the ring as JSON, or null if the client's version is current.
 
-    The reply includes the default n, which clients cannot derive from the members. With several regions or a default
-    placement, it also includes all default bucket properties.
+    The reply includes the default n, which clients cannot derive from the members. If they affect routing, it also
+    includes all default bucket properties, and the `groups` of `conflicts=none` buckets, each with its leader first.
     """
     known = parse_integer(arguments[1], "the version", 0, INTEGER_MAX) if len(arguments) == 2 else -1
     if len(arguments) == 1:
@@ -61,7 +61,9 @@ def kv_ring(connection: RespConnection, arguments: list[bytes]) -> None:
         return
     defaults = connection.store.bucket_properties(DEFAULTS)
     told = {**msgspec.structs.asdict(ring), "default_n": defaults.n}
-    if ring.further or defaults.placement:
+    if groups := connection.server.topology.groups_by_leader():
+        told["groups"] = groups
+    if ring.further or defaults.placement or defaults.serialised:
         told["defaults"] = defaults
     connection.reply(replies.json(told))
 
