@@ -231,7 +231,7 @@ class _Levelling:
             if self._previous[place] in self._shares:
                 self._move(place, self._previous[place])
         for sign in (1, -1):
-            for number in self._shares:
+            for number in sorted(self._shares):
                 while sign * self._surplus(number) >= 1:
                     for place, receiver in self._cheapest_chain(number, sign):
                         self._move(place, receiver)
@@ -259,7 +259,7 @@ class _Levelling:
                     costs[other] = total
                     heappush(queue, (total, sign * self._surplus(other), other, [*moves, (place, receiver)]))
         # With hardly more tokens than members, there may be no chain.
-        other = min(self._shares, key=lambda number: sign * self._surplus(number))
+        other = min(sorted(self._shares), key=lambda number: sign * self._surplus(number))
         return [(self._tokens[first][0], other)] if sign > 0 else [(self._tokens[other][0], first)]
 
     def _moves_from(self, giver: int) -> Iterator[tuple[int, int]]:

@@ -32,7 +32,7 @@ _TIDY_COST_MAX: Final = 1.1
 
 def hosts_of(members: Sequence[Member]) -> list[Host]:
     found: dict[str, Host] = {}
-    for member in members:
+    for member in sorted(members, key=lambda one: one.number):
         found.setdefault(member.host, []).append(member)
     return list(found.values())
 
