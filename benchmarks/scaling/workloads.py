@@ -54,7 +54,7 @@ class Application:
 
     async def _find_masters(self) -> None:
         for database in range(DATABASES):
-            _, port = await self.call(1, ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", SENTINEL_NAME))
+            _, port = await self.call(1, ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", f"{SENTINEL_NAME}-db{database}"))
             self._database_masters[database] = int(port) - self.hosts.base_port
 
     def any_member(self) -> int:
