@@ -17,10 +17,9 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.base.errors import StorageError
-from quorate.base.keyspace import bucket_epoch_of, bucket_of_storage_key, storage_key, stored_bucket
+from quorate.base.keyspace import bucket_of_storage_key
 from quorate.dynamo.store.journal import checkpoint_key
 from quorate.dynamo.store.merkle import HashTree
-from quorate.replica.sizes.counters import OTHERS
 from quorate.replica.sizes.meter import Meter
 from quorate.replica.sizes.tally import Tally
 from quorate.replica.storage import NodeStorage
@@ -123,8 +122,7 @@ class RangeRemoval:
     def _subtract_sizes(self) -> None:
         counters = self._storage.sizes
         sizes = counters.partitions[self._partition]
-        shared = storage_key(self._partition, stored_bucket(OTHERS, bucket_epoch_of(self._prefix[3:])), b"")
-        tally = sizes.tallies.get(self._prefix) or sizes.tallies.get(shared)
+        tally = sizes.tallies.get(self._prefix) or sizes.tallies.get(sizes.shared_prefix(self._prefix))
         if tally is None or sizes.recount_from is not None or tally.expired_ms < self.removed.expired_ms:
             counters.invalidate(self._partition)
             return

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from quorate.base.keyspace import bucket_name
-from quorate.replica.sizes.counters import OTHERS, SizeCounters
+from quorate.replica.sizes.counters import SizeCounters, is_shared
 from quorate.replica.streamer import Range, RangeStreamer
 from quorate.storage.envelope import HEADER_BYTES
 
@@ -16,7 +15,7 @@ async def has_more_records(counters: SizeCounters, streamer: RangeStreamer, keys
     if sum(one.keys for one in tallies) > count:
         return True
     if sizes.shared:
-        tallies += [one for one in sizes.tallies.values() if bucket_name(one.bucket) == OTHERS]
+        tallies += [one for one in sizes.tallies.values() if is_shared(one.bucket)]
     # Dead records are counted only in bytes.
     records_max = sum(one.keys + one.dead_bytes // HEADER_BYTES for one in tallies)
     if records_max <= count and sizes.recount_from is None:

@@ -7,6 +7,9 @@ recount has passed its key.
 Redis keys such as `<uuid>:lock` make a bucket each. So beyond `TALLIES_MAX`, a partition's further buckets share one
 tally for each bucket epoch, named `OTHERS`. Databases and buckets with properties always get their own.
 
+A shared tally must not mix live keys with those that are kept for a rollback, which count towards no quota. So a
+deleted bucket gets its own tally too, and the buckets of a flushed wildcard share one that is named after it.
+
 Invariants: the tallies of a counted partition equal a scan that includes queued writes and excludes damaged records.
 All records of a bucket in a partition are in the same tally.
 """
@@ -29,6 +32,11 @@ OTHERS: Final = b":"
 _NO_TALLY: Final = Tally(b"\xff\xff\xff")
 
 
+def is_shared(stored: bytes) -> bool:
+    """True if the tally with this stored name counts several buckets: it is `OTHERS`, or a wildcard."""
+    return bucket_name(stored).endswith(OTHERS)
+
+
 class PartitionSizes:
     """The tallies of one partition."""
 
@@ -38,7 +46,9 @@ class PartitionSizes:
         self.latest = _NO_TALLY
         """The tally of the last write. Comparing its prefix is cheaper than a look-up."""
         self.shared = 0
-        """The number of tallies named `OTHERS`."""
+        """The number of shared tallies."""
+        self.wildcards: list[bytes] = []
+        """The stored names of the wildcards that have no record in a tally named `OTHERS`."""
         self.kept_apart: frozenset[bytes] = frozenset()
         """Buckets with properties that are known to have no record in a shared tally."""
         self.recount_from: bytes | None = None
@@ -49,14 +59,29 @@ class PartitionSizes:
         if found is None:
             found = Tally(prefix)
             self.tallies[prefix] = found
-            self.shared += int(bucket_name(found.bucket) == OTHERS)
+            if is_shared(found.bucket):
+                self.shared += 1
+                if bucket_name(found.bucket) != OTHERS and found.bucket not in self.wildcards:
+                    self.wildcards = [*self.wildcards, found.bucket]
         return found
+
+    def shared_prefix(self, prefix: bytes) -> bytes:
+        """The prefix of the tally that counts the records under `prefix`, if they have none of their own."""
+        epoch = bucket_epoch_of(prefix[3:])
+        name = OTHERS
+        for stored in self.wildcards:
+            wildcard = bucket_name(stored)
+            if bucket_epoch_of(stored) == epoch and len(wildcard) > len(name) and prefix[3:].startswith(wildcard[:-2]):
+                name = wildcard
+        return storage_key(prefix[0] << 8 | prefix[1], stored_bucket(name, epoch), b"")
 
     def drop_if_empty(self, tally: Tally) -> bool:
         if tally.keys or tally.dead_bytes:
             return False
         del self.tallies[tally.prefix]
-        self.shared -= int(bucket_name(tally.bucket) == OTHERS)
+        self.shared -= int(is_shared(tally.bucket))
+        if not self.shared:
+            self.wildcards = []
         self.latest = _NO_TALLY
         return True
 
@@ -68,7 +93,9 @@ class SizeCounters:
         self._journal = journal
         self.partitions = [PartitionSizes() for _ in range(partitions)]
         self.named: frozenset[bytes] = frozenset()
-        """The buckets with properties of their own."""
+        """The buckets with properties of their own, and those whose kept keys must be counted apart."""
+        self.wildcards: list[bytes] = []
+        """The stored names of the wildcards whose kept keys must be counted apart."""
         self.changes = 0
         """Grows whenever a write or a recount changes a tally."""
         self.on_invalid: Callable[[int], None] = lambda partition: None
@@ -126,13 +153,13 @@ class SizeCounters:
             return found
         if not partition.shared:
             partition.kept_apart = self.named
+            partition.wildcards = self.wildcards
             if len(partition.tallies) < TALLIES_MAX + len(self.named):
                 return partition.tally(prefix)
         name = bucket_name(prefix[3:])
         if name in partition.kept_apart or name in NUMBER_BY_BUCKET or name == FUNCTIONS_BUCKET:
             return partition.tally(prefix)
-        others = stored_bucket(OTHERS, bucket_epoch_of(prefix[3:]))
-        return partition.tally(storage_key(prefix[0] << 8 | prefix[1], others, b""))
+        return partition.tally(partition.shared_prefix(prefix))
 
     def invalidate(self, partition: int) -> None:
         """Have a partition recounted, because its records have changed in an unknown way."""

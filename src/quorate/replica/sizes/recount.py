@@ -6,6 +6,7 @@ from itertools import islice
 from typing import Final
 
 from quorate.base.admission.background import BackgroundAdmission
+from quorate.base.databases import NUMBER_BY_BUCKET
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.jobs import Walk
 from quorate.base.keyspace import bucket_prefixes, prefix_end
@@ -14,6 +15,7 @@ from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
 from quorate.dynamo.store.storage import Storage
 from quorate.dynamo.store.trees import DISK_RETRY_MS, STEP_PARTITIONS_MAX, TOKENS_PER_STEP_MAX
+from quorate.metadata.bucket_epochs import BucketEpochs, is_wildcard
 from quorate.metadata.view import NodeView
 from quorate.replica.sizes.counters import SizeCounters
 from quorate.storage.envelope import unpack
@@ -21,6 +23,20 @@ from quorate.storage.scans import Cursor, ScanSlice, first_rows
 
 SOUGHT_BUCKETS_MAX: Final = 64
 """With more new buckets than this to look for in a partition, it is recounted, which can take many short steps."""
+
+
+def _mixed_with_kept_keys(epochs: BucketEpochs, named: frozenset[bytes]) -> list[bytes]:
+    """The buckets and wildcards that need their own tallies, because one epoch id has both live and kept keys."""
+    if not epochs.undos:
+        return []
+    entries = {name: one for name, one in epochs.buckets.items() if name not in named and name not in NUMBER_BY_BUCKET}
+    live = {one.live for one in (epochs.shared, *entries.values())}
+    kept = {epochs.shared.previous, *(one.previous for name, one in entries.items() if is_wildcard(name))}
+    return [
+        name
+        for name, one in entries.items()
+        if (one.undo and one.previous in live) or (one.live in kept and not is_wildcard(name))
+    ]
 
 
 class Recount:
@@ -45,11 +61,18 @@ class Recount:
     def on_ring_changed(self) -> None:
         counters = self._counters
         named = frozenset(self._view.named())
+        epochs = self._view.bucket_epochs
+        mixed = _mixed_with_kept_keys(epochs, named)
+        counters.wildcards = [epochs.previous(name) or name for name in mixed if is_wildcard(name)]
+        named |= {name for name in mixed if not is_wildcard(name)}
         if named != counters.named:
             counters.named = named
         for number, partition in enumerate(counters.partitions):
             if not partition.shared:
                 partition.kept_apart = counters.named  # Or each partition would retain its own outdated set.
+                partition.wildcards = counters.wildcards
+            elif not set(counters.wildcards) <= set(partition.wildcards):
+                counters.invalidate(number)
             elif partition.kept_apart is not counters.named:
                 self._add(number)
 

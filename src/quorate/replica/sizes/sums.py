@@ -209,7 +209,8 @@ class Sums:
         is_wanted = is_live and any(covers(pattern, name) for pattern in self._among)
         share = self.share.setdefault(name if self._is_apart(name) else OTHERS, Total()) if is_wanted else None
         bucket = self._view.bucket(stored)
-        found = _Bucket(not is_live and table.is_dropped(stored), share, bucket.placements)
+        is_kept = table.is_previous(stored) and table.entry(name).undo > 0
+        found = _Bucket(not is_live and (is_kept or table.is_dropped(stored)), share, bucket.placements)
         for limit_name in limit_names(name) if self._limits else ():
             if (limit := self._limits.get(limit_name)) is not None:
                 may_evict = limit.may_evict_from(name, bucket.properties)

@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterator
 
-from quorate.base.keyspace import bucket_epoch_of, split_storage_key, storage_key, stored_bucket
+from quorate.base.keyspace import split_storage_key, storage_key
 from quorate.dynamo.versions.record import decode_record
 from quorate.node.node import Node
-from quorate.replica.sizes.counters import OTHERS
 from quorate.replica.sizes.meter import NEVER, Meter
 from quorate.values.expiry.key_epochs import has_live_value
 
@@ -31,7 +30,7 @@ def wrong_sizes(node: Node, bodies: dict[bytes, bytes], unclear: Collection[int]
         unread = partitions[number].recount_from
         if number in unclear or (unread is not None and key >= unread):
             continue
-        others = storage_key(number, stored_bucket(OTHERS, bucket_epoch_of(bucket)), b"")
+        others = partitions[number].shared_prefix(storage_key(number, bucket, b""))
         tally = tallies.get(storage_key(number, bucket, b"")) or tallies.get(others)
         meter.read_decoded(key, body)
         if tally is None:

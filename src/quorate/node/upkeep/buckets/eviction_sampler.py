@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from quorate.base.keyspace import bucket_epoch_of, bucket_name, bucket_of_storage_key, is_storage_key
+from quorate.base.keyspace import bucket_name, bucket_of_storage_key, is_storage_key
 from quorate.dynamo.ring.preference import Replicas
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import decode_record
@@ -18,7 +18,7 @@ from quorate.net.waits import pause
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.replica.bucket_ranges import bucket_prefix
-from quorate.replica.sizes.counters import OTHERS
+from quorate.replica.sizes.counters import is_shared
 from quorate.replica.sizes.live_keys import KeyList
 from quorate.replica.sizes.meter import DELETED, NEVER, Meter, first_sibling_ms
 from quorate.replica.sizes.tally import Tally
@@ -89,9 +89,10 @@ class Sampler(Component):
         return sample
 
     def _is_own(self, tally: Tally, own: set[Replicas]) -> bool:
-        is_shared = bucket_name(tally.bucket) == OTHERS
         replicas = self._view.bucket(tally.bucket).placement_of(tally.prefix).all_replicas
-        return replicas in own and (self._limit.name == ALL_DATABASES if is_shared else self.may_evict(tally.bucket))
+        return replicas in own and (
+            self._limit.name == ALL_DATABASES if is_shared(tally.bucket) else self.may_evict(tally.bucket)
+        )
 
     def may_evict(self, stored: bytes) -> bool:
         properties = self._view.bucket(stored).properties
@@ -109,9 +110,8 @@ class Sampler(Component):
             return [_Lookup(tally, keys[first::steps]) for first in range(steps)]  # Each step gets keys of all ages.
         is_sparse = tally.keys + tally.dead_bytes // _TOMBSTONE_BYTES > 2 * count
         filled = self._live_keys.begin(tally.prefix, only_expiring, count) if is_sparse else None
-        is_shared = bucket_name(tally.bucket) == OTHERS
         whole = partition_range(self._partition, self._partition + 1)
-        return [_Scan(tally, whole if is_shared else range_of(tally.prefix), filled)]
+        return [_Scan(tally, whole if is_shared(tally.bucket) else range_of(tally.prefix), filled)]
 
     async def _scan(self, scan: _Scan) -> None:
         count = 0
@@ -129,7 +129,7 @@ class Sampler(Component):
         return key.startswith(tally.prefix) or (
             is_storage_key(key, self._view.ring.partitions)
             and bucket_prefix(key) not in self._storage.sizes.partitions[self._partition].tallies
-            and bucket_epoch_of(bucket_of_storage_key(key)) == bucket_epoch_of(tally.bucket)
+            and self._storage.sizes.partitions[self._partition].shared_prefix(bucket_prefix(key)) == tally.prefix
         )
 
     async def _look_up(self, lookup: _Lookup) -> None:
