@@ -38,7 +38,10 @@ SYNTAX: Final = {
     "KV.DROP": ("bucket [FORCE]", "Deletes all keys of a bucket."),
     "KV.SWAP": ("STAGE bucket",
                 "Begins a [load](../build/buckets.md#load-a-read-only-bucket), and returns the id for `STAGED`. "
-                "`COMMIT bucket id` or `CANCEL bucket id` ends it. Also `ROLLBACK bucket` and `PRUNE bucket`."),
+                "`COMMIT bucket id` or `CANCEL bucket id` ends it. Also `ROLLBACK bucket [id]` and `PRUNE bucket`."),
+    "KV.UNDO": ("[bucket [id]]",
+                "Lists the flushes and deletions that can be undone, with their ids. With a bucket, or an empty name "
+                "for all, it counts the keys that a rollback would return and hide."),
     "KV.GETPART": ("key [cursor [LIFETIMES]]",
                    "Returns `[value, content type, expiry, members, cursor]`: the next part of a large collection."),
     "KV.PUTPART": ("key earlier-members content-type value [CTX context] [TTL seconds] [PXAT unix-ms] [RETRY]",

@@ -8,6 +8,10 @@ nothing was written since the listing began.
 
 A large always-writable bucket is emptied by a ring change too. A small one is deleted key by key, because such a ring
 change needs all members to be reachable.
+
+Only a ring change can be undone. So buckets with the property `undo` take the cheap paths only if the flush would keep
+nothing anyway (`metadata.undo`). Otherwise one ring change empties the buckets of both kinds, before any key is
+deleted.
 """
 
 from __future__ import annotations
@@ -18,7 +22,7 @@ from itertools import filterfalse
 from typing import Final, NamedTuple
 
 from quorate.base import databases, steps
-from quorate.base.failure import Failure
+from quorate.base.failure import Code, Failure
 from quorate.base.keyspace import ALL_BUCKETS, BATCH_KEY_PREFIX, DEFAULT_BUCKET, split_name
 from quorate.data import events
 from quorate.data.fan_out import for_each
@@ -31,7 +35,7 @@ from quorate.data.types import generic
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.interface.notifications.protocol import TRACKS
 from quorate.interface.store import Admin, Store
-from quorate.metadata.bucket_epochs import is_wildcard, names_matching, wildcard_name
+from quorate.metadata.bucket_epochs import Author, is_wildcard, names_matching, wildcard_name
 from quorate.metadata.table_names import BUCKET_PREFIX
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import CommitResult
@@ -71,7 +75,8 @@ class _BucketScope(NamedTuple):
 class Flush:
     """One FLUSHDB or FLUSHALL. `pattern` matches all keys of its databases."""
 
-    def __init__(self, session: Session, cluster: Store, pattern: KeyPattern) -> None:
+    def __init__(self, session: Session, cluster: Store, pattern: KeyPattern, by: Author) -> None:
+        self._by = by
         self._session = session
         self._cluster = cluster
         self._pattern = pattern
@@ -87,23 +92,49 @@ class Flush:
     async def run(self) -> Flushed:
         """Delete the keys. If a bucket holds a protected table, nothing is deleted."""
         await protection.check_deletion(self._session, filter(self._should_flush, self._configured_buckets))
-        transactional, always_writable = self._select_buckets(True), self._select_buckets(False)
-        deleted = await self._delete_in_one_commit(transactional) if transactional.buckets else 0
-        if deleted is None and (failure := await self._drop_buckets(transactional)):
-            raise Failed(failure)
-        is_done = not always_writable.buckets
-        deleted = (deleted or 0) + (0 if is_done else await self._delete_remaining_keys(always_writable))
+        deleted = await self._delete_keys()
         if self._cluster.quotas.full:  # The client's next write should find the room.
             await steps.Wait[None](self._cluster.quotas.refresh)
         return Flushed(deleted, self._dropped_buckets)
 
-    def _select_buckets(self, is_transactional: bool) -> _BucketScope:
-        """Select the buckets to empty: those with `conflicts=none` if `is_transactional`, else the others."""
+    async def _delete_keys(self) -> int:
+        """Empty all buckets, and return the number of keys that were deleted by name."""
+        always_writable = self._select_buckets(False)
+        has_undo = self._cluster.admin.undo.versions().keeps_any(*always_writable)
+        if has_undo:
+            everything = self._select_buckets(True, False)
+            keys = await self._list_keys_if_few(everything)
+            if keys is not None and self._may_delete_by_key(keys):
+                keys = [key for key in keys if not self._is_transactional(key[0])]
+                deleted = await self._delete_transactional(is_partial=bool(keys))
+                await self._delete_each(keys)
+                return deleted + len(keys)
+            failure = await self._drop_buckets(everything, self._by)
+            if failure is None:
+                return 0
+            # These buckets stay writable during an outage, even for a flush. A passing failure must not cost the undo.
+            if not failure.missing and failure.code is not Code.RING_FULL:
+                raise Failed(failure)
+        deleted = await self._delete_transactional(is_partial=has_undo)
+        return deleted + (await self._delete_remaining_keys(always_writable) if always_writable.buckets else 0)
+
+    async def _delete_transactional(self, is_partial: bool) -> int:
+        scope = self._select_buckets(True)
+        deleted = await self._delete_in_one_commit(scope) if scope.buckets else 0
+        if deleted is None and (failure := await self._drop_buckets(scope, self._by, is_partial)):
+            raise Failed(failure)
+        return deleted or 0
+
+    def _may_delete_by_key(self, keys: list[Key]) -> bool:
+        return self._cluster.admin.undo.versions().may_flush_by_key(Counter(bucket for bucket, _ in keys))
+
+    def _select_buckets(self, *kinds: bool) -> _BucketScope:
+        """Select the buckets to empty, among those for which `_is_transactional` gives one of `kinds`."""
 
         def is_wanted(bucket: bytes) -> bool:
-            return self._should_flush(bucket) and self._is_transactional(bucket) == is_transactional
+            return self._should_flush(bucket) and self._is_transactional(bucket) in kinds
 
-        if self._is_transactional(DEFAULTS) != is_transactional:
+        if self._is_transactional(DEFAULTS) not in kinds:
             named = names_matching(self._wildcards, self._configured_buckets)
             return _BucketScope(list(filter(is_wanted, dict.fromkeys([*self._bucket_names, *named]))), [])
         # Use wildcards with exceptions, because a list of buckets could miss one that a transaction is creating.
@@ -134,8 +165,11 @@ class Flush:
             return None
         for _ in range(_COMMIT_ATTEMPTS if has_wildcards or len(scope.buckets) <= _LISTED_BUCKETS_MAX else 0):
             position: int = await steps.Wait(store.transactions().log_position)
-            keys = await self._list_keys_if_few([] if has_wildcards else scope.buckets) if position else None
+            keys = await self._list_keys_if_few(scope) if position else None
             if keys is None:
+                return None
+            keys = [key for key in keys if self._is_transactional(key[0])]
+            if not self._may_delete_by_key(keys):
                 return None
             # Even an empty listing needs the leader's confirmation, because it can miss a key that is being renamed. So
             # if the listing is empty, delete a dummy key.
@@ -154,18 +188,24 @@ class Flush:
                 return len(keys)
         return None
 
-    async def _list_keys_if_few(self, only: list[bytes]) -> list[Key] | None:
-        """List the `conflicts=none` keys to delete, from the buckets in `only` if it has any. Returns None if the
-        listing fails, or if the keys are too many for one commit."""
+    async def _list_keys_if_few(self, scope: _BucketScope) -> list[Key] | None:
+        """List the keys to delete, of both kinds if `scope` has wildcards. Returns None if the listing fails, or if the
+        keys are too many for one commit."""
+        only = [] if any(map(is_wildcard, scope.buckets)) else scope.buckets
         session = self._session.fork()
         names = await session.outcome(list_writable_if_few(session, self._pattern, COMMITTED_KEYS_MAX, only))
         if names is None or isinstance(names, Failure):
             return None
-        return [key for key in map(split_name, names) if self._should_flush(key[0]) and self._is_transactional(key[0])]
+        return [key for key in map(split_name, names) if self._should_flush(key[0])]
 
-    async def _drop_buckets(self, scope: _BucketScope) -> Failure | None:
-        """Empty whole buckets. Returns a failure, without emptying any, if that is not possible now."""
-        flush = partial(self._cluster.admin.flush_buckets, scope.buckets, spared=scope.spared)
+    async def _drop_buckets(
+        self, scope: _BucketScope, by: Author | None = None, is_partial: bool = False
+    ) -> Failure | None:
+        """Empty whole buckets, for good unless `by` is given. Returns a failure, without emptying any, if that is not
+        possible now."""
+        flush = partial(
+            self._cluster.admin.flush_buckets, scope.buckets, spared=scope.spared, by=by, is_partial=is_partial
+        )
         result: Admin | Failure = await steps.Wait(flush)
         if isinstance(result, Failure):
             if result.kind == "unknown":
@@ -204,12 +244,14 @@ class Flush:
                 seen = Counter(dict(seen.most_common(_COUNTED_BUCKETS_MAX // 2)))
             if not deleted and not self._dropped_buckets:
                 session.progress = ""  # Clear this, so that `for_each` reports how many deletes succeeded if one fails.
-            await for_each(
-                session, keys, lambda key: generic.delete_with_retries(session, PutRequest(*key, delete=True))
-            )
+            await self._delete_each(keys)
             deleted += len(keys)
             session.progress = f"at least {deleted} keys deleted, then"
         return deleted
+
+    async def _delete_each(self, keys: list[Key]) -> None:
+        session = self._session
+        await for_each(session, keys, lambda key: generic.delete_with_retries(session, PutRequest(*key, delete=True)))
 
     def _needs_key_deletes(self, bucket: bytes) -> bool:
         is_emptied = bucket in self._dropped_buckets or self._is_transactional(bucket)

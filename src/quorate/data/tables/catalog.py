@@ -5,6 +5,9 @@ Requests for items use a cached description, which is valid for `DESCRIPTION_LEA
 Creating and deleting a table are visible at every node when they return. Deleting ends the bucket's epoch, which
 invalidates all caches. No node caches that a table is absent. A majority of the nodes learns of a table's bucket before
 the table exists, and a node asks a majority before it reports a bucket as unknown. So every node finds a new table.
+
+A rollback brings a deleted table back as it was last stored: flagged as `deleting`, and with closed streams. The first
+read of its description *revives* it, so no node can finish the deletion a second time.
 """
 
 from __future__ import annotations
@@ -27,14 +30,17 @@ from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session, raise_if_failure
 from quorate.data.tables import deleted_streams, indexes, limits
 from quorate.data.tables.errors import TableError, invalid, not_found
-from quorate.data.tables.storage import TABLE_DECODER, load, store, transact
+from quorate.data.tables.storage import TABLE_DECODER, load, privileged_session, store, transact
 from quorate.data.tables.stream_search import StreamSearch
 from quorate.data.tables.table import DESCRIPTION_KEY, Table, bucket_of
 from quorate.data.tables.values import Item
 from quorate.dynamo.ring.transition import staged
 from quorate.interface.store import Admin, Store
+from quorate.interface.undo import RollbackPreview
+from quorate.metadata.bucket_epochs import Author
 from quorate.metadata.placement.regions import largest_region_size
 from quorate.metadata.table_names import BUCKET_PREFIX, TOKEN_BUCKET
+from quorate.metadata.undo import FEW_KEYS
 
 _CACHED_TABLES_MAX: Final = 2_500
 _BUCKET_CHANGE_ATTEMPTS: Final = 20
@@ -47,6 +53,7 @@ class _CachedDescription(NamedTuple):
     table: Table
     read_ms: float
     epoch: int
+    """From `UndoAdmin.live_since`."""
 
 
 class Catalog:
@@ -60,6 +67,8 @@ class Catalog:
         self.in_doubt: deque[tuple[Table, Item]] = deque()
         """The table and key of each write by this node whose outcome is unknown. `late_writes` resolves them."""
         self.stream_search = StreamSearch()
+        self._large_undos: dict[bytes, int] = {}
+        """For each bucket that is known to keep a large table, the id of the `Undo`."""
 
     async def table(self, session: Session, name: str, need: Need) -> Table:
         """Return a table's description, possibly from the cache. Raises `TableError`, or `Forbidden` if the user lacks
@@ -80,24 +89,26 @@ class Catalog:
         to enable a different stream can have completed. The time is in the past if the table was deleted, or if this
         node already knows of another stream."""
         lease = self._cached_by_name.get(table.name)
-        if lease is None or lease.epoch != self.node.admin.bucket_epoch(table.bucket):
+        if lease is None or lease.epoch != self.node.admin.undo.live_since(table.bucket):
             return -inf
         is_same = lease.table is table or (lease.table.id == table.id and lease.table.stream == table.stream)
         return lease.read_ms + limits.SETTLING_MS if is_same else -inf
 
     def _forget_deleted(self) -> None:
         """Drop the cached descriptions of deleted tables."""
-        epoch_of = self.node.admin.bucket_epoch
+        epoch_of = self.node.admin.undo.live_since
         cached = self._cached_by_name
         self._cached_by_name = {name: one for name, one in cached.items() if one.epoch == epoch_of(one.table.bucket)}
+        entry_of = self.node.admin.undo.versions().epochs.entry
+        self._large_undos = {name: one for name, one in self._large_undos.items() if one == entry_of(name).undo}
 
     def _is_cache_current(self, session: Session, lease: _CachedDescription) -> bool:
         is_recent = session.database.clock.monotonic_ms() - lease.read_ms < limits.DESCRIPTION_LEASE_MS
-        return is_recent and lease.epoch == self.node.admin.bucket_epoch(lease.table.bucket)
+        return is_recent and lease.epoch == self.node.admin.undo.live_since(lease.table.bucket)
 
     async def find(self, session: Session, name: str) -> Table | None:
         """Read a table's current description from its replicas, and cache it. Returns None if the table is absent."""
-        read_ms, epoch = session.database.clock.monotonic_ms(), self.node.admin.bucket_epoch(bucket_of(name))
+        read_ms, epoch = session.database.clock.monotonic_ms(), self.node.admin.undo.live_since(bucket_of(name))
         table = await self.read(session, bucket_of(name))
         if table is None or len(self._cached_by_name) > _CACHED_TABLES_MAX:
             self._cached_by_name.pop(name if table is None else next(iter(self._cached_by_name)), None)
@@ -119,10 +130,58 @@ class Catalog:
         if not self._may_hold_table(bucket):
             return None
         table = await load(session, (bucket, DESCRIPTION_KEY), TABLE_DECODER)
+        if table is not None and self._is_deletion_undone(bucket, table) and session.workspace is None:
+            table = await transact(
+                privileged_session(session), [(bucket, DESCRIPTION_KEY)], partial(self._revive, bucket)
+            )
         if table is None or table.bucket == bucket:
             return table
         # The bucket was imported or restored under another name, so take the table's name from the bucket.
         return replace(table, name=bucket.removeprefix(BUCKET_PREFIX).decode(errors="replace"))
+
+    def _rolled_back_in(self, bucket: bytes) -> int:
+        return self.node.admin.undo.versions().epochs.entry(bucket).rolled_back
+
+    def _is_deletion_undone(self, bucket: bytes, table: Table) -> bool:
+        return table.deleting and self._rolled_back_in(bucket) > table.deleted_after
+
+    async def _revive(self, bucket: bytes, inside: Session) -> Table | None:
+        table = await load(inside, (bucket, DESCRIPTION_KEY), TABLE_DECODER)
+        if table is None or not self._is_deletion_undone(bucket, table):
+            return table
+        # Consumers may have seen the end of the old stream, so begin a new one. The archive still serves the old.
+        old = table.stream
+        streams = () if old is None else (replace(old, created_ms=max(inside.now_ms(), old.created_ms + 1)),)
+        table = replace(table, deleting=False, deleted_by="", deleted_after=0, streams=streams)
+        await store(inside, (bucket, DESCRIPTION_KEY), table)
+        return table
+
+    async def revive_tables(self, session: Session, version: int) -> None:
+        """Revive the tables that were rolled back after this ring version, and declare their indexes."""
+        buckets = [bucket for bucket in self.buckets() if self._rolled_back_in(bucket) > version]
+        for bucket, table in zip(buckets, await for_each(session, buckets, partial(self.read, session)), strict=True):
+            await self.declare_indexes(bucket, table)
+
+    async def declare_indexes(self, bucket: bytes, table: Table | None) -> None:
+        """Make the replicas' indexes match `table`. Those of a large, deleted table stay while it can return."""
+        if table is not None and not table.deleting:
+            await indexes.declare_indexes(self.node, bucket, table)
+        elif self.node.indexes.declared(bucket):
+            will_be_kept = table is not None and self.node.bucket_properties(bucket).undo
+            if not will_be_kept and not await self._keeps_large_table(bucket):
+                await indexes.declare_indexes(self.node, bucket, None)
+
+    async def _keeps_large_table(self, bucket: bytes) -> bool:
+        versions = self.node.admin.undo.versions()
+        number = versions.epochs.entry(bucket).undo
+        if versions.until_ms(bucket) is None:
+            return False
+        if self._large_undos.get(bucket) != number:
+            found = await steps.Wait[RollbackPreview | Failure](partial(self.node.admin.undo.preview, bucket, number))
+            if isinstance(found, RollbackPreview) and found.complete and found.returned_keys <= FEW_KEYS:
+                return False
+            self._large_undos[bucket] = number
+        return True
 
     def _may_hold_table(self, bucket: bytes) -> bool:
         return self.node.bucket_properties(bucket).serialised
@@ -247,7 +306,7 @@ class Catalog:
 
         table = await transact(session, [key], body)
         self._cached_by_name.pop(name, None)
-        await indexes.declare_indexes(self.node, table.bucket, None if table.deleting else table)
+        await self.declare_indexes(table.bucket, table)
         return table
 
     async def delete(self, session: Session, name: str, table_id: str) -> Table:
@@ -259,7 +318,8 @@ class Catalog:
             if table.protected:
                 protected = "Resource cannot be deleted as it is currently protected against deletion"
                 raise invalid(f"{protected}. Disable deletion protection first.")
-            return replace(table, deleting=True)
+            user = session.account.name if self.node.bucket_properties(table.bucket).undo else ""
+            return replace(table, deleting=True, deleted_by=user, deleted_after=self._rolled_back_in(table.bucket))
 
         table = await self.change(session, name, flag)
         await self.drop(session, table.bucket, _COPY_MS)
@@ -282,7 +342,7 @@ class Catalog:
             keeps_streams = deleted_streams.streams_to_keep(session, table) and await self._prepare_archive(session)
             if keeps_streams and not await deleted_streams.archive_streams(session, table, until_ms):
                 return False
-            result = await steps.Wait[Admin | Failure](delete)
+            result = await steps.Wait[Admin | Failure](partial(delete, by=Author("DeleteTable", table.deleted_by)))
             if isinstance(result, Admin):
                 return True
             if result.missing or result.code is Code.RING_FULL:

@@ -117,6 +117,9 @@ class Table(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
     counted_ms: int = 0
     requests: tuple[str, ...] = ()
     """The ids of the latest requests that created or updated the table, to recognise their retries."""
+    deleted_by: str = ""
+    deleted_after: int = 0
+    """The bucket's `EpochEntry.rolled_back` when `deleting` was set. A later rollback revives the table."""
 
     @cached_property
     def bucket(self) -> bytes:

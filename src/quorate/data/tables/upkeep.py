@@ -134,7 +134,7 @@ class TableUpkeep:
         running = self._passes_by_bucket.pop(bucket, None)
         if running is None:
             table = await self._catalog.read(session, bucket)
-            await indexes.declare_indexes(self._node, bucket, None if table is None or table.deleting else table)
+            await self._catalog.declare_indexes(bucket, table)
             if table is None or table.deleting:
                 is_gone = table is None or await self._catalog.drop(session, bucket, _ARCHIVE_STEP_MS)
                 absent_ms = min(_DELETED_TABLE_CHECK_MS_PER_BUCKET * len(self._due_ms), _DELETED_TABLE_CHECK_MS_MAX)

@@ -23,6 +23,7 @@ ROUTING_COMMANDS = {
     ("KV.CLUSTER",),
     ("KV.BUCKETS",),
     ("KV.SIZES",),
+    ("KV.UNDO",),
     ("KV.DEFAULTS",),
     ("COMMAND",),
     ("CLUSTER", "SLOTS"),

@@ -30,6 +30,8 @@ from quorate.dynamo.ring.buckets import (
 )
 from quorate.interface.reports.bucket_sizes import SizesPage, SizesRequest
 from quorate.interface.store import KeysPage, KeysRequest
+from quorate.interface.undo import UndoDocument, list_undos
+from quorate.metadata.bucket_epochs import Author
 from quorate.values.versions.context_tokens import encode_context
 
 
@@ -97,6 +99,8 @@ class BucketsDocument(msgspec.Struct, frozen=True):
     """The cursor of the next page. It is absent on the last one."""
     incomplete: bool | msgspec.UnsetType = msgspec.UNSET
     """True if some partitions could not be counted."""
+    undo: list[UndoDocument] | msgspec.UnsetType = msgspec.UNSET
+    """On the first page: the flushes and deletions that can be undone, if there are any."""
 
 
 def _json_type(declared: Property) -> Any:
@@ -146,12 +150,16 @@ async def list_buckets(call: Call) -> web.StreamResponse:
         for name in sorted(sizes)
     ]
     more, incomplete = page.cursor or msgspec.UNSET, not page.complete or msgspec.UNSET
-    return json_response(BucketsDocument(found, store.bucket_properties(DEFAULTS), more, incomplete))
+    undos = [] if cursor else list_undos(store.admin.undo.versions(), call.account)
+    return json_response(
+        BucketsDocument(found, store.bucket_properties(DEFAULTS), more, incomplete, undos or msgspec.UNSET)
+    )
 
 
 async def delete_bucket(call: Call) -> web.StreamResponse:
     await call.perform(lambda session: protection.check_deletion(session, [call.path["bucket"]]))
-    delete = partial(call.store.admin.delete_buckets, force=call.options.get("force", False))
+    by = Author("bucket delete", call.account.name, call.connection.address)
+    delete = partial(call.store.admin.delete_buckets, force=call.options.get("force", False), by=by)
     await await_or_raise(delete, [call.path["bucket"]], refused="refused")
     return await get_bucket(call)
 

@@ -30,6 +30,7 @@ from quorate.data.events import Events
 from quorate.data.flush import Flush
 from quorate.data.key_patterns import KeyPattern
 from quorate.data.rights import Need
+from quorate.metadata.bucket_epochs import Author
 
 _OWN_SLOTS_SUFFIX: Final = b"@slots"
 """A client whose name has this suffix gets only the keys in this node's slots from SCAN."""
@@ -100,8 +101,9 @@ async def flush(call: Call, arguments: list[bytes]) -> bytes:
     if len(arguments) == 2 and arguments[1].upper() not in (b"ASYNC", b"SYNC"):
         raise CallerError("syntax error; expected ASYNC or SYNC")
     user = call.account.name
-    pattern = KeyPattern(b"*", None) if arguments[0].upper() == b"FLUSHALL" else _key_pattern(call)
-    deleted = await call.outcome(Flush(call, call.server.store, pattern).run())
+    by = Author("FLUSHALL" if arguments[0].upper() == b"FLUSHALL" else "FLUSHDB", user, call.state.address)
+    pattern = KeyPattern(b"*", None) if by.command == "FLUSHALL" else _key_pattern(call)
+    deleted = await call.outcome(Flush(call, call.server.store, pattern, by).run())
     result = deleted.message if isinstance(deleted, Failure) else f"ok: {deleted.keys} keys deleted"
     if not isinstance(deleted, Failure) and deleted.buckets:
         result += ", and the buckets " + ", ".join([replies.quotable_text(name or b"*") for name in deleted.buckets])

@@ -43,6 +43,7 @@ from quorate.node.common.ring.decisions import RingDecisions
 from quorate.node.common.ring.obstacles import wait_for_majority
 from quorate.node.consistent.transactions.trace_survey import TraceSurvey
 from quorate.replica.late_write_rules import REPLY_DELAY_MS, could_acknowledge
+from quorate.values.registers.read_leases import GRANT_MS
 
 BUCKET_CHANGED_TEXT: Final = "the bucket has been deleted or replaced in the meantime"
 WRITES_AT_RISK_TEXT: Final = (
@@ -338,6 +339,8 @@ class BucketEpochChanges(Component):
             return self._peers.failure("unknown", "the change is decided, but not in effect everywhere yet", behind)
         if away and not all(one.serialised for one in replaced_kinds()):
             await pause(self._ports, REPLY_DELAY_MS)
+        elif away:  # A leader among them may still read the old keys under its lease.
+            await pause(self._ports, GRANT_MS)
         entry, unreached = decided.entry(buckets[0] if buckets else ALL_BUCKETS), self._peers.names(away)
         return Admin({"live": entry.live, "previous": entry.previous, "staged": entry.staged, "unreached": unreached})
 

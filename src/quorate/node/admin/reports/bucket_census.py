@@ -1,7 +1,7 @@
 """Lists the keys and bytes of buckets, page by page (`interface.reports.bucket_sizes`).
 
-Each reachable member counts the partitions of which it is the first reachable replica, and the node that was asked adds
-the figures. They come from counters (`replica.sizes`), except in two cases:
+Each reachable member counts the partitions that it leads, or of which it is the first reachable replica. The node that
+was asked adds the figures. They come from counters (`replica.sizes`), except in two cases:
 
 - A bucket has no counter of its own, or is being recounted. A member then reads its first partitions, and assumes that
   the others are as large.
@@ -24,7 +24,7 @@ from quorate.base.limits import MIB, SCAN_CHUNK_BYTES, SCAN_WAIT_MS_MAX
 from quorate.base.ports import Space
 from quorate.base.ranges import STORED_BUCKET_BYTES_MAX
 from quorate.dynamo.gossip.answers import answers_with_own, serve_questions
-from quorate.dynamo.ring.view import Placement
+from quorate.dynamo.ring.view import BucketView
 from quorate.interface.reports.bucket_sizes import BUCKETS_PER_PAGE_MAX, BucketSize, SizesPage, SizesRequest
 from quorate.metadata.bucket_epochs import is_wildcard
 from quorate.metadata.undo import EpochCounts, KeyCounts
@@ -167,8 +167,13 @@ class BucketCensus(Component):
         members in `away` are not asked."""
         epochs = self._view.bucket_epochs
         asked = [ALL_BUCKETS] if len(names) > EPOCH_PAGES_MAX or any(map(is_wildcard, names)) else list(names)
+        kept = list(filter(epochs.keeps_several, asked))
+        previous = await self._count_keys(kept, away, is_kept=True)
+        if not previous.is_complete and not previous.by_bucket and (able := await self._node.sizes.survey(0)):
+            # A member that has missed writes could make a full bucket look empty, so count without it.
+            away = [member for member in self._view.names if member not in able]
+            previous = await self._count_keys(kept, away, is_kept=True)
         live = await self._count_keys(asked, away, is_kept=False)
-        previous = await self._count_keys([*filter(epochs.keeps_several, asked)], away, is_kept=True)
         return EpochCounts(epochs, live, previous)
 
     async def _count_keys(self, buckets: list[bytes], away: Sequence[int], is_kept: bool) -> KeyCounts:
@@ -203,13 +208,14 @@ class BucketCensus(Component):
         view, own = self._view, self._ports.number
         others = [member for member in view.other_numbers if self._peers.usable(member) and member not in away]
 
+        members = others if own in away else [own, *others]
         as_of = view.bucket_epochs.changed if is_kept else None
         question = partial(
-            CensusAsk, members=[own, *others], bucket=request.bucket, after=after, limit=limit, previous_as_of=as_of
+            CensusAsk, members=members, bucket=request.bucket, after=after, limit=limit, previous_as_of=as_of
         )
         found = await answers_with_own(self._peers, others, question, timeout_ms, self._answer_census_ask)
         replies = {member: one for member, one in found.items() if one.status == Status.OK}
-        if missing := [member for member in (own, *others) if member not in replies]:
+        if missing := [member for member in members if member not in replies]:
             return self._peers.failure("unavailable", "counting the keys timed out; try again", missing)
         upto = min([_bucket_sort_key(one.upto) for one in replies.values() if one.upto], default=b"")
         sums: dict[bytes, BucketSize] = {}
@@ -236,7 +242,7 @@ class BucketCensus(Component):
         if self._running_counts >= RUNNING_COUNTS_MAX:
             return CensusReply(ask.id, Status.OVERLOADED, [], b"")
         if ask.previous_as_of is not None and (
-            self._view.bucket_epochs.changed < ask.previous_as_of or self._bootstrap.partitions
+            self._view.bucket_epochs.changed < ask.previous_as_of or self._bootstrap.lacks_writes()
         ):
             return CensusReply(ask.id, Status.NOT_READY, [], b"")
         self._running_counts += 1
@@ -261,7 +267,7 @@ class BucketCensus(Component):
         heads: list[tuple[bytes, int]] = []
         views = self._view.listed(ask.bucket)
         for partition in range(self._view.ring.partitions):
-            if any(self._is_counted_here(view.placements[partition], ask) for view in views):
+            if any(self._ports.number in view.placements[partition].all_replicas for view in views):
                 await self._seek_next_bucket(heads, partition, start, end)
         sizes: list[tuple[bytes, int, int]] = []
         ttls: list[tuple[int, int]] = []
@@ -270,12 +276,12 @@ class BucketCensus(Component):
         while heads:
             position, tally = heads[0][0], _BucketTally()
             stored = position[1:]
-            placements = self._view.bucket(stored).placements if counted_name(bucket_name(stored)) == stored else []
+            bucket = self._view.bucket(stored) if counted_name(bucket_name(stored)) == stored else None
             while heads and heads[0][0] == position:
                 partition = heapq.heappop(heads)[1]
                 if (
-                    placements
-                    and self._is_counted_here(placements[partition], ask)
+                    bucket is not None
+                    and self._is_counted_here(bucket, partition, ask)
                     and not self._add_without_reading(partition, position, tally)
                 ):
                     await self._count_range(heads, partition, position, end, tally)
@@ -300,7 +306,13 @@ class BucketCensus(Component):
             return tally.may_skip_partition()
         return tally.add_counted(counted, self._ports.clock.wall_ms())
 
-    def _is_counted_here(self, placement: Placement, ask: CensusAsk) -> bool:
+    def _is_counted_here(self, bucket: BucketView, partition: int, ask: CensusAsk) -> bool:
+        placement = bucket.placements[partition]
+        if bucket.serialised and self._view.level >= LEVEL_0_14 and not self._view.has_regions:
+            # Prefer the leader, because one follower gets each write only after a delay.
+            leader = self._view.leaders.in_order(tuple(sorted(placement.read_replicas)))[0]
+            if leader in ask.members:
+                return leader == self._ports.number
         return counting_member(placement, ask.members) == self._ports.number
 
     async def _seek_next_bucket(self, heads: list[tuple[bytes, int]], partition: int, start: bytes, end: bytes) -> None:

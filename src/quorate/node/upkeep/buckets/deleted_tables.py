@@ -53,7 +53,9 @@ class DeletedTables(Component):
             live = metadata.bucket_epochs.entry(name).live
             # Properties that were set after the last deletion are meant for a new table, or for an import.
             used[name] = self._used_epochs.get(name, live if live <= self._ring_version else 0)
-            if used[name] != live and name != BUCKET_PREFIX:
+            undo = metadata.bucket_epochs.undo_of(name)
+            may_return = undo is not None and undo.by.is_deletion
+            if used[name] != live and name != BUCKET_PREFIX and not may_return:
                 due[name] = self.due_ms.get(name, first_check_ms)
         self._ring_version = metadata.ring.version
         self._used_epochs = used

@@ -31,6 +31,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.base.databases import NUMBER_BY_BUCKET
 from quorate.base.errors import CallerError, StorageError
 from quorate.base.keyspace import (
     ALL_BUCKETS,
@@ -43,7 +44,7 @@ from quorate.base.keyspace import (
 from quorate.base.ports import Space
 from quorate.dynamo.gossip.answers import answers_with_own, serve_questions
 from quorate.dynamo.ring.buckets import DEFAULTS
-from quorate.metadata.bucket_epochs import FREED_TOGETHER_MAX, is_wildcard
+from quorate.metadata.bucket_epochs import FREED_TOGETHER_MAX, inherited_value, is_wildcard
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.plans.succession import without_settings
 from quorate.net.waits import pause
@@ -174,7 +175,7 @@ class VacantBuckets(Component):
         oldest = sorted(table.buckets, key=lambda name: table.buckets[name].changed)
         surplus = max(0, len(oldest) - self._ports.options.bucket_entries_kept)
         expired = bisect_left(oldest, self._expired_below, key=lambda name: table.buckets[name].changed)
-        names = [name for name in oldest[: max(surplus, expired)] if _may_be_freed(metadata, name)]
+        names = [name for name in oldest[: max(surplus, expired)] if _may_lose_entry(metadata, name)]
         first = int(self._ports.rng.random() * len(names))
         return (names[first:] + names[:first])[:FREED_TOGETHER_MAX]
 
@@ -273,13 +274,24 @@ def _may_move_records(metadata: ClusterMetadata) -> bool:
 
 def _may_be_freed(metadata: ClusterMetadata, name: bytes) -> bool:
     """True if the bucket's entry may be removed. It must stay while the bucket has a load in progress or contents kept
-    for a rollback. It must also stay for an index or change feed, whose cursors refer to the epoch's id."""
+    from before a load. It must also stay for an index or change feed, whose cursors refer to the epoch's id.
+
+    A flush gives a previous epoch even to buckets that had no keys. Those that had some are not vacant.
+    """
     table = metadata.bucket_epochs
     if metadata.former is not None and metadata.former.converts == name:
         return False
     entry = table.entry(name)
-    is_single = entry.previous is None and entry.staged is None
+    is_single = (entry.previous is None or entry.undo > 0) and entry.staged is None
     return is_single and not is_wildcard(name) and table.shared.staged is None and name not in metadata.indexes
+
+
+def _may_lose_entry(metadata: ClusterMetadata, name: bytes) -> bool:
+    """Like `_may_be_freed`. But if a flush has spared the bucket, its entry must also shield it from the rollback."""
+    table = metadata.bucket_epochs
+    flush = inherited_value(table.buckets, table.prefix_lengths or (), name, table.shared).undo
+    may_be_spared = flush > 0 and (table.entry(name).live < flush or name in NUMBER_BY_BUCKET)
+    return not may_be_spared and not table.entry(name).undo and _may_be_freed(metadata, name)
 
 
 def _with_buckets_closed(present: ClusterMetadata, names: list[bytes]) -> ClusterMetadata:
@@ -302,5 +314,5 @@ def _with_buckets_freed(
     names = [name for name in vacant if table.closed_at == closed_at and name in table.closed]
     names = [name for name in names if _may_be_freed(present, name)]
     after = without_settings(present, {name for name in names if has_table_settings(present, name)})
-    table = table.without(names if frees_entries else ())
+    table = table.without([name for name in names if frees_entries and _may_lose_entry(present, name)])
     return replace(after.next_version(), used_bucket_epochs=table)

@@ -1,9 +1,11 @@
-"""KV.SIZES, KV.DROP and KV.SWAP, with which `quorate bucket` lists, deletes and replaces buckets."""
+"""KV.SIZES, KV.DROP, KV.SWAP and KV.UNDO, with which `quorate bucket` lists, deletes and replaces buckets."""
 
 from __future__ import annotations
 
 from functools import partial
 from typing import Final
+
+import msgspec
 
 from quorate.api.arguments import Convert, integer_option, parse_cursor, parse_integer
 from quorate.api.bucket_sizes import permitted_bucket_sizes
@@ -16,16 +18,20 @@ from quorate.api.resp.options import parse_options
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import check_bucket_name
 from quorate.base.ranges import COUNT_MAX
-from quorate.data.rights import Need
+from quorate.data.rights import Need, require
 from quorate.data.tables import protection
+from quorate.data.tables.catalog import Catalog
 from quorate.interface.reports.bucket_sizes import BUCKETS_PER_PAGE_MAX, SizesPage, SizesRequest
-from quorate.interface.store import BucketEpochStep
+from quorate.interface.store import Admin, BucketEpochStep
+from quorate.interface.undo import list_undos
+from quorate.metadata.bucket_epochs import Author
 
 _SWAP_STEPS: Final[dict[tuple[bytes, int], BucketEpochStep]] = {
     (b"STAGE", 3): "stage",
     (b"COMMIT", 4): "swap",
     (b"CANCEL", 4): "cancel",
     (b"ROLLBACK", 3): "rollback",
+    (b"ROLLBACK", 4): "rollback",
     (b"PRUNE", 3): "prune",
 }
 """Maps the subcommand and argument count of a KV.SWAP to the step of the bucket swap that it requests."""
@@ -70,21 +76,57 @@ def kv_drop(connection: RespConnection, arguments: list[bytes]) -> None:
     call = ClientCall(connection)
     buckets = [arguments[1]]
     store = connection.store
-    delete = call.pending.unless_failed(lambda _: store.admin.delete_buckets(buckets, call.pending.tell, force=force))
+    by = Author("bucket delete", call.account.name, connection.state.address)
+    delete = call.pending.unless_failed(
+        lambda _: store.admin.delete_buckets(buckets, call.pending.tell, force=force, by=by)
+    )
     call.run(protection.check_deletion(call, buckets), delete)
 
 
 def kv_swap(connection: RespConnection, arguments: list[bytes]) -> None:
     """KV.SWAP STAGE | ROLLBACK | PRUNE bucket [FORCE], or KV.SWAP COMMIT | CANCEL bucket id [FORCE]
 
-    An empty name stands for all buckets.
+    An empty name stands for all buckets. ROLLBACK also takes an id from KV.UNDO.
     """
     arguments, force = _split_force_option(arguments, 3)
     step = _SWAP_STEPS.get((arguments[1].upper(), len(arguments)))
     if step is None:
         raise CallerError("expected KV.SWAP STAGE|ROLLBACK|PRUNE <bucket>, or KV.SWAP COMMIT|CANCEL <bucket> <id>")
-    staged = parse_integer(arguments[3], "the id", 1, COUNT_MAX) if len(arguments) == 4 else 0
-    connection.store.admin.change_bucket_epoch(arguments[2], step, staged, connection.pending_reply().tell, force)
+    number = parse_integer(arguments[3], "the id", 1, COUNT_MAX) if len(arguments) == 4 else 0
+    if step == "rollback":
+        _roll_back(connection, arguments[2], number, force)
+    else:
+        connection.store.admin.change_bucket_epoch(arguments[2], step, number, connection.pending_reply().tell, force)
+
+
+def _roll_back(connection: RespConnection, bucket: bytes, undo_id: int, force: bool) -> None:
+    call = ClientCall(connection)
+    store = connection.store
+    version = store.ring().version
+
+    def on_decided(result: Admin) -> None:
+        # The rollback has succeeded even if this fails: the next use of a table, or its upkeep, does the same.
+        call.run(Catalog(store).revive_tables(call, version), lambda _: call.pending.tell(result))
+
+    by = Author("rollback", call.account.name, connection.state.address)
+    store.admin.undo.roll_back(bucket, undo_id, by, call.pending.unless_failed(on_decided), force)
+
+
+def kv_undo(connection: RespConnection, arguments: list[bytes]) -> None:
+    """`KV.UNDO [bucket [id]]` lists what can be undone, or previews a rollback."""
+    undo = connection.store.admin.undo
+    if len(arguments) == 1:
+        found = list_undos(undo.versions(), connection.state.account)
+        connection.pending_reply().fill(replies.json({"undo": msgspec.to_builtins(found)}))
+        return
+    require(connection.state.account, Need.ADMIN)
+    if arguments[1]:
+        check_bucket_name(arguments[1])
+    number = parse_integer(arguments[2], "the id", 1, COUNT_MAX) if len(arguments) == 3 else 0
+    pending = connection.pending_reply()
+    undo.preview(
+        arguments[1], number, pending.unless_failed(lambda one: pending.fill(replies.json(msgspec.to_builtins(one))))
+    )
 
 
 def _split_force_option(arguments: list[bytes], required: int) -> tuple[list[bytes], bool]:
@@ -106,6 +148,7 @@ COMMANDS = [
     Command(
         "kv.drop", kv_drop, 2, 3, "Delete all keys of a bucket", ADMIN, group="kv", keeps_place=True, need=Need.ACTION
     ),
+    Command("kv.undo", kv_undo, 1, 3, "List what a rollback can undo", ADMIN, group="kv", need=Need.NOTHING),
     Command(
         "kv.swap",
         kv_swap,

@@ -1,0 +1,299 @@
+"""A flush or deletion can be undone as a whole, for a bounded time and in bounded space."""
+
+from __future__ import annotations
+
+import json
+from functools import partial
+
+import pytest
+
+from quorate.base.read_only import Cause
+from quorate.data import flush
+from quorate.metadata import undo
+from quorate.replica.sizes import counters
+from tests.support.clusters.table_cluster import TABLE, TableCluster, index, item, values
+from tests.support.protocols.cluster_client import ClusterClient, server_of, session_of
+from tests.support.protocols.user_examples import PASSWORD, user
+from tests.support.scenarios.bucket_commands import count_stored_records
+
+pytestmark = pytest.mark.extended
+BOTH_KINDS = pytest.mark.parametrize("conflicts", ["siblings", "none"])
+
+
+@pytest.fixture(autouse=True)
+def few_keys(monkeypatch):
+    monkeypatch.setattr(undo, "FEW_KEYS", 5)
+    monkeypatch.setattr(flush, "COMMITTED_KEYS_MAX", 5)
+
+
+class UndoCluster(TableCluster):
+    def __init__(self, conflicts="siblings", size=3, **more):
+        super().__init__(size, **more)
+        self.configure("KV.DEFAULTS", "undo=3600", f"conflicts={conflicts}")
+
+    def redis(self, *words):
+        return session_of(self, 1).call(*words)
+
+    def document(self, *words):
+        reply = self.redis(*words)
+        assert isinstance(reply, bytes), reply
+        return json.loads(reply)
+
+    def configure(self, *words):
+        self.document(*words)
+        self.until_steady()
+
+    def fill(self, bucket, count, first=0):
+        names = [f"{bucket}:{number}".encode() for number in range(first, first + count)]
+        assert set(session_of(self, 1).pipeline(*[("SET", name, "v") for name in names])) == {b"OK"}
+        return set(names)
+
+    def names(self):
+        return set(self.redis("KEYS", "*"))
+
+    def flush(self):
+        assert self.redis("FLUSHALL") == b"OK"
+
+    def roll_back(self, bucket="", *more):
+        self.document("KV.SWAP", "ROLLBACK", bucket, *more)
+
+    def refuses_rollback(self, bucket="", *more):
+        return isinstance(self.redis("KV.SWAP", "ROLLBACK", bucket, *more), Exception)
+
+    def undos(self):
+        return self.document("KV.UNDO")["undo"]
+
+    def team(self, *rights):
+        server = server_of(self, 1)
+        server.logins.renew({"team": user(write=rights)})
+        client = ClusterClient(self, server)
+        client.call("AUTH", "team", PASSWORD)
+        return client
+
+
+@BOTH_KINDS
+@pytest.mark.parametrize("count", [2, 20])
+def test_a_rollback_returns_exactly_the_flushed_keys_of_every_kind_of_bucket(conflicts, count):
+    cluster = UndoCluster(conflicts)
+    cluster.configure("KV.BUCKET", "other", "conflicts=lww" if conflicts == "none" else "conflicts=none")
+    before = (cluster.fill("a", count) | cluster.fill("other", 2)) - {b"a:0"}
+    cluster.redis("DEL", "a:0")
+    cluster.redis("EXPIRE", "a:1", 500)
+    cluster.flush()
+    newer = cluster.fill("new", 1)
+    (listed,) = cluster.undos()
+    assert (listed["command"], listed["user"], listed["keys"]) == ("FLUSHALL", "default", len(before))
+    preview = cluster.document("KV.UNDO", "")
+    assert (preview["returned_keys"], preview["hidden_keys"]) == (len(before), 1)
+    cluster.roll_back("", listed["id"])
+    assert cluster.refuses_rollback("", listed["id"])
+    assert cluster.names() == before and 400 < cluster.redis("TTL", "a:1") <= 500
+    cluster.roll_back()
+    assert cluster.names() == newer
+
+
+@BOTH_KINDS
+def test_repeated_flushes_of_few_keys_keep_the_first_version_and_stop_changing_the_ring(conflicts):
+    cluster = UndoCluster(conflicts)
+    before = cluster.fill("a", 20)
+    version = cluster.ring_now().version
+    for number in range(5):
+        cluster.flush()
+        assert not cluster.names()
+        cluster.fill("a", 2, first=100 + number)
+    assert cluster.ring_now().version == version + 2
+    assert cluster.document("KV.UNDO", "")["flushed_again"]
+    cluster.roll_back()
+    assert cluster.names() == before
+
+
+@BOTH_KINDS
+def test_a_flush_that_is_sent_to_all_nodes_together_can_be_undone(conflicts):
+    cluster = UndoCluster(conflicts)
+    before = cluster.fill("a", 20)
+    clients = [session_of(cluster, node) for node in cluster.nodes]
+    for client in clients:
+        client.send(("FLUSHALL",))
+    assert {client.reply() for client in clients} == {b"OK"}
+    cluster.roll_back()
+    assert cluster.names() == before
+
+
+def test_a_second_flush_replaces_only_the_buckets_that_were_filled_again():
+    cluster = UndoCluster()
+    carts = cluster.fill("carts", 10)
+    cluster.fill("sessions", 10)
+    cluster.flush()
+    sessions = cluster.fill("sessions", 10, first=50)
+    cluster.flush()
+    assert cluster.document("KV.UNDO", "")["left_out"] == ["carts"]
+    cluster.roll_back()
+    assert cluster.names() == sessions
+    cluster.roll_back("carts")
+    assert cluster.names() == sessions | carts
+
+
+def test_the_rollback_of_a_flush_returns_neither_caches_nor_buckets_that_were_deleted_before():
+    cluster = UndoCluster()
+    cluster.configure("KV.BUCKET", "cache", "when_full=evict", "max_size=1MB")
+    kept = cluster.fill("a", 3)
+    cluster.fill("cache", 3)
+    deleted = cluster.fill("deleted", 3)
+    cluster.document("KV.DROP", "deleted")
+    cluster.flush()
+    cluster.roll_back()
+    assert cluster.names() == kept and cluster.refuses_rollback("cache")
+    cluster.roll_back("deleted")
+    assert cluster.names() == kept | deleted
+
+
+def test_another_team_neither_sees_nor_feels_a_rollback():
+    cluster = UndoCluster("none")
+    before = cluster.fill("shop1", 8) | cluster.fill("shop2", 2)
+    assert cluster.team("shop*").call("FLUSHDB") == b"OK"
+    before |= cluster.fill("blog", 30)
+    blog = cluster.team("blog*")
+    assert json.loads(blog.call("KV.UNDO")) == {"undo": []}
+    assert isinstance(blog.call("KV.UNDO", "shop1"), Exception)
+    assert json.loads(cluster.team("shop*").call("KV.UNDO"))["undo"][0]["buckets"] == ["shop*"]
+    cursor, _ = blog.call("SCAN", 0, "COUNT", 2)
+    cluster.roll_back()
+    assert cursor != b"0" and isinstance(blog.call("SCAN", cursor), list)
+    assert cluster.names() == before
+
+
+def test_a_flush_can_be_undone_while_a_node_is_down():
+    cluster = UndoCluster()
+    before = cluster.fill("a", 10) - {b"a:0"}
+    cluster.kill(3)
+    cluster.redis("DEL", "a:0")
+    cluster.flush()
+    cluster.come_back(3)
+    cluster.roll_back()
+    assert set(session_of(cluster, 3).call("KEYS", "*")) == before
+
+
+def test_a_flush_that_had_to_delete_by_key_is_not_undone_in_part():
+    cluster = UndoCluster(size=5)
+    cluster.configure("KV.DEFAULTS", "n=5")
+    cluster.configure("KV.BUCKET", "locks", "conflicts=none")
+    cluster.fill("a", 10)
+    locks = cluster.fill("locks", 3)
+    cluster.kill(4)
+    cluster.kill(5)
+    cluster.world.run(3_000)
+    cluster.flush()
+    cluster.come_back(4, 5)
+    assert cluster.refuses_rollback() and cluster.refuses_rollback("a")
+    cluster.roll_back("locks")
+    assert cluster.names() == locks
+
+
+def test_each_bucket_keeps_its_keys_for_its_own_time():
+    cluster = UndoCluster()
+    cluster.configure("KV.BUCKET", "long", "undo=7200")
+    cluster.fill("a", 4)
+    cluster.fill("long", 2)
+    cluster.flush()
+    for records in (3 * 2, 0):
+        cluster.wait(hours=1.1)
+        cluster.run_until(lambda: count_stored_records(cluster) == records, step_ms=200)  # noqa: B023
+        assert cluster.refuses_rollback("a")
+    assert not cluster.nodes[1].view.bucket_epochs.undos
+
+
+def test_a_node_that_is_short_of_space_prunes_the_kept_keys(caplog):
+    cluster = UndoCluster()
+    cluster.fill("a", 4)
+    cluster.flush()
+    cluster.nodes[3].read_only_mode.enter(Cause.NEARLY_FULL, "the disk is full")
+    cluster.run_until(lambda: not count_stored_records(cluster), step_ms=200)
+    assert cluster.refuses_rollback()
+    assert any(record.name.endswith(".undo") for record in caplog.records)
+
+
+def test_small_deletions_displace_only_each_other(monkeypatch):
+    monkeypatch.setattr(undo, "SMALL_UNDOS_MAX", 2)
+    cluster = UndoCluster()
+    for bucket, count in (("large", 10), ("a", 1), ("b", 1), ("c", 1)):
+        cluster.fill(bucket, count)
+        cluster.document("KV.DROP", bucket)
+    assert [one["buckets"] for one in cluster.undos()] == [["c"], ["b"], ["large"]]
+
+
+@pytest.mark.sources
+@pytest.mark.parametrize("tallies_max", [0, 32], ids=["shared counters", "own counters"])
+def test_kept_keys_count_towards_no_size(monkeypatch, tallies_max):
+    monkeypatch.setattr(counters, "TALLIES_MAX", tallies_max)
+    cluster = UndoCluster()
+
+    def until_counted(keys):
+        def is_counted():
+            sizes = cluster.call(partial(cluster.nodes[1].admin.cluster_sizes))
+            return sizes is not None and not sizes.is_estimate and sizes.database(0).keys == keys
+
+        cluster.run_until(is_counted, step_ms=200)
+
+    for bucket in ("shop1", "shop2", "deleted", "stays"):
+        cluster.fill(bucket, 10)
+    cluster.team("shop*").call("FLUSHDB")
+    until_counted(20)
+    cluster.document("KV.DROP", "deleted")
+    until_counted(10)
+    cluster.roll_back("shop1")
+    until_counted(20)
+    cluster.document("KV.SWAP", "PRUNE", "")
+    cluster.run_until(lambda: count_stored_records(cluster) == 3 * 20, step_ms=200)
+    until_counted(20)
+
+
+def test_a_small_flush_keeps_the_keys_from_before_a_load():
+    cluster = UndoCluster()
+    before = cluster.fill("a", 10)
+    cluster.document("KV.SWAP", "COMMIT", "", cluster.document("KV.SWAP", "STAGE", "")["staged"])
+    cluster.fill("a", 1, first=50)
+    cluster.flush()
+    cluster.wait(hours=2)
+    cluster.world.run(3_000)
+    assert cluster.document("KV.UNDO", "")["flushed_again"]
+    cluster.roll_back()
+    assert cluster.names() == before
+
+
+@pytest.mark.parametrize("way", ["DeleteTable", "FLUSHALL"])
+@pytest.mark.parametrize("count", [2, 105])
+def test_a_table_returns_with_its_items_indexes_and_a_working_stream(way, count):
+    cluster = UndoCluster()
+    bucket = f"dynamodb.{TABLE}".encode()
+    stream = {"StreamEnabled": True, "StreamViewType": "KEYS_ONLY"}
+    cluster.create({"pk": "S", "c": "S"}, GlobalSecondaryIndexes=[index("by-c", "c")], StreamSpecification=stream)
+    for number in range(count):
+        cluster.ask("PutItem", 2, Item=item(pk=str(number), c="red"))
+    cluster.flush() if way == "FLUSHALL" else cluster.ask("DeleteTable")
+    cluster.keep_up()
+    cluster.world.run(12_000)
+    assert cluster.ask("ListTables")["TableNames"] == []
+    assert bool(cluster.nodes[1].indexes.declared(bucket)) == (count > 100)
+    cluster.roll_back(bucket)
+    cluster.document("KV.SWAP", "PRUNE", bucket)
+    assert cluster.nodes[1].indexes.declared(bucket)
+    cluster.keep_up()
+    cluster.ask("PutItem", 2, Item=item(pk="new", c="red"))
+    query = {"KeyConditionExpression": "c = :c", **values(c="red")}
+    assert len(cluster.items("Query", IndexName="by-c", **query)) == count + 1
+    records = cluster.records(cluster.ask("DescribeTable")["Table"]["LatestStreamArn"])
+    assert item(pk="new") in [record["dynamodb"]["Keys"] for record in records]
+    cluster.ask("DeleteTable")
+    assert cluster.ask("ListTables")["TableNames"] == []
+
+
+def test_after_a_flush_tables_are_created_without_all_nodes_and_leave_the_ring_when_nothing_is_kept():
+    cluster = UndoCluster()
+    cluster.fill("a", 20)
+    cluster.flush()
+    cluster.kill(3)
+    cluster.create({"pk": "S", "c": "S"}, GlobalSecondaryIndexes=[index("by-c", "c")])
+    cluster.come_back(3)
+    cluster.flush()
+    cluster.keep_up()
+    cluster.run_until(lambda: f"dynamodb.{TABLE}".encode() not in cluster.nodes[1].buckets(), step_ms=500)
