@@ -15,7 +15,7 @@ from tests.simulation.tiers import tiers
 @pytest.mark.extended
 def test_reads_see_one_generation_of_a_bucket_under_faults(seed: int) -> None:
     outcome = run(seed, SimOptions(workload="buckets", seconds=12))
-    assert outcome.violations == [] and outcome.operations["get ok"] > 100
+    assert outcome.violations == [] and outcome.operations["get ok"] > 100 and outcome.operations["flush undone"]
 
 
 @pytest.mark.extended

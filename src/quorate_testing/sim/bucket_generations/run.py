@@ -3,6 +3,8 @@
 The operator makes one change per round. In some rounds a minority is cut off and accepts writes with w=1, sometimes
 with a wrong clock or just before a kill. Additional buckets are deleted, and written again while the ring's metadata is
 dropping their entries. At the end the model judges every read, and no disk may hold a dropped record.
+
+Further rounds switch the property `undo` on, and undo flushes (`flushes`).
 """
 
 from __future__ import annotations
@@ -10,10 +12,11 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from functools import partial
-from itertools import product
+from itertools import count, product
 from typing import Any, Final
 
 from quorate.base.failure import Failure
+from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.keyspace import bucket_epoch_of, bucket_name, bucket_of_storage_key, stored_bucket
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
@@ -30,6 +33,7 @@ from quorate_testing.sim.base.loop import VirtualLoop
 from quorate_testing.sim.base.options import Outcome, SimOptions
 from quorate_testing.sim.base.random_streams import Streams
 from quorate_testing.sim.base.trace import Trace
+from quorate_testing.sim.bucket_generations.flushes import FlushChecker
 from quorate_testing.sim.bucket_generations.model import LivePeriod, Model, Read, Write
 from quorate_testing.sim.bucket_generations.single_keys import ANSWERED_WITHIN_MS, SingleKeyChecker, put
 from quorate_testing.sim.checks.hash_trees import check_all_trees
@@ -51,6 +55,7 @@ FAULT_KINDS: Final = (
 )
 CONFLICT_MODES: Final[tuple[Conflicts, ...]] = ("siblings", "lww", "none")
 SECONDS_PER_ROUND: Final = 3
+SECONDS_PER_FLUSH: Final = 6
 PARTITION_DURATION_MS: Final = 4_500
 CLOCK_BEHIND_MS: Final = 5_000
 VIOLATIONS_MAX: Final = 20
@@ -94,6 +99,9 @@ class BucketSimulation:
         self._operator = Operator(self.cluster)
         self._model = Model()
         self._single_keys = SingleKeyChecker(self.cluster, self._operator, streams.stream("single keys"))
+        self._flushes = FlushChecker(
+            self.cluster, self._operator, streams.stream("flushes"), self._wait_until, self._outlast_faults
+        )
         self._rollback_edition: int | None = None
         """The edition that a rollback returns to."""
         self._ring_version_by_member: dict[int, int] = {}
@@ -122,19 +130,22 @@ class BucketSimulation:
                 lambda: not self._stores_dropped_records(), "records of a dropped bucket generation were not deleted"
             )
             self._check_single_keys()
+            self._run_flush_rounds()
             self._violations += check_all_trees(self.cluster)
         except Stuck as stuck:
             self._violations.append(Violation("heal", str(stuck)))
         except Exception as error:
             self._violations.append(Violation("exception", f"{type(error).__name__}: {error}"))
-        self._violations += [Violation("model", text) for text in self._model.unexplained_reads()]
+        self._violations += [
+            Violation("model", text) for text in self._model.unexplained_reads() + self._flushes.problems
+        ]
         return Outcome(
             seed=self.seed,
             trace_hash=self.trace.digest(),
             events=self.trace.events,
             virtual_ms=self.loop.now_us // 1000,
             durability=self.cluster.defaults.durability,
-            operations={"get ok": len(self._model.reads), "put": len(self._model.writes)},
+            operations={"get ok": len(self._model.reads), "put": len(self._model.writes), **self._flushes.counts},
             faults=dict(sorted(self._fault_context.counts.items())),
             violations=self.all_violations()[:VIOLATIONS_MAX],
             reached=self.cluster.counters(),
@@ -166,13 +177,20 @@ class BucketSimulation:
         version = self._bucket_entry().changed
         self._wait_until(lambda: self._count_members_behind(version) <= 1, "the members do not adopt the ring")
         present.ended_us = min(self._change_done_us, self.loop.now_us)
-        self._wait_until(lambda: not self._fault_context.running, "the faults did not end")
-        self._heal()
+        self._outlast_faults()
         self._check_single_keys()
         for member in cut_off:
             self.cluster.jump(member, behind_ms)
         self._single_keys.delete_other_buckets(number, self._wait_until)
         self._advance_time(rng.choice((100.0, 1_500.0)))
+
+    def _run_flush_rounds(self) -> None:
+        if self.cluster.level < LEVEL_0_14:
+            return
+        self._flushes.switch_undo_on()
+        numbers = count(len(self._model.periods))
+        for _ in range(math.ceil(self.options.seconds / SECONDS_PER_FLUSH)):
+            self._flushes.run_round(lambda: self._inject_fault(next(numbers)))
 
     def _write_during_change(self, members: list[int], round_: int) -> None:
         self._single_keys.write_alone(members, BUCKET, b"after %d" % round_, stays=True)
@@ -312,6 +330,10 @@ class BucketSimulation:
         for number, machine in self.cluster.machines.items():
             if machine.will_restart:
                 self.cluster.start(number)
+
+    def _outlast_faults(self) -> None:
+        self._wait_until(lambda: not self._fault_context.running, "the faults did not end")
+        self._heal()
 
     def _heal(self) -> None:
         """End all faults, and wait until every member runs and uses the newest ring."""

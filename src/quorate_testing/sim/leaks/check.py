@@ -80,7 +80,7 @@ def _remove_everything(cluster: Cluster) -> None:
     for name, entry in {ALL_BUCKETS: metadata.bucket_epochs.shared, **metadata.bucket_epochs.buckets}.items():
         if entry.staged is not None:
             _ask(cluster, partial(admin.change_bucket_epoch, name, "cancel", entry.staged))
-        if entry.previous is not None:
+        if entry.previous is not None and admin.undo.versions().until_ms(name) is None:  # The others must expire.
             _ask(cluster, partial(admin.change_bucket_epoch, name, "prune", 0))
     for name in _tables_of(metadata):
         if declared := [index.name for index in metadata.indexes.get(name, ())]:

@@ -10,6 +10,7 @@ from quorate.base.keyspace import bucket_name
 from quorate.dynamo.requests import GetRequest
 from quorate.dynamo.store.merkle import Forest
 from quorate.dynamo.versions.actor import make_actor, member_of
+from quorate.metadata import undo
 from quorate.metadata.bucket_epochs import BucketEpochs
 from quorate.metadata.view import NodeView
 from quorate.node.admin.buckets import epoch_changes
@@ -64,6 +65,11 @@ def writes_end_in_a_retired_bucket_generation(patches: Patches) -> None:
 )
 def the_previous_bucket_generation_is_removed(patches: Patches) -> None:
     patches.replace(BucketEpochs, "is_dropped", BucketEpochs.is_retired)
+
+
+@mutant("A repeated flush replaces the keys that the first has kept.", ("model",), WITHOUT_FAULTS, WHY_THESE_OPTIONS)
+def a_repeated_flush_replaces_the_kept_keys(patches: Patches) -> None:
+    patches.replace(undo, "is_nearly_empty", lambda live_keys, kept_keys: False)
 
 
 @mutant("The records of dropped bucket epochs stay on the disks.", ("heal",), WITHOUT_FAULTS, WHY_THESE_OPTIONS)

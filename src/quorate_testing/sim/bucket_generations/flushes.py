@@ -1,0 +1,168 @@
+"""Flushes one team's buckets under faults, and rolls them back.
+
+A rollback must return exactly the keys that were live at the flush: none that was deleted before it, and none that was
+written after it. It may refuse only if the flush had to delete key by key.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from quorate.base.failure import Failure
+from quorate.base.keyspace import ALL_BUCKETS
+from quorate.data.database import Database
+from quorate.data.flush import Flush, Flushed
+from quorate.data.key_patterns import KeyPattern
+from quorate.data.keys import Key
+from quorate.data.session import Session
+from quorate.dynamo.requests import GetRequest
+from quorate.interface.store import Admin
+from quorate.metadata.bucket_epochs import Author
+from quorate.metadata.users import Account, User
+from quorate.node.node import Node
+from quorate.values.requests import PutRequest
+from quorate_testing.sim.base.random_streams import SeededRng
+from quorate_testing.sim.bucket_generations.single_keys import WaitFor, put
+from quorate_testing.sim.cluster.cluster import Cluster
+from quorate_testing.sim.mixed.operator import Operator, Reply
+
+BUCKETS: Final = (b"team-a", b"team-b")
+OTHER_TEAM_BUCKET: Final = b"neighbour"
+KEYS_PER_ROUND: Final = 12
+
+
+class _WatchedFlush(Flush):
+    has_fallen_back = False
+
+    async def _delete_remaining_keys(self, scope: Any) -> int:
+        self.has_fallen_back = True
+        return await super()._delete_remaining_keys(scope)
+
+
+class FlushChecker:
+    """Runs rounds of a flush and its rollback. `heal` waits for the faults to end."""
+
+    def __init__(
+        self, cluster: Cluster, operator: Operator, rng: SeededRng, wait: WaitFor, heal: Callable[[], None]
+    ) -> None:
+        self._cluster = cluster
+        self._operator = operator
+        self._rng = rng
+        self._wait = wait
+        self._heal = heal
+        self._account = Account("team", User(write=rng.choice([["team*"], ["team-a", "team-b"]])))
+        self._written: list[Key] = []
+        self._live: list[Key] = []
+        self._unanswered: list[Node] = []
+        self._flushes: list[_WatchedFlush] = []
+        self.counts: Counter[str] = Counter()
+        self.problems: list[str] = []
+
+    def switch_undo_on(self) -> None:
+        self._operator.set_bucket("", undo="3600")
+        self._finish_orders()
+        if not self._cluster.defaults.serialised and self._rng.chance(0.5):
+            self._operator.convert(BUCKETS[1].decode(), "none")
+            self._finish_orders()
+
+    def run_round(self, inject_faults: Callable[[], None]) -> None:
+        rng = self._rng
+        self._write([rng.choice(BUCKETS) for _ in range(KEYS_PER_ROUND)])
+        inject_faults()
+        for key in rng.sample(self._team_keys(), KEYS_PER_ROUND // 3):
+            self._live.remove(key)
+            self._order(partial(put, PutRequest(*key, delete=True)))
+        self._finish_orders()
+        flushed = self._team_keys()
+        version = self._cluster.ring.version
+        is_for_good = self._flush()
+        self._heal()
+        self._check_keys("a flush")
+        undos = self._cluster.rings.newest.metadata.bucket_epochs.undos or {}
+        found = [number for number, undo in undos.items() if number > version and not undo.is_partial]
+        if is_for_good or not found:
+            self.counts["flush by key"] += 1
+            if not is_for_good or (found and len(self._flushes) == 1):
+                self.problems.append(f"a flush {'by key offers a' if found else 'has kept nothing for its'} rollback")
+            self._order(lambda node, reply: node.admin.change_bucket_epoch(ALL_BUCKETS, "prune", 0, reply))
+            return
+        for _ in range(rng.below(3)):
+            self._write([rng.choice(BUCKETS)])
+            self._flush()
+        self._write([rng.choice(BUCKETS), OTHER_TEAM_BUCKET])
+        inject_faults()
+        self._order(partial(self._roll_back, min(found)))
+        self._finish_orders()
+        self._heal()
+        self._live = [key for key in self._live if key[0] not in BUCKETS] + flushed
+        self._check_keys("a rollback")
+        self.counts["flush undone"] += 1
+
+    def _team_keys(self) -> list[Key]:
+        return [key for key in self._live if key[0] in BUCKETS]
+
+    def _write(self, buckets: list[bytes]) -> None:
+        for bucket in buckets:
+            key = (bucket, b"%d" % len(self._written))
+            self._written.append(key)
+            self._live.append(key)
+            self._order(partial(put, PutRequest(*key, b"v")))
+        self._finish_orders()
+
+    def _flush(self) -> bool:
+        """Repeat FLUSHALL until it succeeds. Returns True if an attempt has had to delete key by key."""
+
+        def flush(node: Node, reply: Reply) -> None:
+            def end(result: Flushed | Failure) -> None:
+                reply(result if isinstance(result, Failure) else Admin({}))
+
+            session = Session(Database(node, node.ports.clock, node.ports.scheduler, self._rng.random), self._account)
+            self._flushes.append(_WatchedFlush(session, node, KeyPattern(b"*", None), Author("FLUSHALL", "team")))
+            session.run(self._flushes[-1].run(), end)
+
+        self._flushes = []
+        self._order(flush)
+        self._finish_orders()
+        self._live = [key for key in self._live if key[0] not in BUCKETS]
+        return any(one.has_fallen_back for one in self._flushes)
+
+    def _roll_back(self, number: int, node: Node, reply: Reply) -> None:
+        if number in (self._cluster.rings.newest.metadata.bucket_epochs.undos or {}):
+            node.admin.undo.roll_back(ALL_BUCKETS, number, Author("rollback"), reply)
+        else:
+            reply(Admin({}))
+
+    def _check_keys(self, after: str) -> None:
+        def read(key: Key, node: Node, reply: Reply) -> None:
+            def judge(result: Any) -> None:
+                if not isinstance(result, Failure) and result.found != (key in self._live):
+                    self.problems.append(f"{key} {'has returned' if result.found else 'is missing'} after {after}")
+                reply(result if isinstance(result, Failure) else Admin({}))
+
+            node.get(GetRequest(*key), judge)
+
+        for key in self._written:
+            self._order(partial(read, key))
+        self._finish_orders()
+
+    def _order(self, give: Callable[[Node, Reply], None]) -> None:
+        def attempt(node: Node, reply: Reply) -> None:
+            def answered(result: Admin | Failure) -> None:
+                self._unanswered.remove(node)
+                reply(result)
+
+            self._unanswered.append(node)
+            give(node, answered)
+
+        self._operator.order(attempt)
+
+    def _finish_orders(self) -> None:
+        """Wait for every attempt, because a slow one could still take effect after the next step."""
+        machines = self._cluster.machines.values()
+        self._wait(
+            lambda: not self._operator.pending and not any(one.node in self._unanswered for one in machines),
+            "a request around a flush did not finish",
+        )
