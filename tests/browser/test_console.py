@@ -452,6 +452,21 @@ def test_bucket_properties_can_be_changed_in_the_console(page: Page, node: Clust
     assert {b"ttl=3600", b"conflicts=siblings", b"placement=together"} <= shown
 
 
+def test_the_console_shows_what_can_be_undone_and_asks_before_a_loss(page: Page, node: Cluster, client: Any) -> None:
+    client.mset({"<b>gone:a": "v", "precious:a": "v" * 50_000})
+    client.execute_command("KV.DROP", "<b>gone")
+    page.open("buckets")
+    page.until(lambda: "<b>gone" in page.text("undo-list") and page.text("bucket-defaults"), "the deletion is listed")
+    page.fill("bucket-name", "precious")
+    page.click("bucket-load")
+    for name, harmful, usual in (("ttl", "60", "0"), ("max_size", "20KB", "")):
+        page.fill(f"bucket-field-{name}", harmful)
+        page.click("bucket-save")
+        page.click("confirm-no")
+        page.fill(f"bucket-field-{name}", usual)
+    assert "precious" not in client.execute_command("KV.BUCKETS").decode()
+
+
 @pytest.mark.parametrize(("width", "scheme"), [(360, "dark"), (1920, "light")])
 def test_every_console_view_fills_the_window_without_horizontal_scrolling(
     page: Page, client: Any, width: int, scheme: str

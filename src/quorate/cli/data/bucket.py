@@ -7,7 +7,6 @@ A new n, r or w takes effect after the nodes have moved the data. The command on
 from __future__ import annotations
 
 import re
-import sys
 import textwrap
 import time
 from collections.abc import Mapping
@@ -17,18 +16,24 @@ import click
 
 from quorate.base.byte_sizes import format_size
 from quorate.base.errors import CallerError, OutcomeUnknown, Unavailable
+from quorate.base.plain_text import printable
 from quorate.base.reply_codes import ReplyCode, code_of
-from quorate.cli.common.options import bucket_bytes, confirm, duration_in_seconds, yes_option
-from quorate.cli.connections.bucket_names import may_hold_keys
+from quorate.cli.common.data_loss import warn_and_confirm
+from quorate.cli.common.options import bucket_bytes, duration_in_seconds, yes_option
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, Link, node_options
 from quorate.cli.connections.size_limits import likely_mistakes
+from quorate.cli.connections.undos import (
+    fetch_undos,
+    print_undos,
+)
 from quorate.cli.data.bucket_epochs import delete_command, prune_command, rollback_command
 from quorate.cli.data.bucket_load import load_command
+from quorate.cli.data.bucket_losses import losses_of
 from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.membership.transfers import plan_text, quorum_text, watch_plan
 from quorate.cli.output.tables import printable_document, show_document, size_text
-from quorate.dynamo.ring.buckets import ALL_REGIONS, PROPERTIES, USE_DEFAULT, W_EACH_REGION
+from quorate.dynamo.ring.buckets import ALL_REGIONS, DEFAULTS, PROPERTIES, W_EACH_REGION
 
 PLANS_MAX = 20
 """A command gives up after waiting for this many changes that other operators have started."""
@@ -71,14 +76,25 @@ for _command in (delete_command, load_command, rollback_command, prune_command):
 
 
 @bucket_command.command("list", epilog="\b\nExample:\n  quorate bucket list --json")
+@click.option("--undo", "only_undos", is_flag=True, help="List only what can be undone, in full.")
 @node_options
-def list_command(cluster: Cluster, as_json: bool) -> None:
+def list_command(only_undos: bool, cluster: Cluster, as_json: bool) -> None:
     """List the buckets that hold keys or have properties.
 
     Sizes are for one copy, before compression. `size` is that of the live keys, and `dead` that of the deleted and
     expired keys that are still stored. `used` is the share of `max_size`. `quorate top` shows who uses a bucket.
+
+    The flushes and deletions that can be undone follow. For JSON, use --undo.
     """
     with cluster.link() as link:
+        undos = fetch_undos(link)
+        if only_undos:
+            show_document(
+                undos,
+                as_json,
+                lambda shown: print_undos(shown, len(shown)) if shown else click.echo("nothing can be undone"),
+            )
+            return
         configured, defaults = link.document("KV.BUCKETS"), link.document("KV.DEFAULTS")
         sizes = _fetch_bucket_sizes(link)
     defaults.pop("becomes", None)
@@ -87,6 +103,8 @@ def list_command(cluster: Cluster, as_json: bool) -> None:
         for name in sorted({*configured, *sizes})
     }
     show_document(document, as_json, lambda shown: _print_buckets(shown, printable_document(configured)))
+    if not as_json:
+        print_undos(undos)
 
 
 def _fetch_bucket_sizes(link: Link) -> dict[str, dict[str, int]]:
@@ -155,13 +173,17 @@ def set_command(
 
     A new n, r, w, placement or conflicts takes effect once the replicas have the data, so no read misses a write.
     The command waits until then. Ctrl-C stops the wait, not the change; `quorate transfers` shows its progress.
-    Changing conflicts needs every member. On a terminal, the command asks before it drops siblings.
+    Changing conflicts needs every member.
+
+    The command first warns if the change would drop siblings, evict keys, make them expire sooner, or prune the keys
+    that are kept for a rollback. On a terminal, it asks.
     """
     bucket, properties = _parse_arguments(arguments, defaults)
+    changes = dict(text.split("=", 1) for text in properties)
     with ClusterLink(*cluster) as link:
         asked = _properties_request(bucket, defaults)
-        if not (yes or as_json) and sys.stdin.isatty():
-            _confirm_dropping_siblings(link, bucket, properties)
+        losses = losses_of(link, DEFAULTS if bucket is None else bucket_bytes(bucket), changes)
+        warn_and_confirm(losses, yes, as_json)
         document = send_bucket_change(link, [*asked, *properties], patient=not no_wait)
         wanted = document.get("becomes")
         if wanted is not None and not no_wait:
@@ -169,7 +191,6 @@ def set_command(
             before, document = document, link.ask_any_member(*asked)
             if before["conflicts"] != "none" and document["conflicts"] == "none":
                 _wait_for_every_member(link, ended["ring_version"])
-    changes = dict(text.split("=", 1) for text in properties)
     omitted = {
         name: value for name, value in _OMITTED_PROPERTY_DEFAULTS.items() if name in changes and name not in document
     }
@@ -195,7 +216,12 @@ def _parse_arguments(arguments: tuple[str, ...], defaults: bool) -> tuple[str | 
             raise click.UsageError(f"expected NAME=VALUE, such as r=2; got '{text}'")
     if not properties or (bucket and "=" in bucket and bucket.partition("=")[0] in PROPERTIES):
         raise click.UsageError("name a bucket and what to change, such as: carts r=2")
-    return bucket, tuple(map(_with_duration_in_seconds, properties))
+    properties = tuple(map(_with_duration_in_seconds, properties))
+    latest = {text.partition("=")[0]: text for text in properties}
+    for text in properties:
+        if text != (used := latest[text.partition("=")[0]]):
+            click.echo(printable(f"warning: {text} is ignored, because {used} follows it"), err=True)
+    return bucket, tuple(latest.values())
 
 
 def _with_duration_in_seconds(text: str) -> str:
@@ -216,24 +242,6 @@ def _wait_for_every_member(link: ClusterLink, version: int) -> None:
     if names:
         text = f"the change is decided, but {', '.join(names)} has not confirmed it"
         raise OutcomeUnknown(f"{text}. Do not use MULTI in this bucket until `quorate status` shows no problem")
-
-
-def _confirm_dropping_siblings(link: ClusterLink, bucket: str | None, properties: tuple[str, ...]) -> None:
-    """Ask for confirmation if `properties` would drop the siblings of a bucket that may hold data. Raises `Exit` if the
-    user declines."""
-    wanted = dict(text.split("=", 1) for text in properties).get("conflicts")
-    if wanted == USE_DEFAULT and bucket is not None:
-        wanted = link.document("KV.DEFAULTS")["conflicts"]
-    if (
-        wanted not in ("lww", "none")
-        or link.document(*_properties_request(bucket, bucket is None))["conflicts"] != "siblings"
-    ):
-        return
-    if bucket is not None and not may_hold_keys(link, bucket_bytes(bucket)):
-        return
-    where = "buckets that follow the defaults" if bucket is None else f"bucket '{bucket}'"
-    click.echo(f"In {where}, each key keeps only its latest sibling. The others are dropped for good.", err=True)
-    confirm("Continue?")
 
 
 def _properties_request(bucket: str | None, defaults: bool) -> list[bytes | str]:

@@ -15,12 +15,21 @@ import click
 
 from quorate.base.errors import QuorateError
 from quorate.base.keyspace import ALL_BUCKETS
+from quorate.base.plain_text import quote_operands
+from quorate.cli.common.data_loss import warn_and_confirm
 from quorate.cli.common.options import bucket_bytes, check_can_confirm, confirm, yes_option
 from quorate.cli.connections.bucket_names import warn_if_unknown
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.connections.running_jobs import watch_jobs
-from quorate.cli.output.tables import show_document
+from quorate.cli.connections.undos import (
+    ask_about_undo,
+    fetch_kept,
+    keys_text,
+    time_text,
+    undo_text,
+)
+from quorate.cli.output.tables import duration_text, names_text, show_document, show_line
 
 _COMMIT_TIMEOUT_MS: Final = 300_000
 """How long to retry making a staged epoch live. That can take minutes if other regions are still receiving the data."""
@@ -30,7 +39,7 @@ force_option = click.option(
     is_flag=True,
     help="Go ahead even if unreachable members could acknowledge writes, and lose them.",
 )
-all_option = click.option("--all", "every", is_flag=True, help="All buckets, as after `restore --replace`.")
+all_option = click.option("--all", "every", is_flag=True, help="All buckets, as after FLUSHALL or `restore --replace`.")
 
 
 @contextmanager
@@ -65,7 +74,7 @@ def warn_of_unreached(decision: dict[str, Any]) -> None:
 @click.command("delete", epilog="\b\nExample:\n  quorate bucket delete carts --yes")
 @click.argument("bucket")
 @click.option(
-    "--wait/--no-wait", default=None, help="Show progress until the records are removed.  [default: without --yes]"
+    "--wait/--no-wait", default=None, help="Free the space now, and show the progress. This cannot be undone."
 )
 @force_option
 @yes_option
@@ -73,12 +82,23 @@ def warn_of_unreached(decision: dict[str, Any]) -> None:
 def delete_command(bucket: str, wait: bool | None, force: bool, yes: bool, cluster: Cluster, as_json: bool) -> None:
     """Delete all keys of BUCKET.
 
-    The keys disappear immediately. This needs a majority of the members, and cannot be rolled back. The bucket keeps
-    its properties. Nodes free the disk space in the background. An empty bucket gives a warning, and exit code 0.
+    The keys disappear immediately. This needs a majority of the members. The bucket keeps its properties. For as long
+    as its property `undo` says, `bucket rollback` brings the keys back. Then nodes free the disk space in the
+    background. An empty bucket gives a warning, and exit code 0.
     """
     name = bucket_bytes(bucket)
-    _confirm_for_bucket(f"Delete all keys of bucket '{bucket}'?", name, cluster, yes, as_json)
-    _send_and_report(["KV.DROP", name, *["FORCE"] * force], f"deleted all keys of {bucket}", cluster, as_json)
+    _confirm_for_bucket(
+        f"Delete all keys of bucket '{bucket}'{' for good' if wait else ''}?", name, cluster, yes, as_json
+    )
+    decision = cluster.document("KV.DROP", name, *["FORCE"] * force, write=True)
+    if wait and decision["previous"] is not None:
+        decision = cluster.document("KV.SWAP", "PRUNE", name, write=True)
+    warn_of_unreached(decision)
+    show_document(decision, as_json, lambda _: click.echo(f"deleted all keys of {bucket}"))
+    if decision["previous"] is not None:
+        if sys.stderr.isatty():
+            _explain_kept_keys(name, cluster)
+        return
     if wait or (wait is None and not yes and sys.stderr.isatty()):
         click.echo("The nodes are removing the records. They continue if you press Ctrl-C.", err=True)
         # The deletion has succeeded, so a wait that the user did not ask for must not fail the command.
@@ -88,18 +108,92 @@ def delete_command(bucket: str, wait: bool | None, force: bool, yes: bool, clust
         click.echo("`quorate transfers --watch` shows the removal of the records.", err=True)
 
 
+def _explain_kept_keys(bucket: bytes, cluster: Cluster) -> None:
+    with suppress(QuorateError), cluster.link() as link:
+        kept = fetch_kept(link, bucket)
+        if kept and kept["undoes"] and kept["returned_keys"]:
+            which = "the keys of an earlier deletion" if kept["flushed_again"] else "the keys"
+            command = f"`quorate bucket rollback {quote_operands(bucket)}`"
+            click.echo(f"Until {time_text(kept['undoes']['until_ms'])}, {command} brings back {which}.", err=True)
+
+
 @click.command("rollback", epilog="\b\nExamples:\n  quorate bucket rollback prices\n  quorate bucket rollback --all")
 @click.argument("bucket", required=False)
 @all_option
+@click.option("--id", "undo_id", type=click.IntRange(1), metavar="ID", help="Undo this entry of `quorate bucket list`.")
+@click.option("--dry-run", is_flag=True, help="Only show what would return.")
 @force_option
+@yes_option
 @node_options
-def rollback_command(bucket: str | None, every: bool, force: bool, cluster: Cluster, as_json: bool) -> None:
-    """Return BUCKET to the keys that it had before the last swap.
+def rollback_command(
+    bucket: str | None,
+    every: bool,
+    undo_id: int | None,
+    dry_run: bool,
+    force: bool,
+    yes: bool,
+    cluster: Cluster,
+    as_json: bool,
+) -> None:
+    """Undo a flush, deletion or load of BUCKET.
 
-    `bucket load` and `restore --replace` swap. The keys that are live now are kept, so a second rollback undoes this.
+    It undoes FLUSHALL, FLUSHDB, `bucket delete` and DeleteTable for as long as the property `undo` says, and
+    `bucket load` and `restore --replace` until `bucket prune`. A table's bucket is dynamodb.TABLE. --all undoes the
+    flush or restore that covered all buckets, or else the latest flush. Keys return with their TTLs and indexes. A
+    deleted table gets a new stream.
+
+    The keys that are live now are hidden, and kept in the same way, so a second rollback undoes this. With --id, the
+    command is safe to repeat.
+
+    A bucket keeps one earlier version. A later flush or deletion replaces it, unless the bucket is nearly empty: it has
+    under a tenth of the kept keys, or at most 100 and no more than are kept. A cluster keeps the 1,000 largest flushes
+    and deletions, but only the latest 32 of those with up to 100 keys.
     """
-    command: list[bytes | str] = ["KV.SWAP", "ROLLBACK", _chosen_bucket(bucket, every), *["FORCE"] * force]
-    _send_and_report(command, f"rolled back {bucket or 'all buckets'}", cluster, as_json)
+    name = _chosen_bucket(bucket, every or (undo_id is not None and bucket is None))
+    ids = [] if undo_id is None else [undo_id]
+    with cluster.link() as link:
+        preview = link.document("KV.UNDO", name, *ids) if dry_run else ask_about_undo(link, name, *ids)
+    if preview is not None:
+        warn_and_confirm(_rollback_warnings(preview), yes or dry_run, as_json)
+        ids = [preview["undoes"]["id"]] if preview["undoes"] else ids  # Undo exactly what was announced.
+    if dry_run:
+        show_document(preview, as_json, lambda _: _print_rollback(preview, "would undo"))
+        return
+    decision = cluster.document("KV.SWAP", "ROLLBACK", name, *ids, *["FORCE"] * force, write=True)
+    warn_of_unreached(decision)
+    if preview is not None and preview["undoes"]:
+        show_document(decision | preview, as_json, lambda _: _print_rollback(preview, "rolled back"))
+    else:
+        show_document(
+            decision | (preview or {}), as_json, lambda _: click.echo(f"rolled back {bucket or 'all buckets'}")
+        )
+
+
+def _rollback_warnings(preview: dict[str, Any]) -> Iterator[str]:
+    undo = preview["undoes"]
+    if preview["flushed_again"]:
+        yield f"the latest flush or deletion cannot be undone. The keys are from before {_undone_text(preview)}"
+    if preview["left_out"]:
+        yield f"these buckets keep no keys from that flush, and stay as they are: {names_text(preview['left_out'])}"
+    if undo and (preview["hidden_keys"] or not preview["complete"]):
+        returned = keys_text(preview["returned_keys"], preview["complete"])
+        hidden = keys_text(preview["hidden_keys"], preview["complete"])
+        kept = duration_text((undo["until_ms"] - undo["at_ms"]) / 1000)
+        yield (
+            f"undoing {_undone_text(preview)} returns {returned}, and hides all that are live now: {hidden}. "
+            f"For {kept}, a second rollback brings those back"
+        )
+
+
+def _undone_text(preview: dict[str, Any]) -> str:
+    return f"the {undo_text(preview['undoes'])}" if preview["undoes"] else "the last load or restore"
+
+
+def _print_rollback(preview: dict[str, Any], verb: str) -> None:
+    show_line(f"{verb} {_undone_text(preview)}")
+    where = f" in {names_text(preview['buckets'])}" if preview["buckets"] else ""
+    show_line(f"returns {keys_text(preview['returned_keys'], preview['complete'])}{where}")
+    show_line(f"hides {keys_text(preview['hidden_keys'], preview['complete'])}")
 
 
 @click.command("prune", epilog="\b\nExample:\n  quorate bucket prune prices --yes")
@@ -110,9 +204,9 @@ def rollback_command(bucket: str | None, every: bool, force: bool, cluster: Clus
 def prune_command(bucket: str | None, every: bool, yes: bool, cluster: Cluster, as_json: bool) -> None:
     """Free the space of the keys that BUCKET keeps for a rollback."""
     name = _chosen_bucket(bucket, every)
-    command: list[bytes | str] = ["KV.SWAP", "PRUNE", name]
     _confirm_for_bucket("A rollback will no longer be possible. Continue?", name, cluster, yes, as_json)
-    _send_and_report(command, f"deleted the previous keys of {bucket or 'all buckets'}", cluster, as_json)
+    decision = cluster.document("KV.SWAP", "PRUNE", name, write=True)
+    show_document(decision, as_json, lambda _: click.echo(f"deleted the previous keys of {bucket or 'all buckets'}"))
 
 
 def _chosen_bucket(bucket: str | None, every: bool) -> bytes:
@@ -125,13 +219,7 @@ def _confirm_for_bucket(question: str, bucket: bytes, cluster: Cluster, yes: boo
     check_can_confirm(yes, as_json)
     if bucket != ALL_BUCKETS:
         with cluster.link() as link:
-            warn_if_unknown(link, bucket)
+            if not (fetch_kept(link, bucket) or {}).get("returned_keys"):
+                warn_if_unknown(link, bucket)
     if not yes:
         confirm(question)
-
-
-def _send_and_report(command: list[bytes | str], text: str, cluster: Cluster, as_json: bool) -> None:
-    decision = cluster.document(*command, write=True)
-    if command[1] != "PRUNE":
-        warn_of_unreached(decision)
-    show_document(decision, as_json, lambda _: click.echo(text))

@@ -1,6 +1,7 @@
 // The Buckets view: every bucket with its kind and size, and a form for its properties.
 
 import { get, segment, send } from "./api.js";
+import { lossesOf } from "./bucket-losses.js";
 import { PROPERTIES } from "./bucket-properties.js";
 import { badge, byId, confirmed, duration, h, number, say, show, size, table } from "./dom.js";
 import { itemCountOf } from "./item-count.js";
@@ -21,6 +22,10 @@ function settings(properties) {
 }
 
 export function setUpBuckets() {
+  const title = "Can be undone";
+  const region = { class: "scroll", tabindex: 0, role: "region", "aria-label": title };
+  const list = h("div", region, h("table", { id: "undo-list" }));
+  byId("view-buckets").prepend(h("article", { id: "undo", class: "card", hidden: true }, h("h2", {}, title), list));
   byId("bucket-load").addEventListener("click", () => load());
   byId("bucket-name").addEventListener("input", () => {
     byId("bucket-save").disabled = true;
@@ -40,6 +45,7 @@ export async function drawBuckets() {
   if (!byId("bucket-list").rows.length) table(byId("bucket-list"), [], [], "Counting …");
   for (let count = 0; count < PAGES_MAX && (!count || page.cursor); count += 1) {
     page = await get(`/v1/buckets?dead=true${page.cursor ? `&cursor=${page.cursor}` : ""}`);
+    if (!count) drawUndos(page.undo ?? []);
     for (const one of page.buckets) found.set(escaped(one.bucket), one);
     const buckets = [...found.values()]
       .filter(({ bucket }) => bucket !== TABLES_BUCKET)
@@ -60,6 +66,24 @@ export async function drawBuckets() {
   for (const cell of [...byId("bucket-list").querySelectorAll("[data-table]")].slice(0, TABLES_COUNTED_MAX)) {
     if (cell.isConnected) cell.textContent = await itemCountOf(cell.dataset.table);
   }
+}
+
+function drawUndos(undos) {
+  const time = (unixMs) => new Date(unixMs).toLocaleString("en-GB");
+  const undoRow = (one) =>
+    h(
+      "tr",
+      {},
+      h("th", { scope: "row" }, one.command),
+      h("td", { class: "text" }, one.buckets.map((name) => shown(name)).join(", ")),
+      h("td", {}, number(one.keys)),
+      h("td", { class: "text" }, one.user, one.address && ` from ${one.address}`),
+      h("td", {}, time(one.at_ms)),
+      h("td", {}, time(one.until_ms)),
+      h("td", {}, h("code", {}, `quorate bucket rollback --id ${one.id}`)),
+    );
+  byId("undo").hidden = !undos.length;
+  table(byId("undo-list"), ["command", "buckets", "keys", "by", "at", "until", "undo with"], undos.map(undoRow));
 }
 
 function row(one) {
@@ -140,25 +164,11 @@ async function save() {
     if (text !== String(value)) changes[name] = parse(PROPERTIES[name], text.trim());
   }
   if (!Object.keys(changes).length) return say(byId("bucket-result"), "No change.");
-  const dropsSiblings = changes.conflicts && loaded.properties.conflicts === "siblings";
-  if (
-    dropsSiblings &&
-    !(await confirmed(
-      "Drop all siblings?",
-      "Each key of this bucket keeps only its latest value. The others are lost for good.",
-      "Change the bucket",
-    ))
-  )
-    return;
-  const { max_size: limit, when_full: whenFull } = { ...loaded.properties, ...changes };
-  const mayEvict = limit && whenFull === "evict" && (changes.max_size || changes.when_full);
-  if (
-    mayEvict &&
-    !(await confirmed("Evict keys?", `Old keys are deleted to stay below ${limit}.`, "Change the bucket"))
-  )
-    return;
   try {
-    draw(await send("PUT", `/v1/buckets/${segment(loaded.bucket)}`, changes));
+    const { bucket, properties } = loaded;
+    const losses = await lossesOf(bucket, properties, changes);
+    if (losses.length && !(await confirmed("Change this bucket?", losses.join(" "), "Change the bucket"))) return;
+    draw(await send("PUT", `/v1/buckets/${segment(bucket)}`, changes));
     say(byId("bucket-result"), "Changed.");
     await drawBuckets();
   } catch (error) {

@@ -256,7 +256,7 @@ _DECLARED: Final = (
         "undo",
         "seconds",
         label="Undo in s (0: never)",
-        help="Seconds in which a flush or deletion [can be undone](../build/buckets.md).",
+        help="Seconds in which a flush or deletion [can be undone](../build/buckets.md#undo-a-flush-or-deletion).",
         default="an hour; 0 with `evict`, or in clusters from before 0.14",
         restore_group="space",
         lowest=0,

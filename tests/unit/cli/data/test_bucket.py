@@ -33,12 +33,20 @@ class ScriptedBuckets(ScriptedCluster):
             report = self.reports.pop(0) if len(self.reports) > 1 else self.reports[0]
             return encode_json_reply({"ring_version": 4, "members": [{"name": "n3", "report": report}]})
         if command[0] in (b"KV.BUCKET", b"KV.DEFAULTS"):
-            found = self.property_replies.pop(0) if len(self.property_replies) > 1 else self.property_replies[0]
+            has_changed = any(b"=" in sent[-1] for node in self.nodes for sent in [*node.commands, command])
+            found = (
+                self.property_replies.pop(0)
+                if has_changed and len(self.property_replies) > 1
+                else self.property_replies[0]
+            )
             return b"-ERR %b\r\n" % found.encode() if isinstance(found, str) else encode_json_reply(found)
         if command[0] == b"INFO":
             return b"$25\r\nquorate_default_grace:600\r\n"
-        if command[0] == b"KV.KEYS":
-            return b"*2\r\n$0\r\n\r\n" + (b"*0\r\n" if command[1] == b"empty" else b"*1\r\n$1\r\nk\r\n")
+        if command[0] == b"KV.BUCKETS":
+            return encode_json_reply({})
+        if command[0] == b"KV.SIZES":
+            buckets = [] if b"empty" in command else [{"bucket": "carts", "keys": 10, "bytes": 100_000}]
+            return encode_json_reply({"buckets": buckets, "cursor": None, "complete": True})
         return super().answer(index, command)
 
 
@@ -57,7 +65,7 @@ def run_bucket_command(cluster: ScriptedBuckets, *arguments: str) -> int:
 
 def test_an_applied_bucket_change_is_shown(cluster: ScriptedBuckets, capfd: pytest.CaptureFixture[str]) -> None:
     assert run_bucket_command(cluster, "set", "carts", "ttl=9", "durability=os") == 0
-    assert cluster.nodes[0].commands == [[b"KV.BUCKET", b"carts", b"ttl=9", b"durability=os"]]
+    assert cluster.nodes[0].commands[-1] == [b"KV.BUCKET", b"carts", b"ttl=9", b"durability=os"]
     assert capfd.readouterr().out.splitlines()[:3] == ["n=3", "r=2", "w=2"]
 
 
@@ -80,16 +88,21 @@ def test_a_bucket_change_explains_its_effect_on_siblings(
         (["carts", "conflicts=none"], ["y"], True),
         (["carts", "conflicts=none", "--yes"], [], True),
         (["empty", "conflicts=none"], [], True),
+        (["carts", "ttl=60"], ["n"], False),
+        (["--defaults", "ttl=60"], ["n"], False),
+        (["carts", "max_size=200", "when_full=evict"], ["n"], False),
+        (["carts", "max_size=105KB", "when_full=evict"], ["n"], False),
+        (["carts", "max_size=105KB"], [], True),
     ],
 )
-def test_bucket_set_asks_for_confirmation_before_a_change_that_drops_siblings(
+def test_bucket_set_asks_for_confirmation_before_a_change_that_destroys_data(
     arguments: list[str], answers: list[str], changes: bool, cluster: ScriptedBuckets, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     left = answers.copy()
     monkeypatch.setattr("sys.stdin.isatty", lambda: True)
     monkeypatch.setattr("click.termui.visible_prompt_func", lambda prompt: left.pop())
     assert (run_bucket_command(cluster, "set", *arguments) == 0) == changes
-    assert any(command[-1].startswith(b"conflicts=") for command in cluster.nodes[0].commands) == changes
+    assert any(b"=" in command[-1] for command in cluster.nodes[0].commands) == changes
     assert not left
 
 

@@ -1,0 +1,35 @@
+"""The commands around a mistake, on a real node: warnings, the list of what can be undone, and the rollback."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate.cli.connections.link import Link
+from tests.support.processes.cluster import MakeCluster
+
+pytestmark = [pytest.mark.integration, pytest.mark.extended]
+
+
+def test_mistakes_are_announced_listed_and_undone(make_cluster: MakeCluster) -> None:
+    cluster = make_cluster(1, patient=True)
+
+    def warns(*words: str) -> bool:
+        done = cluster.cli("bucket", *words)
+        assert done.returncode == 0, done.stderr
+        return b"warning" in done.stderr
+
+    with Link(cluster.address()) as link:
+        link.command("MSET", "carts:a", "v" * 50_000, "carts:b", "v")
+        link.command("FLUSHALL")
+        link.command("SET", "carts:newer", "v")
+    (undo,) = cluster.document("bucket", "list", "--undo")
+    assert undo["until_ms"] - undo["at_ms"] == 3_600_000 and cluster.document("status")["undo"] == [undo]
+    assert cluster.document("bucket", "rollback", "--all", "--dry-run")["hidden_keys"] == 1
+    assert warns("rollback", "--id", str(undo["id"])) and cluster.document("bucket", "list")["carts"]["keys"] == 2
+
+    harmful = {"ttl=1h": True, "ttl=2h": False, "max_size=1MB": False, "max_size=20KB": True, "undo=0": True}
+    assert {change: warns("set", "carts", change) for change in harmful} == harmful
+    assert not warns("set", "--defaults", "ttl=1h") and warns("set", "carts", "ttl=default", "undo=default")
+    assert warns("set", "empty", "ttl=1", "ttl=2")
+    cluster.document("bucket", "delete", "carts", "--yes", "--wait")
+    assert cluster.cli("bucket", "rollback", "carts").returncode != 0
