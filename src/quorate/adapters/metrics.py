@@ -268,6 +268,8 @@ SERIES: tuple[Series, ...] = (
              "Rising without restarts or changes of the ring: a node or link keeps failing."),
     _counter("quorate_leased_reads_total", "leased_reads",
              "Gets and batches of reads that this node has served alone, under a leader's lease (`read_lease`)."),
+    _counter("quorate_large_commits_total", "large_commits",
+             "Large transactions that this node, as a leader, has committed in one log entry instead of with intents."),
     _counter("quorate_intents_recovered_total", "intents_recovered",
              "Intents of dead or stalled coordinators that this node has resolved in the background."),
     # Metrics of hinted handoff.

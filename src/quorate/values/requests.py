@@ -19,7 +19,7 @@ from quorate.net.checks import Checks
 from quorate.net.codec import weigh_elements
 from quorate.net.messages import LIGHT_BYTES, PeerRequest
 from quorate.values.elements.changes import ALWAYS, IF_UNCHANGED, Changes, adds_data, are_well_formed
-from quorate.values.step_types import CommitAll, RunBatch, Step
+from quorate.values.step_types import CommitAll, CommitLarge, RunBatch, Step
 
 AGE_MAX_MS: Final = 1 << 40
 AGE_UNKNOWN: Final = -1
@@ -102,7 +102,7 @@ class ForwardPut(PeerRequest, frozen=True, tag=255):
         size_bytes = len(request.value)
         if type(step) is RunBatch:
             size_bytes += len(step.batch)
-        elif type(step) is CommitAll:
+        elif type(step) is CommitAll or type(step) is CommitLarge:
             size_bytes += len(step.puts)
         return LIGHT_BYTES + CONTEXT_TOKEN_BYTES_MAX + size_bytes + weigh_elements(request.changes)
 

@@ -121,6 +121,14 @@ class CommitAll(_Step, frozen=True, tag=13):
     """As in `CommitRequest`."""
 
 
+class CommitLarge(_Step, frozen=True, tag=16):
+    """Like `CommitAll`, but the leader takes steps (`node.consistent.groups.large_commits`). Needs level 13."""
+
+    puts: Body
+    ticket: Hash = 0
+    is_traced: bool = True
+
+
 class Validate(_Step, frozen=True, tag=14):
     """Among the puts of a `CommitAll`: check the version of a key that was only read."""
 
@@ -137,4 +145,6 @@ class RunBatch(_Step, frozen=True, tag=15):
 VerdictStep = Check | Abort | Conclude
 """The steps that ask a primary key for the verdict on a transaction."""
 LockStep = Reserve | Release | LockedWrite
-Step = Prepare | Guard | Commit | VerdictStep | Apply | Discard | Forget | LockStep | CommitAll | Validate | RunBatch
+GroupStep = CommitAll | CommitLarge | RunBatch
+"""The steps that use several keys of one replica group."""
+Step = Prepare | Guard | Commit | VerdictStep | Apply | Discard | Forget | LockStep | Validate | GroupStep

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 from hiredis import ReplyError
 
@@ -59,6 +60,7 @@ class TransactionCluster(MembershipCluster):
         """Make the node commit with intents, as if its transactions spanned several replica groups."""
         self.run_here(node)
         self.nodes[node].transactions()._one_round.one_round_put = lambda request: None
+        self.nodes[node].transactions()._one_round.large_put = AsyncMock(return_value=None)
 
     def send_steps_by(self, node: int, put: Callable[[PutRequest, Any], None]) -> None:
         """Send the steps of the node's transactions through `put`. A compiled coordinator cannot be patched

@@ -14,10 +14,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import Enum
+from typing import Final
 
 from quorate.net.codec import weigh_entries
 from quorate.replica.registers.messages import TERM_ENDS_MAX, Entry
 from quorate.values.registers.register_types import NO_BALLOT, Ballot
+
+LARGE_ENTRY_KEYS: Final = 1_536
+"""An entry with more records than this is *large*: storing them all together would block the event loop."""
 
 
 class EntryFate(Enum):
@@ -50,6 +54,8 @@ class EarlyWrites:
         self.stored: dict[bytes, bytes] = {}
         self.appended = 0
         """How many records were appended to the log since `TailStore.store_ahead` last stored any."""
+        self.is_stepping = False
+        """True while `TailStore.apply_in_steps` stores the `waiting` records."""
 
 
 class Tail:
@@ -70,6 +76,8 @@ class Tail:
         """A leader tells each of them the storage key of every record that it adds to its next entry."""
         self.recent: dict[bytes, bytes] = {}
         """The latest record of each key in the entries that have not been applied to storage yet."""
+        self.large_keys = 0
+        """The number of records in the large entries that have not been applied yet."""
         self.term_ends: tuple[Ballot, ...] = ()
         """The ballot of the last entry of each recently finished term. These show whether an entry that is no longer in
         the log was decided or lost."""
@@ -116,6 +124,8 @@ class Tail:
         self.size_bytes += weigh_entries([entry])
         self.recent.update(entry.records)
         self.ahead.appended += len(entry.records)
+        if len(entry.records) > LARGE_ENTRY_KEYS:
+            self.large_keys += len(entry.records)
 
     def cut_after(self, number: int) -> None:
         """Remove the entries after `number`, which a later term has replaced."""
@@ -140,6 +150,10 @@ class Tail:
     def set_applied(self, number: int) -> None:
         self.applied, self.ahead = number, EarlyWrites()
         self.recent = self.records(number, self.last.step)
+        if self.large_keys:
+            self.large_keys = sum(
+                [len(one.records) for one in self.after(number) if len(one.records) > LARGE_ENTRY_KEYS]
+            )
 
     def records(self, after: int, last: int) -> dict[bytes, bytes]:
         """The latest record of each key in the entries from `after` + 1 to `last`."""

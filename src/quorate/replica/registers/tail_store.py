@@ -16,7 +16,7 @@ import msgspec
 
 from quorate.base.errors import PeerError, StorageError
 from quorate.base.keyspace import ALL_BUCKETS, bucket_name, bucket_of_storage_key, prefix_end
-from quorate.base.limits import IN_FLIGHT_REQUESTS_MAX, REQUEST_TIMEOUT_DEFAULT_MS
+from quorate.base.limits import IN_FLIGHT_REQUESTS_MAX, MIB, REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
 from quorate.base.steps import Wait
@@ -25,7 +25,7 @@ from quorate.metadata.view import NodeView
 from quorate.replica.registers.lease_grants import LeaseGrants
 from quorate.replica.registers.messages import Entry
 from quorate.replica.registers.register_store import RegisterStore
-from quorate.replica.registers.tail import Tail
+from quorate.replica.registers.tail import EarlyWrites, Tail
 from quorate.storage.cold_reads import ColdReads
 from quorate.storage.commit_queue import CommitQueue, no_waiter
 from quorate.storage.documents import add_checksum, load_number, save_number, strip_checksum
@@ -39,6 +39,9 @@ PREFIX: Final = b"tail "
 FORGOT_KEY: Final = b"forgotten tails"
 _EARLY_WRITE_EVERY_RECORDS: Final = 4
 _EARLY_WRITE_KEYS_MIN: Final = 24
+_RECORDS_PER_STEP: Final = 256
+_STEPPED_TAIL_BYTES_MAX: Final = 32 * MIB
+"""A follower whose tail has outgrown its leader's limit takes no more pauses, so that it catches up."""
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_state: Final = msgspec.msgpack.Decoder(tuple[Ballot, Ballot, int]).decode
 _decode_entry: Final = msgspec.msgpack.Decoder(Entry).decode
@@ -193,10 +196,12 @@ class TailStore:
         tail.cut_after(last)
 
     def raise_floor(self, tail: Tail, floor: Ballot) -> None:
-        """Apply and drop the entries up to and including `floor`, which must be an entry of `tail`."""
+        """Apply and drop the entries up to and including `floor`, which must be an entry of `tail`. If applying
+        them takes steps, a later call drops them."""
         if floor.step > tail.floor.step:
-            self.apply(tail, floor.step)
-            self._drop_up_to(tail, floor)
+            self.apply_in_steps(tail, floor.step)
+            if floor.step <= tail.applied or not tail.ahead.is_stepping:
+                self._drop_up_to(tail, floor)
 
     def abandon(self, tail: Tail) -> None:
         """Drop all entries of a group that no longer exists. The groups that replaced it have the decided entries.
@@ -241,6 +246,30 @@ class TailStore:
             self._save_state(tail)
         self._apply_failure = failure
 
+    def apply_in_steps(self, tail: Tail, last: int) -> None:
+        """Like `apply`, but if the tail has a large entry, this only begins to store the records."""
+        ahead = tail.ahead
+        if not tail.large_keys or tail.size_bytes > _STEPPED_TAIL_BYTES_MAX or self._apply_failure:
+            self.apply(tail, last)
+        elif last > tail.applied and not ahead.is_stepping:
+            ahead.waiting = dict(reversed(tail.records(tail.applied, last).items()))
+            ahead.last = last
+            ahead.is_stepping = True
+            self._ports.scheduler.call_soon(partial(self._store_step, tail, ahead))
+
+    def _store_step(self, tail: Tail, ahead: EarlyWrites) -> None:
+        if not self._commits.failed:
+            self._store_waiting(tail, ahead, _RECORDS_PER_STEP)
+        if ahead is not tail.ahead:
+            return
+        if ahead.waiting and not self._commits.failed:
+            self._commits.wait(False, no_waiter, None)
+            self._ports.scheduler.call_soon(partial(self._store_step, tail, ahead))
+        else:
+            ahead.is_stepping = False
+            self.apply(tail, ahead.last)
+            self.wake_readers()
+
     def store_ahead(self, tail: Tail) -> None:
         """Write a few decided records to storage early: twice as many as were just appended to `tail`. Call this after
         appending entries.
@@ -250,12 +279,15 @@ class TailStore:
         record.
         """
         ahead = tail.ahead
-        if ahead.appended < _EARLY_WRITE_EVERY_RECORDS or self._cold_reads.is_on:
+        if ahead.appended < _EARLY_WRITE_EVERY_RECORDS or self._cold_reads.is_on or tail.large_keys:
             return
         count, ahead.appended = 2 * ahead.appended, 0
         if not ahead.waiting and len(tail.recent) - len(ahead.stored) >= _EARLY_WRITE_KEYS_MIN:
             records = tail.records(max(tail.applied, ahead.last), tail.stable)
             ahead.waiting, ahead.last = dict(reversed(records.items())), tail.stable
+        self._store_waiting(tail, ahead, count)
+
+    def _store_waiting(self, tail: Tail, ahead: EarlyWrites, count: int) -> None:
         # Storing a watched key runs a callback that may apply the tail, which replaces `tail.ahead`.
         while count and ahead.waiting and ahead is tail.ahead:
             key, body = ahead.waiting.popitem()
@@ -327,7 +359,7 @@ class TailStore:
     def _wait(self, tails: list[Tail], then: Callable[[bool], None]) -> None:
         """Call `then(True)` once the current entries of `tails` are applied, or `then(False)` on failure."""
         for tail in tails:
-            self.apply(tail, tail.stable)
+            self.apply_in_steps(tail, tail.stable)
         ends = {tail: tail.last.step for tail in tails if tail.recent}
         if not ends or len(self.readers) >= IN_FLIGHT_REQUESTS_MAX:
             then(not ends)
@@ -352,7 +384,7 @@ class TailStore:
         for reader in self.readers:
             for tail, end in list(reader.ends.items()):
                 if tail.stable >= min(end, tail.last.step):
-                    self.apply(tail, tail.stable)
+                    self.apply_in_steps(tail, tail.stable)
                 if tail.applied >= min(end, tail.last.step):
                     del reader.ends[tail]
             if reader.ends and now_ms < reader.ends_ms:

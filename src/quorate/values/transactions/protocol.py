@@ -32,6 +32,7 @@ from quorate.values.step_types import (
     Check,
     Commit,
     CommitAll,
+    CommitLarge,
     Conclude,
     Guard,
     LockedWrite,
@@ -76,7 +77,7 @@ def is_ordinary(step: Step | None) -> bool:
 def is_repeatable(step: Step | None) -> bool:
     """True if a put with this step is safe to resend once `Transactions.label` has numbered it. A resend then gets the
     first attempt's reply."""
-    return step is None or type(step) in (LockedWrite, CommitAll, RunBatch)
+    return step is None or type(step) in (LockedWrite, CommitAll, RunBatch, CommitLarge)
 
 
 def may_wait(step: Step | None) -> bool:

@@ -27,10 +27,10 @@ from quorate.values.elements.changes import ASSIGN, IF_UNCHANGED, Change
 from quorate.values.elements.elements import EXPIRY
 from quorate.values.leased_writes import takes_data
 from quorate.values.requests import PutRequest, may_grow
-from quorate.values.step_types import Commit, CommitAll, Prepare, RunBatch
+from quorate.values.step_types import Commit, CommitAll, CommitLarge, Prepare, RunBatch
 from quorate.values.transactions.protocol import NO_VERSION, is_ordinary
 
-WRITING_STEPS: Final = (Prepare, Commit, CommitAll, RunBatch)
+WRITING_STEPS: Final = (Prepare, Commit, CommitAll, CommitLarge, RunBatch)
 
 
 class WriteGate:

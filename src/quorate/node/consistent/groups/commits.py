@@ -47,6 +47,10 @@ def decode_other_puts(node: NodeContext, live_buckets: LiveBuckets, commit: PutR
         puts = _decode_puts(commit.step.puts)
     except msgspec.DecodeError as error:
         raise CallerError(f"a commit cannot be decoded: {error}") from error
+    return puts_by_key(node, live_buckets, puts)
+
+
+def puts_by_key(node: NodeContext, live_buckets: LiveBuckets, puts: list[PutRequest]) -> dict[bytes, PutRequest]:
     view, found = node.view, {}
     for put in puts:
         if not are_well_formed(put.changes):
@@ -122,14 +126,19 @@ def apply_all(
 def _refusal(puts: list[PutRequest], writes: list[KeyWrite], locked: list[bytes]) -> PutResult | None:
     changed: list[Outcome] = []
     for position, (put, write) in enumerate(zip(puts, writes, strict=True)):
-        value = write.value
-        if write.key in locked or (value.pending is not None and value.pending.intent is not None):
+        if write.key in locked or is_outdated(put, write.value):
             changed.append(position)
-        elif put.condition:
-            value.delete_if_expired()
-            if put.context is None or put.context.clock != context_of(value.record).clock:
-                changed.append(position)
     return PutResult(EMPTY_CONTEXT, 0, tuple(changed), False) if changed else None
+
+
+def is_outdated(put: PutRequest, value: RegisterValue) -> bool:
+    """True if another transaction holds the key, or if it has changed since the transaction of `put` read it."""
+    if value.pending is not None and value.pending.intent is not None:
+        return True
+    if not put.condition:
+        return False
+    value.delete_if_expired()
+    return put.context is None or put.context.clock != context_of(value.record).clock
 
 
 def _run_puts(puts: list[PutRequest], writes: list[KeyWrite]) -> PutResult | Failure:

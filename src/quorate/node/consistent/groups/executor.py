@@ -37,6 +37,7 @@ from quorate.node.consistent.groups.key_writes import (
     mark_transaction,
     needs_no_write,
 )
+from quorate.node.consistent.groups.large_commits import LargeCommit
 from quorate.node.consistent.groups.leader import Leader, Reply, answer_request
 from quorate.node.consistent.groups.loads import Loads
 from quorate.node.consistent.groups.plain_reads import PlainReads
@@ -52,7 +53,7 @@ from quorate.values.pages.page_set import PageSet
 from quorate.values.registers.register_values import RegisterValue, Result
 from quorate.values.registers.registers import pending_of
 from quorate.values.requests import PutRequest
-from quorate.values.step_types import Apply, CommitAll, Reserve, RunBatch
+from quorate.values.step_types import Apply, CommitAll, CommitLarge, Reserve, RunBatch
 from quorate.values.transactions.intents import Blocked
 from quorate.values.transactions.protocol import RunProgram, is_repeatable, is_speculative, needs_sync
 
@@ -83,6 +84,8 @@ class Job:
         keys may keep evicting each other from the cache."""
         self.read_ahead: PlainReads | None = None
         """The keys that have just been read in steps for the first request, a batch."""
+        self.large_commit: LargeCommit | None = None
+        """The first request, a large commit, if it has just been prepared."""
         self.is_paused = False
         self.awaits_former_group = False
 
@@ -110,7 +113,7 @@ def _multi_key_request(one: WaitingRequest) -> PutRequest | None:
     request = one.request
     if not isinstance(request, PutRequest) or request.step is None:
         return None
-    return request if type(request.step) in (CommitAll, RunBatch) else None
+    return request if type(request.step) in (RunBatch, CommitAll, CommitLarge) else None
 
 
 class Executor:
@@ -186,6 +189,7 @@ class Executor:
         del requests[:count]
         job.pages = None
         job.read_ahead = None
+        job.large_commit = None
         job.precomputations = 0
         return True
 
@@ -233,6 +237,8 @@ class Executor:
         step = request.step
         if type(step) is RunBatch:
             return self._run_programs(leader, job, request, step)
+        if type(step) is CommitLarge:
+            return self._commit_large(leader, job, request, step)
         assert type(step) is CommitAll
         others = decode_other_puts(node, self._live_buckets, request)
         keys = [job.key, *others]
@@ -261,6 +267,47 @@ class Executor:
         if changed:
             self._lock_table.release(keys, step.ticket)
         return True
+
+    def _commit_large(self, leader: Leader, job: Job, request: PutRequest, step: CommitLarge) -> bool:
+        """Begin to prepare a large commit, or append or refuse it once that has ended."""
+        node = self._node
+        one = job.requests[0]
+        prepared = job.large_commit
+        if prepared is not None and prepared.waiting is not one:
+            prepared = None
+        if prepared is not None and prepared.result.done:
+            keys = [write.key for write in prepared.writes]
+            self._append_writes(leader, job, prepared.result, keys, prepared.writes)
+            self._lock_table.release(keys, step.ticket)
+            node.ports.count("large_commits")
+            return True
+        held = latest_record(self._registers, leader.tail, leader, job.key)
+        if self.must_load(leader, job.key, held):
+            self._load(job, [job.key])
+            return False
+        primary = self._begin_key_write(job.key, held, [request], None)
+        version = leader.term.ring_version
+        if not one.waits and result_without_running(node, version, request.delivery, primary.value) is None:
+            one.waits += 1
+            begin = partial(self._open_for_commit, leader)
+            commit = LargeCommit(node, self._live_buckets, self._lock_table, leader, one, begin)
+            commit.start(primary, partial(self._after_large_commit, job))
+            return False
+        refusal = NEEDS_INTENTS if prepared is None else prepared.result
+        result, writes = apply_all(node, version, request, {}, [primary], [], refusal)
+        self._append_writes(leader, job, result, [job.key], writes)
+        return True
+
+    def _open_for_commit(self, leader: Leader, key: bytes, put: PutRequest) -> KeyWrite | None:
+        if not self._serves_key(leader, key):
+            return None
+        held = latest_record(self._registers, leader.tail, leader, key)
+        return None if self.must_load(leader, key, held) else self._begin_key_write(key, held, [put], None)
+
+    def _after_large_commit(self, job: Job, commit: LargeCommit) -> None:
+        job.large_commit = commit
+        self._resume_job(job)
+        job.large_commit = None
 
     def _append_writes(
         self, leader: Leader, job: Job, result: Result | Blocked, keys: list[bytes], writes: list[KeyWrite]

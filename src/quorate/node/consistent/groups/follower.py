@@ -96,7 +96,7 @@ class Follower:
             raise PeerError("a leader's entries do not end in its own term")
         tail.stable = max(tail.stable, min(message.stable, tail.last.step))
         if message.applies:
-            self._store.apply(tail, tail.stable)
+            self._store.apply_in_steps(tail, tail.stable)
         else:
             self._store.store_ahead(tail)
         return True

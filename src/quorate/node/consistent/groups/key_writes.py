@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 from functools import partial
+from typing import Final
+
+import msgspec
 
 from quorate.base.errors import CallerError, Overloaded
 from quorate.base.ranges import NUMBER_MAX
@@ -22,6 +25,11 @@ from quorate.values.registers.register_types import NO_BALLOT, Ballot, Register
 from quorate.values.registers.register_values import RegisterValue
 from quorate.values.registers.registers import latest, pending_of
 from quorate.values.transactions.traces import ANY, WRITTEN
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_PLACEHOLDER: Final = Ballot(proposer=0xB7E1_5162_8AED_2A6B)
+"""Stands for the ballot in a record that is encoded before its entry has a number."""
+_ENCODED_PLACEHOLDER: Final = _encode(_PLACEHOLDER)
 
 
 def is_group_ballot(ballot: Ballot) -> bool:
@@ -88,6 +96,7 @@ class KeyWrite:
         self.held = held
         self._register = Register({}, [])
         self._base = base
+        self._is_encoded_ahead = False
 
     @staticmethod
     def base_of(merges: PageMerges, key: bytes, held: Held) -> Record | None:
@@ -103,6 +112,9 @@ class KeyWrite:
 
         A record that no group leader wrote is rewritten even if unchanged, since it may never have been decided.
         """
+        if self._is_encoded_ahead:
+            self.body = self.body.replace(_ENCODED_PLACEHOLDER, _encode(ballot))
+            return True
         value, held, trace = self.value, self.held, self.trace
         if value.record is None or not (value.changed or not is_group_ballot(held.ballot)):
             return False
@@ -115,9 +127,15 @@ class KeyWrite:
         self.body = body
         return True
 
+    def encode_ahead(self, node: NodeContext) -> bool:
+        """Do the slow part of `encode` now. False if that is impossible, because the value contains the placeholder."""
+        self._is_encoded_ahead = self.encode(node, _PLACEHOLDER)
+        return self.body.count(_ENCODED_PLACEHOLDER) <= 1
+
     def store(self, node: NodeContext) -> PagesPush | None:
         """Store the new pages of a large collection, and return them for the followers. Raises `StorageError`."""
-        node.storage.registers.remember(self.key, self.body, self._register)
+        if not self._is_encoded_ahead:
+            node.storage.registers.remember(self.key, self.body, self._register)
         if is_paged(self._register) or self.value.pages.shown:
             return node.storage.pages.commit(self.value.pages, self._register)
         return None

@@ -48,7 +48,8 @@ TAIL_BYTES_MAX: Final = 16 * MIB
 """Requests wait while a tail is larger than this. The limit lets a whole tail, plus one record, fit in a message."""
 LARGE_TAIL_BYTES: Final = 1 * MIB
 UNAPPLIED_KEYS_MAX: Final = 2_048
-"""Requests also wait while the tail has this many unapplied keys, because applying them blocks a voter's event loop."""
+"""Requests also wait while the tail has this many unapplied keys, because applying them blocks a voter's event loop.
+The keys of large entries do not count, because they are applied in steps."""
 RESPONSIVE_MS: Final = 250.0
 """For this long after a follower has accepted a message, the leader sends it the replies to its forwarded requests
 along with the entries. Checkpoints renew the period.
@@ -260,7 +261,7 @@ class Leader:
     @property
     def has_room(self) -> bool:
         """True if this node has taken the lead, and its tail has room for more writes."""
-        if not self.first or len(self.tail.recent) + len(self.records) >= UNAPPLIED_KEYS_MAX:
+        if not self.first or len(self.tail.recent) - self.tail.large_keys + len(self.records) >= UNAPPLIED_KEYS_MAX:
             return False
         return self.tail.size_bytes + self._records_bytes < TAIL_BYTES_MAX
 
@@ -554,7 +555,7 @@ class Leader:
         self._unsynced_keys = {key: number for key, number in self._unsynced_keys.items() if number > synced}
         for follower in self._followers:
             self._send_accept(follower, True, True)
-        self._store.apply(self.tail, self.tail.stable)
+        self._store.apply_in_steps(self.tail, self.tail.stable)
         self._sync_here()
 
     def _schedule_tick(self, delay_ms: float) -> None:

@@ -113,6 +113,12 @@ class Committer:
             reply(await self._backup_pause.outside(partial(self._one_round.commit, request, put)))
             return
         primary = primary_of(await convert_in_slices(node, request.writes, _candidates_for_primary))
+        if (put := await self._one_round.large_put(request, primary)) is not None:
+            result = await self._backup_pause.outside(partial(self._one_round.commit_large, request, put))
+            if result is not None:
+                reply(result)
+                return
+        self._one_round.on_intents_used(primary)
         commit = _CommitAttempt(node, request, primary, self._distance_allowance_ms(), self._commit_limit_ms(request))
         await self._backup_pause.outside(partial(self._run_attempt, commit, reply))
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from itertools import chain, islice
 from typing import Final
 
 import msgspec
@@ -10,23 +11,33 @@ from msgspec.structs import replace
 
 from quorate.base import limits
 from quorate.base.failure import Failure
+from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.keyspace import bucket_name
 from quorate.dynamo.requests import PutResult
 from quorate.net.waits import pause
 from quorate.node.common.buckets.live_buckets import is_replaced_bucket_failure
 from quorate.node.common.context import NodeContext
+from quorate.node.consistent.groups import large_commits
 from quorate.node.consistent.groups.commits import NEEDS_INTENTS
 from quorate.node.consistent.groups.service import Groups
 from quorate.node.consistent.transactions.steps import StepResult, send
-from quorate.values.elements.changes import IF_UNCHANGED, adopts_tree, is_long
+from quorate.values.elements.changes import IF_UNCHANGED, adopts_tree, is_long, long_write_ms
 from quorate.values.intent_types import KeyName
 from quorate.values.requests import PutRequest
-from quorate.values.step_types import CommitAll, Validate
+from quorate.values.step_types import CommitAll, CommitLarge, Validate
 from quorate.values.transactions.protocol import CommitRequest, CommitResult, Group, primary_of
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _RETRY_MS: Final = 50
 _REFUSED_PRIMARIES_MAX: Final = 1_024
+_PUTS_PER_STEP: Final = 1_024
+_RETRY_WITH_INTENTS: Final = CommitResult(False)
+
+
+def _validations(request: CommitRequest) -> Iterator[PutRequest]:
+    """Yield a put that checks the version of each key that was only read."""
+    for key, seen in request.reads.items():
+        yield PutRequest(*key, context=seen, condition=IF_UNCHANGED, step=Validate())
 
 
 class OneRoundCommits:
@@ -66,13 +77,9 @@ class OneRoundCommits:
             return None
         primary = primary_of(request.writes)
         if self._refused_primaries and (primary.bucket, primary.key) in self._refused_primaries:
-            self._refused_primaries.remove((primary.bucket, primary.key))
             return None
         others = [write for write in request.writes if write is not primary]
-        others += [
-            PutRequest(*key, context=seen, condition=IF_UNCHANGED, step=Validate())
-            for key, seen in request.reads.items()
-        ]
+        others += _validations(request)
         for write in request.writes:
             if write.changes and (is_long(write.changes) or adopts_tree(write.changes)):
                 return None
@@ -82,6 +89,45 @@ class OneRoundCommits:
         if len(puts) > min(limits.ONE_ROUND_WRITES_BYTES_MAX, node.ports.options.value_bytes_max):
             return None
         return replace(primary, step=CommitAll(ticket=request.ticket, puts=puts, is_traced=request.is_traced))
+
+    def on_intents_used(self, primary: PutRequest) -> None:
+        """Let the next commit with this primary key try one round again."""
+        self._refused_primaries.discard((primary.bucket, primary.key))
+
+    async def large_put(self, request: CommitRequest, primary: PutRequest) -> PutRequest | None:
+        """The put for a commit that its leader prepares in steps, or None if that needs intents."""
+        node = self._node
+        count = len(request.writes) + len(request.reads)
+        if node.view.level < LEVEL_0_14 or not large_commits.KEYS_MIN <= count <= large_commits.KEYS_MAX:
+            return None
+        if adopts_tree(primary.changes) or not all(write.condition for write in request.writes):
+            return None
+        group = self.group_of([(primary.bucket, primary.key)])
+        if not group or (primary.bucket, primary.key) in self._refused_primaries:
+            return None
+        others = chain([write for write in request.writes if write is not primary], _validations(request))
+        encoded: list[msgspec.Raw] = []
+        room_bytes = min(large_commits.PUTS_BYTES_MAX, node.ports.options.value_bytes_max)
+        while part := list(islice(others, _PUTS_PER_STEP)):
+            if self.group_of([(put.bucket, put.key) for put in part]) != group:
+                return None
+            for put in part:
+                encoded.append(msgspec.Raw(_encode(put)))
+                room_bytes -= len(encoded[-1])
+                if room_bytes < 0:
+                    return None
+            await pause(node.ports, 0)
+        changes = count + sum([len(write.changes) for write in request.writes])
+        timeout_ms = min(long_write_ms(node.ports.options.request_timeout_ms, changes), limits.COMMIT_MS_MAX)
+        return replace(
+            primary, timeout_ms=timeout_ms, step=CommitLarge(_encode(encoded), request.ticket, request.is_traced)
+        )
+
+    async def commit_large(self, request: CommitRequest, put: PutRequest) -> CommitResult | Failure | None:
+        """Like `commit`. Returns None if the caller should go on with intents, which saves running a long script again.
+        A commit that the caller has numbered cannot go on, because its number is used up."""
+        result = await self.commit(request, put)
+        return None if result is _RETRY_WITH_INTENTS and put.delivery is None else result
 
     async def commit(self, request: CommitRequest, put: PutRequest) -> CommitResult | Failure:
         # The caller has numbered the commit already, and resolves an unknown outcome itself.
@@ -118,7 +164,7 @@ class OneRoundCommits:
             if len(self._refused_primaries) >= _REFUSED_PRIMARIES_MAX:
                 self._refused_primaries.clear()
             self._refused_primaries.add(primary)
-            return CommitResult(False)
+            return _RETRY_WITH_INTENTS
         written = [(write.bucket, write.key) for write in request.writes]
         keys = [primary, *[key for key in written if key != primary], *request.reads]
         refused = [key for position, key in enumerate(keys) if position in answer.outcomes]

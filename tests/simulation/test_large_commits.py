@@ -1,0 +1,34 @@
+"""The transactions workload, with limits so low that its few keys are committed and applied in steps."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate.net.waits import pause
+from quorate.node.consistent.groups import large_commits
+from quorate.node.consistent.transactions.batch_puts import BatchPuts
+from quorate.node.consistent.transactions.one_round import OneRoundCommits
+from quorate.replica.registers import tail, tail_store
+from quorate_testing.sim.base.options import SimOptions
+from quorate_testing.sim.run import run
+
+pytestmark = [pytest.mark.slow, pytest.mark.sources]
+
+
+@pytest.fixture(autouse=True)
+def every_commit_is_large(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(BatchPuts, "group_for", lambda self, keys: ())
+    monkeypatch.setattr(OneRoundCommits, "one_round_put", lambda self, request: None)
+    monkeypatch.setattr(large_commits, "KEYS_MIN", 2)
+    monkeypatch.setattr(large_commits, "CHANGES_PER_STEP_MAX", 2)
+    monkeypatch.setattr(large_commits, "pause", lambda ports, delay_ms: pause(ports, 1))
+    monkeypatch.setattr(tail, "LARGE_ENTRY_KEYS", 1)
+    monkeypatch.setattr(tail_store, "_RECORDS_PER_STEP", 1)
+
+
+@pytest.mark.parametrize("faults", [SimOptions().faults, ("failover", "pause", "power")], ids=["all", "failovers"])
+def test_commits_in_steps_are_serializable_under_faults(faults: tuple[str, ...]) -> None:
+    options = SimOptions(workload="transactions", nodes=3, regions=1, seconds=12, faults=faults)
+    outcomes = [run(seed, options) for seed in range(1, 9)]
+    assert {outcome.seed: outcome.violations for outcome in outcomes if not outcome.ok} == {}
+    assert sum(outcome.reached.get("large_commits", 0) for outcome in outcomes) > 20
