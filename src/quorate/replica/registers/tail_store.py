@@ -89,8 +89,8 @@ class TailStore:
         """Called with a group's log when a reader starts to wait for its entries to be applied to storage."""
         self.on_gap: Callable[[], None] = lambda: None
         """Called when this node's storage may lack decided writes, for example because a log has skipped entries."""
-        self.on_applied: Callable[[Tail, bytes, bytes], None] = lambda tail, key, body: None
-        """Called with each record that is applied, if the cluster has several regions."""
+        self.on_applied: Callable[[Tail, bytes, bytes, bytes], None] = lambda tail, key, body, previous: None
+        """Called with each record that is applied and the one before it, if the cluster has several regions."""
         self.before_append: Callable[[Tail, Entry], None] | None = None
         self.on_forgot: Callable[[], None] = lambda: None
         self.may_vote_despite_loss: Callable[[tuple[int, ...]], bool] = lambda voters: False
@@ -301,6 +301,7 @@ class TailStore:
         if view.has_bucket_epochs and view.discards(key):
             return ""
         bucket = view.bucket_of(key)
+        previous = self._stored_body(key) if view.region_of else b""
         try:
             if bucket.serialised:
                 self._registers.apply(key, body, tail)
@@ -312,8 +313,15 @@ class TailStore:
             log.error("cannot store a decided write; another replica restores it (key %r): %s", key, error)
             self.on_gap()
         if view.region_of:
-            self.on_applied(tail, key, body)
+            self.on_applied(tail, key, body, previous)
         return failure
+
+    def _stored_body(self, key: bytes) -> bytes:
+        try:
+            stored = self._records.read(key)
+        except StorageError:
+            return b""
+        return b"" if stored is None else stored[2]
 
     def sync(self, tail: Tail, then: Callable[[], None]) -> None:
         """Sync the disk, record how much of `tail` is now durable, and call `then`. If the disk fails, `then` is not

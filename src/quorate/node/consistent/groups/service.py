@@ -343,11 +343,11 @@ class Groups:
         if message.ring_version == self._ring_version:
             self._on_drained(message.voters)
 
-    def _send_to_regions(self, tail: Tail, key: bytes, body: bytes) -> None:
+    def _send_to_regions(self, tail: Tail, key: bytes, body: bytes, previous: bytes) -> None:
         """Send a record that the leader has applied to the non-voting copies in other regions."""
         bucket = self._view.bucket_of(key)
         if is_copied(bucket.scheme) and tail.promised.proposer == self._node.ports.number:
-            self._node.cross_region.send(key, body, bucket.flags, bucket.placement_of(key))
+            self._node.cross_region.send(key, body, bucket.flags, bucket.placement_of(key), None, previous)
 
     # --- events ---
 
