@@ -37,6 +37,7 @@ from quorate_testing.sim.base.options import Outcome, SimOptions
 from quorate_testing.sim.base.random_streams import Streams
 from quorate_testing.sim.base.trace import Trace
 from quorate_testing.sim.bucket_generations.run import BucketSimulation
+from quorate_testing.sim.channels.run import ChannelSimulation
 from quorate_testing.sim.checks.availability import Availability
 from quorate_testing.sim.checks.fencing import FenceCheck
 from quorate_testing.sim.checks.placement import check_copies, check_placement
@@ -120,10 +121,13 @@ def simulation_of(
     | TableSimulation
     | LimitSimulation
     | LeaseSimulation
+    | ChannelSimulation
 ):
     """Create the simulation for the workload that `options` name."""
     if options.workload == "leases":
         return LeaseSimulation(seed, options, transcript)
+    if options.workload == "channels":
+        return ChannelSimulation(seed, options, transcript)
     if options.workload == "limits":
         return LimitSimulation(seed, options, transcript)
     if options.workload == "tables":
