@@ -26,7 +26,7 @@ import hiredis
 from benchmarks.scaling.hosts import Connection, Shape, Words, parse_shapes
 from benchmarks.scaling.requests import measure
 from benchmarks.scaling.simulated_hosts import SimulatedHosts
-from benchmarks.scaling.workloads import WORKLOADS, Application, Workload
+from benchmarks.scaling.workloads import WORKLOADS, Application, Workload, by_cluster
 from benchmarks.shared.installed_cluster import installed_cluster
 from benchmarks.shared.local_nodes import WAIT_S, say
 from quorate.base import steps
@@ -34,8 +34,9 @@ from quorate.cli.nodes.local_cluster import HTTP_PORT_OFFSET, PEER_PORT_OFFSET
 
 
 class RealHosts:
-    def __init__(self, shape: Shape, as_redis: bool, stack: ExitStack) -> None:
+    def __init__(self, shape: Shape, as_redis: bool, conflicts: str | None, stack: ExitStack) -> None:
         options = [f"--workers={shape.workers}", *(["--as-redis"] if as_redis else [])]
+        options += [f"--conflicts={conflicts}"] if conflicts else []
         cluster = stack.enter_context(installed_cluster(sys.executable, shape.hosts, *options))
         self.shape = shape
         self.base_port = int(cluster.addresses[0].rpartition(":")[2]) - 1
@@ -95,17 +96,15 @@ def main() -> None:
     parser.add_argument("--requests", type=int, default=400, help="requests of each kind")
     options = parser.parse_args()
     (shape,) = options.shape
-    names = options.only.split(",")
     say(f"{'frames a request':18} simulated   real")
-    for as_redis in sorted({WORKLOADS[name].as_redis for name in names}):
+    for kind, names in by_cluster(options.only.split(",")).items():
         with ExitStack() as stack:
-            hosts = RealHosts(shape, as_redis, stack)
+            hosts = RealHosts(shape, *kind, stack)
             real = Application(hosts)
-            simulated = Application(SimulatedHosts(shape, as_redis))
+            simulated = Application(SimulatedHosts(shape, *kind))
             for name in names:
-                if WORKLOADS[name].as_redis == as_redis:
-                    expected = measure(simulated, WORKLOADS[name], options.requests, 1).frames
-                    say(f"{name:18} {expected:9.1f} {real_frames(hosts, real, WORKLOADS[name], options.requests):6.1f}")
+                expected = measure(simulated, WORKLOADS[name], options.requests, 1).frames
+                say(f"{name:18} {expected:9.1f} {real_frames(hosts, real, WORKLOADS[name], options.requests):6.1f}")
 
 
 def real_frames(hosts: RealHosts, application: Application, workload: Workload, requests: int) -> float:

@@ -23,7 +23,7 @@ from typing import NamedTuple
 
 from benchmarks.scaling.hosts import Shape, parse_shapes
 from benchmarks.scaling.simulated_hosts import SimulatedHosts
-from benchmarks.scaling.workloads import WORKLOADS, Application, Workload
+from benchmarks.scaling.workloads import WORKLOADS, Application, Workload, by_cluster
 from benchmarks.shared.local_nodes import say, say_table
 
 CLIENTS_PER_NODE = 16
@@ -50,9 +50,8 @@ def main() -> None:
     costs: defaultdict[str, list[Cost]] = defaultdict(list)
     gc.disable()  # A collection of all nodes' objects would count as one node's work.
     for shape in options.shapes:
-        for as_redis in (False, True):
-            names = [name for name in options.only.split(",") if WORKLOADS[name].as_redis == as_redis]
-            for name, cost in measure_all(shape, as_redis, names).items():
+        for kind, names in by_cluster(options.only.split(",")).items():
+            for name, cost in measure_all(SimulatedHosts(shape, *kind), names).items():
                 costs[name].append(cost)
             gc.collect()
     report(options.shapes, costs)
@@ -60,10 +59,9 @@ def main() -> None:
         plot(options.shapes, costs, options.plot)
 
 
-def measure_all(shape: Shape, as_redis: bool, names: list[str]) -> dict[str, Cost]:
-    if not names:
-        return {}
-    application = Application(SimulatedHosts(shape, as_redis))
+def measure_all(hosts: SimulatedHosts, names: list[str]) -> dict[str, Cost]:
+    shape = hosts.shape
+    application = Application(hosts)
     costs = {}
     for name in names:
         workload = WORKLOADS[name]

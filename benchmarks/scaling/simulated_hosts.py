@@ -56,9 +56,10 @@ class SimulatedHosts:
 
     base_port = 7400
 
-    def __init__(self, shape: Shape, as_redis: bool = False, is_timed: bool = True) -> None:
+    def __init__(self, shape: Shape, as_redis: bool = False, conflicts: Any = None, is_timed: bool = True) -> None:
         self.shape = shape
         self._loop = VirtualCores(is_timed)
+        settings = NodeConfiguration(as_redis=as_redis, conflicts=conflicts)
         members = make_ring(shape.members, 3, Layout(1024, shape.workers)).members
         self.cluster = Cluster(
             nodes=shape.members,
@@ -68,7 +69,7 @@ class SimulatedHosts:
             trace=_NoTrace(),
             observer=Observer(False),
             skew_ms=1,
-            metadata=found_cluster(CLUSTER_ID, members, NodeConfiguration(as_redis=as_redis)).first_metadata(),
+            metadata=found_cluster(CLUSTER_ID, members, settings).first_metadata(),
         )
         assert not self.cluster.syncs_commits, "this seed draws a cluster of an older release"
         self._messages: Counter[str] = Counter()
@@ -76,6 +77,7 @@ class SimulatedHosts:
         self._watch_network()
         self._servers: dict[int, RespServer] = {}
         self._catalogs: dict[int, Catalog] = {}
+        self._settled_version = 0
         self._start_nodes()
 
     def _watch_network(self) -> None:
@@ -154,7 +156,9 @@ class SimulatedHosts:
 
     def settle(self) -> None:
         """Wait for the comparisons that follow a change of the ring. Until then, leaders read each key from a peer."""
-        self.wait(1_000 + COMPARISON_MS * self.shape.members)
+        version = self.cluster.ring.version
+        self.wait(1_000 if version == self._settled_version else 1_000 + COMPARISON_MS * self.shape.members)
+        self._settled_version = version
 
     def _wait_until(self, is_done: Callable[[], bool], step_ms: int) -> None:
         for _ in range(0, WAIT_MS_MAX, step_ms):

@@ -78,20 +78,17 @@ class Application:
         assert "__type" not in reply, reply
         return reply
 
-    async def fill(self, bucket: str) -> None:
-        """Store the keys that `string` reads, in a bucket that is named after its `conflicts`."""
-        if bucket != "siblings":
-            await self.call(1, ("KV.BUCKET", bucket, f"conflicts={bucket}"))
-        await self.call(1, *[("SET", f"{bucket}:{number}", VALUE) for number in range(KEYS)])
+    async def fill(self) -> None:
+        await self.call(1, *[("SET", f"key{number}", VALUE) for number in range(KEYS)])
 
-    async def string(self, number: int, command: str, bucket: str, knows_ring: bool) -> None:
-        key = f"{bucket}:{number % KEYS if command == 'GET' else number}"
+    async def string(self, number: int, command: str, knows_ring: bool) -> None:
+        key = f"key{number % KEYS if command == 'GET' else number}"
         member = self._slot_masters[slot_of_name(key.encode())] if knows_ring else self.any_member()
         reply = await self.call(member, ("GET", key) if command == "GET" else ("SET", key, VALUE))
         assert reply in ("OK", VALUE), reply
 
     async def transfer(self, number: int) -> None:
-        await self.call(self.any_member(), *multi(("DECR", f"none:a{number}"), ("INCR", f"none:b{number}")))
+        await self.call(self.any_member(), *multi(("DECR", f"a{number}"), ("INCR", f"b{number}")))
 
     async def create_table(self) -> None:
         await self.call_dynamodb(
@@ -153,29 +150,38 @@ class Workload(NamedTuple):
     request: Callable[[Application, int], Awaitable[None]]
     prepare: Callable[[Application], Any] | None = None
     as_redis: bool = False
+    conflicts: str | None = None
     clients: int = 0
     """The requests in flight, unless they grow with the cluster."""
 
 
-def _strings(command: str, bucket: str, knows_ring: bool) -> Workload:
-    request = partial(Application.string, command=command, bucket=bucket, knows_ring=knows_ring)
-    return Workload(request, partial(Application.fill, bucket=bucket))
+def _strings(command: str, conflicts: str | None, knows_ring: bool) -> Workload:
+    request = partial(Application.string, command=command, knows_ring=knows_ring)
+    return Workload(request, Application.fill, conflicts=conflicts)
 
 
 WORKLOADS = {
-    "SET": _strings("SET", "siblings", True),
-    "GET": _strings("GET", "siblings", True),
+    "SET": _strings("SET", None, True),
+    "GET": _strings("GET", None, True),
     "lww SET": _strings("SET", "lww", True),
     "lww GET": _strings("GET", "lww", True),
     "none SET": _strings("SET", "none", True),
     "none GET": _strings("GET", "none", True),
-    "SET at a host": _strings("SET", "siblings", False),
-    "GET at a host": _strings("GET", "siblings", False),
+    "SET at a host": _strings("SET", None, False),
+    "GET at a host": _strings("GET", None, False),
     "PutItem": Workload(Application.put_item, Application.create_table),
-    "MULTI of two keys": Workload(Application.transfer, partial(Application.fill, bucket="none"), clients=48),
+    "MULTI of two keys": Workload(Application.transfer, conflicts="none", clients=48),
     "PUBLISH": Workload(Application.publish, Application.subscribe, clients=48),
     "index query": Workload(Application.query, Application.create_index, clients=4),
     "16 databases": Workload(Application.set_in_database, Application.use_databases, as_redis=True),
     "Celery job": Workload(Application.celery_job, as_redis=True, clients=4),
 }
 """Requests at a host, and those of the next four rows, go to any worker. The other clients know the ring."""
+
+
+def by_cluster(names: list[str]) -> dict[tuple[bool, str | None], list[str]]:
+    """Group workloads by the `as_redis` and `conflicts` of the cluster that they need."""
+    groups = defaultdict(list)
+    for name in names:
+        groups[WORKLOADS[name].as_redis, WORKLOADS[name].conflicts].append(name)
+    return groups
