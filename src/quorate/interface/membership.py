@@ -88,4 +88,10 @@ class RenameRegion(msgspec.Struct, frozen=True):
     new_name: str
 
 
-MembershipChange = Join | Leave | Replace | SetWeight | Relocate | RenameRegion
+class SwitchRegion(msgspec.Struct, frozen=True):
+    """Makes `target` the deciding region."""
+
+    target: Region
+
+
+MembershipChange = Join | Leave | Replace | SetWeight | Relocate | RenameRegion | SwitchRegion

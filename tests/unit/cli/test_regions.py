@@ -24,6 +24,7 @@ __all__ = ["cluster"]
         (["join"], "Missing argument 'NODE'"),
         (["leave", "n1", "--region", "us"], "not both"),
         (["relocate", "n1", "--region", "us"], "a node cannot change its region"),
+        (["relocate", "n1", "--deciding-region", "us"], "takes no node"),
     ],
 )
 def test_invalid_ways_to_name_nodes_and_regions_are_refused(

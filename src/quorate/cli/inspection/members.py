@@ -12,6 +12,7 @@ from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.inspection.problems import state_lines
 from quorate.cli.output import regions
 from quorate.cli.output.tables import coloured_state, duration_text, show_document, show_line, show_table
+from quorate.metadata.placement.regions import format_region
 
 _MEMBER_COLUMNS = ("side", "owns", "weight", "ring", "software", "zone", "host", "clients", "peers", "number")
 _CANDIDATE_COLUMNS = ("host", "zone", "weight", "clients", "peers")
@@ -37,6 +38,8 @@ def members_command(cluster: Cluster, as_json: bool) -> None:
 
 def _print_members(document: dict[str, Any]) -> None:
     click.echo(f"ring version {document['ring_version']}")
+    if "deciding_region" in document:
+        show_line(f"deciding region: {format_region(document['deciding_region'])}")
     region = regions.column([*document["members"], *document["candidates"]])
     members = sorted(document["members"], key=lambda member: member["state"] == "up")
     reasons: dict[tuple[str, str], list[str]] = {}

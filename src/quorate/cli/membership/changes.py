@@ -137,18 +137,33 @@ def weight_command(name: str, weight: int, **how: Any) -> int:
     return _run_change({"kind": "weight", "node": name, "weight": weight}, **how)
 
 
-@click.command("relocate", epilog="\b\nExamples:\n  quorate relocate n2 --zone b\n  quorate relocate --region eu")
+@click.command(
+    "relocate",
+    epilog="\b\nExamples:\n  quorate relocate n2 --zone b\n  quorate relocate --region eu\n"
+    "  quorate relocate --deciding-region us",
+)
 @click.argument("name", metavar="NODE", required=False)
 @click.option("--host", default="", help="The node's new host.")
 @click.option("--zone", default="", help="The node's new zone.")
 @click.option("--region", help="Instead of NODE: name the region of the nodes that have none yet.")
+@click.option("--deciding-region", metavar="REGION", help="Instead of NODE: let this region decide writes.")
 @_change_options
-def relocate_command(name: str | None, host: str, zone: str, region: str | None, **how: Any) -> int:
-    """Change the host or zone of NODE.
+def relocate_command(
+    name: str | None, host: str, zone: str, region: str | None, deciding_region: str | None, **how: Any
+) -> int:
+    """Change the host or zone of NODE, or switch the deciding region.
 
     Replicas of a key are placed on different hosts and in different zones, so this moves data. To change addresses,
     restart the node with the new ones instead.
+
+    The deciding region orders the writes of tables and conflicts=none buckets, and the pops of other buckets. A switch
+    needs both regions, and loses no write. Until the new region has caught up, those writes wait for both. A bucket
+    whose `regions` leave out the new region stays where it is.
     """
+    if deciding_region is not None:
+        if name is not None or region is not None or host or zone:
+            raise click.UsageError("--deciding-region takes no node, host, zone or --region")
+        return _run_change({"kind": "switch", "region": deciding_region}, **how)
     if region is not None and name is None and not host and not zone:
         # With only --region, assign that region to all nodes that have none yet.
         return _run_change({"kind": "rename", "region": "", "by": region}, **how)
@@ -303,10 +318,11 @@ def print_plan(plan: dict[str, Any], what: str) -> None:
         _print_flows(plan["flows"], members)
     size = "of unknown size" if plan.get("bytes_unknown") else f"about {size_text(plan['bytes'])}"
     owned = sum(member["owns_before"] for member in members)
-    click.echo(
-        f"{plan['partitions_moved']} of {owned} partitions get a new owner (the minimum is {plan['fewest_moves']}); "
-        f"{plan['copies']} copies of partitions are made, {size}"
-    )
+    if members:
+        click.echo(
+            f"{plan['partitions_moved']} of {owned} partitions get a new owner (the minimum is "
+            f"{plan['fewest_moves']}); {plan['copies']} copies of partitions are made, {size}"
+        )
     for sentence in plan.get("consequences", []):
         show_line(sentence)
     for warning in [*plan.get("blocked", []), *plan["warnings"]]:

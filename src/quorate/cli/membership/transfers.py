@@ -207,6 +207,8 @@ def has_taken_effect(change: dict[str, Any], plan: dict[str, Any], document: dic
 
     A node that is joining through a later plan does not count as a member.
     """
+    if change["kind"] == "switch":
+        return bool(document.get("deciding_region") == change["region"])
     there = [member for member in document["members"] if member["side"] != "joins"]
     if change["kind"] in ("weight", "relocate"):
         named = [member for member in there if _has_name(member, change["node"])]
@@ -229,6 +231,8 @@ def summary_text(change: dict[str, Any], plan: dict[str, Any]) -> str:
     gone = " (it has stopped permanently)" if change.get("stopped") else ""
     if change["kind"] == "rename":
         return f"region {change['region'] or 'without a name'} is now called {change['by']}"
+    if change["kind"] == "switch":
+        return f"{change['region']} becomes the deciding region"
     if "region" in change:
         names = ", ".join(member["name"] for member in [*plan["joining"], *plan["leaving"]])
         what = "joins" if change["kind"] == "join" else "leaves"

@@ -24,9 +24,10 @@ from quorate.base.members import Member
 from quorate.base.ports import Space
 from quorate.dynamo.ring.transition import StagedRing, Transition
 from quorate.dynamo.store.hint import split_hint_key
-from quorate.interface.membership import Join, Leave, Region, Remedy, Removal, Replace, SetWeight
+from quorate.interface.membership import Join, Leave, Region, Remedy, Removal, Replace, SetWeight, SwitchRegion
 from quorate.interface.store import Admin
 from quorate.metadata.contents import voters_of
+from quorate.metadata.placement.regions import member_counts_by_region
 from quorate.metadata.placement.stages import FORCED_VERSION_JUMP
 from quorate.net.messages import PeerMessage
 from quorate.node.node import Node
@@ -79,8 +80,12 @@ OPERATOR_ACTIONS = (
 
 REGIONS_SHARE = 0.3
 """Share of actions that add or remove a whole region, if there are several."""
+SWITCH_SHARE = 0.6
+"""Share of the other actions that switch the deciding region."""
 ACTIONS_DURING_PLAN = ("move", "property", "abort", "revive", "wait", "wait", "wait")
 """The usual actions while a plan is in progress."""
+
+_Change = Join | Leave | Replace | SetWeight | SwitchRegion
 
 
 class MembershipChanges:
@@ -104,6 +109,7 @@ class MembershipChanges:
             "abort": self._abort_plan,
             "revive": self._restart_removed,
             "region": self._change_regions,
+            "switch": self._switch_region,
         }
         self._candidates = Candidates(cluster.layout)
         self._kinds_by_plan: dict[str, str] = {}
@@ -161,6 +167,8 @@ class MembershipChanges:
         act = rng.choice(OPERATOR_ACTIONS if steady or rng.chance(0.2) else ACTIONS_DURING_PLAN)
         if steady and self._cluster.layout.regions and rng.chance(REGIONS_SHARE):
             act = "region"
+        elif steady and self._regions_that_can_decide() and rng.chance(SWITCH_SHARE):
+            act = "switch"
         if act == "two at once":
             for _ in range(2):
                 self._request_plan(fault, rng.choice(("join", "leave", "replace", "weight")))
@@ -204,6 +212,15 @@ class MembershipChanges:
             kind = "region join" if isinstance(chosen[0], Join) else "region leave"
             self._begin_plan(fault, chosen[0], kind, *chosen[1], newcomers=chosen[2])
 
+    def _regions_that_can_decide(self) -> list[str]:
+        n = self._cluster.rings.newest.metadata.buckets.properties(BUCKET_UNUSED).n
+        _, *others = member_counts_by_region(self._cluster.ring).items()
+        return [region for region, size in others if size >= n]
+
+    def _switch_region(self, fault: FaultInstance) -> None:
+        region = fault.rng.choice(self._regions_that_can_decide())
+        self._begin_plan(fault, SwitchRegion(Region(region)), "region switch")
+
     def _may_leave(self, number: int) -> bool:
         """True if every acknowledged write would survive without this member."""
         busy = self._lost_member or self._cluster.copies.leaving
@@ -231,7 +248,7 @@ class MembershipChanges:
     def _begin_plan(
         self,
         fault: FaultInstance,
-        change: Join | Leave | Replace | SetWeight,
+        change: _Change,
         kind: str,
         *leaving: int,
         newcomers: Sequence[str] = (),
@@ -258,7 +275,7 @@ class MembershipChanges:
 
         node.admin.plan(change, planned)
 
-    def _is_still_allowed(self, change: Join | Leave | Replace | SetWeight, leaving: tuple[int, ...]) -> bool:
+    def _is_still_allowed(self, change: _Change, leaving: tuple[int, ...]) -> bool:
         """Planning asks the members for their sizes, and other faults may strike in the meantime."""
         if self._faults.skipping:
             return False
@@ -272,7 +289,7 @@ class MembershipChanges:
         self,
         fault: FaultInstance,
         node: Node,
-        change: Join | Leave | Replace | SetWeight,
+        change: _Change,
         kind: str,
         leaving: tuple[int, ...],
         planned: Admin,

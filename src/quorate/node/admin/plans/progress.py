@@ -11,7 +11,7 @@ from quorate.dynamo.gossip.gossiper import GossipRounds
 from quorate.dynamo.ring.transition import Stage
 from quorate.interface.reports.documents import jobs_in_reports
 from quorate.interface.store import Admin
-from quorate.metadata.placement.regions import tokens_by_member
+from quorate.metadata.placement.regions import owners_by_region, tokens_by_member
 from quorate.net.waits import run
 from quorate.node.admin.buckets.bucket_changes import changing_buckets
 from quorate.node.admin.plans.candidates import Candidates
@@ -123,6 +123,8 @@ class ProgressReports:
             "candidates": self._candidates.rows(),
             "departed": [{"number": gone.number, "id": gone.id} for gone in ring.departed],
         }
+        if ring.further:
+            document["deciding_region"] = next(iter(owners_by_region(ring)))
         reply(Admin(document))
 
     def _member_row(self, member: Member, owns: int, side: str) -> dict[str, Any]:

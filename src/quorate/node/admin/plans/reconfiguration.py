@@ -22,7 +22,7 @@ from quorate.base.members import Member
 from quorate.base.plain_text import quote_shell_word
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
 from quorate.dynamo.ring.schemes import Quorum
-from quorate.dynamo.ring.transition import StagedRing, side_of
+from quorate.dynamo.ring.transition import side_of
 from quorate.interface.membership import (
     NO_REMEDY,
     Join,
@@ -35,6 +35,7 @@ from quorate.interface.membership import (
     RenameRegion,
     Replace,
     SetWeight,
+    SwitchRegion,
     check_remedy,
 )
 from quorate.interface.partial_transactions import Survey, apply_remedy, refusal_reasons, remedy_warnings
@@ -58,6 +59,7 @@ from quorate.metadata.plans.region_changes import (
     consequences,
     members_in,
 )
+from quorate.metadata.plans.region_switch import plan_switch
 from quorate.metadata.plans.risks import balance_warnings, permanently_refused
 from quorate.metadata.plans.succession import abort_plan, metadata_after_force, plan_with_bucket_table, started
 from quorate.metadata.workers import nodes_named
@@ -245,7 +247,7 @@ class Reconfiguration(Component):
 
     def _plan(self, present: ClusterMetadata, change: MembershipChange) -> tuple[Plan, BucketTable]:
         """Return the plan for `change`, and the bucket table after it. Raises `CallerError`."""
-        found, buckets = plan_with_bucket_table(present, lambda used: self._make_plan(present.ring, change, used))
+        found, buckets = plan_with_bucket_table(present, lambda used: self._make_plan(present, change, used))
         if isinstance(change, RenameRegion):
             check_no_bucket_names_region(change.old_name, buckets)
             # Refuse the new name if a bucket still lists a lost region of that name: the bucket would be assigned to
@@ -256,7 +258,8 @@ class Reconfiguration(Component):
             check_buckets_keep_a_region(present, found.after, buckets, _removal_options(change).stopped)
         return found, buckets
 
-    def _make_plan(self, ring: StagedRing, change: MembershipChange, used: Sequence[Quorum]) -> Plan:
+    def _make_plan(self, present: ClusterMetadata, change: MembershipChange, used: Sequence[Quorum]) -> Plan:
+        ring = present.ring
         match change:
             case Join():
                 return plan_join(ring, self._joining_members_of(change, ring.last_number), used)
@@ -272,6 +275,8 @@ class Reconfiguration(Component):
                 return plan_relocate(ring, self._members_named(target), host, zone, used)
             case RenameRegion(old_name, new_name):
                 return plan_rename(ring, old_name, new_name, used)
+            case SwitchRegion(region):
+                return plan_switch(present, region.name)
 
     def _liveness_warnings(self, change: MembershipChange) -> list[str]:
         """Return warnings if `change` treats a running member as stopped, or an unreachable one as running."""

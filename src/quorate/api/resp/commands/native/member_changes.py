@@ -29,6 +29,7 @@ from quorate.interface.membership import (
     RenameRegion,
     Replace,
     SetWeight,
+    SwitchRegion,
     check_remedy,
 )
 
@@ -95,7 +96,7 @@ def kv_members(connection: RespConnection, arguments: list[bytes]) -> None:
 class _ChangeDocument(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A change as clients send it: one JSON object with the fields of all kinds."""
 
-    kind: Literal["join", "leave", "replace", "weight", "relocate", "rename"]
+    kind: Literal["join", "leave", "replace", "weight", "relocate", "rename", "switch"]
     node: str = ""
     region: str | None = None
     by: str = ""
@@ -109,9 +110,11 @@ class _ChangeDocument(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def check(self) -> None:
         """Raise `CallerError` if a name is invalid, or the fields contradict each other."""
         check_remedy(self.remedy, self.stopped and self.kind in ("leave", "replace"))
+        if self.region is None and self.kind == "switch":
+            raise CallerError("a switch needs 'region'")
         if self.region is None and self.kind != "rename":
             _check_name(self.node, "'node'")
-        elif self.kind not in ("join", "leave", "rename"):
+        elif self.kind not in ("join", "leave", "rename", "switch"):
             raise CallerError(FIXED_REGION_MESSAGE)
         elif self.node:
             raise CallerError("name a node or a region, not both")
@@ -141,6 +144,8 @@ def _parse_membership_change(body: bytes) -> MembershipChange:
             return Relocate(sent.node, sent.host, sent.zone)
         case "rename":
             return RenameRegion(sent.region or "", sent.by)
+        case "switch":
+            return SwitchRegion(Region(sent.region or ""))
 
 
 def _decode_json_argument(kind: type[T], body: bytes, bytes_max: int, what: str) -> T:
