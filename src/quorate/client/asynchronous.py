@@ -226,22 +226,37 @@ class Bucket(Generic[Written, Read]):
         return await self._write(command, key, codec, timeout_ms)
 
     async def get(
-        self, key: Key, r: int | None = None, codec: Codec | None = None, timeout_ms: float | None = None
+        self,
+        key: Key,
+        r: int | None = None,
+        codec: Codec | None = None,
+        timeout_ms: float | None = None,
+        *,
+        local: bool = False,
     ) -> Got[Read]:
-        """Read `key`. The result is falsy if the key is absent. `r` overrides the number of replicas that must
-        answer."""
-        command = commands.get_command(self._name, key, r)
+        """Read `key`. The result is falsy if the key is absent. `r` overrides the number of replicas that must answer.
+
+        With `local`, a `conflicts=none` key is read from a copy in the client's region, even while that is cut off. The
+        value may be old. `get_many`, `keys`, `range` and index queries take `local` too.
+        """
+        command = commands.get_command(self._name, key, r, local)
         return got_of_reply(await self._calls.execute(command, self._name, timeout_ms), codec or self._codec, key)
 
     async def get_many(
-        self, keys: Iterable[KeyT], r: int | None = None, codec: Codec | None = None, timeout_ms: float | None = None
+        self,
+        keys: Iterable[KeyT],
+        r: int | None = None,
+        codec: Codec | None = None,
+        timeout_ms: float | None = None,
+        *,
+        local: bool = False,
     ) -> dict[KeyT, Got[Read]]:
         """Read `keys`, and return each with the result of its `get`, which is falsy if it is absent.
 
         The requests are pipelined in batches, and `timeout_ms` applies to each batch. Raises the first error. The keys
         are not read at one instant: use a transaction for that.
         """
-        reads = {key: commands.get_command(self._name, key, r) for key in _check_key_list(keys, "get")}
+        reads = {key: commands.get_command(self._name, key, r, local) for key in _check_key_list(keys, "get")}
         replies = await read_all(self._calls, list(reads.values()), self._name, timeout_ms)
         return {key: got_of_reply(reply, codec or self._codec, key) for key, reply in zip(reads, replies, strict=True)}
 
@@ -471,20 +486,29 @@ class Bucket(Generic[Written, Read]):
         """Return the seconds until `key` expires: 0 if it never does, and None if it does not exist."""
         return await Lifetime(self._calls, self._name, key).left(timeout_ms)
 
-    def keys(self, prefix: Key = "", limit: int | None = None) -> AsyncIterator[str]:
+    def keys(self, prefix: Key = "", limit: int | None = None, *, local: bool = False) -> AsyncIterator[str]:
         """Iterate over at most `limit` keys that start with `prefix`. Bytes that are not UTF-8 are escaped."""
-        return paged(partial(self.keys_page, prefix), limit)
+        return paged(partial(self.keys_page, prefix, local=local), limit)
 
-    async def keys_page(self, prefix: Key = "", limit: int = 100, cursor: str = "") -> tuple[list[str], str]:
+    async def keys_page(
+        self, prefix: Key = "", limit: int = 100, cursor: str = "", *, local: bool = False
+    ) -> tuple[list[str], str]:
         """Return one page of keys, and the cursor of the next page.
 
         Only an empty cursor marks the last page: deleted keys can make any page short or empty.
         """
-        command = commands.keys_command(self._name, prefix, commands.page_size(limit), cursor)
+        command = commands.keys_command(self._name, prefix, commands.page_size(limit), cursor, local)
         return commands.page_of_reply(await execute_cluster_wide(self._calls, command, self._name))
 
     def range(
-        self, prefix: Key, start: Key = "", stop: Key = "", limit: int | None = None, reverse: bool = False
+        self,
+        prefix: Key,
+        start: Key = "",
+        stop: Key = "",
+        limit: int | None = None,
+        reverse: bool = False,
+        *,
+        local: bool = False,
     ) -> AsyncIterator[tuple[str, Got[Read]]]:
         """Iterate in order over keys that share a tag, with their values. `prefix` must contain the tag, as in
         "{alice}".
@@ -492,7 +516,7 @@ class Bucket(Generic[Written, Read]):
         `start` and `stop` are what follows the prefix: the range includes `start`, and ends before `stop`. With
         `reverse`, the last key comes first. It yields at most `limit` keys.
         """
-        return paged(partial(self.range_page, prefix, start, stop, reverse=reverse), limit)
+        return paged(partial(self.range_page, prefix, start, stop, reverse=reverse, local=local), limit)
 
     async def range_page(
         self,
@@ -502,9 +526,13 @@ class Bucket(Generic[Written, Read]):
         limit: int = 100,
         reverse: bool = False,
         cursor: str = "",
+        *,
+        local: bool = False,
     ) -> tuple[list[tuple[str, Got[Read]]], str]:
         """Return one page of a `range`, and the cursor of the next page. An empty cursor marks the last page."""
-        command = commands.range_command(self._name, prefix, start, stop, commands.page_size(limit), reverse, cursor)
+        command = commands.range_command(
+            self._name, prefix, start, stop, commands.page_size(limit), reverse, cursor, local
+        )
         return commands.range_of_reply(await execute_cluster_wide(self._calls, command, self._name), self._codec)
 
     def index(self, name: str) -> Index:

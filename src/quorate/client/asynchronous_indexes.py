@@ -160,17 +160,20 @@ class Index:
         limit: int | None = None,
         reverse: bool = False,
         partial: bool = False,
+        local: bool = False,
     ) -> AsyncIterator[tuple[str, Got]]:
         """The keys whose field equals `value`, or is in `start` <= field < `stop`, with what they hold.
 
         They are ordered by the field, then by key. At most `limit` keys, which are read page by page.
         With `partial`, too few replicas are no error: keys may then be missing or outdated, and `incomplete` is set.
+        `local` works as in `Bucket.get`.
 
         `query()` returns all indexed keys. `query(None)` raises `CallerError`, because nulls are not indexed. A
         `datetime` needs a time index, and counts as UTC if it has no time zone.
         """
         return paged(
-            functools.partial(self.page, value, start=start, stop=stop, reverse=reverse, partial=partial), limit
+            functools.partial(self.page, value, start=start, stop=stop, reverse=reverse, partial=partial, local=local),
+            limit,
         )
 
     async def page(
@@ -183,6 +186,7 @@ class Index:
         reverse: bool = False,
         cursor: str = "",
         partial: bool = False,
+        local: bool = False,
     ) -> tuple[list[tuple[str, Got]], str]:
         """Return one page of a `query`, and the cursor of the next page. Only an empty cursor marks the last page."""
         if value is None and start is None and stop is None:
@@ -195,7 +199,7 @@ class Index:
         for name, bound in ((b"EQ", value), (b"FROM", start), (b"TO", stop)):
             arguments += [] if bound is None or bound is ... else [name, _encode_query_value(bound)]
         reply = await execute_cluster_wide(
-            self._calls, listing_command("KV.QUERY", arguments, size, cursor), self._bucket
+            self._calls, listing_command("KV.QUERY", arguments, size, cursor, local=local), self._bucket
         )
         if reply[1:2] == [[]] and not cursor and isinstance(value, bytes) and not _BASE64.fullmatch(value):
             await self._refuse_base64_field()

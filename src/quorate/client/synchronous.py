@@ -194,10 +194,19 @@ class Bucket(Blocking[aio.Bucket], Generic[Written, Read]):
     # `get` and `put` are the hot path, so they do without coroutines.
 
     def get(
-        self, key: Key, r: int | None = None, codec: Codec | None = None, timeout_ms: float | None = None
+        self,
+        key: Key,
+        r: int | None = None,
+        codec: Codec | None = None,
+        timeout_ms: float | None = None,
+        *,
+        local: bool = False,
     ) -> Got[Read]:
-        """Read `key`. The result is falsy if the key is absent."""
-        command = commands.get_command(self._name, key, r)
+        """Read `key`. The result is falsy if the key is absent.
+
+        With `local`, a `conflicts=none` key is read from a copy in the client's region, which may be old.
+        """
+        command = commands.get_command(self._name, key, r, local)
         return got_of_reply(self._calls.run(command, self._name, timeout_ms), codec or self._codec, key)
 
     def put(

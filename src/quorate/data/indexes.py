@@ -169,7 +169,9 @@ class IndexWalk:
         require(session.account, Need.READ, bucket)
         self._session = session
         self._node = node
-        self._request = EntriesRequest(bucket, index.id, span, 1, slot, partial=is_partial, segment=segment)
+        self._request = EntriesRequest(
+            bucket, index.id, span, 1, slot, partial=is_partial, segment=segment, local=session.local_reader is not None
+        )
         self.incomplete = False
         self._index = index
         self._epoch = node.admin.bucket_epoch(bucket)

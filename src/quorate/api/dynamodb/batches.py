@@ -59,6 +59,8 @@ class _ItemToGet(NamedTuple):
     table: Table
     key: Item
     clauses: Clauses
+    session: Session
+    """Reads the item. Each table of a batch has its own `ConsistentRead`."""
 
 
 def _parse_table_name(label: str, quoted: Callable[[], str]) -> str:
@@ -131,7 +133,7 @@ class _BatchReader:
         """Read one item. Returns None if the reply has no room for it."""
         if self._is_full():
             return None
-        read = await read_item(session, await session.get(get.table.key_of(get.key)), get.clauses)
+        read = await read_item(session, await get.session.get(get.table.key_of(get.key)), get.clauses)
         self._item_bytes += read.size
         self._json_bytes += len(read.shown or b"")
         return None if self._is_full() else read
@@ -159,10 +161,10 @@ async def _validate_gets(call: Call, parts: Document) -> list[_ItemToGet]:
         keys, clauses = [checked_item(key) for key in part["Keys"]], parse_clauses(part)
         if any(key in keys[:at] for at, key in enumerate(keys)):
             raise invalid(DUPLICATE_KEYS_MESSAGE)
-        table = await call.readable(name)
+        reading, table = await call.for_reading(name, part)
         for key in keys:
             table.check_key(key)
-        gets += [_ItemToGet(label, table, key, clauses) for key in keys]
+        gets += [_ItemToGet(label, table, key, clauses, reading.session) for key in keys]
     return gets
 
 

@@ -12,7 +12,8 @@ from quorate.data.rights import Need
 from quorate.data.session import Session
 from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.completions import Attempt
-from quorate.data.tables.table import Table
+from quorate.data.tables.local_catalog import local_session
+from quorate.data.tables.table import Table, bucket_of
 
 Document = dict[str, Any]
 
@@ -57,6 +58,18 @@ class Call(NamedTuple):
         if self.on_table:
             self.on_table(name, False)
         return self.catalog.table(self.session, name, Need.READ)
+
+    async def for_reading(self, name: str, request: Document) -> tuple[Call, Table]:
+        """Look up the table `name`, and return it with the call that must read its items. That call uses this region's
+        copies, unless `request` has `ConsistentRead`, or the table or its index has not arrived here yet."""
+        if not request.get("ConsistentRead") and self.catalog.node.local_reader.is_enabled(bucket_of(name)):
+            local = local_session(self.catalog, self.session)
+            table = await self.catalog.read(local, bucket_of(name))
+            if table and not table.deleting and ("IndexName" not in request or table.index(request["IndexName"])):
+                if self.on_table:
+                    self.on_table(name, False)
+                return self._replace(session=local), table
+        return self, await self.readable(name)
 
     def writable(self, name: str) -> Coroutine[Any, Any, Table]:
         """Look up the table `name`, which the user must have the right to write."""

@@ -58,7 +58,7 @@ async def read_item(session: Session, found: GetResult, clauses: Clauses) -> Ite
 
 async def get_item(call: Call, request: Document) -> Document:
     key, clauses = checked_item(request["Key"]), parse_clauses(request)
-    table = await call.readable(request["TableName"])
+    call, table = await call.for_reading(request["TableName"], request)
     table.check_key(key)
     item = await load(call.session, table.key_of(key), ITEM_DECODER)
     reply = {} if item is None else {"Item": apply_projection(item, clauses)}

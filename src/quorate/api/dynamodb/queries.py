@@ -39,7 +39,7 @@ async def query(call: Call, request: Document) -> Document:
     clauses, start = parse_clauses(request, "FilterExpression", "KeyConditionExpression"), _parse_start_key(request)
     assert clauses.keys is not None, "one of the two parameters is there"
     _check_select(request, clauses)
-    table, index = await find_table_and_index(call, request, clauses, start)
+    call, table, index = await find_table_and_index(call, request, clauses, start)
     schema, reverse = (index or table).schema, not request.get("ScanIndexForward", True)
     places = range_of(table, index, clauses.keys)
     for path in paths_in(clauses.condition) if clauses.condition else ():
@@ -117,7 +117,7 @@ async def scan(call: Call, request: Document) -> Document:
     clauses, start = parse_clauses(request, "FilterExpression"), _parse_start_key(request)
     segment, total = _parse_segment(request)
     _check_select(request, clauses)
-    table, index = await find_table_and_index(call, request, clauses, start)
+    call, table, index = await find_table_and_index(call, request, clauses, start)
     try:
         page = await scan_page(call, table, index, start, limit_of(request), (segment, total))
     except Failed as error:
@@ -151,9 +151,11 @@ def _parse_start_key(request: Document) -> Item | None:
 
 async def find_table_and_index(
     call: Call, request: Document, clauses: Clauses, start: Item | None
-) -> tuple[Table, Index | None]:
-    """Find the table and index that a request reads, and validate the request against them."""
-    table, index = await call.readable(request["TableName"]), None
+) -> tuple[Call, Table, Index | None]:
+    """Find the table and index that a request reads, and validate the request against them. Also return the call that
+    must read them (`Call.for_reading`)."""
+    call, table = await call.for_reading(request["TableName"], request)
+    index = None
     if "IndexName" in request and table.index(request["IndexName"]) is None:
         table = await call.catalog.describe(call.session, table.name)  # Another node may just have added the index.
     if "IndexName" in request and (index := table.index(request["IndexName"])) is None:
@@ -167,7 +169,7 @@ async def find_table_and_index(
         if not all(start.get(name, {}).get(kind) for name, kind in attributes.items()):
             raise invalid(f"{_BAD_START_KEY_MESSAGE}: {KEY_MISMATCH_ERROR}")
         table.check_key(table.key_attributes(start))
-    return table, index
+    return call, table, index
 
 
 def _check_select(request: Document, clauses: Clauses) -> None:

@@ -83,12 +83,15 @@ def _extract_capacity(reply: Document) -> Document:
     return {name: value for name, value in reply.items() if name == "ConsumedCapacity"}
 
 
-async def _single_item_statement(call: Call, request: Document, statement: Statement) -> _SingleItemStatement:
-    """Translate a statement that must name a whole primary key. Raises `TableError`."""
+async def _single_item_statement(
+    call: Call, request: Document, statement: Statement, table: Table | None = None
+) -> _SingleItemStatement:
+    """Translate a statement that must name a whole primary key. Pass its `table` if that is known. Raises
+    `TableError`."""
     verb = statement.verb
     if statement.index_name is not None:
         raise invalid("Reads of an index are only supported by ExecuteStatement with SELECT")
-    table = await (call.readable if verb in ("SELECT", "EXISTS") else call.writable)(statement.table)
+    table = table or await (call.readable if verb in ("SELECT", "EXISTS") else call.writable)(statement.table)
     exists = syntax.Call("attribute_exists", (syntax.Path((table.key_schema[0].name,)),))
     absent = syntax.Call("NOT", (exists,))
     options = {**request, "TableName": table.name, "ReturnValues": statement.returning}
@@ -135,10 +138,11 @@ async def _read_single_item(session: Session, request: Document, single: _Single
 async def _run_select(call: Call, request: Document, statement: Statement) -> Document:
     clauses, start = Clauses(statement.where, projection=statement.projection, is_flat=True), _parse_next_token(request)
     named = request if statement.index_name is None else {**request, "IndexName": statement.index_name}
-    table, index = await queries.find_table_and_index(call, named, clauses, start)
+    call, table, index = await queries.find_table_and_index(call, named, clauses, start)
     descending, reverse = statement_keys.sort_directions((index or table).schema, statement.where, statement.order)
     if index is None and start is None and statement_keys.split_off_primary_key(table, statement.where):
-        reply = await _read_single_item(call.session, request, await _single_item_statement(call, request, statement))
+        single = await _single_item_statement(call, request, statement, table)
+        reply = await _read_single_item(call.session, request, single)
         return {"Items": [reply["Item"]] if "Item" in reply else [], **_extract_capacity(reply)}
     parts = statement_keys.queries_of(table, index, statement.where, descending)
     if parts is not None:
@@ -202,6 +206,7 @@ async def batch_execute_statement(call: Call, request: Document) -> Document:
     entries = [{**entry, **options} for entry in request["Statements"]]
     responses: list[Document] = [{} for _ in entries]
     singles: dict[int, _SingleItemStatement] = {}
+    readers: dict[int, Call] = {}
     verbs: list[str] = []
     for at, entry in enumerate(entries):
         await call.session.database.long_steps.wait()
@@ -209,7 +214,10 @@ async def batch_execute_statement(call: Call, request: Document) -> Document:
             statement = _parse_request(entry)
             verbs.append(statement.verb)
             request["TableName"] = responses[at]["TableName"] = statement.table
-            singles[at] = await _single_item_statement(call, entry, statement)
+            table = None
+            if statement.verb == "SELECT" and statement.index_name is None:
+                readers[at], table = await call.for_reading(statement.table, entry)
+            singles[at] = await _single_item_statement(call, entry, statement, table)
         except CallerError as error:
             responses[at]["Error"] = _batch_error(error)
     is_read = _are_all_reads(verbs)
@@ -219,7 +227,7 @@ async def batch_execute_statement(call: Call, request: Document) -> Document:
     async def run(session: Session, at: int) -> Document:
         write = singles[at].write
         if write is None:
-            return await _read_single_item(session, entries[at], singles[at])
+            return await _read_single_item(readers[at].session, entries[at], singles[at])
         return await items.apply_write(call._replace(session=session), write)
 
     consumed: list[Document] = []

@@ -12,7 +12,10 @@ from quorate.api.dynamodb import definitions
 from quorate.api.dynamodb.call import FLAG, NAME, NO_BODY, POSITIVE_INTEGER, TABLE_NAME, TEXT, Call, Document, Operation
 from quorate.api.dynamodb.descriptions import describe_index, describe_table_state
 from quorate.api.dynamodb.shapes import TABLE_ARN, Shape, list_of, named, one_of, required, structure
-from quorate.data.tables import completions, indexes, limits
+from quorate.base import steps
+from quorate.base.failure import Failure
+from quorate.data.session import raise_if_failure
+from quorate.data.tables import completions, indexes, limits, local_catalog
 from quorate.data.tables.errors import TableError, invalid, invalid_parameter, not_found, unsupported
 from quorate.data.tables.table import Table
 
@@ -44,7 +47,7 @@ async def create_table(call: Call, request: Document) -> Document:
 
 
 async def describe_table(call: Call, request: Document) -> Document:
-    table = await call.catalog.describe(call.session, request["TableName"])
+    table = await local_catalog.describe(call.catalog, call.session, request["TableName"])
     description = describe_table_state(call, table)
     creating = [] if table.deleting else await indexes.indexes_being_created(call.session, call.catalog.node, table)
     for described in description.get("GlobalSecondaryIndexes", ()):
@@ -92,6 +95,9 @@ async def update_table(call: Call, request: Document) -> Document:
 
 async def delete_table(call: Call, request: Document) -> Document:
     name = request["TableName"]
+    if call.catalog.node.ring().further:
+        # During a cut, the deciding region could hide the table, but not finish its deletion.
+        raise_if_failure(await steps.Wait[Failure | None](call.catalog.node.confirm_ring))
     table_id = await completions.table_to_delete(call.session, call.catalog, name, call.attempt)
     try:
         return {"TableDescription": describe_table_state(call, await call.catalog.delete(call.session, name, table_id))}
@@ -105,7 +111,7 @@ async def delete_table(call: Call, request: Document) -> Document:
 
 async def list_tables(call: Call, request: Document) -> Document:
     after, limit = request.get("ExclusiveStartTableName", ""), request.get("Limit", _LISTED_TABLES_MAX)
-    names = [table.name for table in await call.catalog.all(call.session, after, limit + 1)]
+    names = await local_catalog.table_names(call.catalog, call.session, after, limit + 1)
     return {"TableNames": names[:limit], **({"LastEvaluatedTableName": names[limit - 1]} if len(names) > limit else {})}
 
 

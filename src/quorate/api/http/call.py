@@ -98,6 +98,8 @@ class Call:
         given = self.options
         options = Options(given.get("r", 0), given.get("w", 0), given.get("strict", False), given.get("timeout_ms", 0))
         session = Session(self.server.database, self.account, options)
+        if given.get("local"):
+            session.local_reader = self.store.local_reader
         if self.request.method in ("GET", "HEAD"):
             session.has_reader_left = self.has_client_left
         else:

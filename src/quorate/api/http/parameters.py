@@ -181,6 +181,7 @@ COLLECTION_TTL = _ttl_parameter(
     "Seconds until the key expires, with all that it holds; 0: never. Without it, the TTL stays."
 )
 STRICT = _flag_parameter("strict", "`true`: no fallback may replace an unreachable replica.")
+LOCAL = _flag_parameter("local", "`true`: read `conflicts=none` keys from this region's copies, which may be old.")
 RETURN = _choice_parameter(
     "return", "query", "`value`: reply with the key's contents after the write, as GET does.", ("value",)
 )

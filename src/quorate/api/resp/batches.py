@@ -151,7 +151,11 @@ def _plan_exec(
     uses = yield from _key_usages_of(connection, commands)
     if uses is None:
         return None
-    transaction = yield from _transaction_of(uses, bool(watched), connection.server.database.transaction_keys_max)
+    # After READONLY, a lone read would run outside a transaction, and so could be old.
+    may_be_old = connection.state.accepts_old_values and any(use.can_join_transaction for use in uses.values())
+    transaction = yield from _transaction_of(
+        uses, bool(watched) or may_be_old, connection.server.database.transaction_keys_max
+    )
     try:
         first = yield from _count_before_transaction(uses, transaction, watched)
     except CallerError:
@@ -243,7 +247,7 @@ def _key_usage_of(command: Command, keys: list[Key], patterns: int, transactiona
     return _KeyUsage(command, registers, writes, command.run is not None and len(registers) == len(keys), blocks)
 
 
-def _transaction_of(uses: dict[int, _KeyUsage], watching: bool, keys_max: int) -> Divided[_TransactionPart | None]:
+def _transaction_of(uses: dict[int, _KeyUsage], is_required: bool, keys_max: int) -> Divided[_TransactionPart | None]:
     """Select the commands that form the transaction. Returns None if no transaction is needed."""
     found = _TransactionPart({}, [], [])
     blocks = False
@@ -259,7 +263,7 @@ def _transaction_of(uses: dict[int, _KeyUsage], watching: bool, keys_max: int) -
     # A single command needs no transaction, unless it has too many keys to be atomic, or a PUBLISH depends on it.
     is_large = len(found.keys) > limits.ATOMIC_COMMAND_KEYS_MAX
     needs_one = (is_large or found.publishing) and len(found.keys) <= keys_max
-    return found if watching or blocks or len(found.places) > (0 if needs_one else 1) else None
+    return found if is_required or blocks or len(found.places) > (0 if needs_one else 1) else None
 
 
 def _count_before_transaction(

@@ -7,6 +7,7 @@ from quorate.api.resp.bucket_refusals import check_queued
 from quorate.api.resp.command import Command
 from quorate.api.resp.command_order import run
 from quorate.api.resp.connection import RespConnection
+from quorate.api.resp.local_reads import local_form
 from quorate.api.resp.tracking import Tracker
 from quorate.api.resp.traffic.pipeline import Transaction
 from quorate.base.errors import CallerError
@@ -24,6 +25,8 @@ def dispatch(connection: RespConnection, arguments: list[bytes]) -> None:
         if connection.pipeline.transaction is not None:
             connection.pipeline.transaction.refuse()
         connection.reply(command.wrong_arity_error(len(arguments)))
+    elif connection.state.accepts_old_values:
+        run(connection, local_form(connection, command, arguments), arguments)
     else:
         run(connection, command, arguments)
 

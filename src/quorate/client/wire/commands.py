@@ -51,6 +51,7 @@ _PUT_WITH_CONTEXT_TEMPLATE: Final = (
 """A precomputed format for the most common put, so that encoding it takes one operation."""
 _DELETE_TEMPLATE: Final = b"*%d\r\n$6\r\nKV.DEL\r\n$%d\r\n%b\r\n$2\r\nOP\r\n$19\r\n%d\r\n%b"
 _EMPTY_TIMEOUT_OPTION: Final = option(b"TIMEOUT", b"")
+_LOCAL_OPTION: Final = b"$5\r\nLOCAL\r\n"
 _UNORDERED: Final = b"UNORDERED"
 """The option that lets a node run a connection's requests in any order. That is safe, because they come from
 independent calls."""
@@ -93,13 +94,17 @@ def key_text(key: bytes) -> str:
     return key.decode("utf-8", "surrogateescape")
 
 
-def get_command(bucket: bytes, key: object, r: object) -> Command:
+def get_command(bucket: bytes, key: object, r: object, local: object = False) -> Command:
     name = name_of(bucket, key)
     options = b""
     count = 4
     if r is not None:
         options = _encode_quorum_option(b"R", r)
         count = 6
+    if local:
+        # Without a slot, the command goes to the client's own region instead of the key's voters.
+        head = _GET_TEMPLATE % (count + 1, len(name), name, options + _LOCAL_OPTION)
+        return Command("KV.GET", head, list, Safety.READ, NO_SLOT, True)
     head = _GET_TEMPLATE % (count, len(name), name, options)
     return Command("KV.GET", head, list, Safety.READ, slot_of_name(name), True)
 
@@ -194,11 +199,13 @@ def condition_of(context: object, if_absent: bool, if_present: bool, if_context:
     return b"PRESENT" if if_present else None
 
 
-def keys_command(bucket: bytes, prefix: Key, limit: int, cursor: str) -> Command:
-    return listing_command("KV.KEYS", [bucket, *_encode_range_bound(b"PREFIX", prefix)], limit, cursor)
+def keys_command(bucket: bytes, prefix: Key, limit: int, cursor: str, local: object = False) -> Command:
+    return listing_command("KV.KEYS", [bucket, *_encode_range_bound(b"PREFIX", prefix)], limit, cursor, local=local)
 
 
-def range_command(bucket: bytes, prefix: Key, start: Key, stop: Key, limit: int, reverse: bool, cursor: str) -> Command:
+def range_command(
+    bucket: bytes, prefix: Key, start: Key, stop: Key, limit: int, reverse: bool, cursor: str, local: object = False
+) -> Command:
     """Read keys that share a tag. Raises `CallerError` if `prefix` has none."""
     begin = _encode_key_part(prefix)
     slot = check_tag(bucket, begin)
@@ -208,7 +215,7 @@ def range_command(bucket: bytes, prefix: Key, start: Key, stop: Key, limit: int,
         *_encode_range_bound(b"FROM", start),
         *_encode_range_bound(b"TO", stop),
     ]
-    return listing_command("KV.RANGE", [canonical_name(bucket, begin), *options], limit, cursor, slot)
+    return listing_command("KV.RANGE", [canonical_name(bucket, begin), *options], limit, cursor, slot, local)
 
 
 def _encode_key_part(text: Key) -> bytes:
@@ -220,8 +227,13 @@ def _encode_range_bound(name: bytes, text: Key) -> list[bytes]:
     return [name, _encode_key_part(text)] if text else []
 
 
-def listing_command(verb: str, arguments: list[bytes], limit: int, cursor: str, slot: int = NO_SLOT) -> Command:
+def listing_command(
+    verb: str, arguments: list[bytes], limit: int, cursor: str, slot: int = NO_SLOT, local: object = False
+) -> Command:
     """Build a command that reads one page. Each attempt appends its TIMEOUT."""
+    if local:
+        arguments = [*arguments, b"LOCAL"]
+        slot = NO_SLOT
     options = [b"LIMIT", b"%d" % limit, *_encode_range_bound(b"CURSOR", cursor), b"TIMEOUT", b""]
     head = encode(verb.encode(), *arguments, *options)[: -len(_EMPTY_TIMEOUT_OPTION)]
     return Command(verb, head, list, Safety.READ, slot, timed=True)

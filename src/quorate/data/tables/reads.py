@@ -1,4 +1,4 @@
-"""Reads items: by key, as a snapshot, and in the pages of a query or scan. Every read is consistent."""
+"""Reads items: by key, as a snapshot, and in the pages of a query or scan."""
 
 from __future__ import annotations
 

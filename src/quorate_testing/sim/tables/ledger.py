@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import json
 from collections import Counter
+from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
 from quorate.data.tables.table import bucket_of
@@ -75,6 +76,8 @@ class Ledger:
         self._indexes = ["by_group", "local"]
         self._stream: StreamCopy | None = None
         self._feed = FeedCopy(link, table, BUCKET)
+        self.audit_copies: Callable[[SeededRng, dict[str, Document]], Awaitable[bool]] | None = None
+        """Set if reads may be local, and therefore old (`local_reads`)."""
 
     async def create(self, rng: SeededRng) -> bool:
         """Create the table, and return True if it now exists. The caller turns its change feed on."""
@@ -165,8 +168,10 @@ class Ledger:
         name, index = f"new{next(self._table.numbers)}", rng.choice(self._indexes)
         item = key_of(f"{name}/item") | {"g": {"S": name}, "n": {"N": "1"}}
         if (await self._sdk.call(rng, "PutItem", {"TableName": NAME, "Item": item})).ok:
-            found = await self._sdk.items(rng, "Query", _query_request(index, {"S": name}, 10))
-            if found not in (None, [item]):
+            request = _query_request(index, {"S": name}, 10) | {"ConsistentRead": index == "local"}
+            found = await self._sdk.items(rng, "Query", request)
+            is_old = found == [] and self.audit_copies is not None and not request["ConsistentRead"]
+            if found not in (None, [item]) and not is_old:
                 self._table.report_violation("index", f"{index} has {found}, and not {item}")
 
     async def _create_and_describe_table(self, rng: SeededRng) -> None:
@@ -192,6 +197,8 @@ class Ledger:
         scanned = await self._scan_table(rng)
         if scanned is None or not await self.follow(rng):
             return False
+        if self.audit_copies is not None and not await self.audit_copies(rng, scanned):
+            return False
         copies = {"stream": self._stream.items if self._stream else scanned, "feed": self._items_from_feed()}
         queries = [
             (index, {"S": value}) for index in self._indexes for value in ("pqrs" if index == "local" else INDEX_GROUPS)
@@ -211,7 +218,7 @@ class Ledger:
         return True
 
     async def _scan_table(self, rng: SeededRng) -> dict[str, Document] | None:
-        items = await self._sdk.items(rng, "Scan", {"TableName": NAME})
+        items = await self._sdk.items(rng, "Scan", {"TableName": NAME, "ConsistentRead": True})
         return None if items is None else {item_name(item): item for item in items}
 
     def _items_from_feed(self) -> dict[str, Document]:

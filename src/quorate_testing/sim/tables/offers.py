@@ -65,7 +65,7 @@ class Offers:
     async def audit(self, rng: SeededRng) -> bool:
         """Returns False if a read failed, or expired items remain."""
         await self._expire(rng)
-        items = await self._sdk.items(rng, "Scan", {"TableName": NAME})
+        items = await self._sdk.items(rng, "Scan", {"TableName": NAME, "ConsistentRead": True})
         if items is None or any(item.get("ends", _DISTANT_END) != _DISTANT_END for item in items):
             return False
         if lost := sorted(set(self._renewed).difference(map(item_name, items))):

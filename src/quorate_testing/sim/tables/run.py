@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from quorate.base import steps
 from quorate.base.failure import Failure
+from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.keyspace import split_storage_key
 from quorate.base.ports import Space
 from quorate.data.session import Operation
@@ -24,6 +25,7 @@ from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.faults.context import WorkloadData
 from quorate_testing.sim.mixed.operator import Reply, Stuck
 from quorate_testing.sim.tables import ledger, profiles
+from quorate_testing.sim.tables.local_reads import LocalReads
 from quorate_testing.sim.tables.offers import Offers
 from quorate_testing.sim.tables.ports import TablePorts
 from quorate_testing.sim.transactions.bursts import Bursts
@@ -34,6 +36,8 @@ PROFILE_SHARE: Final = 0.2
 """Share of the clients' operations that use the bucket of profiles instead of the DynamoDB table."""
 OFFER_SHARE: Final = 0.4
 """Share of the seeds whose table has a TTL, and of their operations that use it."""
+LOCAL_READ_SHARE: Final = 0.3
+"""Share of the operations that are reads without `ConsistentRead`, if there are several regions."""
 FEED_POLL_MEAN_MS: Final = 300
 AUDIT_INTERVAL_MS: Final = 50
 
@@ -61,6 +65,10 @@ class TableLoad(Bursts):
         self.offers: Offers | None = None
         if streams.stream("offers").chance(OFFER_SHARE):
             self.offers = Offers(self.ports, self.table, self._slowest_wall_ms)
+        self.local_reads: LocalReads | None = None
+        if cluster.layout.regions:
+            self.local_reads = LocalReads(self.ports, self.table)
+            self.ledger.audit_copies = self.local_reads.audit
         self._feed_reader_rng = streams.stream("follower")
 
     def _slowest_wall_ms(self) -> int:
@@ -79,6 +87,8 @@ class TableLoad(Bursts):
         """Run one client's turn. Each of its requests chooses its own node."""
         game = self.profiles if rng.chance(PROFILE_SHARE) else self.ledger
         take_turn = self.offers.take_turn if self.offers and rng.chance(OFFER_SHARE) else game.take_turn
+        if self.local_reads and rng.chance(LOCAL_READ_SHARE):
+            take_turn = self.local_reads.take_turn
         self.begin(take_turn(SeededRng(rng.below(1 << 31))), done)
 
     def touch(self, key: str, rng: SeededRng) -> None:
@@ -130,6 +140,9 @@ class TableSimulation(Phases[TableLoad]):
         self._retry_until_done(self.load.ledger.create, "a healthy cluster failed to create the table")
         if self.load.offers:
             self._retry_until_done(self.load.offers.enable, "a healthy cluster failed to enable the TTL")
+        if self.load.local_reads and self.cluster.level >= LEVEL_0_14:
+            self._operator.set_bucket(ledger.BUCKET.decode(), local_reads="true")
+            self._await_operator_requests()
         for change in (feed_change(ledger.BUCKET, True), profiles.INDEX_DECLARATIONS):
             self._declare_indexes(change)
 

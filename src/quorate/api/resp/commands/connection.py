@@ -128,7 +128,13 @@ def echo(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def reply_ok(connection: RespConnection, arguments: list[bytes]) -> None:
-    """Accept READONLY, READWRITE or ASKING. They change nothing, because any node serves any key."""
+    """Accept ASKING. It changes nothing, because any node serves any key."""
+    connection.reply(replies.OK)
+
+
+def choose_reads(connection: RespConnection, arguments: list[bytes]) -> None:
+    """READONLY allows local reads (`api.resp.local_reads`), and READWRITE ends them. Writes work after both."""
+    connection.state.accepts_old_values = arguments[0].upper() == b"READONLY"
     connection.reply(replies.OK)
 
 
@@ -158,6 +164,7 @@ def _reply_in_database(connection: RespConnection, number: int, reply: bytes) ->
 def reset(connection: RespConnection, arguments: list[bytes]) -> None:
     connection.state.resp3 = False
     connection.state.name = b""
+    connection.state.accepts_old_values = False
     connection.watched = {}
     connection.set_unordered(False)
     connection.end_subscriptions()
@@ -262,7 +269,7 @@ COMMANDS = [
         need=Need.NOTHING,
     ),
     _SELECT,
-    Command("readonly", reply_ok, 1, 1, "Accepted; changes nothing", CONNECTION, group="cluster", need=Need.NOTHING),
-    Command("readwrite", reply_ok, 1, 1, "Accepted; changes nothing", CONNECTION, group="cluster", need=Need.NOTHING),
+    Command("readonly", choose_reads, 1, 1, "Allow local reads", CONNECTION, group="cluster", need=Need.NOTHING),
+    Command("readwrite", choose_reads, 1, 1, "End local reads", CONNECTION, group="cluster", need=Need.NOTHING),
     Command("asking", reply_ok, 1, 1, "Accepted; changes nothing", CONNECTION, group="cluster", need=Need.NOTHING),
 ]

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from quorate.base.feature_level import FEATURE_LEVEL_MIN
+from quorate.base.keyspace import ALL_BUCKETS
 from quorate.dynamo.gossip.gossip import MemberFacts
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.node.common.component import Component
@@ -127,6 +128,9 @@ class Readiness(Component):
         if not self._peers.disconnected:
             return False
         bucket, connected = self._view.bucket(DEFAULTS), self._peers.connected
+        copies = bucket.placements[0].copies
+        if copies and self._node.local_copies.is_enabled(ALL_BUCKETS) and sum(map(connected, copies)) >= bucket.r:
+            return False  # A region that is cut off as a whole still serves local reads.
         cut_off = False
         for placement in bucket.placements:
             if placement.coordinates or bucket.properties.placement:

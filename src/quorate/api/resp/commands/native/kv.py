@@ -1,6 +1,6 @@
 """KV.GET, KV.PUT and KV.DEL: Dynamo's interface, with contexts and siblings.
 
-    KV.GET key [R n] [TIMEOUT ms] [LIFETIMES]    -> [context, [[value, content-type, written, expires] ...]]
+    KV.GET key [R n] [TIMEOUT ms] [LIFETIMES] [LOCAL]  -> [context, [[value, content-type, written, expires] ...]]
     KV.PUT key value [TTL s | PXAT unix-ms] [TYPE content-type] [the options of KV.DEL]  -> context
     KV.DEL key [CTX c] [W n] [OP id] [STRICT] [TIMEOUT ms] [IF condition]                -> context
 
@@ -9,7 +9,8 @@ write without one replaces all. The empty context replaces none, so its value be
 
 KV.GET lists the oldest sibling first. Its times are Unix milliseconds, and `expires` is 0 for never. With `LIFETIMES`,
 each row has one more element: 1 if the value uses the bucket's `ttl`, and otherwise 0. That element is optional because
-released clients expect an exact number of elements.
+released clients expect an exact number of elements. `LOCAL` reads a `conflicts=none` key from a copy in the node's
+region, which may be old.
 
 In a `conflicts=none` bucket, `IF ABSENT`, `IF PRESENT` and `IF context` make a write conditional, and `CTX` means `IF
 context`. If the condition fails, the reply is that of KV.GET, so the client can retry without another read.
@@ -40,6 +41,7 @@ from quorate.base.ranges import COUNT_MAX
 from quorate.compat import first_release
 from quorate.data import paged_reads
 from quorate.data.keys import Key, condition_of_context
+from quorate.data.session import Options
 from quorate.data.ttls import expiring_at, uses_bucket_ttl
 from quorate.data.typed import typed_puts, typed_reads
 from quorate.data.typed.typed_values import is_typed, siblings_of
@@ -141,6 +143,9 @@ def kv_get(connection: RespConnection, arguments: list[bytes]) -> None:
                 return
             bucket = stored_bucket(bucket, options[b"STAGED"])
         request = GetRequest(bucket, key, options.get(b"R", 0), connection.flow.time_left(limit))
+        if b"LOCAL" in options:
+            _start_local_get(connection, request, b"LIFETIMES" in options)
+            return
         if b"LIFETIMES" in options:
             _start_get(connection, request, _encode_with_lifetimes)
             return
@@ -161,6 +166,16 @@ def _start_get(connection: RespConnection, request: GetRequest, encoder: Callabl
     pending.request = request
     connection.pipeline.pending.append(pending)
     connection.store.get(request, pending.on_first_attempt)
+
+
+def _start_local_get(connection: RespConnection, request: GetRequest, has_lifetimes: bool) -> None:
+    pending = PendingKvGet(connection, connection.state.resp3)
+    pending.special_encoder = _encode_with_lifetimes if has_lifetimes else None
+    pending.request = request
+    connection.pipeline.pending.append(pending)
+    session = FastPathSession(pending, options=Options(request.r, timeout_ms=request.timeout_ms))
+    session.local_reader = connection.store.local_reader
+    session.run(session.get((request.bucket, request.key)), pending.on_result)
 
 
 def kv_put(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -305,6 +320,7 @@ _GET_OPTIONS: Final[dict[bytes, Convert]] = {
     b"R": integer_option("R", 1, REPLICAS_MAX),
     b"TIMEOUT": parse_time_limit,
     b"LIFETIMES": flag,
+    b"LOCAL": flag,
 }
 _DEL_OPTIONS: Final[dict[bytes, Convert]] = {
     b"CTX": decode_context,

@@ -48,12 +48,13 @@ _PAGE_OPTIONS: Final[dict[bytes, Convert]] = {
     b"CURSOR": parse_cursor,
     b"TIMEOUT": parse_time_limit,
 }
-_KEYS_OPTIONS: Final[dict[bytes, Convert]] = {b"PREFIX": parse_prefix, **_PAGE_OPTIONS}
+_KEYS_OPTIONS: Final[dict[bytes, Convert]] = {b"PREFIX": parse_prefix, b"LOCAL": flag, **_PAGE_OPTIONS}
 _RANGE_OPTIONS: Final[dict[bytes, Convert]] = {
     b"FROM": lambda text: parse_prefix(text, "FROM"),
     b"TO": lambda text: parse_prefix(text, "TO"),
     b"REV": flag,
     b"VALUES": flag,
+    b"LOCAL": flag,
     **_PAGE_OPTIONS,
 }
 _QUERY_OPTIONS: Final = {**_RANGE_OPTIONS, b"FROM": bytes, b"TO": bytes, b"EQ": bytes, b"PARTIAL": flag}
@@ -71,6 +72,7 @@ def _keys_request(connection: RespConnection, bucket: bytes, begin: bytes, optio
         options.get(b"TO", b""),
         b"REV" in options,
         b"VALUES" in options,
+        local=b"LOCAL" in options,
     )
 
 
@@ -177,6 +179,8 @@ def kv_query(connection: RespConnection, arguments: list[bytes]) -> None:
     timeout_ms = connection.flow.time_left(options.get(b"TIMEOUT", NO_LIMIT))
     pending = connection.pending_reply()
     session = FastPathSession(pending, connection.state.account, Options(timeout_ms=timeout_ms))
+    if b"LOCAL" in options:
+        session.local_reader = server.store.local_reader
 
     def on_page(page: KeysPage) -> None:
         pending.fill(_encode_keys_page(page, page.keys, request.values, request.partial))
