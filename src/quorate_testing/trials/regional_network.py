@@ -25,6 +25,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from ctypes import CDLL, get_errno
 from itertools import combinations
+from math import inf
 from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -76,7 +77,9 @@ class Traffic(NamedTuple):
 class RegionalNetwork(Namespaces):
     """A network of several regions. Hosts are numbered across regions, and the last in each region is for clients."""
 
-    def __init__(self, delays: Delays, hosts: int) -> None:
+    def __init__(self, delays: Delays, hosts: int, bytes_per_s: float = inf) -> None:
+        """`bytes_per_s` is the bandwidth of each direction between two regions."""
+        self.bytes_per_s = bytes_per_s
         self.delays_ms = delays
         self.regions = region_names(delays)
         self._hosts_per_region = hosts + 1
@@ -170,7 +173,9 @@ class RegionalNetwork(Namespaces):
             (self.regions.index(one), self.regions.index(other)): delay_ms
             for (one, other), delay_ms in self.delays_ms.items()
         }
-        self._switch_process = fork.Process(target=_forward_frames, args=(ours, theirs, wires, delays), daemon=True)
+        self._switch_process = fork.Process(
+            target=_forward_frames, args=(ours, theirs, wires, delays, self.bytes_per_s), daemon=True
+        )
         self._switch_process.start()
         theirs.close()
         self._ours = ours  # The switch process runs while this end of the pipe is open.
@@ -179,17 +184,19 @@ class RegionalNetwork(Namespaces):
 
 
 def _forward_frames(
-    other_end: Connection, pipe: Connection, wires: list[str], delays: dict[tuple[int, int], float]
+    other_end: Connection, pipe: Connection, wires: list[str], delays: dict[tuple[int, int], float], bytes_per_s: float
 ) -> None:
     """Carry frames between regions until the parent process exits."""
     other_end.close()
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     with suppress(EOFError):
-        asyncio.run(_run_switch(pipe, wires, delays))
+        asyncio.run(_run_switch(pipe, wires, delays, bytes_per_s))
 
 
-async def _run_switch(pipe: Connection, wires: list[str], delays: dict[tuple[int, int], float]) -> None:
-    switch = Switch()
+async def _run_switch(
+    pipe: Connection, wires: list[str], delays: dict[tuple[int, int], float], bytes_per_s: float
+) -> None:
+    switch = Switch(bytes_per_s)
     try:
         for port, wire in enumerate(wires):
             switch.add(port, wire)

@@ -15,6 +15,7 @@ import fcntl
 import os
 import struct
 from contextlib import suppress
+from math import inf
 from pathlib import Path
 from typing import Final
 
@@ -23,6 +24,8 @@ from quorate_testing.trials.ground import CommandFailed
 TUN_DEVICE: Final = Path("/dev/net/tun")
 DELAYED_FRAMES_MAX: Final = 20_000
 """Maximum number of delayed frames on all ports together."""
+QUEUE_S: Final = 0.1
+"""With a limited bandwidth, a frame that would wait longer than this is dropped."""
 FRAME_BYTES_MAX: Final = 2_048
 FRAMES_PER_TURN: Final = 64
 """Maximum number of frames to read from one port in one iteration of the loop."""
@@ -36,7 +39,11 @@ _MULTICAST: Final = 0x01
 class Switch:
     """A switch with numbered ports. It needs a running event loop."""
 
-    def __init__(self) -> None:
+    def __init__(self, bytes_per_s: float = inf) -> None:
+        """`bytes_per_s` is the bandwidth from each port to each other one."""
+        self._bytes_per_s = bytes_per_s
+        self._free_s: dict[tuple[int, int], float] = {}
+        """When the last frame from each source to each target will have passed."""
         self._loop = asyncio.get_running_loop()
         self._files_by_port: dict[int, int] = {}
         self._ports_by_address: dict[bytes, int] = {}
@@ -81,7 +88,13 @@ class Switch:
         for target in self._files_by_port if known is None else (known,):
             if target == source:
                 continue
-            delay_s = self._delays_s.get((source, target), 0.0)
+            now_s = self._loop.time()
+            wait_s = max(0.0, self._free_s.get((source, target), 0.0) - now_s)
+            if wait_s > QUEUE_S:
+                continue
+            wait_s += len(frame) / self._bytes_per_s
+            self._free_s[source, target] = now_s + wait_s
+            delay_s = wait_s + self._delays_s.get((source, target), 0.0)
             if not delay_s:
                 self._forward(target, frame)
             elif self._delayed_frame_count < DELAYED_FRAMES_MAX:

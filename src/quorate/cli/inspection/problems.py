@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from quorate.cli.inspection.links import unstable_lines
 from quorate.cli.output.regions import regions_behind, small_region_warnings
 from quorate.cli.output.tables import duration_text, names_text
 from quorate.interface.reports.documents import ClusterDocument, MemberStatus
@@ -31,6 +32,7 @@ def problems_of(document: Document) -> list[str]:
         *_unhealthy_node_lines(status),
         *_cluster_problems(status),
         *(line for host, workers in status.hosts for line in _host_problems(status, host, workers)),
+        *unstable_lines(status),
         *small_region_warnings(document),
         *regions_behind(document),
         *_tombstone_backlog_lines(status),

@@ -11,6 +11,7 @@ from quorate.base.keyspace import canonical_name
 from quorate.cli.common.options import bucket_bytes, key_bytes
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.exit_codes import ERROR, OK
+from quorate.cli.inspection.links import print_links
 from quorate.cli.inspection.problems import backup_age_s, problems_of, troubled_nodes, warning_text
 from quorate.cli.inspection.staleness import staleness_text
 from quorate.cli.inspection.status_table import print_status_table
@@ -58,6 +59,10 @@ def status_command(cluster: Cluster, as_json: bool, all_workers: bool, wide: boo
     compared    partitions that were compared with another replica since the start,
                 and the time in which all of them were
     background  current rate limit of hints and other background work
+
+    Links are listed between regions, and to any node that is behind. The backlog is what the other end has not
+    confirmed. "not at this rate" means that clients write faster than the link drains, and "after repair" that hints
+    ran out of space.
 
     Problems come first. In a narrow window, the last columns are left out, and so is the domain that all host names
     share.
@@ -121,6 +126,7 @@ def _print_status(document: dict[str, Any], all_workers: bool, wide: bool) -> No
     print_jobs(jobs_in_status(document))
     _print_leaders(status, all_workers)
     print_regions(document)
+    print_links(status)
     is_up = any(member.name == status.seen_by and member.report.state == "up" for member in status.members)
     if is_up and not any(warning.refused for warning in status.warnings):
         show_line(f"freshness, as {status.seen_by} has measured it: {staleness_text(document['staleness'])}")

@@ -27,7 +27,11 @@ def print_regions(document: Document) -> None:
     if regions := document.get("regions"):
         names = [one["region"] for one in regions]
         rows = [
-            (name or None, f"{one['up']} of {one['nodes']}", *map(_lag_text, map(one["behind"].get, names)))
+            (
+                f"{name} (deciding)" if one.get("deciding") else name or None,
+                f"{one['up']} of {one['nodes']}",
+                *map(_lag_text, map(one["behind"].get, names)),
+            )
             for name, one in zip(names, regions, strict=True)
         ]
         show_table(("region", "nodes up", *(f"behind {name or '–'}" for name in names)), rows)

@@ -10,6 +10,7 @@ import { drawHealing } from "./healing.js";
 import { drawHealth, drawUnknownHealth } from "./health.js";
 import { drawHistory, setUpHistory } from "./history.js";
 import { drawIndexes } from "./indexes.js";
+import { drawLinks } from "./links.js";
 import { drawLocal, isLocal } from "./local.js";
 import { drawMembers, drawTransfer, members, setUpMembership } from "./membership.js";
 import { unescaped } from "./names.js";
@@ -70,6 +71,7 @@ async function poll() {
   drawJobs(cluster.members);
   drawNodes(cluster);
   drawRegions(cluster.regions);
+  drawLinks(cluster.links);
   drawHealing(cluster.members);
   drawTransfer(transfers, cluster.members);
   const { view } = route();

@@ -185,6 +185,10 @@ function ofNode(cluster, member, name) {
       `${name} is not connected to ${namesText(cluster.members, names(apart))}.`,
       "Check the network between them.",
     );
+  const pairs = (cluster.unstable_pairs ?? []).filter(({ nodes }) => nodes[0] === member.name);
+  const unstable = pairs.map(({ nodes }) => nodes[1]);
+  if (unstable.length)
+    add("warning", `${name} keeps reconnecting to ${namesText(cluster.members, unstable)}.`, "Check the network.");
   return found;
 }
 

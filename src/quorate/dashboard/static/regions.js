@@ -20,7 +20,7 @@ export function drawRegions(regions = []) {
       h(
         "tr",
         { id: `region-${found.region}` },
-        h("th", { scope: "row" }, found.region || "–"),
+        h("th", { scope: "row" }, found.region || "–", found.deciding ? " (deciding)" : ""),
         h("td", {}, `${found.up} of ${found.nodes}`),
         regions.map((other) => h("td", {}, behind(found.behind[other.region]))),
       ),

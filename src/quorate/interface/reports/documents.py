@@ -14,7 +14,7 @@ from quorate.base.feature_level import FIRST_LEVEL
 from quorate.base.jobs import JobReport
 from quorate.base.members import Member
 from quorate.base.tasks import TaskReport
-from quorate.interface.reports.node_report import HomeHints, KeptHints, NodeReport, PeerHealth
+from quorate.interface.reports.node_report import HomeHints, KeptHints, LinkReport, NodeReport, PeerHealth
 from quorate.metadata.plans.losses import Loss
 from quorate.metadata.plans.risks import Risk
 from quorate.metadata.workers import by_host
@@ -32,6 +32,21 @@ class AwaitedMembers(msgspec.Struct, frozen=True):
 
     members: list[str]
     remedy: str
+
+
+class LinkStatus(LinkReport, frozen=True, kw_only=True):
+    """The sum of what the nodes in the region `source` report about one target."""
+
+    source: str
+    catch_up_s: int | None
+    """The time until the backlog is gone: 0 if the link keeps up, and null if no end is in sight."""
+
+
+class UnstablePair(msgspec.Struct, frozen=True):
+    """Two nodes that have lost their connection several times in the last five minutes."""
+
+    nodes: tuple[str, str]
+    losses: int
 
 
 class ClusterDocument(msgspec.Struct, frozen=True):
@@ -52,6 +67,8 @@ class ClusterDocument(msgspec.Struct, frozen=True):
     and their age in seconds, `hints_s`."""
     awaited: AwaitedMembers | None = None
     secret_rotating: bool = False
+    links: list[LinkStatus] = []
+    unstable_pairs: list[UnstablePair] = []
 
     @property
     def hosts(self) -> list[tuple[str, list[MemberStatus]]]:

@@ -29,6 +29,24 @@ class KeptHints(Struct, frozen=True):
     homes: dict[str, HomeHints]
 
 
+class LinkReport(Struct, frozen=True, kw_only=True):
+    """The writes that `target`, another region or a node in the same one, has not confirmed."""
+
+    target: str
+    between_regions: bool
+    connected: bool
+    writes: int
+    bytes: int
+    lag_s: float
+    """The age of the oldest of them."""
+    bytes_per_s: int
+    """The recent rate of writes, hints and repair, before compression."""
+    drained_bytes_per_s: int
+    """How fast the backlog shrinks. Negative if it grows."""
+    needs_repair: bool
+    """True if further writes found no room as hints, so that anti-entropy must deliver them."""
+
+
 class PeerHealth(Struct, frozen=True):
     """The state of another member according to a node's failure detector."""
 
@@ -139,6 +157,9 @@ class NodeReport(Struct, frozen=True, kw_only=True):
     jobs: list[JobReport] = []
     counters: dict[str, int] = {}
     regions: dict[str, dict[str, Any]] | UnsetType = UNSET
+    links: list[LinkReport] | UnsetType = UNSET
+    lost_connections: dict[str, int] | UnsetType = UNSET
+    """How often the connection to each member has ended in the last five minutes."""
     last_backup_s: int | UnsetType = UNSET
     led_buckets: list[str | None] | UnsetType = UNSET
     """The buckets with `placement=together` that this node leads. Null stands for those with the defaults."""

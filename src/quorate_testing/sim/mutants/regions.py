@@ -31,7 +31,7 @@ _WHY_THESE_OPTIONS: Final = "most seeds have one region"
 )
 def other_regions_are_not_awaited(patches: Patches) -> None:
     def send(
-        self: Any, key: bytes, body: bytes, flags: int, placement: Any, done: Any = None, previous: bytes = b""
+        self: Any, key: bytes, body: bytes, flags: int, placement: Any, done: Any = None, previous: Any = None
     ) -> None:
         genuine(self, key, body, flags, placement, None, previous)
         for _ in placement.far if done is not None else ():

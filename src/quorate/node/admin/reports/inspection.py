@@ -33,10 +33,11 @@ from quorate.interface.reports.node_report import (
     TreesReport,
 )
 from quorate.interface.store import Admin
-from quorate.metadata.placement.regions import tokens_by_member
+from quorate.metadata.placement.regions import owners_by_region, tokens_by_member
 from quorate.metadata.plans.risks import Risk, find_risks
 from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import run
+from quorate.node.admin.reports.links import combine_links, link_reports, unstable_pairs
 from quorate.node.admin.reports.messages import StatusReply, StatusRequest
 from quorate.node.admin.reports.region_lag import region_lags, regions_document
 from quorate.node.common.component import Component
@@ -164,6 +165,8 @@ class Inspection(Component):
             jobs=self._ports.tasks.jobs.report(),
             counters=_with_earlier_names(self._ports.counters),
             regions=regions or UNSET,
+            links=link_reports(self._node) or UNSET,
+            lost_connections=self._node.cross_region.links.lost_connections() or UNSET,
             last_backup_s=self.last_backup_s or UNSET,
             led_buckets=self._led_buckets(groups) or UNSET,
             full_limits=full[:NAMED_BUCKETS_MAX] or UNSET,
@@ -227,6 +230,8 @@ class Inspection(Component):
             members.append({**msgspec.to_builtins(member), "tokens": tokens[member.number], "report": report})
         by_name = {member["name"]: member["report"] for member in members}
         regions = regions_document(ring.members, by_name, self._view.bucket(DEFAULTS).properties)
+        for region in regions:
+            region["deciding"] = region["region"] == next(iter(owners_by_region(ring)))
         document = {
             "cluster_id": ring.cluster_id,
             "ring_version": ring.version,
@@ -240,6 +245,8 @@ class Inspection(Component):
             "warnings": msgspec.to_builtins(self._warnings(status)),
             "awaited": msgspec.to_builtins(self._possibly_lost_members(status.members)),
             "secret_rotating": len(self._view.metadata.secrets) > 1,
+            "links": msgspec.to_builtins(combine_links(status.members)),
+            "unstable_pairs": msgspec.to_builtins(unstable_pairs(status.members)),
             **({"regions": regions} if regions else {}),
         }
         return Admin(document)

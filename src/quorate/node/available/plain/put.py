@@ -94,7 +94,7 @@ class ExtendedPut(PutOperation):
         that replica unless it is slow."""
         self.push: PagesPush | None = None
         """The new pages of a large collection, which are sent with the record."""
-        self.previous_body = b""
+        self.previous_body: bytes | None = None
         """The record that this put changes in this node's store. If it is set, other regions get only the changes."""
         self._regions_awaited = len(record.placement.far) if record.bucket.every_region else 0
         self._regions_missed = 0

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from math import inf
@@ -21,6 +22,8 @@ from quorate.node.common.links.link import QUEUED_NOTICE_INTERVAL_MS, Link, Parc
 from quorate.node.common.links.messages import Fragment, RepliesQueued
 
 _BLOCK_BYTES_MIN: Final = 64 * KIB
+_LOSSES_KEPT: Final = 32
+_LOSSES_KEPT_MS: Final = 300_000.0
 _NOTICE_VALID_MS: Final = 3 * QUEUED_NOTICE_INTERVAL_MS
 
 Destination = str | int
@@ -40,6 +43,7 @@ class Links(BulkSender):
         self._fragments: dict[tuple[int, Lane], tuple[int, bytearray]] = {}
         """For each sender and lane, the serial number and the bytes of the incomplete parcel."""
         self._queued_notice_ms: dict[int, float] = {}
+        self._losses_ms: dict[int, deque[float]] = {}
         peers.dispatch.register({Fragment: self._on_fragment, RepliesQueued: self._on_replies_queued})
 
     def destination_of(self, member: int) -> Destination:
@@ -86,7 +90,17 @@ class Links(BulkSender):
     def has_replies_queued(self, member: int) -> bool:
         return self._ports.clock.monotonic_ms() - self._queued_notice_ms.get(member, -inf) < _NOTICE_VALID_MS
 
+    def lost_connections(self) -> dict[str, int]:
+        """How often the connection to each member has ended in the last five minutes, if it has."""
+        since_ms = self._ports.clock.monotonic_ms() - _LOSSES_KEPT_MS
+        return {
+            self._view.names[member]: sum(at_ms > since_ms for at_ms in times)
+            for member, times in self._losses_ms.items()
+            if member in self._view.names and times[-1] > since_ms
+        }
+
     def on_disconnected(self, member: int) -> None:
+        self._losses_ms.setdefault(member, deque(maxlen=_LOSSES_KEPT)).append(self._ports.clock.monotonic_ms())
         for link in self.by_destination.values():
             link.on_disconnected(member)
         self.by_destination.pop(member, None)

@@ -15,14 +15,13 @@ from quorate.node.common.parts.region_sender import RegionSender
 
 _SAMPLES_KEPT: Final = 15
 """Rates are averages over this many samples, which are a second apart."""
+_TREND_SAMPLES_MIN: Final = 5
 
 
 @dataclass(slots=True)
 class Backlog:
     """The writes that a destination has not confirmed: those in flight or queued, and hints."""
 
-    member: int
-    """One of the members that they are for."""
     writes: int = 0
     size_bytes: int = 0
     since_ms: float = inf
@@ -65,7 +64,7 @@ class Backlogs:
 
         def add(member: int, writes: int, size_bytes: int, since_ms: float) -> Backlog:
             destination = self._links.destination_of(member)
-            backlog = found.get(destination) or found.setdefault(destination, Backlog(member))
+            backlog = found.get(destination) or found.setdefault(destination, Backlog())
             backlog.writes += writes
             backlog.size_bytes += size_bytes
             backlog.since_ms = min(backlog.since_ms, since_ms)
@@ -100,5 +99,9 @@ class Backlogs:
             return 0.0, 0.0
         first = samples[0]
         last = samples[-1]
-        seconds = (last.at_ms - first.at_ms) / 1000
-        return (last.sent_bytes - first.sent_bytes) / seconds, (first.backlog_bytes - last.backlog_bytes) / seconds
+        # A burst that has ended must not count against the time since.
+        peak = max(list(samples)[:-_TREND_SAMPLES_MIN] or [first], key=lambda one: one.backlog_bytes)
+        return (
+            1000 * (last.sent_bytes - first.sent_bytes) / (last.at_ms - first.at_ms),
+            1000 * (peak.backlog_bytes - last.backlog_bytes) / (last.at_ms - peak.at_ms),
+        )

@@ -93,7 +93,7 @@ class CrossRegionReplication:
         flags: int,
         placement: Placement,
         done: OnRegionStored | None = None,
-        previous: bytes = b"",
+        previous: bytes | None = None,
     ) -> None:
         """Send a stored record to each other region, and call `done` once per region.
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorate.base.errors import StorageError
 from quorate.base.feature_level import LEVEL_0_14
@@ -34,7 +34,7 @@ from quorate.values.pages.layout import may_be_paged, roots_in
 from quorate.values.pages.page_set import page_key
 
 DELAY_SMOOTHING_WEIGHT: Final = 0.05
-"""The weight of the newest sample in the moving averages of `delays_ms`."""
+"""The weight of the newest sample in the moving averages of `delays`, unless the previous one is old."""
 
 OnRegionStored = Callable[[bool], None]
 """Called with True if the region has stored the record."""
@@ -50,13 +50,20 @@ class Transfer:
     replicas: tuple[int, ...]
     written_ms: float
     """The monotonic time of the oldest write that this transfer carries."""
-    previous: bytes
-    """The version that `body` has replaced in this node's store, or b"" if that is unknown."""
+    previous: bytes | None
+    """The version that `body` has replaced in this node's store. Empty for a new key, and None if unknown."""
     done: OnRegionStored | None = None
     edits: tuple[Edit, ...] = ()
     pushes: list[PagesPush] = field(default_factory=list)
     rewritten_ms: float | None = None
     """The time of the first later write that waits for this transfer."""
+
+
+class Delay(NamedTuple):
+    """A moving average of the time from a write to its acknowledgement by one member."""
+
+    average_ms: float
+    measured_ms: float
 
 
 class RegionSender:
@@ -81,14 +88,13 @@ class RegionSender:
         self._keep_hint = keep_hint
         self.unconfirmed: dict[Transfer, None] = {}
         self._changes_in_flight: dict[tuple[bytes, tuple[int, ...]], Transfer] = {}
-        self.delays_ms: dict[int, float] = {}
-        """For each member of another region, a moving average of the time from a write to its acknowledgement."""
+        self.delays: dict[int, Delay] = {}
 
     def start(self, transfer: Transfer) -> None:
         is_paged = may_be_paged(transfer.body)
         is_large = is_paged or len(transfer.body) > self._ports.options.whole_record_bytes_max
         is_reachable = self._peers.first_usable(transfer.replicas)
-        if is_large and is_reachable and transfer.previous and transfer.done is None:
+        if is_large and is_reachable and transfer.previous is not None and transfer.done is None:
             running = self._changes_in_flight.setdefault((transfer.key, transfer.replicas), transfer)
             if running is not transfer:
                 if running.rewritten_ms is None:
@@ -110,7 +116,7 @@ class RegionSender:
             if self._ports.tasks.stopped:
                 raise StorageError("the store is being closed")
 
-        if transfer.previous:
+        if transfer.previous is not None:
             difference = PageDifference(self._storage.pages, transfer.key, before_reading)
             transfer.pushes = await difference.pushes(roots_in(transfer.previous), roots_in(transfer.body))
         if not self._ports.tasks.stopped:
@@ -129,7 +135,7 @@ class RegionSender:
 
     def _message(self, transfer: Transfer, timeout_ms: int, number: int) -> PeerMessage:
         key = transfer.key
-        if not transfer.edits:
+        if not (transfer.previous and transfer.edits):
             return FarWrite(number, timeout_ms, self._view.version, key, transfer.body, transfer.flags)
         digests = (digest_of(key, transfer.previous), digest_of(key, transfer.body))
         return FarEdits(number, timeout_ms, self._view.version, key, transfer.edits, transfer.flags, *digests)
@@ -154,9 +160,7 @@ class RegionSender:
             del self._changes_in_flight[transfer.key, transfer.replicas]
         successor = self._successor_of(transfer)
         if stored_by:
-            delay_ms = self._ports.clock.monotonic_ms() - transfer.written_ms
-            before_ms = self.delays_ms.get(stored_by, delay_ms)
-            self.delays_ms[stored_by] = before_ms + DELAY_SMOOTHING_WEIGHT * (delay_ms - before_ms)
+            self._note_delay(stored_by, transfer.written_ms)
             if successor is not None:
                 self.start(successor)
         else:
@@ -164,6 +168,12 @@ class RegionSender:
             self._keep_hint(self._peers.first_usable(transfer.replicas) or transfer.replicas[0], transfer)
         if transfer.done is not None:
             transfer.done(bool(stored_by))
+
+    def _note_delay(self, member: int, written_ms: float) -> None:
+        now_ms = self._ports.clock.monotonic_ms()
+        before = self.delays.get(member, Delay(now_ms - written_ms, now_ms))
+        weight = min(1.0, max(DELAY_SMOOTHING_WEIGHT, (now_ms - before.measured_ms) / 1000))
+        self.delays[member] = Delay(before.average_ms + weight * (now_ms - written_ms - before.average_ms), now_ms)
 
     def _successor_of(self, transfer: Transfer) -> Transfer | None:
         """The transfer of the writes that have waited for this one. The stored record includes them all. If it has
