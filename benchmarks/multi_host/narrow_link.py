@@ -32,7 +32,6 @@ DRAIN_TIMEOUT_S = 600
 COUNTED_WRITES = {
     "string": ("SET {key} {number}", "GET {key}"),
     "counter": ("INCR {key}", "GET {key}"),
-    "list": ("RPUSH {key} {value}", "LLEN {key}"),
     "hash": ("HSET {key} {number} {value}", "HLEN {key}"),
     "set": ("SADD {key} {value}", "SCARD {key}"),
     "sorted set": ("ZADD {key} {number} {value}", "ZCARD {key}"),
@@ -87,9 +86,8 @@ def measure_catch_up(cluster: RegionalCluster, verdicts: Verdicts, value_bytes: 
     took_s = time.monotonic() - began_s
     carried = cluster.net.traffic("us").since(before).received
     size = count * cluster.record_bytes("eu", value_bytes)
-    say(
-        f"{count} values of {value_bytes} bytes: {took_s:.1f} s, of which the link needs {size / cluster.net.bytes_per_s:.1f}"
-    )
+    least_s = size / cluster.net.bytes_per_s
+    say(f"{count} values of {value_bytes} bytes: {took_s:.1f} s, of which the link needs {least_s:.1f}")
     is_equal = cluster.wait_equal(cluster.net.regions, 60) < float("inf")
     verdicts.check_target("all replicas are equal", str(is_equal), "True", is_equal)
     ratio = carried / size

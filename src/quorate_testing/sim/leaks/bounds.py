@@ -148,6 +148,8 @@ _BY_GROUP: Final = (
     "Follower._last_sent_by_group",
     "Groups._hurried_ms",
     "Groups.groups",
+    "Leaders._orders",
+    "Leaders._tables",
     "META tail",
     "TailStore.tails",
 )

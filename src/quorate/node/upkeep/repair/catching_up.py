@@ -17,6 +17,7 @@ from quorate.base.feature_level import LEVEL_0_14
 from quorate.dynamo.bulk import Lane
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
+from quorate.node.common.links.link import Link, Parcel
 from quorate.node.common.links.messages import CatchingUp
 
 _CHECK_MS: Final = 1_000.0
@@ -70,13 +71,21 @@ class CatchUpNotices(Component):
         self._noticed_ms = {notice: at_ms for notice, at_ms in self._noticed_ms.items() if now_ms - at_ms < _VALID_MS}
         self._node.cross_region.backlogs.sample()
         for link in self._node.cross_region.links.by_destination.values():
-            write = link.next_in(Lane.WRITES)
-            is_late = write is not None and now_ms - write.queued_ms > _CHECK_MS / 2
-            if parcel := write if is_late else link.next_in(Lane.HINTS):
+            if parcel := self._waiting_write(link, now_ms):
                 self.announce(parcel.member, by_repair=False)
         if peer := self._peer_of_slow_exchange():
             self.announce(peer, by_repair=True)
         return _CHECK_MS
+
+    def _waiting_write(self, link: Link, now_ms: float) -> Parcel | None:
+        """A hint, its pages or a late write that waits for `link`."""
+        write = link.next_in(Lane.WRITES)
+        if write is not None and now_ms - write.queued_ms > _CHECK_MS / 2:
+            return write
+        pages = link.next_in(Lane.PAGES)
+        if pages is not None and pages.member in self._storage.hints.backlog_by_replica:
+            return pages
+        return link.next_in(Lane.HINTS)
 
     def _on_notice(self, member: int, message: CatchingUp, age_ms: float) -> None:
         if message.peer in self._view.names:

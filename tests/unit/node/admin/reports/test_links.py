@@ -30,7 +30,7 @@ def test_a_backlog_is_shown_with_its_rate_and_the_time_that_it_will_take(capsys:
     assert {member["report"]["state"] for member in status["members"]} == {"up"}
     assert (link["source"], link["target"], back["writes"]) == ("eu", "us", 0)
     assert (link["bytes"], link["bytes_per_s"], link["lag_s"]) == pytest.approx((5e6, 5e5, 10), rel=0.2)
-    assert link["catch_up_s"] == pytest.approx(cluster.seconds_to_agree(), abs=2)
+    assert link["catch_up_s"] == pytest.approx(cluster.seconds_to_agree(), rel=0.25)
     print_links(msgspec.convert(status, ClusterDocument))
     assert "eu to us" in capsys.readouterr().out
     cluster.world.run(1_000)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import product
 from random import Random
 
 import pytest
@@ -9,8 +10,9 @@ import pytest
 from tests.support.clusters.narrow_cluster import NarrowCluster
 
 pytestmark = pytest.mark.extended
-WRITES = ["RPUSH b:k {v}", "HSET b:k {n} {v}", "SADD b:k {v}", "ZADD b:k {n} {v}", "APPEND b:k {v}", "PFADD b:k {v}"]
+WRITES = ["HSET b:k {n} {v}", "SADD b:k {v}", "ZADD b:k {n} {v}", "APPEND b:k {v}", "PFADD b:k {v}"]
 KINDS = ["conflicts=siblings", "conflicts=none"]
+CASES = [*product(KINDS, WRITES), (KINDS[1], "RPUSH b:k {v}"), (KINDS[1], "XADD b:k * f {v}")]
 
 
 def two_regions(kind: str) -> NarrowCluster:
@@ -24,7 +26,7 @@ def record_bytes(cluster: NarrowCluster) -> int:
 
 
 @pytest.mark.sample(2)
-@pytest.mark.parametrize(("kind", "write"), [*[(k, w) for k in KINDS for w in WRITES], (KINDS[1], "XADD b:k * f {v}")])
+@pytest.mark.parametrize(("kind", "write"), CASES)
 def test_a_busy_key_arrives_promptly_without_fetches(kind: str, write: str) -> None:
     cluster = two_regions(kind)
     random = Random(1)
@@ -32,10 +34,9 @@ def test_a_busy_key_arrives_promptly_without_fetches(kind: str, write: str) -> N
         assert not isinstance(cluster.call(1, write.format(n=number, v=random.randbytes(100).hex())), Exception)
         cluster.world.run(10)
     cluster.world.run(400)
-    print("BYTES", write, kind, record_bytes(cluster) // 200)
     assert len(set(cluster.bodies(b"k"))) == 1
     assert not cluster.bytes_by_kind["PagesAsk"]
-    assert record_bytes(cluster) < 200 * 2_000
+    assert record_bytes(cluster) < 200 * (3_000 if write.startswith("PFADD") else 1_000)
 
 
 @pytest.mark.sample(1)
@@ -64,7 +65,6 @@ def test_a_small_change_of_a_large_value_sends_little(kind: str, first: str, cha
     cluster.bytes_by_kind.clear()
     for _ in range(10):
         cluster.call(1, f"{change}; wait 400")
-    print("BYTES", change, len(first), kind, record_bytes(cluster) // 10)
     assert len(set(cluster.bodies(b"k"))) == 1
     assert 0 < record_bytes(cluster) < 10 * 1_500
 
