@@ -94,4 +94,8 @@ class SwitchRegion(msgspec.Struct, frozen=True):
     target: Region
 
 
-MembershipChange = Join | Leave | Replace | SetWeight | Relocate | RenameRegion | SwitchRegion
+class AlignWorkers(msgspec.Struct, frozen=True):
+    """Aligns the workers of all hosts (`metadata.placement.alignment`)."""
+
+
+MembershipChange = AlignWorkers | Join | Leave | Replace | SetWeight | Relocate | RenameRegion | SwitchRegion

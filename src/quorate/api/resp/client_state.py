@@ -44,7 +44,7 @@ class ClientState:
 
     def reported_master(self) -> Member | None:
         """Return the node whose replica this node is for this client, or None if its role is master."""
-        return self.server.sentinel.other_master() if self.expects_replica else None
+        return self.server.sentinel.other_master(self.database) if self.expects_replica else None
 
     def expects_sentinel(self) -> bool:
         """True if INFO must report a Sentinel. StackExchange.Redis sends SENTINEL MASTERS and INFO to every server, but

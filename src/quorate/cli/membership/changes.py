@@ -1,4 +1,4 @@
-"""`join`, `leave`, `replace`, `weight`, `relocate` and `abort`: change the members of the cluster.
+"""`join`, `leave`, `replace`, `weight`, `relocate`, `align` and `abort`: change the members of the cluster.
 
 A command shows the plan, and commits it when the operator confirms. The nodes then carry it out. The command only
 follows the progress, through other members if its node goes away.
@@ -176,6 +176,17 @@ def relocate_command(
     return _run_change({"kind": "relocate", "node": name, "host": host, "zone": zone}, **how)
 
 
+@click.command("align", epilog="\b\nExample:\n  quorate align --plan-only")
+@_change_options
+def align_command(**how: Any) -> int:
+    """Align the workers of all hosts, so that more requests share a message.
+
+    An aligned worker shares its keys with one worker of each other host. New clusters are aligned, and stay so. Run
+    this once in a cluster that had workers before 0.14. It copies most of the data, while the cluster keeps serving.
+    """
+    return _run_change({"kind": "align"}, **how)
+
+
 @click.command("abort", epilog="\b\nExample:\n  quorate abort")
 @node_options
 def abort_command(cluster: Cluster, as_json: bool) -> None:
@@ -297,7 +308,11 @@ def _wait_for_plan(
     if begun["plan"] == plan["id"]:
         ended = watch_plan(link, begun)
     members = link.until(lambda _: True, "KV.MEMBERS", ended["ring_version"])
-    granted = has_taken_effect(change, plan, members)
+    if change["kind"] == "align":  # The members stay the same, so check that nothing is left to copy.
+        _wait_for_other_changes(link)
+        granted = not link.ask_any_member("KV.PLAN", json.dumps(change))["copies"]
+    else:
+        granted = has_taken_effect(change, plan, members)
     if as_json:
         click.echo(json.dumps(ended, indent=1))
     elif granted:

@@ -245,6 +245,8 @@ def summary_text(change: dict[str, Any], plan: dict[str, Any]) -> str:
         case "replace":
             by = _name_with_workers(change["by"], plan, "joining")
             return f"{by} takes the place of {_name_with_workers(change['node'], plan, 'leaving')}{gone}"
+        case "align":
+            return "the workers of all hosts are aligned"
         case "relocate":
             places = [f"{label} {change[label]}" for label in ("host", "zone") if change[label]]
             return f"{change['node']} is now in {' and '.join(places)}"

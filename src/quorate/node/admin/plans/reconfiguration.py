@@ -25,6 +25,7 @@ from quorate.dynamo.ring.schemes import Quorum
 from quorate.dynamo.ring.transition import side_of
 from quorate.interface.membership import (
     NO_REMEDY,
+    AlignWorkers,
     Join,
     Leave,
     MembershipChange,
@@ -46,6 +47,7 @@ from quorate.metadata.plans.losses import displacement_warnings, loss_warnings, 
 from quorate.metadata.plans.plan import (
     Plan,
     had_id,
+    plan_align,
     plan_join,
     plan_leave,
     plan_relocate,
@@ -273,6 +275,8 @@ class Reconfiguration(Component):
                 return plan_weight(ring, self._members_named(target), weight, used)
             case Relocate(target, host, zone):
                 return plan_relocate(ring, self._members_named(target), host, zone, used)
+            case AlignWorkers():
+                return plan_align(ring, used)
             case RenameRegion(old_name, new_name):
                 return plan_rename(ring, old_name, new_name, used)
             case SwitchRegion(region):

@@ -20,6 +20,7 @@ from quorate.data.rights import Need
 from quorate.interface.membership import (
     FIXED_REGION_MESSAGE,
     NO_REMEDY,
+    AlignWorkers,
     Join,
     Leave,
     MembershipChange,
@@ -96,7 +97,7 @@ def kv_members(connection: RespConnection, arguments: list[bytes]) -> None:
 class _ChangeDocument(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A change as clients send it: one JSON object with the fields of all kinds."""
 
-    kind: Literal["join", "leave", "replace", "weight", "relocate", "rename", "switch"]
+    kind: Literal["join", "leave", "replace", "weight", "relocate", "align", "rename", "switch"]
     node: str = ""
     region: str | None = None
     by: str = ""
@@ -112,7 +113,10 @@ class _ChangeDocument(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         check_remedy(self.remedy, self.stopped and self.kind in ("leave", "replace"))
         if self.region is None and self.kind == "switch":
             raise CallerError("a switch needs 'region'")
-        if self.region is None and self.kind != "rename":
+        if self.kind == "align":
+            if self.node or self.region is not None:
+                raise CallerError("'align' applies to all members, so it takes no node or region")
+        elif self.region is None and self.kind != "rename":
             _check_name(self.node, "'node'")
         elif self.kind not in ("join", "leave", "rename", "switch"):
             raise CallerError(FIXED_REGION_MESSAGE)
@@ -142,6 +146,8 @@ def _parse_membership_change(body: bytes) -> MembershipChange:
             return SetWeight(sent.node, sent.weight)
         case "relocate":
             return Relocate(sent.node, sent.host, sent.zone)
+        case "align":
+            return AlignWorkers()
         case "rename":
             return RenameRegion(sent.region or "", sent.by)
         case "switch":
