@@ -22,7 +22,7 @@ def test_a_region_hands_over_deciding_and_still_reads_alone(tmp_path, monkeypatc
     with ExitStack() as stack:
         nodes = {}
         for region, (client, http, peer) in addresses.items():
-            options = f"--name {region} --host {region} --region {region} --peers {peers} --partitions 16"
+            options = f"--name {region} --host {region} --region {region} --peers {peers} --partitions 16 --supervised"
             options += f" --client-listen {client} --http-listen {http} --peer-listen {peer}"
             command = [*QUORATE, "start", "--data", str(tmp_path / region), *options.split()]
             nodes[region] = NodeProcess(command, tmp_path / f"{region}.log")
