@@ -34,7 +34,7 @@ from quorate.cli.nodes.local_cluster import HTTP_PORT_OFFSET, PEER_PORT_OFFSET
 
 
 class RealHosts:
-    def __init__(self, shape: Shape, as_redis: bool, conflicts: str | None, stack: ExitStack) -> None:
+    def __init__(self, shape: Shape, as_redis: bool, conflicts: str, stack: ExitStack) -> None:
         options = [f"--workers={shape.workers}", *(["--as-redis"] if as_redis else [])]
         options += [f"--conflicts={conflicts}"] if conflicts else []
         cluster = stack.enter_context(installed_cluster(sys.executable, shape.hosts, *options))

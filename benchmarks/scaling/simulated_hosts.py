@@ -56,7 +56,7 @@ class SimulatedHosts:
 
     base_port = 7400
 
-    def __init__(self, shape: Shape, as_redis: bool = False, conflicts: Any = None, is_timed: bool = True) -> None:
+    def __init__(self, shape: Shape, as_redis: bool = False, conflicts: Any = "", is_timed: bool = True) -> None:
         self.shape = shape
         self._loop = VirtualCores(is_timed)
         settings = NodeConfiguration(as_redis=as_redis, conflicts=conflicts)

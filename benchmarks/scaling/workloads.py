@@ -150,25 +150,25 @@ class Workload(NamedTuple):
     request: Callable[[Application, int], Awaitable[None]]
     prepare: Callable[[Application], Any] | None = None
     as_redis: bool = False
-    conflicts: str | None = None
+    conflicts: str = ""
     clients: int = 0
     """The requests in flight, unless they grow with the cluster."""
 
 
-def _strings(command: str, conflicts: str | None, knows_ring: bool) -> Workload:
+def _strings(command: str, conflicts: str, knows_ring: bool) -> Workload:
     request = partial(Application.string, command=command, knows_ring=knows_ring)
     return Workload(request, Application.fill, conflicts=conflicts)
 
 
 WORKLOADS = {
-    "SET": _strings("SET", None, True),
-    "GET": _strings("GET", None, True),
+    "SET": _strings("SET", "", True),
+    "GET": _strings("GET", "", True),
     "lww SET": _strings("SET", "lww", True),
     "lww GET": _strings("GET", "lww", True),
     "none SET": _strings("SET", "none", True),
     "none GET": _strings("GET", "none", True),
-    "SET at a host": _strings("SET", None, False),
-    "GET at a host": _strings("GET", None, False),
+    "SET at a host": _strings("SET", "", False),
+    "GET at a host": _strings("GET", "", False),
     "PutItem": Workload(Application.put_item, Application.create_table),
     "MULTI of two keys": Workload(Application.transfer, conflicts="none", clients=48),
     "PUBLISH": Workload(Application.publish, Application.subscribe, clients=48),
@@ -179,7 +179,7 @@ WORKLOADS = {
 """Requests at a host, and those of the next four rows, go to any worker. The other clients know the ring."""
 
 
-def by_cluster(names: list[str]) -> dict[tuple[bool, str | None], list[str]]:
+def by_cluster(names: list[str]) -> dict[tuple[bool, str], list[str]]:
     """Group workloads by the `as_redis` and `conflicts` of the cluster that they need."""
     groups = defaultdict(list)
     for name in names:
