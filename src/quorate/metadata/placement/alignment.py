@@ -91,7 +91,10 @@ def _owners_in_rotation(hosts: Sequence[Host], partitions: int) -> list[int]:
 
 
 def realigned_owners(side: Side, n: int) -> list[int]:
-    """Return owners with which each lane is one arc. If they are mixed now, most data moves."""
+    """Return owners with which each lane is one arc. If they are mixed now, most data moves.
+
+    Borders that are off by about a token stay, so a second call changes nothing.
+    """
     hosts = hosts_of(side.members)
     lanes = {
         host[0].number: adopt_lanes(arcs(host, len(side.owners)), host, host, observed_lanes(host, side.owners))
@@ -99,7 +102,9 @@ def realigned_owners(side: Side, n: int) -> list[int]:
     }
     host_of = _first_workers(hosts)
     owners = [lanes[host_of[owner]][place] for place, owner in enumerate(side.owners)]
-    return _Levelling(Side(side.members, owners), n, lanes, side.owners, ()).level()
+    owners = _Levelling(Side(side.members, owners), n, lanes, side.owners, ()).level()
+    moves = sum(old != new for old, new in zip(side.owners, owners, strict=True))
+    return owners if is_mixed(side) or moves > len(side.members) else side.owners
 
 
 def next_owners(previous: Side, members: Sequence[Member], n: int, kept: Collection[int] = ()) -> list[int]:

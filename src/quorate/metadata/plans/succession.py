@@ -25,7 +25,7 @@ from quorate.dynamo.ring.buckets import DEFAULTS, PROPERTIES, USE_DEFAULT, Bucke
 from quorate.dynamo.ring.schemes import Quorum
 from quorate.dynamo.ring.transition import side_of
 from quorate.metadata.contents import ClusterMetadata, quorums
-from quorate.metadata.placement.create import has_lanes
+from quorate.metadata.placement.create import has_lanes, has_mixed_workers
 from quorate.metadata.placement.joint import JointPlacements
 from quorate.metadata.placement.pinning import repinned
 from quorate.metadata.placement.regions import check_region_count, members_by_region
@@ -67,6 +67,8 @@ def plan_with_bucket_table(present: ClusterMetadata, make_plan: MemberPlanner) -
         after, table = repinned(side_of(present.ring), present.buckets, plan.after, table)
         used = quorums(replace(present, buckets=table, former=present.buckets))
         plan = plan_for(present.ring, plan.kind, after, used, plan.stopped)
+    if plan.kind == "join" and present.level >= LEVEL_0_14 and has_mixed_workers(plan.after):
+        plan = replace(plan, warnings=[*plan.warnings, "the workers are not aligned. See `quorate align --help`"])
     return plan, table
 
 
