@@ -7,6 +7,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Final, Generic, TypeVar
 
+from quorate.metadata.contents import ClusterMetadata
 from quorate_testing.sim.base.fault_kinds import MEMBERSHIP
 from quorate_testing.sim.base.history import Violation
 from quorate_testing.sim.base.loop import VirtualLoop
@@ -43,7 +44,10 @@ class Phases(ABC, Generic[L]):
         options: SimOptions,
         transcript: Callable[[str], None] | None,
         load: Callable[[Cluster, Streams, Trace, int], L],
+        metadata: ClusterMetadata | None = None,
+        changes: type[MembershipChanges] = MembershipChanges,
     ) -> None:
+        """`metadata` replaces the first ring that the seed would choose."""
         self.seed, self.options = seed, options
         streams = Streams(seed)
         self._rng = streams.stream("run")
@@ -59,13 +63,14 @@ class Phases(ABC, Generic[L]):
             options=with_page_fanout(choices.options_of_nodes, options.small_pages),
             layout=choices.layout,
             table=choices.table,
+            metadata=metadata,
             level=options.level,
             slow_reads=has_slow_reads(streams, options),
             may_upgrade=MEMBERSHIP in options.faults,
         )
         self.load = load(cluster, streams, self.trace, options.clients)
         self._faults = Faults(cluster, self.load, streams, self.trace, options.faults, options.skipped)
-        self._membership_changes = MembershipChanges(cluster, self._faults, streams)
+        self._membership_changes = changes(cluster, self._faults, streams)
         self._bucket_changes = BucketChanges(cluster, self._faults, streams, registers=True)
         self._operator = Operator(cluster)
         self._coordinator_faults = CoordinatorFaults(self._faults, self.load, streams.stream("deaths"), options)

@@ -1,0 +1,118 @@
+"""Draws a cluster of hosts with workers, and changes it by whole hosts and by single workers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.base.members import Member
+from quorate.dynamo.ring.buckets import BucketSettings, BucketTable, Durability
+from quorate.dynamo.ring.claim import claim
+from quorate.dynamo.ring.transition import side_of, staged
+from quorate.interface.membership import Join, Leave, Replace, SetWeight
+from quorate.metadata.contents import ClusterMetadata
+from quorate.metadata.messages import Candidacy
+from quorate.metadata.placement.create import create_ring
+from quorate.metadata.placement.lanes import hosts_of
+from quorate.metadata.placement.pinning import with_first_pins
+from quorate.metadata.redis_settings import RedisSettings
+from quorate.metadata.workers import nodes_named, worker_name
+from quorate.node.node import Node
+from quorate_testing.sim.base.layout import CLUSTER_ID, make_member
+from quorate_testing.sim.base.random_streams import SeededRng, Streams
+from quorate_testing.sim.cluster.candidates import Candidates
+from quorate_testing.sim.cluster.cluster import Cluster
+from quorate_testing.sim.faults.context import FaultInstance
+from quorate_testing.sim.faults.membership import MembershipChanges
+from quorate_testing.sim.faults.schedule import Faults
+
+SPREAD_BUCKET: Final = "spread"
+PINNED_BUCKET: Final = "pinned"
+SHAPES: Final = ((2, 2, 2), (2, 2, 2), (3, 3, 3), (1, 1, 1), (3, 2, 1), (2, 2, 2, 2))
+"""The numbers of workers of the founding hosts."""
+PARTITIONS: Final = 64
+N: Final = 3
+MEMBERS_MAX: Final = 9
+"""No host or worker joins a cluster of this size."""
+
+
+def _make_worker(number: int, host: str, zone: str) -> Member:
+    return replace(make_member(number), name=worker_name(host, number), host=host, zone=zone)
+
+
+def draw_metadata(rng: SeededRng, durability: Durability, is_from_0_13: bool) -> ClusterMetadata:
+    """Return the first metadata of a cluster with `as_redis`. Release 0.13 mixed the workers, and chose no pins."""
+    zones = rng.choice((1, 1, 3))
+    hosts = [host for host, count in enumerate(rng.choice(SHAPES), 1) for _ in range(count)]
+    members = [_make_worker(number, f"h{host}", f"zone{host % zones}") for number, host in enumerate(hosts, 1)]
+    ring = create_ring(CLUSTER_ID, members, PARTITIONS, N)
+    buckets = {
+        SPREAD_BUCKET.encode(): BucketSettings(placement="spread"),
+        PINNED_BUCKET.encode(): BucketSettings(placement="together"),
+    }
+    defaults = BucketSettings(conflicts="none", placement="together", durability=durability)
+    if is_from_0_13:
+        ring = replace(ring, owners=claim(None, members, PARTITIONS, N))
+        table = BucketTable(N, defaults, buckets)
+    else:
+        table = BucketTable(N, replace(defaults, read_lease=True), buckets)
+        table = with_first_pins(table, side_of(ring), as_redis=True)
+    return ClusterMetadata(staged(ring), table, used_redis=RedisSettings(as_redis=True))
+
+
+class _WaitingWorkers(Candidates):
+    """The workers that wait to join. A lost member's replacement runs on a host of its own."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        super().__init__(cluster.layout)
+        self._workers: list[Member] = []
+
+    def create_workers(self, count: int, zone: str, host: str = "") -> str:
+        """Create the workers of a new host, or one more of `host`. Returns the name by which they join."""
+        first = 100 + len(self._workers)
+        self._workers += [_make_worker(number, host or f"h{first}", zone) for number in range(first, first + count)]
+        return self._workers[-1].name if host else f"h{first}"
+
+    def create_candidate(self, region: str | None = None) -> str:
+        return self.create_workers(1, "zone0")
+
+    def introduce(self, node: Node, names: Iterable[str]) -> None:
+        for worker in [one for name in names for one in nodes_named(self._workers, name)]:
+            fields = {field: getattr(worker, field) for field in Candidacy.__struct_fields__ if hasattr(worker, field)}
+            node.on_candidacy(Candidacy(**{**fields, "software": "", "engine": ""}), lambda reply: None)
+
+
+class HostChanges(MembershipChanges):
+    """Applies each change to a whole host, or to one of its workers."""
+
+    def __init__(self, cluster: Cluster, faults: Faults, streams: Streams) -> None:
+        super().__init__(cluster, faults, streams)
+        self._candidates: _WaitingWorkers = _WaitingWorkers(cluster)
+        faults.scene.may_lose_ring_votes = self._may_lose_ring_votes
+
+    def _request_plan(self, fault: FaultInstance, kind: str) -> None:
+        rng = fault.rng
+        members = self._cluster.ring.members
+        workers = rng.choice(hosts_of(members))
+        worker = rng.choice(workers)
+        if rng.chance(0.5):
+            unit = "host"
+            name = worker.host
+            newcomer = self._candidates.create_workers(rng.choice((len(workers), 2)), worker.zone)
+        else:
+            unit = "worker"
+            name = worker.name
+            newcomer = self._candidates.create_workers(1, worker.zone, worker.host)
+        leaving = [one.number for one in nodes_named(members, name)]
+        if kind == "weight":
+            self._begin_plan(fault, SetWeight(name, 1 + rng.below(2)), f"{unit} weight")
+        elif kind == "join" and len(members) < MEMBERS_MAX:
+            self._begin_plan(fault, Join(newcomer), f"{unit} join")
+        elif not all(map(self._may_leave, leaving)):
+            self._count_outcome(kind, "withheld")
+        elif kind != "replace" and len({one.host for one in members if one.number not in leaving}) >= N:
+            self._begin_plan(fault, Leave(name), f"{unit} leave", *leaving)
+        else:
+            self._begin_plan(fault, Replace(name, newcomer), f"{unit} replace", *leaving)

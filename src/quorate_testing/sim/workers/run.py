@@ -1,0 +1,114 @@
+"""One run of the workers workload.
+
+Members change in every run. Some clusters stand for one of release 0.13, whose operator raises the feature level and
+aligns the workers during the faults. At the end, every key must be readable, and each database's Sentinel name must
+lead to its leader.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from quorate.base.databases import DATABASES
+from quorate.base.failure import Failure
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, LEVEL_0_13, LEVEL_0_14
+from quorate.interface.membership import AlignWorkers
+from quorate.interface.store import Admin
+from quorate.node.node import Node
+from quorate_testing.sim.base.fault_kinds import MEMBERSHIP
+from quorate_testing.sim.base.options import SimOptions
+from quorate_testing.sim.base.random_streams import Streams
+from quorate_testing.sim.mixed.operator import Reply
+from quorate_testing.sim.model.commands import Error
+from quorate_testing.sim.transactions.phases import Phases
+from quorate_testing.sim.workers.clients import REGISTERS, DatabaseClients, Done
+from quorate_testing.sim.workers.hosts import HostChanges, draw_metadata
+
+UPGRADED_SHARE: Final = 0.25
+
+
+class WorkerSimulation(Phases[DatabaseClients]):
+    """One run of the workers workload, built from its seed. It chooses its own nodes, in one region."""
+
+    def __init__(self, seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None) -> None:
+        rng = Streams(seed).stream("hosts")
+        level = options.level or (LEVEL_0_13 if rng.chance(UPGRADED_SHARE) else FEATURE_LEVEL_MAX)
+        durability = options.durability or ("fsync" if rng.chance(0.5) else "os")
+        metadata = draw_metadata(rng, durability, level < LEVEL_0_14)
+        options = replace(options, nodes=len(metadata.ring.members), regions=1, level=level, durability=durability)
+        super().__init__(seed, options, transcript, DatabaseClients, metadata, HostChanges)
+
+    def boot(self) -> None:
+        for number in self.cluster.machines:
+            self.cluster.start(number)
+        self.wait(self._is_cluster_settled, "the cluster did not start")
+        for key in REGISTERS:
+            self._until_done(partial(self.load.write, key))
+
+    def _schedule(self) -> None:
+        if MEMBERSHIP not in self._faults.enabled:
+            self._membership_changes.start()
+        if self.options.level < LEVEL_0_14:
+            delay_ms = 500 * self.options.seconds * self._rng.random()
+            self.loop.after_ms(delay_ms, self._operator.raise_level)
+            self.loop.after_ms(delay_ms, partial(self._operator.order, self._align))
+
+    def _align(self, node: Node, reply: Reply) -> None:
+        """Commit plans until nothing is left to copy, because the operator aborts some."""
+
+        def planned(plan: Admin | Failure) -> None:
+            if isinstance(plan, Admin) and plan.document["copies"]:
+                self.load.table.count("alignments")
+                node.admin.commit(AlignWorkers(), plan.document["id"], lambda reply: None)
+            else:
+                reply(plan)
+
+        node.admin.plan(AlignWorkers(), planned)
+
+    def _heal(self) -> None:
+        self.wait(lambda: not self.load.turns_in_flight, "a request was never answered")
+        self._await_operator_requests()
+        self.wait(
+            lambda: self._membership_changes.is_settled() and self._is_cluster_settled(), "the cluster did not settle"
+        )
+
+    def _run_checks(self) -> None:
+        for key in REGISTERS:
+            self._until_done(partial(self.load.read, key))
+        self._until_done(self.load.audit)
+        self.load.judge()
+        self._check_no_intents_remain()
+        for number in self.cluster.awaited_members():
+            self.load.connect(number).hang_up()
+        # Where all databases share one group, a working master stays even if a plan moves them away.
+        if len(set(map(self._voters_of, range(DATABASES)))) > 1:
+            self.wait(
+                lambda: sum(map(self._does_master_lead, range(DATABASES))) == DATABASES,
+                "the Sentinel name of a database does not lead to its leader",
+            )
+
+    def _voters_of(self, database: int) -> tuple[int, ...]:
+        return tuple(sorted(self.cluster.replicas(self.cluster.locate(*self.names()[database]))))
+
+    def _does_master_lead(self, database: int) -> bool:
+        master = self._ask(partial(self.load.find_master, database))
+        node = self.cluster.machines[master].node if master else None
+        if node is None:
+            return False
+        self._ask(partial(self.load.write, REGISTERS[database]), master)
+        group = node.consensus.groups.groups.get(self._voters_of(database))
+        return group is not None and group.leader is not None
+
+    def _ask(self, request: Callable[[int, Done], None], number: int = 0) -> Any:
+        """Send a request to the node `number`, or to any member, and return its reply."""
+        replies: list[Any] = []
+        request(number or self._rng.choice(self.cluster.awaited_members()), replies.append)
+        self.wait(lambda: bool(replies), "a request was never answered")
+        return replies[0]
+
+    def _until_done(self, request: Callable[[int, Done], None]) -> None:
+        self.wait(lambda: not isinstance(self._ask(request), Error), "a healthy cluster kept refusing a request")
