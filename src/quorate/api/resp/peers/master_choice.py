@@ -159,12 +159,15 @@ class MasterChoice:
                 self._probe_member(number)
             elif self._is_ready(number):
                 self._last_ready_ticks[number] = self._ticks
-        self.choose_master()
+        if self._waiters or self._ticks % self._probe_interval_ticks(self.claim.member) == 0:
+            self.choose_master()
         self._down_ticks = self._down_ticks + 1 if self.is_down else 0
 
     def _probe_interval_ticks(self, number: int) -> int:
         master = self.claim.member
-        if self.group == MAIN_GROUP or not self._is_ready(master) or not self._store.reachable(master):
+        is_settled = self.master is not None and self.master.number == master and not self.is_down
+        is_heard = is_settled and self._store.reachable(master) and self._reports.get(master) != _Report()
+        if self.group == MAIN_GROUP or not is_heard:
             return 1
         is_healthy_follower = number != master and self._is_ready(number) and self._store.reachable(number)
         return _CALM_FOLLOWER_TICKS if is_healthy_follower else _CALM_TICKS
@@ -182,6 +185,7 @@ class MasterChoice:
 
     def _on_probed(self, number: int, answer: list[bytes] | Failure) -> None:
         self._probes_in_flight.remove(number)
+        known = (self.claim, self._resigned, self._reports.get(number))
         if isinstance(answer, Failure):
             report = _Report()
             if self._is_ready(number):
@@ -200,7 +204,8 @@ class MasterChoice:
         self._reports[number] = report
         if report.is_ready:
             self._last_ready_ticks[number] = self._ticks
-        self.choose_master()
+        if self._waiters or known != (self.claim, self._resigned, report):
+            self.choose_master()
 
     def _forget_report(self, number: int) -> None:
         self._reports.pop(number, None)
