@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.base.failure import Failure
-from quorate.base.keyspace import ALL_BUCKETS
+from quorate.base.keyspace import ALL_BUCKETS, DEFAULT_BUCKET
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.net.waits import run
 from quorate.node.common.context import NodeContext
@@ -37,9 +37,11 @@ class GuardedDeletes:
         self._one_round = one_round
         self._backup_pause = pause
 
-    def log_position(self, reply: Callable[[int], None]) -> None:
+    def log_position(
+        self, reply: Callable[[int], None], only: Sequence[bytes] = (), spared: Sequence[bytes] = ()
+    ) -> None:
         view, tails = self._node.view, self._node.storage.tails
-        tail = tails.tails.get(self._only_group())
+        tail = tails.tails.get(self._only_group(only, spared))
         if tail is None or view.ring.transition is not None:
             reply(0)
             return
@@ -47,10 +49,12 @@ class GuardedDeletes:
         # Wait until the log is applied, because a listing might miss an entry that is not decided yet.
         tails.when_applied(ALL_BUCKETS, lambda is_applied: reply(position if is_applied else 0))
 
-    def _only_group(self) -> Group:
-        """The replica group that stores all `conflicts=none` keys, or () if no single group does."""
+    def _only_group(self, only: Sequence[bytes], spared: Sequence[bytes]) -> Group:
+        """The replica group that stores the `conflicts=none` keys of the buckets `only`, or else of all that are not
+        `spared`. Returns () if no single group does."""
         view = self._node.view
-        buckets = [view.bucket(DEFAULTS), *view.named().values()]
+        names = only or [DEFAULTS, DEFAULT_BUCKET, *sorted(view.named().keys() - set(spared))]
+        buckets = [view.bucket(name) for name in names]
         if any(bucket.converting for bucket in buckets):
             return ()
         schemes = sorted({bucket.scheme for bucket in buckets if bucket.serialised})
