@@ -10,6 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+from quorate.api.resp.server import RespServer
 from quorate.base.databases import DATABASES, PREFIXES
 from quorate.base.keyspace import split_name
 from quorate.metadata.redis_settings import SENTINEL_NAME
@@ -36,7 +37,8 @@ REGISTERS: Final[tuple[Key, ...]] = (
     *[(0, f"{SPREAD_BUCKET}:{number}") for number in range(6)],
     (0, f"{PINNED_BUCKET}:key"),
 )
-ACCOUNTS: Final[tuple[Key, ...]] = tuple((database, "account") for database in (0, 1, 14, 15))
+ACCOUNTS: Final = tuple(f"{PREFIXES[database].decode()}account" for database in (0, 1, 14, 15))
+SENTINELS: Final = 3
 
 
 def _command(verb: str, key: Key, *arguments: str) -> list[Words]:
@@ -54,7 +56,8 @@ class DatabaseClients(Bursts):
         self._histories: dict[Key, list[Operation]] = {key: [] for key in REGISTERS}
 
     def names(self) -> list[tuple[bytes, bytes]]:
-        return [split_name(PREFIXES[database] + name.encode()) for database, name in (*REGISTERS, *ACCOUNTS)]
+        registers = [PREFIXES[database].decode() + name for database, name in REGISTERS]
+        return [split_name(name.encode()) for name in (*registers, *ACCOUNTS)]
 
     def workload_data(self) -> WorkloadData:
         return super().workload_data()._replace(register_names=self.names())
@@ -67,11 +70,10 @@ class DatabaseClients(Bursts):
         elif rng.chance(0.2):
             payer, payee = rng.sample(ACCOUNTS, 2)
             self.on_transaction(number)
-            self._send(
-                "transfer", number, [["MULTI"], *_command("DECR", payer), *_command("INCR", payee), ["EXEC"]], done
-            )
+            self._send("transfer", number, [["MULTI"], ["DECR", payer], ["INCR", payee], ["EXEC"]], done)
         elif rng.chance(0.5):
-            self.find_master(key[0], number, lambda master: request(key, master, done) if master else done(None))
+            sentinel = rng.choice([one for one, machine in self._cluster.machines.items() if machine.ready][:SENTINELS])
+            self.find_master(key[0], sentinel, lambda master: request(key, master, done) if master else done(None))
         else:
             request(key, number, done)
 
@@ -107,19 +109,19 @@ class DatabaseClients(Bursts):
 
     def audit(self, number: int, done: Done) -> None:
         def answered(reply: Any) -> None:
-            if not isinstance(reply, Error) and sum(int(balance or 0) for balance in reply[1::2]):
-                self.table.report_violation(CHECK_NAME, f"the accounts do not add up to 0: {reply[1::2]}")
+            if not isinstance(reply, Error) and sum(int(balance or 0) for balance in reply):
+                self.table.report_violation(CHECK_NAME, f"the accounts do not add up to 0: {reply}")
             done(reply)
 
-        reads = [words for account in ACCOUNTS for words in _command("GET", account)]
-        self._send("audit", number, [["MULTI"], *reads, ["EXEC"]], answered)
+        self._send("audit", number, [["MGET", *ACCOUNTS]], answered)
 
     def connect(self, number: int) -> Connection:
         """Connect to a node, whose front end starts if necessary."""
         connection = self._ports.connect(number)
         machine = self._cluster.machines[number]
-        assert machine.node is not None
-        machine.node.consensus.groups.preferred_leader = machine.front_ends[-1].sentinel.preferred_leader
+        server = machine.front_ends[-1]
+        assert machine.node is not None and isinstance(server, RespServer)
+        machine.node.consensus.groups.preferred_leader = server.sentinel.preferred_leader
         return connection
 
     def _send(self, kind: str, number: int, pipeline: list[Words], done: Done) -> None:

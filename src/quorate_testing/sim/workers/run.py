@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from quorate.base.databases import DATABASES
 from quorate.base.failure import Failure
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, LEVEL_0_13, LEVEL_0_14
+from quorate.base.members import Member
 from quorate.interface.membership import AlignWorkers
 from quorate.interface.store import Admin
 from quorate.node.node import Node
@@ -70,6 +71,22 @@ class WorkerSimulation(Phases[DatabaseClients]):
         node.admin.plan(AlignWorkers(), planned)
 
     def _heal(self) -> None:
+        """Let the cluster settle. Faults stop many plans, so then one more runs to its end, under load."""
+        self._settle()
+        members = self.cluster.ring.members
+        self.load.start()
+        self._membership_changes.start()
+        self.wait(lambda: self._has_other_members_than(members), "a healthy cluster finished no change of members")
+        self._membership_changes.stop()
+        self.load.stop()
+        self._faults.stop()
+        self._settle()
+
+    def _has_other_members_than(self, members: list[Member]) -> bool:
+        ring = self.cluster.ring
+        return ring.transition is None and [one.id for one in ring.members] != [one.id for one in members]
+
+    def _settle(self) -> None:
         self.wait(lambda: not self.load.turns_in_flight, "a request was never answered")
         self._await_operator_requests()
         self.wait(
@@ -85,7 +102,8 @@ class WorkerSimulation(Phases[DatabaseClients]):
         for number in self.cluster.awaited_members():
             self.load.connect(number).hang_up()
         # Where all databases share one group, a working master stays even if a plan moves them away.
-        if len(set(map(self._voters_of, range(DATABASES)))) > 1:
+        is_pinned = self.cluster.rings.newest.metadata.buckets.defaults.placement == "together"
+        if is_pinned and len(set(map(self._voters_of, range(DATABASES)))) > 1:
             self.wait(
                 lambda: sum(map(self._does_master_lead, range(DATABASES))) == DATABASES,
                 "the Sentinel name of a database does not lead to its leader",
