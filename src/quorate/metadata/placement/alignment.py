@@ -186,6 +186,7 @@ def _next_lanes(previous: Side, hosts: Sequence[Host]) -> tuple[dict[int, Lanes]
     for host in former_hosts:
         alike.setdefault(shape_of(host), []).append(host)
     models = {shape: (common_lanes(found, previous.owners), found[0]) for shape, found in alike.items()}
+    weight = sum(worker.weight for host in hosts for worker in host)
     lanes = {}
     reshaped: dict[int, int] = {}
     for host in hosts:
@@ -198,7 +199,8 @@ def _next_lanes(previous: Side, hosts: Sequence[Host]) -> tuple[dict[int, Lanes]
                 leaving = [worker for worker in former if worker.number not in staying]
                 reshaped |= {worker.number: host[0].number for worker in [*host, *leaving]}
         if shape not in models:
-            models[shape] = (resized_lanes(host, present) if former else arcs(host, len(previous.owners)), host)
+            tokens = len(previous.owners) * sum(worker.weight for worker in host) // weight
+            models[shape] = (resized_lanes(host, present, tokens) if former else arcs(host, len(previous.owners)), host)
         lanes[host[0].number] = adopt_lanes(*models[shape], host, present)
     return lanes, reshaped
 

@@ -28,6 +28,9 @@ Lanes = list[int]
 _NO_WORKER: Final = 0
 _TIDY_COST_MAX: Final = 1.1
 """Lanes become single arcs again if that moves at most this many times the necessary data."""
+_EXTRA_ARCS_MAX: Final = 2
+"""For each worker."""
+_TOKENS_PER_EXTRA_ARC: Final = 5
 
 
 def hosts_of(members: Sequence[Member]) -> list[Host]:
@@ -86,15 +89,20 @@ def adopt_lanes(lanes: Lanes, model: Host, host: Host, present: Lanes) -> Lanes:
     return [worker_by_lane[lane] for lane in lanes]
 
 
-def resized_lanes(host: Host, present: Lanes) -> Lanes:
-    """Return lanes for a host whose workers have changed, which differ little from its `present` ones."""
+def resized_lanes(host: Host, present: Lanes, tokens: int) -> Lanes:
+    """Return lanes for a host whose workers have changed, which differ little from its `present` ones.
+
+    After several such changes, the arcs would be too many for the host's workers or `tokens`. Then all are cut anew.
+    """
     tidy = adopt_lanes(arcs(host, len(present)), host, host, present)
     sizes = Counter(tidy)
     lacking = sizes - Counter(present)
     if sum(old != new for old, new in zip(present, tidy, strict=True)) <= _TIDY_COST_MAX * lacking.total():
         return tidy
     receivers = lacking.elements()
-    return [worker or next(receivers) for worker in _without_surplus(present, Counter(present) - sizes)]
+    lanes = [worker or next(receivers) for worker in _without_surplus(present, Counter(present) - sizes)]
+    extra_arcs = len(list(groupby(lanes))) - len(host)
+    return tidy if extra_arcs > min(_EXTRA_ARCS_MAX * len(host), tokens // _TOKENS_PER_EXTRA_ARC) else lanes
 
 
 def _without_surplus(present: Lanes, surplus: Counter[int]) -> Lanes:
