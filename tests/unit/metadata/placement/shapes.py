@@ -20,6 +20,8 @@ from quorate.metadata.placement.regions import in_region
 from quorate.metadata.plans.plan import plan_join, plan_leave, plan_replace, plan_weight
 from quorate.metadata.plans.succession import advance_stage, check_succession, plan_with_bucket_table, started
 
+DATABASES = (DEFAULTS, *BUCKETS.values())
+
 
 class Shape:
     """Hosts h0, h1, … with these numbers of workers, in each of the `regions`."""
@@ -93,7 +95,7 @@ class Shape:
         lists = PreferenceLists(in_region(self.ring, region))
         return [tuple(sorted(lists.replicas(one, self.metadata.buckets.copies))) for one in range(self.ring.partitions)]
 
-    def groups_of(self, buckets=(DEFAULTS, *BUCKETS.values()), region=""):
+    def groups_of(self, buckets=DATABASES, region=""):
         """Return the replicas of these pinned buckets, which are Redis's databases by default."""
         groups = self.groups(region)
         return [groups[self.metadata.buckets.properties(name).pin] for name in buckets]

@@ -35,7 +35,7 @@ def test_hosts_that_add_workers_in_turn_copy_their_share_and_end_aligned(old, ne
     for host in "h0", "h1", "h2":
         before = shape.groups()
         shape.join(new - old, host)
-        assert copies(before, shape.groups()) <= 1.15 * 1024 * (new - old) / new
+        assert copies(before, shape.groups()) <= 1024 * (new - old) / new + 4 * new, "a border may shift by a token"
     assert len(set(shape.groups())) <= 5 * new
 
 

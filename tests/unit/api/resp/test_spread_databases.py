@@ -1,0 +1,112 @@
+"""Databases with their own replica groups: clients find their leaders, and commands across them stay atomic."""
+
+import pytest
+from msgspec.structs import replace
+
+from quorate.base.databases import BUCKETS, PREFIXES
+from quorate.base.keyspace import DEFAULT_BUCKET, slot_of_name
+from quorate.client.policy.routing import Node, Router
+from quorate.client.wire.commands import get_command, ring_of_reply
+from quorate.client.wire.ring_reply import groups_of_reply
+from quorate.dynamo.ring.transition import side_of
+from quorate.metadata.contents import decode_ring_value, encode_metadata
+from quorate.metadata.placement.pinning import with_first_pins
+from quorate.metadata.redis_settings import RedisSettings
+from tests.support.protocols.cluster_client import ClusterClient
+from tests.unit.api.resp.three_servers import RedisServers
+
+NAMES = [f"{prefix.decode()}k" for prefix in PREFIXES]
+
+
+def found_as_redis(cluster, number):
+    metadata = decode_ring_value(cluster.founding)
+    table = metadata.buckets.changed(b"", {"placement": "together"})
+    table = with_first_pins(table, side_of(metadata.ring), as_redis=True)
+    cluster.founding = encode_metadata(replace(metadata, buckets=table, used_redis=RedisSettings(as_redis=True)), 0)
+
+
+@pytest.fixture
+def cluster():
+    servers = RedisServers(size=4, anti_entropy=True, before_boot=found_as_redis)
+    servers.run_until(lambda: not any(node.lacking() for node in servers.nodes.values()), "all nodes are ready")
+    return servers
+
+
+def leader_of(cluster, bucket, key=b"k"):
+    """Return the node that leads the key's group now."""
+    first = cluster.nodes[1]
+    voters = tuple(sorted(first.router.place(first.view.bucket(bucket), bucket, key)[1].read_replicas))
+    groups = {number: cluster.nodes[number].consensus.groups.groups.get(voters) for number in voters}
+    (leader,) = [number for number, group in groups.items() if group is not None and group.leader is not None]
+    return leader
+
+
+def master_of(cluster, name, node=1):
+    return int(cluster.client(node).call(f"SENTINEL GET-MASTER-ADDR-BY-NAME {name}")[1]) - 7400
+
+
+def test_each_sentinel_name_leads_to_the_leader_of_its_database(cluster):
+    cluster.client(2, *[f"SET {name} v" for name in NAMES])
+    leaders = [leader_of(cluster, bucket) for bucket in (DEFAULT_BUCKET, *BUCKETS.values())]
+    assert set(leaders) == {1, 2, 3, 4}
+    listed = cluster.client(3, resp3=False).call("SENTINEL MASTERS")
+    assert [int(one[5]) - 7400 for one in listed] == [leaders[0], *leaders]
+    assert [master_of(cluster, one[1].decode()) for one in listed] == [leaders[0], *leaders]
+    assert cluster.client(1).call("SENTINEL MASTER mymaster-db16").word == "ERR"
+
+
+def test_a_failure_switches_only_the_used_names_of_that_master_and_never_back(cluster):
+    main, failing = master_of(cluster, "mymaster"), master_of(cluster, "mymaster-db1")
+    listener = cluster.client(main, "SENTINEL MASTERS", "SUBSCRIBE +switch-master")
+    listener.wait(1_000)
+    cluster.kill(failing)
+    assert [one[-1].split()[0] for one in listener.pushes(1_200)] == [b"mymaster-db1"]
+    successor = master_of(cluster, "mymaster-db1", main)
+    cluster.restart(failing)
+    assert listener.pushes(3_000) == []
+    assert master_of(cluster, "mymaster-db1", failing) == successor != failing
+
+
+def test_the_master_of_a_database_reports_its_role_although_it_is_a_replica_of_another(cluster):
+    master = master_of(cluster, "mymaster-db1")
+    cluster.client(1, "SENTINEL REPLICAS mymaster").wait(500)
+    assert [cluster.client(master, f"SELECT {one}").call("ROLE")[0] for one in (0, 1)] == [b"slave", b"master"]
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("delay_ms", range(0, 24, 2))
+def test_flushall_deletes_all_or_nothing_of_a_transaction_across_databases(cluster, delay_ms):
+    write = "MSET " + " ".join(f"{name} v" for name in NAMES[:4])
+    writer, flusher = cluster.client(1, write), cluster.client(2)
+    flusher.send("FLUSHALL")
+    cluster.world.run(delay_ms)
+    writer.call(write)
+    assert len(flusher.pushes(1_000)) == 1
+    assert writer.call("EXISTS " + " ".join(NAMES)) in (0, 4)
+
+
+def test_every_database_runs_the_latest_version_of_a_function(cluster):
+    loader = ClusterClient(cluster, cluster.servers[1])
+    clients = [cluster.client(1 + database, f"SELECT {database}") for database in range(4)]
+    for step, total in (1, 1), (10, 11):
+        body = f"function(keys) return redis.call('INCRBY', keys[1], {step}) end"
+        loader.call("FUNCTION", "LOAD", "REPLACE", f"#!lua name=lib\nredis.register_function('add', {body})")
+        assert [client.call("FCALL add 1 k") for client in clients] == [total] * 4
+
+
+def test_cluster_clients_and_the_python_client_send_each_key_to_its_leader():
+    cluster = RedisServers(size=5)
+    client = cluster.client(1, resp3=False)
+    slots, reply = client.call("CLUSTER SLOTS"), client.call("KV.RING")
+    ring, n, defaults = ring_of_reply(reply)
+    router = Router(Node)
+    router.install(ring, None, n, defaults, groups_of_reply(reply))
+    for key in [b"k%d" % number for number in range(20)]:
+        client.call(f"SET {key.decode()} v")
+        (port,) = [master[1] for first, last, master in slots if first <= slot_of_name(key) <= last]
+        command = get_command(DEFAULT_BUCKET, key, None)
+        chosen = router.choose(DEFAULT_BUCKET, command)
+        assert port == chosen.port == 7400 + leader_of(cluster, DEFAULT_BUCKET, key)
+        assert router.choose(DEFAULT_BUCKET, command, [chosen]) in {*router.replicas(DEFAULT_BUCKET, command.slot)} - {
+            chosen
+        }
