@@ -26,6 +26,7 @@ from quorate_testing.sim.base.descriptions import describe_key, describe_message
 from quorate_testing.sim.base.options import Outcome, SimOptions
 from quorate_testing.sim.base.trace import KIND_CONNECTION, KIND_FAULT, KIND_FRAME, KIND_INVOKE, KIND_LOST, KIND_RESULT
 from quorate_testing.sim.bucket_generations.run import BucketSimulation
+from quorate_testing.sim.channels.run import ChannelSimulation
 from quorate_testing.sim.mixed.run import MixedSimulation
 from quorate_testing.sim.mutants.registry import planted
 from quorate_testing.sim.run import VIOLATIONS_MAX, Simulation, quiet_logs, simulation_of, with_leaks
@@ -64,7 +65,7 @@ class Transcript:
 
     def __init__(
         self,
-        simulation: Simulation | MixedSimulation | Phases[Any] | BucketSimulation,
+        simulation: Simulation | MixedSimulation | Phases[Any] | BucketSimulation | ChannelSimulation,
         write: Callable[[str], None],
         about: str = "",
         only: Collection[str] = (),
@@ -168,7 +169,7 @@ class Transcript:
 
 
 def keys_about(
-    simulation: Simulation | MixedSimulation | Phases[Any] | BucketSimulation, about: str
+    simulation: Simulation | MixedSimulation | Phases[Any] | BucketSimulation | ChannelSimulation, about: str
 ) -> list[tuple[bytes, bytes]]:
     """Return the (bucket, key) pairs that match `bucket:key` or `key`. Empty if `about` is empty.
 

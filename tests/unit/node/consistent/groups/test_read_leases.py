@@ -176,7 +176,7 @@ def test_restarted_voters_respect_the_lease_that_they_may_have_granted():
     assert cluster.world.loop.now_us - began_us >= 1000 * GRANT_MS
 
 
-@pytest.mark.parametrize("witness", ["get"])
+@pytest.mark.parametrize("witness", ["reply", "get"])
 def test_a_flush_shows_only_after_the_lease_of_a_leader_that_is_cut_off(witness):
     cluster = LeaseCluster()
     cluster.cut_off_leader_unnoticed()
