@@ -68,8 +68,6 @@ def test_a_stall_of_all_nodes_changes_no_reply(conflicts, previous, size, after_
     pause(cluster, cluster.nodes, 3_000)
     usual = usual_replies(conflicts, previous)
     changed = {line: reply for line, reply in replies_of(clients).items() if reply != usual[line]}
-    if conflicts == "none":  # The refusal of a resent write does not prove that its first attempt was refused too.
-        changed = {line: reply for line, reply in changed.items() if not usual[line].startswith(("ERR", "WRONGTYPE"))}
     assert not changed, str(changed)
 
 

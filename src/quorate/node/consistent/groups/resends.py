@@ -1,6 +1,9 @@
 """Resends a forwarded write whose outcome is unknown, for as long as the cluster is merely slow.
 
 Every attempt has the same sequence number, so the leader applies the write once (`values.registers.completions`).
+
+If a resend is refused, say with WRONGTYPE, an earlier attempt may still take effect. So an *inquiry* follows: a write
+with the same number and a condition that never holds. It gets that attempt's reply, or else stops it for good.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ from quorate.dynamo.requests import PutReply, PutResult
 from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.pressure import RECHECK_MS
 from quorate.values.requests import PutRequest
+from quorate.values.transactions.protocol import refused_put
 
 _ATTEMPTS_PER_SEND: Final = 1_000
 """Forwarding numbers its own attempts. A resend must have a higher number than all of them."""
@@ -29,9 +33,14 @@ class ResentWrite:
         self._request = request
         self._reply = reply
         self._unknown: Failure | None = None
+        self._refusal: Failure | None = None
+        """The error for a resend. Once it is set, `_request` is the inquiry."""
         self._limit = limit
 
     def on_result(self, result: PutResult | Failure) -> None:
+        if self._refusal is not None and isinstance(result, PutResult) and not result.done:
+            self._reply(self._refusal)
+            return
         if isinstance(result, PutResult) or (self._unknown is None and result.kind != "unknown"):
             self._reply(result)
             return
@@ -39,6 +48,11 @@ class ResentWrite:
         if self._unknown is None:
             self._unknown = result
         may_pass = result.kind in ("unknown", "unavailable", "overloaded") and not result.is_final
+        if result.kind in ("wrong type", "caller") and self._refusal is None:
+            request = self._request
+            self._refusal = result
+            self._request = replace(refused_put(request.bucket, request.key), delivery=request.delivery)
+            may_pass = True
         is_register = node.view.bucket(self._request.bucket).serialised
         # Back off: with the usual limit, a slow leader would spend its time on attempts that are already abandoned.
         waited_ms = max(int(self._limit.waited_ms()), node.ports.options.request_timeout_ms)
