@@ -39,7 +39,10 @@ PREFIX: Final = b"tail "
 FORGOT_KEY: Final = b"forgotten tails"
 _EARLY_WRITE_EVERY_RECORDS: Final = 4
 _EARLY_WRITE_KEYS_MIN: Final = 24
-_RECORDS_PER_STEP: Final = 256
+_RECORDS_PER_STEP: Final = 32
+"""A write waits for several iterations on two nodes, and each includes one step."""
+_AWAITED_RECORDS_PER_STEP: Final = 256
+"""Larger steps for a reader, who would otherwise time out on a busy node."""
 _STEPPED_TAIL_BYTES_MAX: Final = 32 * MIB
 """A follower whose tail has outgrown its leader's limit takes no more pauses, so that it catches up."""
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -259,7 +262,7 @@ class TailStore:
 
     def _store_step(self, tail: Tail, ahead: EarlyWrites) -> None:
         if not self._commits.failed:
-            self._store_waiting(tail, ahead, _RECORDS_PER_STEP)
+            self._store_waiting(tail, ahead, _AWAITED_RECORDS_PER_STEP if self.readers else _RECORDS_PER_STEP)
         if ahead is not tail.ahead:
             return
         if ahead.waiting and not self._commits.failed:
