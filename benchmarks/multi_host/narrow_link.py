@@ -32,6 +32,8 @@ DRAIN_TIMEOUT_S = 600
 COUNTED_WRITES = {
     "string": ("SET {key} {number}", "GET {key}"),
     "counter": ("INCR {key}", "GET {key}"),
+    "list": ("RPUSH {key} {value}", "LLEN {key}"),
+    "stream": ("XADD {key} * field {value}", "XLEN {key}"),
     "hash": ("HSET {key} {number} {value}", "HLEN {key}"),
     "set": ("SADD {key} {value}", "SCARD {key}"),
     "sorted set": ("ZADD {key} {number} {value}", "ZCARD {key}"),
@@ -49,10 +51,12 @@ def connect(cluster: RegionalCluster, region: str) -> redis.Redis:
 
 def measure_lags(cluster: RegionalCluster, verdicts: Verdicts, count: int) -> None:
     """Write to one key of each type up to 50 times a second, and watch the writes arrive."""
+    cluster.run("bucket", "set", "ordered", "conflicts=none")
     here = connect(cluster, "eu")
     there = connect(cluster, "us")
+    there.execute_command("READONLY")
     for kind, (write, read) in COUNTED_WRITES.items():
-        key = "lag:" + kind.replace(" ", "-")
+        key = ("ordered:" if kind in ("list", "stream") else "lag:") + kind.replace(" ", "-")
         written_s: list[float] = []
         lags_s: list[float] = []
         ends_s = time.monotonic() + DRAIN_TIMEOUT_S

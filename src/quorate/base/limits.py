@@ -414,6 +414,8 @@ HINT_REDIRECT_MS: Final = 3 * 3_600_000
 """If a replica is unreachable for longer than this, the hints kept for it go to the key's other replicas instead."""
 HINTS_BYTES_IN_FLIGHT_MAX: Final = 16 * MIB
 """The most bytes of hints in flight to one replica. A larger hint is sent alone."""
+HINTS_BEHIND_BYTES: Final = 128 * KIB
+"""A suspected replica with more hints than this gets further writes only as hints, unless a quorum needs it."""
 HINTS_IN_FLIGHT_MAX: Final = 64
 """How many hints may be in flight to one replica. It is low because many nodes deliver at once after an outage."""
 HINTS_IN_FLIGHT_FAR_MAX: Final = 512

@@ -14,7 +14,7 @@ from typing import ClassVar, Final
 
 from quorate.base.errors import Overloaded, StorageError
 from quorate.base.failure import Failure
-from quorate.base.limits import BYTES_PER_MS_MIN
+from quorate.base.limits import BYTES_PER_MS_MIN, HINTS_BEHIND_BYTES
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.messages import HintedWrite, Write, WriteReply
 from quorate.dynamo.quorum.put_plan import PutPlan, next_fallback, plan_record
@@ -195,13 +195,23 @@ class PutOperation:
         send = self.parts.ports.transport.send
         message = self._build_first_message()
         planned = list(self.hinted.items()) if self.hinted else []
+        skipped = self._overwhelmed_replica() if self.plan.unusable else 0
         for member in self.plan.direct:
-            if not send(member, message):
+            if member == skipped or not send(member, message):
                 self._on_member_lost(member)
         for member, replica in planned:
             self._send_hinted(member, replica)
         for replica in self.plan.replicas_without_fallback:
             self._store_hint_locally(replica)
+
+    def _overwhelmed_replica(self) -> int:
+        """A suspected replica that is far behind, and that this put can do without; otherwise 0. Behind a full link,
+        the write would arrive too late, and take the room of the hints."""
+        plan = self.plan
+        if len(plan.unusable) > 1 or len(plan.copies) > 1 or plan.copies[0] <= max(2, self.tally.needed):
+            return 0
+        backlog = self.parts.storage.hints.backlog_by_replica.get(plan.unusable[0])
+        return plan.unusable[0] if backlog is not None and backlog.size_bytes > HINTS_BEHIND_BYTES else 0
 
     def _build_first_message(self) -> PeerMessage:
         return self._build_write(self.timeout_ms)

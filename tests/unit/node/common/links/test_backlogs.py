@@ -24,7 +24,7 @@ def check_crossed_once(cluster: NarrowCluster, size_bytes: int) -> None:
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("is_cut", [False, True])
-@pytest.mark.parametrize(("rate", "count", "size"), [(5e5, 160, 50_000), (1e5, 3, 1_000_000), (5e6, 30, 1_000_000)])
+@pytest.mark.parametrize(("rate", "count", "size"), [(5e5, 160, 50_000), (5e5, 12, 1_000_000), (5e6, 30, 1_000_000)])
 def test_a_burst_drains_at_the_rate_of_the_link(is_cut: bool, rate: float, count: int, size: int) -> None:
     cluster = NarrowCluster(rate)
     if is_cut:
@@ -71,6 +71,16 @@ def test_hints_drain_over_a_slow_link_within_a_region() -> None:
     cluster.heal()
     assert cluster.seconds_to_agree() < 15
     check_crossed_once(cluster, 6_000_000)
+
+
+@pytest.mark.slow
+def test_writes_that_exceed_a_link_within_a_region_do_not_fill_it_with_waste() -> None:
+    cluster = NarrowCluster(5e5, size=3, regions=("",), far=(2,), way_ms=1)
+    for _ in range(200):
+        cluster.burst(2, 50_000, (1, 3))
+        cluster.world.run(50)
+    assert cluster.seconds_to_agree() < 40
+    assert cluster.bytes_by_kind.total() < 1.3 * 20_000_000
 
 
 def test_a_cluster_that_is_being_upgraded_drains_without_new_messages() -> None:
