@@ -85,7 +85,9 @@ class ExchangeResponder:
             raise PeerError("a peer sent a different number of hash tree roots than partitions")
         _check_ascending_below(partitions, self._view.ring.partitions)
         status = self._exchange_status(message)
-        busy = self._is_delivering_hints_to(member)
+        # Hints for another region can take hours, and a plan, such as the creation of a table, cannot wait for that.
+        is_urgent = self._view.ring.transition is not None and not self._view.is_near(member)
+        busy = self._is_delivering_hints_to(member) and not is_urgent
         differing: list[int] = []
         unhashed: list[int] = []
         unfilled: list[int] = []

@@ -94,6 +94,8 @@ class Link:
         self._progress_by_member: dict[int, _Progress] = {}
         self._in_flight_bytes = 0
         self._unprobed_bytes = 0
+        self._unchecked_bytes = 0
+        """Until this many bytes are unprobed, the window has room and no probe is due."""
         self.acknowledged_bytes = 0
         self.sent_bytes = 0
         self._is_sending = False
@@ -109,6 +111,9 @@ class Link:
     def add(self, lane: Lane, parcel: Parcel) -> None:
         if self._queued_bytes[lane] > LINK_QUEUE_BYTES_MAX or not self._ports.transport.connected(parcel.member):
             parcel.on_left(False)
+            return
+        if not self._queues and self._unprobed_bytes + parcel.size_bytes < self._unchecked_bytes:
+            parcel.on_left(self._send_whole(parcel))  # The usual case, on a link that keeps up.
             return
         self._queues.setdefault(lane, deque()).append(parcel)
         self._queued_bytes[lane] += parcel.size_bytes
@@ -144,6 +149,7 @@ class Link:
             if self._queues:
                 self._window.on_filled(self._ports.clock.monotonic_ms())
                 self._probe()
+            self._unchecked_bytes = min(turn_bytes, _PROBED_BYTES_MAX, window_bytes - self._in_flight_bytes)
         finally:
             self._is_sending = False
 
@@ -157,8 +163,14 @@ class Link:
             elif parcel.encoded or (parcel.size_bytes > turn_bytes and self._should_fragment(parcel)):
                 self._send_fragment(lane, parcel, end - self.sent_bytes)
             else:
-                self._count_sent(parcel.member, parcel.size_bytes)
-                self._remove_next(lane, all(self._peers.send(parcel.member, one) for one in parcel.messages))
+                self._remove_next(lane, self._send_whole(parcel))
+
+    def _send_whole(self, parcel: Parcel) -> bool:
+        self._count_sent(parcel.member, parcel.size_bytes)
+        for message in parcel.messages:  # noqa: SIM110 - a generator is slower
+            if not self._peers.send(parcel.member, message):
+                return False
+        return True
 
     def _should_fragment(self, parcel: Parcel) -> bool:
         is_fast = self._view.is_near(parcel.member) and not self._window.was_congested

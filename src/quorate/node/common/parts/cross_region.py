@@ -169,7 +169,7 @@ class CrossRegionReplication:
             self.ports.count("expired_requests_dropped")
             return
         view = self.view
-        if message.ring_version != view.version:
+        if message.ring_version != view.version and not self._outlasts_ring_changes(message):
             if self._rings.admits(member, message, age_ms) is False:
                 self.ports.transport.send(member, WriteReply(message.id, Status.STALE_RING))
             return
@@ -190,6 +190,12 @@ class CrossRegionReplication:
             self.peers.requests.close(passed_on.id)
             raise
         passed_on.start()
+
+    def _outlasts_ring_changes(self, message: FarWrite) -> bool:
+        """True if no client awaits the write, and no newer ring has affected its key. A large record takes many seconds
+        to cross a narrow link, and each flush or new table would otherwise make it start again."""
+        is_awaited = message.flags & FLAG_MAJORITY or self.view.bucket_of(message.key).every_region
+        return not is_awaited and self.view.is_unchanged_since(message.ring_version, message.key)
 
 
 def _is_stored(found: Answers) -> bool:

@@ -99,9 +99,8 @@ class NodeAntiEntropy(AntiEntropy):
 
     async def _exchange_for_bucket_plan(self) -> float | None:
         for peer in self._view.other_numbers:
-            is_ready = self._peers.usable(peer) and not (
-                self._is_delivering_hints_to(peer) or self._parts.read_only_mode.reason
-            )
+            awaits_hints = self._view.is_near(peer) and self._is_delivering_hints_to(peer)
+            is_ready = self._peers.usable(peer) and not (awaits_hints or self._parts.read_only_mode.reason)
             is_due = is_ready and self._has_bucket_plan() and self._plan_bootstrap.urgent
             if is_due and (wanted := self._plan_bootstrap.partitions_wanted_from(peer)):
                 await self._fetch_for_bucket_plan(peer, wanted)

@@ -102,6 +102,16 @@ def test_clients_and_decisions_pass_a_backlog() -> None:
     assert cluster.hints()
 
 
+def test_a_bucket_changes_during_a_backlog_and_nothing_is_sent_again() -> None:
+    cluster = NarrowCluster(5e5)
+    cluster.burst(8, 1_000_000)
+    cluster.world.run(4_000)
+    cluster.call(1, "KV.BUCKET table conflicts=none")
+    cluster.until_steady(2_000)
+    assert cluster.seconds_to_agree() > 3
+    check_crossed_once(cluster, 8_000_000)
+
+
 def test_a_wide_link_needs_no_hints() -> None:
     cluster = NarrowCluster(1e9)
     cluster.burst(30, 1_000_000)
