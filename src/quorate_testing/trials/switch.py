@@ -99,7 +99,7 @@ class Switch:
                 self._forward(target, frame)
             elif self._delayed_frame_count < DELAYED_FRAMES_MAX:
                 self._delayed_frame_count += 1
-                self._loop.call_later(delay_s, self._forward_delayed_frame, target, frame)
+                self._loop.call_at(now_s + delay_s, self._forward_delayed_frame, target, frame)
 
     def _forward_delayed_frame(self, target: int, frame: bytes) -> None:
         self._delayed_frame_count -= 1
