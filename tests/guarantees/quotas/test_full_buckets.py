@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from quorate.interface.membership import Leave
+from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.clusters.redis_cluster import RedisCluster
 from tests.support.clusters.table_cluster import TABLE, Refused, TableCluster, item
 from tests.support.protocols.cluster_client import call, server_of, session_of
@@ -130,3 +132,11 @@ def test_allow_oom_does_not_lift_the_limit_of_a_bucket():
     cluster.call(1, f"CONFIG SET maxmemory 20k; {FILL}")
     script = "#!lua flags=allow-oom\nreturn redis.call('SET', KEYS[1], 'v')"
     assert "max_size" in str(session_of(cluster, 1).call("EVAL", script, 1, "b:n"))
+
+
+def test_a_node_that_has_left_confirms_no_limit_from_its_outdated_ring():
+    cluster = MembershipCluster(4)
+    cluster.begin(1, Leave("n4"))
+    cluster.run_until(lambda: not cluster.nodes[4].view.is_member, "it has left")
+    assert call(cluster, "CONFIG", "SET", "maxmemory", "1gb") == b"OK"
+    assert isinstance(call(cluster, "CONFIG", "SET", "maxmemory", "0", node=4), Exception)

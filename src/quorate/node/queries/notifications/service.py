@@ -112,7 +112,8 @@ class NotificationService:
         def changed(present: ClusterMetadata) -> ClusterMetadata:
             return replace(present.next_version(), used_redis=replace(present.redis, **changes))
 
-        if self._view.serves and replace(self.settings, **changes) == self.settings:
+        # A node that has left learns of no later changes, so its settings prove nothing.
+        if self._view.serves and self._view.is_member and replace(self.settings, **changes) == self.settings:
             return None
         return await self._decisions.apply(changed)
 
