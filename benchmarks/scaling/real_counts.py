@@ -26,7 +26,7 @@ import hiredis
 from benchmarks.scaling.hosts import Connection, Shape, Words, parse_shapes
 from benchmarks.scaling.requests import measure
 from benchmarks.scaling.simulated_hosts import SimulatedHosts
-from benchmarks.scaling.workloads import WORKLOADS, Application, Workload, by_cluster
+from benchmarks.scaling.workloads import WORKLOADS, Application, Workload, by_cluster, load, prepare
 from benchmarks.shared.installed_cluster import installed_cluster
 from benchmarks.shared.local_nodes import WAIT_S, say
 from quorate.base import steps
@@ -103,16 +103,16 @@ def main() -> None:
             real = Application(hosts)
             simulated = Application(SimulatedHosts(shape, *kind))
             for name in names:
-                expected = measure(simulated, WORKLOADS[name], options.requests, 1).frames
+                expected = measure([simulated], WORKLOADS[name], options.requests, 1).frames
                 say(f"{name:18} {expected:9.1f} {real_frames(hosts, real, WORKLOADS[name], options.requests):6.1f}")
 
 
 def real_frames(hosts: RealHosts, application: Application, workload: Workload, requests: int) -> float:
-    application.prepare(workload)
-    application.load(workload, requests // 3, 1)
+    prepare([application], workload)
+    load([application], workload, requests // 3, 1)
     hosts.wait(1_000)
     idle, idle_s = hosts.frames_during(partial(hosts.wait, 1_000))
-    busy, busy_s = hosts.frames_during(partial(application.load, workload, requests, 1))
+    busy, busy_s = hosts.frames_during(partial(load, [application], workload, requests, 1))
     return (busy - idle * busy_s / idle_s) / requests
 
 

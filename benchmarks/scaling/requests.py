@@ -7,7 +7,10 @@ requests in flight for each node and values of 100 bytes. What idle nodes send a
 
 The busiest node limits a cluster. So the speed-up is that node's processor time for a request in the first shape,
 divided by the same in a later one. RocksDB and HTTP's parser are left out, and the kernel is a constant for each frame.
-Many nodes in one process miss the processor's caches more than real ones. `real_counts.py` checks the counts.
+`real_counts.py` checks the counts.
+
+Nodes that take turns on one real core push each other out of its caches, which doubles their times at 48. So a smaller
+shape runs in as many independent copies as make 48 nodes. Larger shapes are at a disadvantage.
 """
 
 from __future__ import annotations
@@ -23,10 +26,12 @@ from typing import NamedTuple
 
 from benchmarks.scaling.hosts import Shape, parse_shapes
 from benchmarks.scaling.simulated_hosts import SimulatedHosts
-from benchmarks.scaling.workloads import WORKLOADS, Application, Workload, by_cluster
+from benchmarks.scaling.workloads import SETTLE_MS, WORKLOADS, Application, Workload, by_cluster, load, prepare
 from benchmarks.shared.local_nodes import say, say_table
 
 CLIENTS_PER_NODE = 16
+REQUESTS_PER_CLIENT = 12
+NODES_MIN = 48
 DEFERRED_WORK_MS = 100
 PLOTTED = ("SET", "GET", "none SET", "none GET", "SET at a host", "PutItem", "16 databases")
 
@@ -51,7 +56,7 @@ def main() -> None:
     gc.disable()  # A collection of all nodes' objects would count as one node's work.
     for shape in options.shapes:
         for kind, names in by_cluster(options.only.split(",")).items():
-            for name, cost in measure_all(SimulatedHosts(shape, *kind), names).items():
+            for name, cost in measure_all(shape, kind, names).items():
                 costs[name].append(cost)
             gc.collect()
     report(options.shapes, costs)
@@ -59,29 +64,32 @@ def main() -> None:
         plot(options.shapes, costs, options.plot)
 
 
-def measure_all(hosts: SimulatedHosts, names: list[str]) -> dict[str, Cost]:
-    shape = hosts.shape
-    application = Application(hosts)
+def measure_all(shape: Shape, kind: tuple[bool, str], names: list[str]) -> dict[str, Cost]:
+    first = SimulatedHosts(shape, *kind)
+    copies = [first, *[SimulatedHosts(shape, *kind, beside=first) for _ in range(NODES_MIN // shape.members - 1)]]
+    first.wait(SETTLE_MS)
+    applications = list(map(Application, copies))
     costs = {}
     for name in names:
         workload = WORKLOADS[name]
         clients = workload.clients or CLIENTS_PER_NODE * shape.members
-        cost = measure(application, workload, 16 * clients if workload.clients else max(4_000, 12 * clients), clients)
+        loaded = applications[:1] if workload.clients else applications
+        cost = measure(loaded, workload, REQUESTS_PER_CLIENT * clients, clients)
         say(f"{shape!s:5} {name:18} {cost.total_us:6.0f} µs  {cost.commonest_messages}")
         costs[name] = cost
     return costs
 
 
-def measure(application: Application, workload: Workload, requests: int, clients: int) -> Cost:
-    hosts = application.hosts
+def measure(applications: list[Application], workload: Workload, requests: int, clients: int) -> Cost:
+    hosts = applications[0].hosts
     assert isinstance(hosts, SimulatedHosts)
-    application.prepare(workload)
-    application.load(workload, requests // 3, clients)
+    prepare(applications, workload)
+    load(applications, workload, requests // 3, clients)
     hosts.settle()
     idle = hosts.usage_of(partial(hosts.wait, 1_000))
 
     def work() -> None:
-        application.load(workload, requests, clients)
+        load(applications, workload, requests, clients)
         hosts.wait(DEFERRED_WORK_MS)
 
     busy = hosts.usage_of(work)
@@ -90,7 +98,7 @@ def measure(application: Application, workload: Workload, requests: int, clients
     return Cost(
         messages=max(0.0, busy.messages.total() - idle.messages.total() * busy.duration_s) / requests,
         frames=max(0.0, busy.frames - idle.frames * busy.duration_s) / requests,
-        total_us=sum(used_us),
+        total_us=sum(used_us) / len(applications),
         busiest_us=max(used_us),
         commonest_messages=", ".join(f"{count / requests:.2f} {kind}" for kind, count in busy.messages.most_common(5)),
     )

@@ -43,7 +43,7 @@ class Usage:
     frames: int
     """A frame has all messages for one peer from one iteration of the event loop."""
     used_us: list[float]
-    """The processor time of each node."""
+    """The processor time of each node, also of the clusters beside this one."""
 
 
 class _NoTrace(Trace):
@@ -56,9 +56,17 @@ class SimulatedHosts:
 
     base_port = 7400
 
-    def __init__(self, shape: Shape, as_redis: bool = False, conflicts: Any = "", is_timed: bool = True) -> None:
+    def __init__(
+        self,
+        shape: Shape,
+        as_redis: bool = False,
+        conflicts: Any = "",
+        is_timed: bool = True,
+        beside: SimulatedHosts | None = None,
+    ) -> None:
+        """A cluster `beside` another one shares its virtual time."""
         self.shape = shape
-        self._loop = VirtualCores(is_timed)
+        self._loop = VirtualCores(is_timed) if beside is None else beside._loop
         settings = NodeConfiguration(as_redis=as_redis, conflicts=conflicts)
         members = make_ring(shape.members, 3, Layout(1024, shape.workers)).members
         self.cluster = Cluster(
@@ -79,6 +87,8 @@ class SimulatedHosts:
         self._catalogs: dict[int, Catalog] = {}
         self._settled_version = 0
         self._start_nodes()
+        if beside is None:
+            self.settle()
 
     def _watch_network(self) -> None:
         network = self.cluster.network
@@ -107,7 +117,6 @@ class SimulatedHosts:
             machine.node.consensus.groups.preferred_leader = server.sentinel.preferred_leader
             self._servers[member] = server
             self._catalogs[member] = Catalog(machine.node)
-        self.settle()
 
     def start_table_upkeep(self) -> None:
         """Run the background work on tables, which belongs to the HTTP server."""
@@ -173,5 +182,5 @@ class SimulatedHosts:
         self._loop.used_us.clear()
         began_us = self._loop.now_us
         work()
-        used_us = [self._loop.used_us[machine.process] for machine in self.cluster.machines.values()]
+        used_us = list(self._loop.used_us.values())
         return Usage((self._loop.now_us - began_us) / 1e6, self._messages.copy(), self._frames, used_us)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections import defaultdict
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -13,10 +13,10 @@ from quorate.base.keyspace import slot_of_name
 from quorate.metadata.redis_settings import SENTINEL_NAME
 
 VALUE = "v" * 100
-KEYS = 1_000
+KEYS_PER_NODE = 100
 DATABASES = 16
 TABLE = "items"
-SETTLE_MS = 3_000
+SETTLE_MS = 2_000
 
 
 class Application:
@@ -30,9 +30,10 @@ class Application:
         self._slot_masters: dict[int, int] = {}
         self._database_masters: dict[int, int] = {}
         self._sent = 0
+        self._keys = KEYS_PER_NODE * hosts.shape.members
 
-    def load(self, workload: Workload, requests: int, clients: int) -> None:
-        """Send `requests`, of which `clients` are in flight at any time."""
+    def clients(self, workload: Workload, requests: int, count: int) -> list[Coroutine[Any, Any, None]]:
+        """Return `count` clients that send `requests` between them, each one at a time."""
         numbers = iter(range(self._sent, self._sent + requests))
         self._sent += requests
 
@@ -40,13 +41,10 @@ class Application:
             for number in numbers:
                 await workload.request(self, number)
 
-        self.hosts.run(*[client() for _ in range(clients)])
+        return [client() for _ in range(count)]
 
-    def prepare(self, workload: Workload) -> None:
-        if workload.prepare is not None:
-            self.hosts.run(workload.prepare(self))
-            self.hosts.wait(SETTLE_MS)
-        self.hosts.run(self._find_masters() if workload.as_redis else self._find_slots())
+    async def find_routes(self, workload: Workload) -> None:
+        await (self._find_masters() if workload.as_redis else self._find_slots())
 
     async def _find_slots(self) -> None:
         for first, last, (_, port, *_), *_ in await self.call(1, ("CLUSTER", "SLOTS")):
@@ -79,10 +77,11 @@ class Application:
         return reply
 
     async def fill(self) -> None:
-        await self.call(1, *[("SET", f"key{number}", VALUE) for number in range(KEYS)])
+        for first in range(0, self._keys, KEYS_PER_NODE):
+            await self.call(self.any_member(), *[("SET", f"key{first + one}", VALUE) for one in range(KEYS_PER_NODE)])
 
     async def string(self, number: int, command: str, knows_ring: bool) -> None:
-        key = f"key{number % KEYS if command == 'GET' else number}"
+        key = f"key{number % self._keys if command == 'GET' else number}"
         member = self._slot_masters[slot_of_name(key.encode())] if knows_ring else self.any_member()
         reply = await self.call(member, ("GET", key) if command == "GET" else ("SET", key, VALUE))
         assert reply in ("OK", VALUE), reply
@@ -157,7 +156,7 @@ class Workload(NamedTuple):
 
 def _strings(command: str, conflicts: str, knows_ring: bool) -> Workload:
     request = partial(Application.string, command=command, knows_ring=knows_ring)
-    return Workload(request, Application.fill, conflicts=conflicts)
+    return Workload(request, Application.fill if command == "GET" else None, conflicts=conflicts)
 
 
 WORKLOADS = {
@@ -185,3 +184,15 @@ def by_cluster(names: list[str]) -> dict[tuple[bool, str], list[str]]:
     for name in names:
         groups[WORKLOADS[name].as_redis, WORKLOADS[name].conflicts].append(name)
     return groups
+
+
+def prepare(applications: list[Application], workload: Workload) -> None:
+    hosts = applications[0].hosts
+    if workload.prepare is not None:
+        hosts.run(*map(workload.prepare, applications))
+        hosts.wait(SETTLE_MS)
+    hosts.run(*[application.find_routes(workload) for application in applications])
+
+
+def load(applications: list[Application], workload: Workload, requests: int, clients: int) -> None:
+    applications[0].hosts.run(*[client for one in applications for client in one.clients(workload, requests, clients)])
