@@ -25,10 +25,11 @@ from quorate.base.limits import (
 )
 from quorate.base.plain_text import printable
 from quorate.cli.common.data_loss import warn_and_confirm
-from quorate.cli.connections.bucket_sizes import fetch_sizes, losses_in_bucket
+from quorate.cli.connections.bucket_sizes import fetch_sizes, losses_in_bucket, losses_of_kept_keys
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, Link
 from quorate.cli.connections.size_limits import losses_by_maxmemory, warn_about_limits
+from quorate.cli.connections.undos import fetch_undos, keys_text
 from quorate.cli.data.bucket_epochs import staged_replacement
 from quorate.cli.import_export.table_rows import renew_streams
 from quorate.cli.output.tables import show_document, show_line
@@ -317,7 +318,7 @@ def _swap_all(swaps: dict[bytes, ExitStack]) -> None:
 
 def _describe_replacement(backup: Backup, bucket: bytes) -> str:
     if keys := backup.keys_by_bucket.get(bucket):
-        return f"The {keys} keys of backup {backup.id} replace them"
+        return f"It will have only the {keys_text(keys)} of backup {backup.id}"
     if len(backup.buckets) >= BUCKETS_LISTED_MAX:
         return f"Those of backup {backup.id}, if any, replace them"
     return f"It will be EMPTY, because backup {backup.id} has none"
@@ -333,13 +334,16 @@ def _losses_in_cluster(backup: Backup, link: Link) -> Iterator[str]:
         yield f"{len(others)} more buckets have {sum(sizes[name].keys for name in others)} keys"
     if not is_complete:
         yield "some partitions could not be counted, so more buckets may have keys"
+    yield from losses_of_kept_keys(link, ALL_BUCKETS)
+    if undos := fetch_undos(link):
+        yield f"no earlier flush or deletion can be undone afterwards. `quorate bucket list --undo` shows {len(undos)}"
     if names or not is_complete:
         yield "this replaces ALL buckets. To replace only some, name them with --bucket"
 
 
 def _print_plan(document: dict[str, Any]) -> None:
     for one in document["buckets"]:
-        effect = f"would be left out: {one['left_out']}" if one["left_out"] else f"would load {one['keys']} keys"
+        effect = f"would be left out: {one['left_out']}" if one["left_out"] else f"would load {keys_text(one['keys'])}"
         click.echo(f"{one['bucket']}: {effect}")
     click.echo(f"dry run with backup {document['id']}: nothing was changed")
 

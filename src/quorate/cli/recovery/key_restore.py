@@ -29,6 +29,7 @@ from quorate.cli.common.retry import RetryWindow
 from quorate.cli.connections.bucket_names import may_hold_keys
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, Link
+from quorate.cli.connections.undos import keys_text
 from quorate.cli.exit_codes import NotFound
 from quorate.cli.import_export.bulk_client import ClusterAccess
 from quorate.cli.import_export.table_rows import TableTarget
@@ -145,13 +146,13 @@ class KeyRestore:
 
     def _describe(self, plan: dict[str, Any]) -> Iterator[str]:
         subject = f"bucket '{plan['bucket']}':"
-        which = f"keys last written {self.window}" if self.window else "keys"
-        if plan["overwrite"]:
-            yield f"{subject} {plan['overwrite']} {which} lose all writes since backup {self.backup.id}"
-        if plan["delete"]:
-            yield f"{subject} {plan['delete']} {which} are deleted, because backup {self.backup.id} lacks them"
-        if plan["in_backup"]:
-            yield f"{subject} {plan['in_backup']} {which} stay as they are, because the backup has the same write"
+        when = f" last written {self.window}" if self.window else ""
+        if count := plan["overwrite"]:
+            yield f"{subject} {keys_text(count)}{when} will lose all writes since backup {self.backup.id}"
+        if count := plan["delete"]:
+            yield f"{subject} {keys_text(count)}{when} will be deleted, being absent from backup {self.backup.id}"
+        if count := plan["in_backup"]:
+            yield f"{subject} {keys_text(count)}{when} will not change, because the backup has the same write"
         if plan["gone_later"]:
             yield (
                 f"{subject} {plan['gone_later']} keys were deleted or found expired after TO, and stay deleted. "
@@ -230,7 +231,7 @@ def _print_plan(document: dict[str, Any]) -> None:
     for plan in document["buckets"]:
         for action, names in plan["examples"].items():
             shown = ", ".join(names + ["…"] * (plan[action] > len(names)))
-            click.echo(f"{plan['bucket']}: would {action} {plan[action]} keys{shown and ': '}{shown}")
+            click.echo(f"{plan['bucket']}: would {action} {keys_text(plan[action])}{shown and ': '}{shown}")
     click.echo(f"dry run with backup {document['id']}: nothing was changed")
 
 

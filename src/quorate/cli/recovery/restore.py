@@ -112,7 +112,8 @@ def restore_command(
     now. In an always-writable bucket, changing only a string's TTL does not count as a write.
 
     If a bucket's n exceeds the number of nodes, it gets the default n, r and w. A key whose siblings total 64 MiB or
-    more fails the restore, unless you add --incomplete.
+    more fails the restore, unless you add --incomplete. If TMPDIR is short of room, spare parts are not downloaded.
+    If a restore is killed, the nodes accept writes again after 30 seconds.
 
     The command is refused if it could load part of a transaction: with --incomplete, with --merge into a bucket that
     has keys, or with only some of the buckets or keys that shared transactions.
