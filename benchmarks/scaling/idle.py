@@ -100,6 +100,12 @@ async def _at_every_node(lines: Sequence[str], hosts: SimulatedHosts) -> None:
         assert not any(isinstance(reply, Exception) for reply in replies), replies
 
 
+async def _ask_sentinels(hosts: SimulatedHosts) -> None:
+    """Use one worker of each host. Any other worker with Sentinel clients would probe the candidates too."""
+    for member in list(hosts.cluster.machines)[:: hosts.shape.workers]:
+        await hosts.connect(member)([("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")])
+
+
 async def _create_tables(hosts: SimulatedHosts) -> None:
     hosts.start_table_upkeep()
     for number in range(TABLES):
@@ -123,7 +129,7 @@ FEATURES: dict[str, Callable[[SimulatedHosts], Coroutine[Any, Any, None]]] = {
     ),
     "client-side caching": partial(_at_every_node, ["CLIENT TRACKING ON", "GET key"]),
     "maxmemory": partial(_at_every_node, ["CONFIG SET maxmemory 10gb maxmemory-policy allkeys-lru"]),
-    "Sentinel": partial(_at_every_node, ["SENTINEL GET-MASTER-ADDR-BY-NAME mymaster"]),
+    "Sentinel": _ask_sentinels,
     "tables with a TTL": _create_tables,
 }
 

@@ -112,6 +112,9 @@ class ChannelSimulation:
         if cluster.upgrades:
             self._operator.raise_level()
             self._work_until_settled()
+        if cluster.pins:  # This changes the directories too.
+            self._operator.set_bucket("", placement="together")
+            self._work_until_settled()
         self._operator.add_member()
         self._work_until_settled()
         if self._leaver:

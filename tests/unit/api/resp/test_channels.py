@@ -29,7 +29,7 @@ def started(size: int = 6, **more) -> RedisServers:
 
 
 def channel_at(cluster: RedisServers, directory: int) -> str:
-    directories = Directories(cluster.ring, directory)
+    directories = Directories(cluster.nodes[directory].view, directory)
     return next(f"c{one}" for one in count() if directories.to_ask((CHANNEL, b"c%d" % one)) == directory)
 
 
@@ -52,6 +52,19 @@ def test_a_jobs_result_takes_few_messages_in_any_ring(size: int) -> None:
     assert sum(not isinstance(message, GossipMessage) for _, _, message in cluster.sent) <= (9 if size == 3 else 7)
     assert cluster.client(1).call("PUBLISH result again") == 0
     assert routes(cluster) == [(1, 2)]
+
+
+@pytest.mark.extended
+def test_channels_of_one_family_share_messages_where_keys_are_together() -> None:
+    cluster = started()
+    early = cluster.client(3, "SUBSCRIBE result-1")
+    cluster.call(lambda reply: cluster.nodes[1].admin.set_bucket(b"", {"placement": "together"}, reply))
+    cluster.until_steady()
+    cluster.sent.clear()
+    late = cluster.client(2, "SUBSCRIBE " + " ".join(f"result-{number}" for number in range(50)))
+    assert cluster.count_sent(messages.SubscriptionsUpdate) <= 1
+    assert cluster.client(1).call("PUBLISH result-1 done") == 2
+    assert texts(early) == texts(late) == ["done"]
 
 
 def test_a_busy_channel_needs_few_lookups_and_still_finds_a_new_subscriber() -> None:

@@ -46,7 +46,7 @@ class _Chain:
 class Registry(Component):
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
-        self.directories = Directories(self._view.ring, self._ports.number)
+        self.directories = Directories(self._view, self._ports.number)
         self.unknown = self.directories.everywhere
         """The members whose registrations may be incomplete, or are made for other directories."""
         self._chains: dict[int, _Chain] = {}

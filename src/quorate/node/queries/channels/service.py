@@ -42,7 +42,7 @@ class ChannelService(Component):
         self.on_ring()
 
     def on_ring(self) -> None:
-        directories = Directories(self._view.ring, self._ports.number)
+        directories = Directories(self._view, self._ports.number)
         if directories.id != self._registry.directories.id:
             self._registry.use_directories(directories)
             self._lookups.clear()
