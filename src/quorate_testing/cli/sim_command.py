@@ -87,13 +87,16 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
 @click.command("sim", epilog="Example: quorate sim --seed 1 --runs 300 --jobs 2")
 @click.option(
     "--workload",
-    type=click.Choice(["storage", "mixed", "transactions", "buckets", "tables", "limits", "leases", "channels"]),
+    type=click.Choice(
+        ["storage", "mixed", "transactions", "buckets", "tables", "limits", "leases", "channels", "workers"]
+    ),
     default="storage",
     show_default=True,
     help="storage: puts and gets under every fault. mixed: all types and features on the same keys. "
     "transactions: several keys at once, under every fault. buckets: deletes, loads and rollbacks. "
     "tables: DynamoDB's API, indexes and change feeds. limits: quotas and eviction. "
-    "leases: reads at a leader that is cut off or paused. channels: pub/sub while members change.",
+    "leases: reads at a leader that is cut off or paused. channels: pub/sub while members change. "
+    "workers: databases on hosts whose workers join and leave.",
 )
 @click.option(
     "--features",

@@ -17,6 +17,7 @@ import logging
 import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -60,7 +61,9 @@ from quorate_testing.sim.storage.dispatcher import Keyspace
 from quorate_testing.sim.storage.verdict import RunChecker
 from quorate_testing.sim.storage.workload import Workload
 from quorate_testing.sim.tables.run import TableSimulation
+from quorate_testing.sim.transactions.phases import Phases
 from quorate_testing.sim.transactions.run import TransactionSimulation
+from quorate_testing.sim.workers.run import WorkerSimulation
 
 __all__ = ["Outcome", "SimOptions", "Simulation", "run"]
 
@@ -111,32 +114,9 @@ def with_leaks(outcome: Outcome, cluster: Cluster, options: SimOptions) -> Outco
     return replace(outcome, violations=check_leaks(cluster)) if options.leaks and outcome.ok else outcome
 
 
-def simulation_of(
-    seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None
-) -> (
-    Simulation
-    | MixedSimulation
-    | TransactionSimulation
-    | BucketSimulation
-    | TableSimulation
-    | LimitSimulation
-    | LeaseSimulation
-    | ChannelSimulation
-):
+def simulation_of(seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None) -> AnySimulation:
     """Create the simulation for the workload that `options` name."""
-    if options.workload == "leases":
-        return LeaseSimulation(seed, options, transcript)
-    if options.workload == "channels":
-        return ChannelSimulation(seed, options, transcript)
-    if options.workload == "limits":
-        return LimitSimulation(seed, options, transcript)
-    if options.workload == "tables":
-        return TableSimulation(seed, options, transcript)
-    if options.workload == "buckets":
-        return BucketSimulation(seed, options, transcript)
-    if options.workload == "transactions":
-        return TransactionSimulation(seed, options, transcript)
-    return (MixedSimulation if options.workload == "mixed" else Simulation)(seed, options, transcript)
+    return SIMULATIONS[options.workload](seed, options, transcript)
 
 
 @contextmanager
@@ -512,3 +492,17 @@ class Simulation:
         if len(answered) != len(names):
             failures.append(f"{len(names) - len(answered)} reads were not answered at all")
         return failures
+
+
+AnySimulation = Simulation | MixedSimulation | Phases[Any] | BucketSimulation | ChannelSimulation | WorkerSimulation
+SIMULATIONS: dict[str, Callable[[int, SimOptions, Callable[[str], None] | None], AnySimulation]] = {
+    "storage": Simulation,
+    "mixed": MixedSimulation,
+    "transactions": TransactionSimulation,
+    "buckets": BucketSimulation,
+    "tables": TableSimulation,
+    "limits": LimitSimulation,
+    "leases": LeaseSimulation,
+    "channels": ChannelSimulation,
+    "workers": WorkerSimulation,
+}
