@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
+from quorate.base.databases import NUMBER_BY_BUCKET
 from quorate.base.keyspace import ALL_BUCKETS, bucket_name, bucket_of_storage_key
 from quorate.dynamo.ring.buckets import DEFAULTS, majority
 from quorate.dynamo.ring.schemes import Quorum, is_scheme_unchanged, pins_of
@@ -168,6 +169,16 @@ class NodeView(ClusterView):
         """Return a bucket's view. `bucket` may end in an epoch, as it does in storage keys
         (`metadata.bucket_epochs`)."""
         return super().bucket(bucket_name(bucket) if self.has_bucket_epochs else bucket)
+
+    def configured(self) -> dict[bytes, BucketView]:
+        """Return the `named` views, without the databases that differ from the defaults only by their pins."""
+        table = self.metadata.buckets
+        former = self.metadata.former or table
+        return {
+            name: view
+            for name, view in self.named().items()
+            if name not in NUMBER_BY_BUCKET or name in table.buckets or name in former.buckets or view.converting
+        }
 
     def listed(self, bucket: bytes, among: tuple[bytes, ...] = ()) -> list[BucketView]:
         """Return the bucket views that determine which replicas to ask when listing the keys of `bucket`.

@@ -19,7 +19,7 @@ from quorate.base.limits import RECONNECT_DELAY_MIN_MS, REPLICAS_MAX, RING_POLL_
 from quorate.client.policy.routing import NodeT, Router
 from quorate.client.wire.commands import read_command, ring_command, ring_of_reply
 from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply, failure_of
-from quorate.client.wire.ring_reply import Placement, groups_of_reply
+from quorate.client.wire.ring_reply import Placement, databases_of_reply, groups_of_reply
 
 _REFRESH_INTERVAL_MIN_MS: Final = 500
 """The shortest interval between two requests for the ring, however many failures suggest that it has changed."""
@@ -88,7 +88,7 @@ def learn_ring(
         to_close += router.use_gateway(node if outside else None)
         answer = yield node, read_command("KV.BUCKETS")
         if isinstance(answer, bytes):
-            router.set_buckets(placement_of_buckets(answer))
+            router.set_buckets(databases_of_reply(reply, default_n) | placement_of_buckets(answer))
         return
     raise _no_ring_error(failures)
 

@@ -6,7 +6,7 @@ from typing import Annotated
 
 import msgspec
 
-from quorate.base.errors import PeerError
+from quorate.base.ranges import Partition
 from quorate.dynamo.ring.transition import StagedRing
 
 
@@ -25,18 +25,22 @@ class RingReply(StagedRing, frozen=True):
     """The n of buckets without properties; 0 if the node does not report it."""
     defaults: Placement = Placement()
     """The placement of buckets without properties, if more than their n affects routing."""
-
-
-class _Groups(msgspec.Struct, frozen=True):
     groups: list[Annotated[tuple[int, ...], msgspec.Meta(min_length=1)]] = []
+    """The replica groups of the `conflicts=none` buckets, each with its leader first. Nodes before 0.14 report none."""
+    database_pins: dict[str, Partition] = {}
+    """The partitions of the Redis databases that are stored apart from database 0."""
 
 
 def groups_of_reply(reply: bytes) -> dict[frozenset[int], tuple[int, ...]]:
-    """Map each replica group of the `conflicts=none` buckets to its members, leader first. Raises `PeerError`.
+    """Map each replica group in a valid reply to its members, leader first."""
+    return {frozenset(group): group for group in msgspec.json.decode(reply, type=RingReply).groups}
 
-    Nodes before 0.14 report none.
-    """
-    try:
-        return {frozenset(group): group for group in msgspec.json.decode(reply, type=_Groups).groups}
-    except (msgspec.DecodeError, RecursionError) as error:
-        raise PeerError(f"the node's reply to KV.RING has invalid groups: {error}") from None
+
+def databases_of_reply(reply: bytes, n: int) -> dict[bytes, Placement]:
+    """Return the placements that the databases in a valid reply have, unless their buckets have settings."""
+    told = msgspec.json.decode(reply, type=RingReply)
+    return {
+        name.encode(): msgspec.structs.replace(told.defaults, n=n, pinned_to=pin)
+        for name, pin in told.database_pins.items()
+        if n
+    }

@@ -17,6 +17,7 @@ from quorate.api.resp.commands.native.requester import Requester
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import INTEGER_MAX, NO_LIMIT, flag, parse_options, parse_time_limit
 from quorate.api.resp.traits import by_subcommand
+from quorate.base.databases import BUCKETS
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import check_bucket_name
 from quorate.compat import first_release
@@ -63,6 +64,9 @@ def kv_ring(connection: RespConnection, arguments: list[bytes]) -> None:
     told = {**msgspec.structs.asdict(ring), "default_n": defaults.n}
     if groups := connection.server.topology.groups_by_leader():
         told["groups"] = groups
+    pins = {name.decode(): connection.store.bucket_properties(name).pin for name in BUCKETS.values()}
+    if separate := {name: pin for name, pin in pins.items() if pin not in (None, defaults.pin)}:
+        told["database_pins"] = separate
     if ring.further or defaults.placement or defaults.serialised:
         told["defaults"] = defaults
     connection.reply(replies.json(told))
