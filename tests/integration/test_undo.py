@@ -25,6 +25,7 @@ def test_mistakes_are_announced_listed_and_undone(make_cluster: MakeCluster) -> 
     (undo,) = cluster.document("bucket", "list", "--undo")
     assert undo["until_ms"] - undo["at_ms"] == 3_600_000 and cluster.document("status")["undo"] == [undo]
     assert cluster.document("bucket", "rollback", "--all", "--dry-run")["hidden_keys"] == 1
+    assert cluster.cli("bucket", "rollback", "crats").returncode != 0
     assert warns("rollback", "--id", str(undo["id"])) and cluster.document("bucket", "list")["carts"]["keys"] == 2
 
     harmful = {"ttl=1h": True, "ttl=2h": False, "max_size=1MB": False, "max_size=20KB": True, "undo=0": True}

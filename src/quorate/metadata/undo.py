@@ -130,7 +130,7 @@ class KeptVersions:
     def _within_limits(self, version: int) -> BucketEpochs:
         undos = self.epochs.undos or {}
         keys = {number: _keys_or_many(undos[number]) for number in sorted(undos) if undos[number].by.command != "load"}
-        small = [number for number in keys if keys[number] <= FEW_KEYS]
+        small = [number for number in keys if keys[number] <= FEW_KEYS and undos[number].by.command != "rollback"]
         surplus = {*small[:-SMALL_UNDOS_MAX], *sorted(keys, key=keys.__getitem__)[:-UNDOS_MAX]}
         return self.pruned(lambda name: self.epochs.entry(name).undo in surplus, version) if surplus else self.epochs
 
@@ -161,6 +161,10 @@ class KeptVersions:
         if name == ALL_BUCKETS and (not number or undos[number].by.command == "rollback" or undos[number].keys == 0):
             flushes = [one for one, undo in undos.items() if not undo.by.is_deletion]
             number = max(flushes, default=0)
+            if number and undos[number].by.command == "rollback":
+                # If it has undone only one bucket of a flush, continue with the others.
+                hidden = {one.previous for one in self.epochs.buckets.values() if one.undo == number}
+                number = max([one for one in flushes if one in hidden], default=number)
         if not number:
             raise CallerError(f"{NOTHING_KEPT_ERROR}. {self._why_nothing_is_kept(name)}")
         if name == ALL_BUCKETS and undos[number].is_partial:

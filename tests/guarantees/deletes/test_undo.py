@@ -7,6 +7,7 @@ from functools import partial
 
 import pytest
 
+from quorate.base.options import NodeOptions
 from quorate.base.read_only import Cause
 from quorate.data import flush
 from quorate.metadata import undo
@@ -15,6 +16,7 @@ from tests.support.clusters.table_cluster import TABLE, TableCluster, index, ite
 from tests.support.protocols.cluster_client import ClusterClient, server_of, session_of
 from tests.support.protocols.user_examples import PASSWORD, user
 from tests.support.scenarios.bucket_commands import count_stored_records
+from tests.support.scenarios.collecting import QUIET_MS, collect_tombstones, lose_hints
 
 pytestmark = pytest.mark.extended
 BOTH_KINDS = pytest.mark.parametrize("conflicts", ["siblings", "none"])
@@ -157,20 +159,41 @@ def test_another_team_neither_sees_nor_feels_a_rollback():
     assert isinstance(blog.call("KV.UNDO", "shop1"), Exception)
     assert json.loads(cluster.team("shop*").call("KV.UNDO"))["undo"][0]["buckets"] == ["shop*"]
     cursor, _ = blog.call("SCAN", 0, "COUNT", 2)
+    cluster.roll_back("shop2")
     cluster.roll_back()
     assert cursor != b"0" and isinstance(blog.call("SCAN", cursor), list)
     assert cluster.names() == before
 
 
-def test_a_flush_can_be_undone_while_a_node_is_down():
-    cluster = UndoCluster()
+@BOTH_KINDS
+def test_a_delete_that_a_node_has_missed_holds_after_a_rollback_beyond_grace(conflicts):
+    cluster = UndoCluster(conflicts, options=NodeOptions(collect_quiet_ms=QUIET_MS))
+    cluster.configure("KV.DEFAULTS", "grace=600")
     before = cluster.fill("a", 10) - {b"a:0"}
+    cluster.world.run(500)
     cluster.kill(3)
     cluster.redis("DEL", "a:0")
     cluster.flush()
+    for number in (1, 2):
+        lose_hints(cluster, number)
+    cluster.wait(hours=0.5)
+    collect_tombstones(cluster)
     cluster.come_back(3)
+    collect_tombstones(cluster)
     cluster.roll_back()
     assert set(session_of(cluster, 3).call("KEYS", "*")) == before
+
+
+def test_no_node_tries_to_delete_kept_keys_that_expire():
+    cluster = UndoCluster()
+    kept = cluster.fill("a", 1)
+    cluster.redis("SET", "a:brief", "v" * 1_000, "EX", 10)
+    cluster.flush()
+    cluster.wait(hours=0.5)
+    cluster.world.run(15_000)
+    assert not cluster.counter("expired_values_postponed")
+    cluster.roll_back()
+    assert cluster.names() == kept
 
 
 def test_a_flush_that_had_to_delete_by_key_is_not_undone_in_part():

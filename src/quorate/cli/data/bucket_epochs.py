@@ -13,9 +13,9 @@ from typing import Any, Final
 
 import click
 
-from quorate.base.errors import QuorateError
+from quorate.base.errors import CallerError, QuorateError
 from quorate.base.keyspace import ALL_BUCKETS
-from quorate.base.plain_text import quote_operands
+from quorate.base.plain_text import printable, quote_operands
 from quorate.cli.common.data_loss import warn_and_confirm
 from quorate.cli.common.options import bucket_bytes, check_can_confirm, confirm, yes_option
 from quorate.cli.connections.bucket_names import warn_if_unknown
@@ -154,6 +154,11 @@ def rollback_command(
     with cluster.link() as link:
         preview = link.document("KV.UNDO", name, *ids) if dry_run else ask_about_undo(link, name, *ids)
     if preview is not None:
+        if undo_id is None and _is_pointless(preview):
+            raise CallerError(
+                f"nothing was changed: no keys would return to {printable(name) or 'any bucket'}. "
+                "`quorate bucket list` shows what can be undone"
+            )
         warn_and_confirm(_rollback_warnings(preview), yes or dry_run, as_json)
         ids = [preview["undoes"]["id"]] if preview["undoes"] else ids  # Undo exactly what was announced.
     if dry_run:
@@ -167,6 +172,13 @@ def rollback_command(
         show_document(
             decision | (preview or {}), as_json, lambda _: click.echo(f"rolled back {bucket or 'all buckets'}")
         )
+
+
+def _is_pointless(preview: dict[str, Any]) -> bool:
+    """True for a mistyped name, for example: a flush also covers the buckets that do not exist."""
+    if not preview["undoes"] or preview["returned_keys"] or not preview["complete"]:
+        return False
+    return preview["undoes"]["command"] != "rollback" or not preview["hidden_keys"]
 
 
 def _rollback_warnings(preview: dict[str, Any]) -> Iterator[str]:

@@ -247,7 +247,7 @@ _DECLARED: Final = (
         "flag",
         label="Local reads",
         help="If `true`, Redis after `READONLY` and DynamoDB without `ConsistentRead` "
-        "[read their own region](../operate/regions.md).",
+        "[read their own region](../operate/regions.md#local-reads).",
         default="`true`; `false` in clusters from before 0.14",
         restore_group="behaviour",
         level=LEVEL_0_14,

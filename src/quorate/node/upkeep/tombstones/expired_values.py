@@ -118,6 +118,8 @@ class ExpiredValues(Component):
             return 0
         if expiry_ms > horizon_ms:
             return expiry_ms
+        if self._view.is_retired(key):  # It is kept for a rollback, and no delete can reach it before then.
+            return self._retry_time_ms(0, horizon_ms)
         if not bucket.converting and self._deleting_replica(bucket, bucket.placement_of(key)) == self._ports.number:
             expired.append(_Expired(key, copy.digest, created_ms(record)))
         return self._retry_time_ms(expiry_ms, horizon_ms)
