@@ -586,6 +586,7 @@ def test_the_console_names_a_runaway_bucket_and_its_user_and_can_log_out(page: P
     page.until(lambda: "by_host" in page.text("index-list"), "the index is listed")
     page.fill("bucket-name", "logs" + Keys.ENTER)
     page.fill("bucket-field-max_size", "1MB" + Keys.ENTER)
+    page.click("confirm-yes")  # The bucket is larger.
     page.until(lambda: page.all('#bucket-list .limit[data-level="error"]'), "the bucket is over its limit")
     page.show("overview")
     page.until(lambda: {"logs", "logger"} <= set(page.texts("#health-findings code")), "both are named")

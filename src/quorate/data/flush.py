@@ -164,7 +164,8 @@ class Flush:
         if has_tables or store.notifications.interest & TRACKS:
             return None
         for _ in range(_COMMIT_ATTEMPTS if has_wildcards or len(scope.buckets) <= _LISTED_BUCKETS_MAX else 0):
-            position: int = await steps.Wait(store.transactions().log_position)
+            only = [] if has_wildcards else scope.buckets
+            position: int = await steps.Wait(partial(store.transactions().log_position, only=only, spared=scope.spared))
             keys = await self._list_keys_if_few(scope) if position else None
             if keys is None:
                 return None

@@ -93,6 +93,17 @@ def describe_undo(versions: KeptVersions, number: int, names: list[bytes]) -> Un
     )
 
 
+def _may_read(account: Account, name: bytes) -> bool:
+    return account.reads(name.removesuffix(b":") or b"*")
+
+
+def list_loads(versions: KeptVersions, account: Account) -> list[str]:
+    """Name the buckets that keep their keys from before a load or restore. Those stay until they are pruned."""
+    entries = {ALL_BUCKETS: versions.epochs.shared, **versions.epochs.buckets}
+    names = [name for name, entry in entries.items() if entry.previous is not None and versions.until_ms(name) is None]
+    return sorted(shown_name(name) for name in names if _may_read(account, name))[:NAMES_MAX]
+
+
 def list_undos(versions: KeptVersions, account: Account) -> list[UndoDocument]:
     """List what can be undone in the buckets that the user may read, newest first."""
     names_by_undo: dict[int, list[bytes]] = {}
@@ -101,7 +112,7 @@ def list_undos(versions: KeptVersions, account: Account) -> list[UndoDocument]:
             names_by_undo.setdefault(entry.undo, []).append(name)
     found = []
     for number, names in sorted(names_by_undo.items(), reverse=True):
-        readable = [name for name in names if account.reads(name.removesuffix(b":") or b"*")]
+        readable = [name for name in names if _may_read(account, name)]
         if readable and (document := describe_undo(versions, number, readable)).keys != 0:
             keys = document.keys if readable == names else None
             found.append(document if account.everything else msgspec.structs.replace(document, keys=keys, address=""))

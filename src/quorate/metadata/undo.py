@@ -23,7 +23,15 @@ from quorate.base.errors import CallerError
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.base.ranges import COUNT_MAX
 from quorate.dynamo.ring.buckets import BucketTable
-from quorate.metadata.bucket_epochs import NOTHING_KEPT_ERROR, Author, BucketEpochs, EpochEntry, Undo, names_matching
+from quorate.metadata.bucket_epochs import (
+    NOTHING_KEPT_ERROR,
+    Author,
+    BucketEpochs,
+    EpochEntry,
+    Undo,
+    is_wildcard,
+    names_matching,
+)
 
 FEW_KEYS: Final = 100
 NEARLY_EMPTY_FACTOR: Final = 10
@@ -159,12 +167,7 @@ class KeptVersions:
             return 0
         number = entry.undo
         if name == ALL_BUCKETS and (not number or undos[number].by.command == "rollback" or undos[number].keys == 0):
-            flushes = [one for one, undo in undos.items() if not undo.by.is_deletion]
-            number = max(flushes, default=0)
-            if number and undos[number].by.command == "rollback":
-                # If it has undone only one bucket of a flush, continue with the others.
-                hidden = {one.previous for one in self.epochs.buckets.values() if one.undo == number}
-                number = max([one for one in flushes if one in hidden], default=number)
+            number = self._latest_flush(undos)
         if not number:
             raise CallerError(f"{NOTHING_KEPT_ERROR}. {self._why_nothing_is_kept(name)}")
         if name == ALL_BUCKETS and undos[number].is_partial:
@@ -173,6 +176,21 @@ class KeptVersions:
                 f"by key. To bring back only the others: quorate bucket rollback --id {number}"
             )
         return number
+
+    def _latest_flush(self, undos: Mapping[int, Undo]) -> int:
+        """The id of the latest flush, or of its rollback, or 0. Raises `CallerError` if that would be a guess."""
+        flushes = [number for number, undo in undos.items() if not undo.by.is_deletion]
+        latest = max(flushes, default=0)
+        if not latest or undos[latest].by.command != "rollback":
+            return latest
+        name, *others = [name for name, entry in self.entries().items() if entry.undo == latest]
+        if others or is_wildcard(name):
+            return latest
+        # One bucket was rolled back. If it was part of a flush, continue with that flush's other buckets.
+        flush = self.epochs.entry(name).previous or 0
+        if flush not in flushes:
+            raise CallerError("nothing was changed: name a bucket, or give an --id from `quorate bucket list`")
+        return flush
 
     def _why_nothing_is_kept(self, name: bytes) -> str:
         if not self.undo_s(name):

@@ -146,7 +146,7 @@ def test_the_rollback_of_a_flush_returns_neither_caches_nor_buckets_that_were_de
     cluster.roll_back()
     assert cluster.names() == kept and cluster.refuses_rollback("cache")
     cluster.roll_back("deleted")
-    assert cluster.names() == kept | deleted
+    assert cluster.names() == kept | deleted and cluster.refuses_rollback()
 
 
 def test_another_team_neither_sees_nor_feels_a_rollback():
@@ -155,7 +155,7 @@ def test_another_team_neither_sees_nor_feels_a_rollback():
     assert cluster.team("shop*").call("FLUSHDB") == b"OK"
     before |= cluster.fill("blog", 30)
     blog = cluster.team("blog*")
-    assert json.loads(blog.call("KV.UNDO")) == {"undo": []}
+    assert json.loads(blog.call("KV.UNDO")) == {"undo": [], "loads": []}
     assert isinstance(blog.call("KV.UNDO", "shop1"), Exception)
     assert json.loads(cluster.team("shop*").call("KV.UNDO"))["undo"][0]["buckets"] == ["shop*"]
     cursor, _ = blog.call("SCAN", 0, "COUNT", 2)
@@ -278,6 +278,7 @@ def test_a_small_flush_keeps_the_keys_from_before_a_load():
     cluster.flush()
     cluster.wait(hours=2)
     cluster.world.run(3_000)
+    assert cluster.document("KV.UNDO") == {"undo": [], "loads": ["*"]}
     assert cluster.document("KV.UNDO", "")["flushed_again"]
     cluster.roll_back()
     assert cluster.names() == before

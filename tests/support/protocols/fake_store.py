@@ -248,7 +248,9 @@ class FakeTransactions:
         assert [result.done for result in results] == [True] * len(request.writes)
         reply(CommitResult(True))
 
-    def log_position(self, reply: Callable[[int], None]) -> None:
+    def log_position(
+        self, reply: Callable[[int], None], only: Sequence[bytes] = (), spared: Sequence[bytes] = ()
+    ) -> None:
         reply(0)
 
     def in_one_group(self, keys: Any) -> bool:

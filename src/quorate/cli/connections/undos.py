@@ -50,9 +50,9 @@ def time_text(unix_ms: int) -> str:
 
 
 def undo_text(undo: Mapping[str, Any]) -> str:
-    """For example, "FLUSHDB of shop* by alice from 10.0.0.7:5123 at 2026-05-04T10:00:00Z"."""
+    """For example, "FLUSHDB of shop* by user alice from 10.0.0.7:5123 at 2026-05-04T10:00:00Z"."""
     buckets = "" if "*" in undo["buckets"] else f" of {names_text(undo['buckets'])}"
-    user = f" by {undo['user']}" if undo["user"] else ""
+    user = f" by user {undo['user']}" if undo["user"] else ""
     address = f" from {undo['address']}" if undo["address"] else ""
     return f"{undo['command']}{buckets}{user}{address} at {time_text(undo['at_ms'])}"
 

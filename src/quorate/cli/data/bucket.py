@@ -23,16 +23,13 @@ from quorate.cli.common.options import bucket_bytes, duration_in_seconds, yes_op
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, Link, node_options
 from quorate.cli.connections.size_limits import likely_mistakes
-from quorate.cli.connections.undos import (
-    fetch_undos,
-    print_undos,
-)
+from quorate.cli.connections.undos import ask_about_undo, print_undos
 from quorate.cli.data.bucket_epochs import delete_command, prune_command, rollback_command
 from quorate.cli.data.bucket_load import load_command
 from quorate.cli.data.bucket_losses import losses_of
 from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.membership.transfers import plan_text, quorum_text, watch_plan
-from quorate.cli.output.tables import printable_document, show_document, size_text
+from quorate.cli.output.tables import names_text, printable_document, show_document, show_line, size_text
 from quorate.dynamo.ring.buckets import ALL_REGIONS, DEFAULTS, PROPERTIES, W_EACH_REGION
 
 PLANS_MAX = 20
@@ -76,7 +73,7 @@ for _command in (delete_command, load_command, rollback_command, prune_command):
 
 
 @bucket_command.command("list", epilog="\b\nExample:\n  quorate bucket list --json")
-@click.option("--undo", "only_undos", is_flag=True, help="List only what can be undone, in full.")
+@click.option("--undo", "only_undos", is_flag=True, help="List only the flushes and deletions to undo.")
 @node_options
 def list_command(only_undos: bool, cluster: Cluster, as_json: bool) -> None:
     """List the buckets that hold keys or have properties.
@@ -87,13 +84,12 @@ def list_command(only_undos: bool, cluster: Cluster, as_json: bool) -> None:
     The flushes and deletions that can be undone follow. For JSON, use --undo.
     """
     with cluster.link() as link:
-        undos = fetch_undos(link)
+        kept = ask_about_undo(link) or {"undo": [], "loads": []}
+        undos = kept["undo"]
         if only_undos:
-            show_document(
-                undos,
-                as_json,
-                lambda shown: print_undos(shown, len(shown)) if shown else click.echo("nothing can be undone"),
-            )
+            if not undos and not as_json:
+                click.echo("no flush or deletion can be undone")
+            show_document(undos, as_json, lambda shown: print_undos(shown, len(shown)))
             return
         configured, defaults = link.document("KV.BUCKETS"), link.document("KV.DEFAULTS")
         sizes = _fetch_bucket_sizes(link)
@@ -105,6 +101,9 @@ def list_command(only_undos: bool, cluster: Cluster, as_json: bool) -> None:
     show_document(document, as_json, lambda shown: _print_buckets(shown, printable_document(configured)))
     if not as_json:
         print_undos(undos)
+        if kept["loads"]:
+            names = "all buckets" if "*" in kept["loads"] else names_text(kept["loads"])
+            show_line(f"can be undone until `quorate bucket prune`: the last load or restore of {names}")
 
 
 def _fetch_bucket_sizes(link: Link) -> dict[str, dict[str, int]]:

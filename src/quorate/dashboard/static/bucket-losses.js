@@ -38,7 +38,7 @@ export async function lossesOf(bucket, before, changes) {
   const undoS = startsEvicting && after.undo === page.defaults.undo ? 0 : after.undo || 0;
   const kept = page.undo?.find((one) => one.buckets.some((name) => covers(name, bucket)));
   if (kept && undoS < before.undo && (!undoS || kept.at_ms + 1000 * undoS <= Date.now())) {
-    losses.push(`The ${kept.command} by ${kept.user} can no longer be undone in this bucket.`);
+    losses.push(`The ${kept.command} by user ${kept.user} can no longer be undone in this bucket.`);
   }
   return losses.length && keys ? [`The bucket has ${counted(keys, "key")}, ${size(bytes)} in all.`, ...losses] : losses;
 }

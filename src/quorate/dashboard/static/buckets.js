@@ -10,6 +10,13 @@ import { limitCell, sizeSetting } from "./usage.js";
 
 const PAGES_MAX = 50;
 const TABLES_COUNTED_MAX = 20;
+const undoList = h("table", { id: "undo-list" });
+const undoCard = h(
+  "article",
+  { class: "card", hidden: true },
+  h("h2", {}, "Can be undone"),
+  h("div", { class: "scroll", tabindex: 0, role: "region", "aria-label": "Can be undone" }, undoList),
+);
 let loaded = null;
 
 /** The properties as a person sets them. */
@@ -22,10 +29,7 @@ function settings(properties) {
 }
 
 export function setUpBuckets() {
-  const title = "Can be undone";
-  const region = { class: "scroll", tabindex: 0, role: "region", "aria-label": title };
-  const list = h("div", region, h("table", { id: "undo-list" }));
-  byId("view-buckets").prepend(h("article", { id: "undo", class: "card", hidden: true }, h("h2", {}, title), list));
+  byId("view-buckets").prepend(undoCard);
   byId("bucket-load").addEventListener("click", () => load());
   byId("bucket-name").addEventListener("input", () => {
     byId("bucket-save").disabled = true;
@@ -82,8 +86,8 @@ function drawUndos(undos) {
       h("td", {}, time(one.until_ms)),
       h("td", {}, h("code", {}, `quorate bucket rollback --id ${one.id}`)),
     );
-  byId("undo").hidden = !undos.length;
-  table(byId("undo-list"), ["command", "buckets", "keys", "by", "at", "until", "undo with"], undos.map(undoRow));
+  undoCard.hidden = !undos.length;
+  table(undoList, ["command", "buckets", "keys", "by", "at", "until", "undo with"], undos.map(undoRow));
 }
 
 function row(one) {

@@ -23,7 +23,7 @@ from quorate.data.tables import protection
 from quorate.data.tables.catalog import Catalog
 from quorate.interface.reports.bucket_sizes import BUCKETS_PER_PAGE_MAX, SizesPage, SizesRequest
 from quorate.interface.store import Admin, BucketEpochStep
-from quorate.interface.undo import list_undos
+from quorate.interface.undo import list_loads, list_undos
 from quorate.metadata.bucket_epochs import Author
 
 _SWAP_STEPS: Final[dict[tuple[bytes, int], BucketEpochStep]] = {
@@ -117,7 +117,8 @@ def kv_undo(connection: RespConnection, arguments: list[bytes]) -> None:
     undo = connection.store.admin.undo
     if len(arguments) == 1:
         found = list_undos(undo.versions(), connection.state.account)
-        connection.pending_reply().fill(replies.json({"undo": msgspec.to_builtins(found)}))
+        loads = list_loads(undo.versions(), connection.state.account)
+        connection.pending_reply().fill(replies.json({"undo": msgspec.to_builtins(found), "loads": loads}))
         return
     require(connection.state.account, Need.ADMIN)
     if arguments[1]:
