@@ -28,6 +28,7 @@ def deciding_region(cluster):
     [
         (8, {"conflicts": "none"}),
         (8, {"conflicts": "none", "placement": "together"}),
+        (6, {"conflicts": "none", "read_lease": "true"}),
         (6, {"conflicts": "none", "regions": "eu,us"}),
         (6, {"conflicts": "none", "regions": "eu"}),
     ],
@@ -44,6 +45,7 @@ def test_a_queue_works_throughout_switches(size, properties):
             began_ms = cluster.now_ms()
             assert clients[job % 2].multi([f"RPUSH b:jobs {job}", "INCR b:count"]) == [1, job]
             assert clients[1 - job % 2].call("LPOP", "b:jobs") == b"%d" % job
+            assert clients[1 - job % 2].call("GET", "b:count") == b"%d" % job
             assert cluster.now_ms() - began_ms < PAUSE_MAX_MS
             if is_last:
                 break

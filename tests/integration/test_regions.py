@@ -22,14 +22,14 @@ def test_a_region_hands_over_deciding_and_still_reads_alone(tmp_path, monkeypatc
     with ExitStack() as stack:
         nodes = {}
         for region, (client, http, peer) in addresses.items():
-            options = f"--name {region} --host {region} --region {region} --peers {peers} --partitions 16 --supervised"
+            options = f"--name {region} --host {region} --region {region} --peers {peers} --partitions 16"
             options += f" --client-listen {client} --http-listen {http} --peer-listen {peer}"
             command = [*QUORATE, "start", "--data", str(tmp_path / region), *options.split()]
             nodes[region] = NodeProcess(command, tmp_path / f"{region}.log")
             nodes[region].start()
             stack.callback(nodes[region].close)
-        nodes["eu"].wait_connected({"us"})
-        nodes["us"].wait_connected({"eu"})
+        for node in nodes.values():
+            node.wait_ready()
         client, http, _ = addresses["eu"]
         bucket = stack.enter_context(quorate.connect(client, region="eu")).bucket("b")
         bucket.set(conflicts="none")

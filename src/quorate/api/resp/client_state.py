@@ -38,7 +38,7 @@ class ClientState:
         self.client_release = server.presumed_release
         self.has_former_names = server.first_release_names
         self.expects_replica = False  # True if a Sentinel has sent the client here to read (`peers.replica_roles`).
-        self.accepts_old_values = False  # True after READONLY (`local_reads`).
+        self.accepts_old_values = False  # True after READONLY (`commands.local_reads`).
         self.has_listed_masters = False
         self.has_read_config = False
 

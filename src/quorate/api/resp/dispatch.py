@@ -6,8 +6,8 @@ from quorate.api.resp import replies
 from quorate.api.resp.bucket_refusals import check_queued
 from quorate.api.resp.command import Command
 from quorate.api.resp.command_order import run
+from quorate.api.resp.commands.local_reads import local_form
 from quorate.api.resp.connection import RespConnection
-from quorate.api.resp.local_reads import local_form
 from quorate.api.resp.tracking import Tracker
 from quorate.api.resp.traffic.pipeline import Transaction
 from quorate.base.errors import CallerError

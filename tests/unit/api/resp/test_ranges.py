@@ -70,7 +70,7 @@ def test_range_values_have_the_same_form_as_a_get_reply() -> None:
         (["{alice}", "FROM", "k" * (KEY_BYTES_MAX + 1)], f"FROM has at most {KEY_BYTES_MAX} bytes"),
         (
             ["{alice}", "AFTER", "k"],
-            "unknown option 'AFTER'. Supported options: FROM, TO, REV, VALUES, LIMIT, CURSOR, TIMEOUT",
+            "unknown option 'AFTER'. Supported options: FROM, TO, REV, VALUES, LOCAL, LIMIT, CURSOR, TIMEOUT",
         ),
     ],
 )

@@ -133,7 +133,7 @@ def reply_ok(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def choose_reads(connection: RespConnection, arguments: list[bytes]) -> None:
-    """READONLY allows local reads (`api.resp.local_reads`), and READWRITE ends them. Writes work after both."""
+    """READONLY allows local reads (`local_reads`), and READWRITE ends them. Writes work after both."""
     connection.state.accepts_old_values = arguments[0].upper() == b"READONLY"
     connection.reply(replies.OK)
 

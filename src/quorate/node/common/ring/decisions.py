@@ -54,7 +54,7 @@ from quorate.net.waits import Wait
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.common.ring.confirmation import wait_until_ring_spreads
-from quorate.node.common.ring.obstacles import cut_advice, wait_for_majority
+from quorate.node.common.ring.obstacles import wait_for_majority
 
 log = logging.getLogger(__name__)
 
@@ -356,9 +356,7 @@ class RingDecisions(Component):
         abstaining_names = self._peers.names(list(abstaining))
         stores = "its store was" if len(abstaining_names) == 1 else "their stores were"
         text = f"{', '.join(abstaining_names)} cannot vote: {stores} lost, or restored from an earlier copy"
-        if advice := cut_advice(self._view, away):
-            text += f". {advice}"
-        elif away:
+        if away:
             names = ", ".join(self._peers.names(away))
             lost = " ".join(f"--lost {quote_shell_word(name)}" for name in self._peers.names(away))
             text += (

@@ -32,6 +32,7 @@ MAJORITY_WAIT_MS: Final = 1_000.0
 FAR_ANSWER_WAIT_MS: Final = 2_000.0
 """If other regions have not answered after this long, they count as cut off."""
 POLL_INTERVAL_MS: Final = 50.0
+_LOST_REGION_STEPS: Final = "the steps under 'When a region is lost' in docs/operate/regions.md"
 
 
 async def wait_for_majority(node: NodeContext) -> Failure | None:
@@ -69,7 +70,7 @@ async def _answering(node: NodeContext, connected: list[int], needed: int, ends_
     return [*near, *found]
 
 
-def cut_advice(view: NodeView, away: Collection[int]) -> str:
+def _cut_advice(view: NodeView, away: Collection[int]) -> str:
     """Return the advice for a missing majority if `away` includes a whole region, and otherwise "".
 
     It must not recommend `force`. Both sides of a cut see the same, and would become two clusters.
@@ -79,7 +80,10 @@ def cut_advice(view: NodeView, away: Collection[int]) -> str:
     if not silent or len(regions) == 1:
         return ""
     names = " and ".join(map(format_region, silent))
-    return f"The nodes in {names} may only be cut off, and still serve clients. Restore the link, and try again"
+    return (
+        f"The nodes in {names} may only be cut off, and still serve clients. Restore the link, and try again. If they "
+        f"are lost for good, follow {_LOST_REGION_STEPS}"
+    )
 
 
 def lost_vote_notice(node: NodeContext) -> str:
@@ -169,14 +173,14 @@ def removal_command(view: NodeView, lost: Collection[int], may_plan: bool = True
     one to run after `quorate abort`."""
     before = view.joint.reads_before
     members = view.read_ring.members if before else view.ring.members
-    if 2 * len(lost) >= len(members) and cut_advice(view, lost):
-        return "the steps under 'When a region is lost' in docs/operate/regions.md, but never for a mere cut"
+    if 2 * len(lost) >= len(members) and _cut_advice(view, lost):
+        return f"{_LOST_REGION_STEPS}, but never for a mere cut"
     return removal(members, lost, [quorum.before.n if before else quorum.n for quorum in view.quorums], may_plan)
 
 
 def _with_advice(node: NodeContext, away: list[int], text: str) -> str:
     """Append to `text` the advice to start the members in `away`, or to remove them by force."""
-    if advice := cut_advice(node.view, away):
+    if advice := _cut_advice(node.view, away):
         return f"{text}. {advice}"
     lost = " ".join(f"--lost {quote_shell_word(name)}" for name in node.peers.names(away))
     them = "enough of them; if they are" if len(away) > 1 else "it; if it is"
