@@ -326,7 +326,7 @@ class Node:
         )
 
     def buckets(self) -> dict[bytes, BucketProperties]:
-        return {name: found.properties for name, found in sorted(self.view.named().items())}
+        return {name: found.properties for name, found in sorted(self.view.configured().items())}
 
     def bucket_properties(self, bucket: bytes, after: bool = False) -> BucketProperties:
         view = self.view
