@@ -270,9 +270,14 @@ class Transactions(Protocol):
     def commit(self, request: CommitRequest, reply: Callable[[CommitResult | Failure], None]) -> None:
         """Write all keys or none, at one moment between the call and the reply."""
 
-    def log_position(self, reply: Callable[[int], None]) -> None:
+    def log_position(
+        self, reply: Callable[[int], None], only: Sequence[bytes] = (), spared: Sequence[bytes] = ()
+    ) -> None:
         """Reply with the current position in the replica group's log, for `delete_at`. Replies with 0 unless a single
-        group holds all `conflicts=none` keys, and this node is in it."""
+        group holds all `conflicts=none` keys, and this node is in it.
+
+        This covers the buckets `only`, or else all but the `spared`.
+        """
 
     def delete_at(
         self, position: int, keys: Sequence[KeyName], reply: Callable[[CommitResult | Failure], None]

@@ -9,7 +9,6 @@ A transcript does not change the run or its trace hash.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from typing import Any
 
 import msgspec
 
@@ -25,12 +24,8 @@ from quorate_testing.sim.base.check_names import check_name
 from quorate_testing.sim.base.descriptions import describe_key, describe_message
 from quorate_testing.sim.base.options import Outcome, SimOptions
 from quorate_testing.sim.base.trace import KIND_CONNECTION, KIND_FAULT, KIND_FRAME, KIND_INVOKE, KIND_LOST, KIND_RESULT
-from quorate_testing.sim.bucket_generations.run import BucketSimulation
-from quorate_testing.sim.channels.run import ChannelSimulation
-from quorate_testing.sim.mixed.run import MixedSimulation
 from quorate_testing.sim.mutants.registry import planted
-from quorate_testing.sim.run import VIOLATIONS_MAX, Simulation, quiet_logs, simulation_of, with_leaks
-from quorate_testing.sim.transactions.phases import Phases
+from quorate_testing.sim.run import VIOLATIONS_MAX, AnySimulation, quiet_logs, simulation_of, with_leaks
 
 _SUBJECTS_BY_EVENT_KIND = {
     KIND_FRAME: "frames",
@@ -65,7 +60,7 @@ class Transcript:
 
     def __init__(
         self,
-        simulation: Simulation | MixedSimulation | Phases[Any] | BucketSimulation | ChannelSimulation,
+        simulation: AnySimulation,
         write: Callable[[str], None],
         about: str = "",
         only: Collection[str] = (),
@@ -168,9 +163,7 @@ class Transcript:
             self._print_line(self._simulation.loop.now_us, f"n{member} disk  {what}, {size}")
 
 
-def keys_about(
-    simulation: Simulation | MixedSimulation | Phases[Any] | BucketSimulation | ChannelSimulation, about: str
-) -> list[tuple[bytes, bytes]]:
+def keys_about(simulation: AnySimulation, about: str) -> list[tuple[bytes, bytes]]:
     """Return the (bucket, key) pairs that match `bucket:key` or `key`. Empty if `about` is empty.
 
     Raises `CallerError` if no client uses such a key.
