@@ -136,6 +136,15 @@ def test_a_message_crosses_to_another_region_at_most_once(size: int) -> None:
     assert sum(sender % 2 != target % 2 for sender, target in routes(cluster)) == 1
 
 
+def test_a_subscription_waits_for_a_full_link_to_another_region() -> None:
+    cluster = started(regions=("eu", "us"))
+    cluster.postpones = lambda sender, target, message: 600 * (sender % 2 != target % 2)
+    subscriber = cluster.client(2, "SUBSCRIBE news")
+    assert cluster.client(1).call("PUBLISH news a") == 1
+    subscriber.wait(600)
+    assert texts(subscriber) == ["a"]
+
+
 def test_a_subscription_of_level_12_outlasts_the_rise_of_the_level() -> None:
     cluster = started(level=LEVEL_0_13)
     subscriber = cluster.client(2, "SUBSCRIBE news")

@@ -14,7 +14,10 @@ _CHECK_MS: Final = 100
 
 
 class PatientGather(GatherOperation):
-    """Waits up to `timeout_ms` for each member, but only `SILENCE_MS` for one that sends nothing at all."""
+    """Waits up to `timeout_ms` for each member, but only `SILENCE_MS` for one that sends nothing at all.
+
+    A member of another region gets the whole time, because its silence may only show that the link is full.
+    """
 
     def __init__(self, node: NodeContext, timeout_ms: float, done: Callable[[Answers], None]) -> None:
         super().__init__(node.peers, min(timeout_ms, _CHECK_MS), done)
@@ -30,5 +33,6 @@ class PatientGather(GatherOperation):
     def _may_still_answer(self, member: int) -> bool:
         round_trip_ms = self._peers.patience_ms((member,))
         waited_ms = self._node.ports.clock.monotonic_ms() - self._began_ms - round_trip_ms
-        is_quiet = member != self._peers.own_number and self._node.pressure.is_quiet(member, SILENCE_MS + round_trip_ms)
+        is_near_peer = member != self._peers.own_number and self._node.view.is_near(member)
+        is_quiet = is_near_peer and self._node.pressure.is_quiet(member, SILENCE_MS + round_trip_ms)
         return waited_ms < self._timeout_ms and not (is_quiet and waited_ms >= SILENCE_MS)
