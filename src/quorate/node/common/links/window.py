@@ -24,8 +24,13 @@ _INITIAL_BYTES: Final = 96 * KIB
 """The first windows of all senders together."""
 _FAIRNESS_BYTES: Final = 6 * KIB
 """Divided equally among the senders. That favours small windows, so they converge on equal shares."""
-_LATE_SAMPLES_MIN: Final = 3
-"""The window shrinks only after this many late acknowledgements in a row. Fewer may be a pause of the receiver."""
+_LATE_FOR_MS: Final = 750.0
+"""The window shrinks if all acknowledgements have been late for this long. A busy receiver delays many of them,
+whatever the window, but only a queue delays every one."""
+_MEAN_QUEUE_MAX_MS: Final = 2 * QUEUE_TARGET_MS
+"""Above this mean delay, the window shrinks immediately. With a backlog in both directions, traffic comes in bursts,
+whose first bytes are never late."""
+_MEAN_WEIGHT: Final = 0.1
 _DRAIN_INTERVAL_MS: Final = 20_000
 _DRAIN_MS: Final = 1_000
 _DRAIN_FRACTION: Final = 0.6
@@ -42,7 +47,8 @@ class Window:
         self._fairness_bytes = _FAIRNESS_BYTES / senders
         self._size_bytes = self._initial_bytes
         self._filled_ms = now_ms
-        self._late_samples = 0
+        self._late_since_ms = inf
+        self._mean_queue_ms = 0.0
         self._queue_seen_ms = -inf
         self._period_began_ms = now_ms
         self._distance_ms = inf
@@ -73,16 +79,23 @@ class Window:
         outward_ms = max(0.0, round_trip_ms - return_queue_ms)
         self.note_distance(outward_ms, now_ms)
         queue_ms = outward_ms - self._distance_ms
-        wanted = 2.0 * size_bytes
-        if queue_ms > QUEUE_TARGET_MS / 4:
-            rate = size_bytes / round_trip_ms
-            wanted = min(wanted, rate * (round_trip_ms - queue_ms + QUEUE_TARGET_MS) + self._fairness_bytes)
-        self._late_samples = self._late_samples + 1 if queue_ms > QUEUE_TARGET_MS else 0
-        if self._late_samples >= _LATE_SAMPLES_MIN:
-            self._queue_seen_ms = now_ms
-            self._size_bytes = max(WINDOW_BYTES_MIN, self._size_bytes / 2, wanted)
-        elif not self._late_samples:
+        self._mean_queue_ms += _MEAN_WEIGHT * (queue_ms - self._mean_queue_ms)
+        is_bursty = self._mean_queue_ms > _MEAN_QUEUE_MAX_MS
+        if queue_ms <= QUEUE_TARGET_MS:
+            self._late_since_ms = inf
+            wanted = 2.0 * size_bytes
+            if is_bursty or queue_ms > QUEUE_TARGET_MS / 4:
+                wanted = min(wanted, self._size_for(size_bytes, round_trip_ms, queue_ms))
             self._size_bytes = min(LINK_WINDOW_BYTES_MAX, max(self._size_bytes, wanted))
+            return
+        self._late_since_ms = min(self._late_since_ms, now_ms)
+        if is_bursty or now_ms - self._late_since_ms >= _LATE_FOR_MS:
+            self._queue_seen_ms = now_ms
+            wanted = self._size_for(size_bytes, round_trip_ms, min(queue_ms, self._mean_queue_ms))
+            self._size_bytes = max(WINDOW_BYTES_MIN, self._size_bytes / 2, min(wanted, LINK_WINDOW_BYTES_MAX))
+
+    def _size_for(self, size_bytes: int, round_trip_ms: float, queue_ms: float) -> float:
+        return size_bytes / round_trip_ms * (round_trip_ms - queue_ms + QUEUE_TARGET_MS) + self._fairness_bytes
 
     def on_unacknowledged(self) -> None:
         self._size_bytes = max(min(self._size_bytes, self._initial_bytes), self._size_bytes / 2)
