@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from typing import ClassVar
 
 from quorate.base.node_ports import Ports
-from quorate.dynamo.gossip.failure_detector import STALL_MS, TICK_INTERVAL_MS
+from quorate.dynamo.gossip.failure_detector import SLOW_ANSWER_MS, STALL_MS, TICK_INTERVAL_MS
 from quorate.dynamo.gossip.messages import Probe, ProbeReply
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.load import Load
@@ -32,7 +32,11 @@ class _ProbeOperation:
         self._peers = peers
         self._member = member
         self._sent_ms = ports.clock.monotonic_ms()
-        self.id = peers.requests.open(self, ports.options.retry_ms + peers.patience_ms((member,)))
+        distance_ms = peers.patience_ms((member,))
+        # A long link that is in full use adds a queue in each direction.
+        self.id = peers.requests.open(
+            self, max(ports.options.retry_ms, SLOW_ANSWER_MS if distance_ms else 0) + distance_ms
+        )
 
     def on_reply(self, member: int, message: ProbeReply) -> None:
         if member != self._member:
