@@ -68,6 +68,7 @@ def test_status_lists_a_failing_task_as_a_problem(status):
 def test_commands_list_long_jobs(status, capfd, command):
     replies = {
         b"KV.TRANSFERS": report_without_plan(1),
+        b"KV.UNDO": {"undo": [], "loads": []},
         b"KV.STALENESS": {"n": 3, "r": 2, "w": 2, "ready": False, "reason": "too early"},
     }
     with closing(ScriptedNode(lambda sent: encode_json_reply(replies.get(sent[0], status)))) as node:
