@@ -51,7 +51,6 @@ from quorate.values.intent_types import KeyName
 from quorate.values.pages.incremental_write import NeedsSteps
 from quorate.values.pages.page_set import PageSet
 from quorate.values.registers.register_values import RegisterValue, Result
-from quorate.values.registers.registers import pending_of
 from quorate.values.requests import PutRequest
 from quorate.values.step_types import Apply, CommitAll, CommitLarge, Reserve, RunBatch
 from quorate.values.transactions.intents import Blocked
@@ -438,7 +437,7 @@ class Executor:
             keys.cold.append(key)
             return None
         held = latest_record(self._registers, leader.tail, leader, key)
-        pending = pending_of(held.register)
+        pending = None if held.register is None else held.register.pending
         keys.is_held |= pending is not None and pending.intent is not None
         if self.must_load(leader, key, held):
             keys.unloaded.append(key)
