@@ -163,7 +163,9 @@ class JointPlacements:
         if found is None:
             found = self._pair_counts_by_scheme[scheme] = {}
             of_before, of_after = replica_counts_of(scheme)
-            partitions = [self._placement_partitions(partition, scheme) for partition in range(self.ring.partitions)]
+            # All partitions of a pinned bucket have the same pair.
+            alike = 1 if None in pins_of(scheme) else self.ring.partitions
+            partitions = [self._placement_partitions(one, scheme) for one in range(0, self.ring.partitions, alike)]
             for before_lists, after_lists in self._transfer_lists(scheme) if self.transition else []:
                 placed = Counter(
                     (before_lists.replicas(old, of_before), after_lists.replicas(new, of_after))
@@ -171,7 +173,7 @@ class JointPlacements:
                 )
                 for (before, after), count in placed.items():
                     pair = tuple(sorted(before)), tuple(sorted(after))
-                    found[pair] = found.get(pair, 0) + count
+                    found[pair] = found.get(pair, 0) + count * alike
         return found
 
     def _transfer_lists(self, scheme: Scheme) -> list[tuple[Lists, Lists]]:
@@ -289,8 +291,11 @@ class JointPlacements:
                 *lists.storing_regions(n, kept),
                 *(lists.copy_regions(n, kept) if is_copied(scheme) else []),
             ]:
+                if pin is not None:
+                    counter.update(dict.fromkeys(lists.of(region).replicas(pin % count, n), count))
+                    continue
                 for partition in range(count):
-                    counter.update(lists.of(region).replicas(placement_partition(pin, partition, count), n))
+                    counter.update(lists.of(region).replicas(partition, n))
         return held
 
     def _compute_placement(self, partitions: tuple[int, int], scheme: Scheme) -> JointPlacement:
