@@ -56,7 +56,7 @@ def test_a_cluster_client_that_scans_every_node_gets_each_key_once(clients: Clie
     for client in everyone:
         client.call("CLIENT", "SETNAME", "shop@slots")
     parts = [scan_through_clients([client], "SCAN") for client in everyone]
-    assert all(parts) and sorted(name for part in parts for name in part) == KEY_NAMES
+    assert sorted(name for part in parts for name in part) == KEY_NAMES
 
 
 def test_a_user_limited_to_some_buckets_gets_full_scan_pages(clients: Clients) -> None:

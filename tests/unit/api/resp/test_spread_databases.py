@@ -7,7 +7,7 @@ from quorate.base.databases import BUCKETS, PREFIXES
 from quorate.base.keyspace import DEFAULT_BUCKET, slot_of_name
 from quorate.client.policy.routing import Node, Router
 from quorate.client.wire.commands import get_command, ring_of_reply
-from quorate.client.wire.ring_reply import groups_of_reply
+from quorate.client.wire.ring_reply import databases_of_reply, groups_of_reply
 from quorate.dynamo.ring.transition import side_of
 from quorate.metadata.contents import decode_ring_value, encode_metadata
 from quorate.metadata.placement.pinning import with_first_pins
@@ -55,6 +55,20 @@ def test_each_sentinel_name_leads_to_the_leader_of_its_database(cluster):
     assert cluster.client(1).call("SENTINEL MASTER mymaster-db16").word == "ERR"
 
 
+def test_clients_learn_the_pins_of_databases_although_those_count_as_buckets_without_settings(cluster):
+    """A restore leaves the settings of the buckets in KV.BUCKETS alone."""
+    client = cluster.client(1, resp3=False)
+    assert client.call("KV.BUCKETS") == b"{}"
+    placement = databases_of_reply(client.call("KV.RING"), 3)[BUCKETS[1]]
+    assert (placement.conflicts, placement.pinned_to) == ("none", cluster.nodes[1].bucket_properties(BUCKETS[1]).pin)
+
+
+def test_a_small_database_is_flushed_without_a_ring_change(cluster):
+    client = cluster.client(master_of(cluster, "mymaster-db1"), "SET k v", "SELECT 1", "SET k v", "FLUSHDB", "SELECT 0")
+    assert [client.call(f"EXISTS {name}") for name in NAMES[:2]] == [1, 0]
+    assert cluster.nodes[1].view.version == 1
+
+
 def test_a_failure_switches_only_the_used_names_of_that_master_and_never_back(cluster):
     main, failing = master_of(cluster, "mymaster"), master_of(cluster, "mymaster-db1")
     listener = cluster.client(main, "SENTINEL MASTERS", "SUBSCRIBE +switch-master")
@@ -92,6 +106,12 @@ def test_every_database_runs_the_latest_version_of_a_function(cluster):
         body = f"function(keys) return redis.call('INCRBY', keys[1], {step}) end"
         loader.call("FUNCTION", "LOAD", "REPLACE", f"#!lua name=lib\nredis.register_function('add', {body})")
         assert [client.call("FCALL add 1 k") for client in clients] == [total] * 4
+
+
+def test_cluster_clients_learn_of_all_three_nodes_although_one_leads():
+    slots = RedisServers().client(1, resp3=False).call("CLUSTER SLOTS")
+    assert [last - first + 1 for first, last, _ in slots] == [16_382, 1, 1]
+    assert {master[1] for _, _, master in slots} == {7401, 7402, 7403}
 
 
 def test_cluster_clients_and_the_python_client_send_each_key_to_its_leader():

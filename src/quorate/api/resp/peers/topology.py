@@ -158,7 +158,23 @@ class Topology:
             if ranges and ranges[-1].coordinator.number == number:
                 first = ranges.pop().first
             ranges.append(SlotRange(first, (partition + 1) * slots_each - 1, members[number]))
+        if bucket.serialised and bucket.pin is None:
+            last = lists.replicas(ring.partitions - 1, bucket.n)
+            _list_standbys(ranges, [members[number] for number in last if number in reachable])
         return ranges
+
+
+def _list_standbys(ranges: list[SlotRange], replicas: list[Member]) -> None:
+    """Give one slot of the last range to each of its `replicas` that has none.
+
+    Three nodes have only one leader. redis-py forgets the nodes without slots, and could then not fail over.
+    """
+    masters = {one.coordinator.number for one in ranges}
+    last = ranges.pop()
+    standbys = [one for one in replicas if one.number not in masters][: last.last - last.first]
+    end = last.last - len(standbys)
+    ranges.append(SlotRange(last.first, end, last.coordinator))
+    ranges.extend(SlotRange(slot, slot, member) for slot, member in enumerate(standbys, end + 1))
 
 
 def node_id(member: Member | Departed) -> str:
