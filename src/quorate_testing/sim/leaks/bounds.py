@@ -187,4 +187,5 @@ def allowances(cluster: Cluster) -> dict[str, int]:
         # Wildcards and buckets with indexes keep their entries. A node may hold the previous ring's too.
         "BucketEpochs.buckets": 2 * deleted_buckets,
         "LateWrites._live_since_ms": 1 + deleted_buckets,
+        "LateWrites._prefix_lengths": deleted_buckets,
     }
