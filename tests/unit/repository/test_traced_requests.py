@@ -23,6 +23,7 @@ def documented_files(heading):
 def trace_pipeline(cluster, name, *arguments):
     """Pipeline a command for 32 keys. Returns the replies, and the files that ran, in the order of their first call."""
     session, files, profiler = session_of(cluster, 1), {}, sys.getprofile()
+    cluster.world.run(5)  # A new front end first registers its subscriptions.
     cluster.sent.clear()
     sys.setprofile(lambda frame, event, argument: files.setdefault(frame.f_code.co_filename))
     try:

@@ -20,7 +20,7 @@ from quorate.api.resp.peers.topology import Topology
 from quorate.api.resp.scan_cursors import CURSOR_CHANNEL, ScanCursors
 from quorate.api.resp.scripting.libraries import LIBRARIES_CHANGED, Libraries
 from quorate.api.resp.scripting.scripts import SCRIPT_CHANNEL, Script, Scripts
-from quorate.api.resp.subscriptions import Subscriptions
+from quorate.api.resp.subscriptions import CHANNEL, SHARDED, Subscriptions
 from quorate.api.resp.tracking import Tracking
 from quorate.api.resp.traffic.client import Client
 from quorate.api.resp.traffic.connection_limit import ConnectionLimit
@@ -36,7 +36,6 @@ from quorate.base.tasks import Tasks
 from quorate.compat import first_release
 from quorate.data.database import Database
 from quorate.interface.backups.backups import Backups
-from quorate.interface.notifications.channels import subject_of
 from quorate.interface.notifications.messages import Changed
 from quorate.interface.notifications.protocol import SUBSCRIBES, TRACKS
 from quorate.interface.reports.command_log import CommandLog, Usage
@@ -236,7 +235,7 @@ class RespListener:
             self.store.publish(channel, message, sharded)
             on_sent(self.subscriber_counts.elsewhere(channel, sharded))
         else:
-            channels.publish(subject_of(channel, sharded), message, on_sent)
+            channels.publish((SHARDED if sharded else CHANNEL, channel), message, on_sent)
 
     def _on_published(self, channel: bytes, message: bytes, sharded: bool) -> None:
         # Do not deliver this to subscribers, who must not see the scripts of other users.
