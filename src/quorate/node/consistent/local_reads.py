@@ -3,8 +3,8 @@
 The value may be old, but it was committed: storage holds only decided records (`node.consistent.groups`), and an open
 transaction keeps its write beside the value. Keys arrive separately, so a reader may see only part of a transaction.
 
-A copy answers even while its node has no vote, as after a reboot during a cut. It does not answer while it bootstraps.
-If no copy answers, the get goes to the deciding region.
+A copy answers even while its node has no vote, as after a reboot during a cut. While it bootstraps, it is its own
+node's last resort, and cannot report "not found". If no copy answers, the get goes to the deciding region.
 """
 
 from __future__ import annotations
@@ -76,7 +76,15 @@ class LocalGet(GetOperation):
             return super()._read_local_record()
         return self.tally.on_failed(self.parts.ports.number)
 
+    def _on_own_record(self, own: int, digest: int, body: bytes) -> int:
+        if body and self.parts.bootstrap.may_lack_writes(self.key) and not self._is_held_back():
+            return self.tally.on_incomplete(own, digest, body)
+        return super()._on_own_record(own, digest, body)
+
     def _send_read(self, member: int, full: bool) -> None:
+        if member == self.parts.ports.number:
+            self._apply_verdict(self._read_local_record())
+            return
         self.outcomes.note_asked_late(member)
         message = LocalRead(self.id, max(1, int(self._remaining_ms())), self.version, self.key, True)
         if not self.parts.peers.send(member, message):

@@ -217,3 +217,12 @@ def test_copies_hide_expired_and_flushed_values():
     assert (read_locally(cluster, 2), read_locally(cluster, 2, b"brief")) == ([], [b"v"])
     cluster.world.run(2_000)
     assert read_locally(cluster, 2, b"brief") == []
+
+
+def test_a_region_that_is_cut_off_during_its_bootstrap_serves_the_values_that_it_has():
+    cluster = with_value()
+    cluster.cut_link()
+    for node in US:
+        cluster.nodes[node].bootstrap.begin()
+    assert read_locally(cluster, 2) == [b"old"]
+    assert read_locally(cluster, 2, b"unknown") is None
