@@ -226,3 +226,15 @@ def test_a_region_that_is_cut_off_during_its_bootstrap_serves_the_values_that_it
         cluster.nodes[node].bootstrap.begin()
     assert read_locally(cluster, 2) == [b"old"]
     assert read_locally(cluster, 2, b"unknown") is None
+
+
+def test_a_table_that_is_written_before_its_plan_ends_reaches_the_other_region():
+    cluster = TwoRegions()
+    cluster.reports_plan_progress = False
+    cluster.create()
+    cluster.ask("PutItem", Item=item(pk="a"))
+    assert not cluster.steady()
+    cluster.until_steady()
+    cluster.replicate()
+    cluster.cut_link()
+    assert cluster.ask("GetItem", 2, Key=item(pk="a")) == {"Item": item(pk="a")}

@@ -14,7 +14,6 @@ from quorate.base.admission.limit import FORMER_LEADER
 from quorate.base.errors import PeerError, StorageError
 from quorate.base.failure import INTERNAL_ERROR, NOW_ALWAYS_WRITABLE_ERROR, Code
 from quorate.dynamo.ring.buckets import DEFAULTS
-from quorate.dynamo.ring.schemes import is_copied
 from quorate.dynamo.ring.view import Placement
 from quorate.node.common.buckets.live_buckets import BUCKET_REPLACED, LiveBuckets
 from quorate.node.common.context import NodeContext
@@ -346,7 +345,9 @@ class Groups:
     def _send_to_regions(self, tail: Tail, key: bytes, body: bytes, previous: bytes) -> None:
         """Send a record that the leader has applied to the non-voting copies in other regions."""
         bucket = self._view.bucket_of(key)
-        if is_copied(bucket.scheme) and tail.promised.proposer == self._node.ports.number:
+        # In the last stage of the plan that sets `conflicts=none`, the scheme does not show the copies yet.
+        has_copies = self._view.has_regions and bucket.serialised and not bucket.properties.regions
+        if has_copies and tail.promised.proposer == self._node.ports.number:
             self._node.cross_region.send(key, body, bucket.flags, bucket.placement_of(key), None, previous)
 
     # --- events ---
