@@ -10,13 +10,25 @@ An exact name or id always means that one node. Members on different hosts are n
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TypeVar
+from typing import Protocol, TypeVar
 
 from quorate.base.errors import CallerError
-from quorate.base.members import Member
-from quorate.metadata.messages import Candidacy
 
-N = TypeVar("N", Member, Candidacy)
+
+class NamedNode(Protocol):
+    """A member, or a node that waits to join."""
+
+    @property
+    def id(self) -> str: ...
+
+    @property
+    def name(self) -> str: ...
+
+    @property
+    def host(self) -> str: ...
+
+
+N = TypeVar("N", bound=NamedNode)
 T = TypeVar("T")
 
 

@@ -109,7 +109,7 @@ class DatabaseClients(Bursts):
 
     def audit(self, number: int, done: Done) -> None:
         def answered(reply: Any) -> None:
-            if not isinstance(reply, Error) and sum(int(balance or 0) for balance in reply):
+            if not isinstance(reply, Error) and sum(int(balance or 0) for balance in reply) != 0:
                 self.table.report_violation(CHECK_NAME, f"the accounts do not add up to 0: {reply}")
             done(reply)
 
