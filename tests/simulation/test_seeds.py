@@ -94,6 +94,7 @@ def test_different_seeds_choose_different_cluster_layouts_and_client_counts() ->
 def test_members_share_hosts_but_replicas_of_a_key_do_not(monkeypatch: pytest.MonkeyPatch) -> None:
     """The real placement passes the check, and a placement that ignores hosts fails it."""
     ring = staged(make_ring(6, 3, Layout(members_on_host=2, zones=2)))
+    ring = msgspec.structs.replace(ring, owners=sorted(ring.owners))  # A host's workers follow each other.
     assert len({member.host for member in ring.members}) == 3
     assert check_placement(ring, 3) == []
     apart = [msgspec.structs.replace(member, host=member.name) for member in ring.members]
