@@ -69,8 +69,8 @@ class DatabaseClients(Bursts):
             self.audit(number, done)
         elif rng.chance(0.2):
             payer, payee = rng.sample(ACCOUNTS, 2)
-            self.on_transaction(number)
             self._send("transfer", number, [["MULTI"], ["DECR", payer], ["INCR", payee], ["EXEC"]], done)
+            self.on_transaction(number)
         elif rng.chance(0.5):
             sentinel = rng.choice([one for one, machine in self._cluster.machines.items() if machine.ready][:SENTINELS])
             self.find_master(key[0], sentinel, lambda master: request(key, master, done) if master else done(None))
