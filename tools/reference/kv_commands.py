@@ -9,7 +9,7 @@ from tools.reference.markdown import code_list, document, table
 from quorate.api.resp.commands import ALL_COMMANDS
 
 SYNTAX: Final = {
-    "KV.GET": ("key [R n] [TIMEOUT ms] [LIFETIMES] [STAGED id]",
+    "KV.GET": ("key [R n] [TIMEOUT ms] [LIFETIMES] [LOCAL] [STAGED id]",
                "Returns `[context, siblings]`. Each sibling is `[value, content type, written, expires]`, with times "
                "in Unix milliseconds and 0 for no expiry. A missing key has no siblings."),
     "KV.PUT": ("key value [CTX context] [TYPE content-type] [TTL seconds] [PXAT unix-ms] [W n] [STRICT] [OP id] "
@@ -19,15 +19,15 @@ SYNTAX: Final = {
     "KV.TRANSACT": ("[IF key context] [PUT key value content-type ttl|@unix-ms] [DEL key] …",
                     "Runs a transaction, and returns `OK`. If a key has changed, writes nothing, and returns a "
                     "`KV.GET` reply for each `IF`. A `ttl` of -1 means the bucket's."),
-    "KV.KEYS": ("bucket [PREFIX text] [LIMIT n] [CURSOR cursor] [TIMEOUT ms]",
+    "KV.KEYS": ("bucket [PREFIX text] [LIMIT n] [CURSOR cursor] [LOCAL] [TIMEOUT ms]",
                 "Returns `[cursor, keys]`. The last page has an empty cursor."),
-    "KV.RANGE": ("prefix [FROM text] [TO text] [REV] [VALUES] [LIMIT n] [CURSOR cursor] [TIMEOUT ms]",
+    "KV.RANGE": ("prefix [FROM text] [TO text] [REV] [VALUES] [LIMIT n] [CURSOR cursor] [LOCAL] [TIMEOUT ms]",
                  "Returns `[cursor, names]` of a [range](../build/queries.md#ranges). `VALUES` pairs each name with "
                  "its `KV.GET` reply."),
     "KV.INDEX": ("CREATE bucket name field [TEXT|NUMBER|TIME]",
                  "Creates an index. Also `DROP bucket name`, `LIST bucket`, and `FIELDS bucket` for only the fields."),
     "KV.QUERY": ("bucket index [EQ value] [FROM value] [TO value] [REV] [VALUES] [LIMIT n] [CURSOR cursor] "
-                 "[PARTIAL] [TIMEOUT ms]",
+                 "[PARTIAL] [LOCAL] [TIMEOUT ms]",
                  "Queries an index, and replies like `KV.RANGE`. `PARTIAL` appends 1 or 0: whether it is incomplete."),
     "KV.FEED": ("ON|OFF bucket", "Turns the change feed on or off."),
     "KV.CHANGES": ("bucket [CURSOR cursor] [LIMIT n] [WAIT ms] [PARTIAL] [TIMEOUT ms]",
@@ -63,6 +63,7 @@ _OPTIONS: Final = """
 - `R` and `W` override the bucket's quorums. `STRICT` excludes fallbacks.
 - `IF` takes `ABSENT`, `PRESENT` or a context, and needs a `conflicts=none` bucket. If it fails, the reply is that
   of `KV.GET`.
+- `LOCAL` asks for a [local read](../operate/regions.md#local-reads).
 - `LIFETIMES` appends 1 to each value that follows the bucket's `ttl`, and 0 to the others.
 """
 _RETRIES: Final = """

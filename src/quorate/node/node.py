@@ -166,7 +166,7 @@ class Node:
             self.peers.on_restarted()
         try:
             self._saved_trees.start()
-            self.router.recount.on_ring_changed()
+            self.router.sizes.recount.on_ring_changed()
             self.storage.completions.load(self._is_new_member)
             self._save_completeness()
             self.bootstrap.restore()

@@ -151,7 +151,7 @@ class RingService(Component):
                 # Send the removed member this ring explicitly: the usual broadcast reaches only current members.
                 self._rings.send_ring(number)
         self._storage.trees.on_buckets_changed()
-        self._node.recount.on_ring_changed()
+        self._node.sizes.recount.on_ring_changed()
         self._storage.registers.traced.on_ring()
         self._storage.withheld.on_ring()
         self.undo.on_ring()

@@ -33,7 +33,6 @@ from quorate.node.common.parts.quotas import Quotas
 from quorate.node.common.parts.sizes import Sizes
 from quorate.node.common.parts.write_gate import WriteGate
 from quorate.node.common.parts.write_holds import WriteHolds
-from quorate.replica.sizes.recount import Recount
 from quorate.replica.storage import NodeStorage
 from quorate.values.requests import PutRequest
 
@@ -74,8 +73,7 @@ class NodeContext:
         self.write_holds = WriteHolds(ports.clock)
         self.cross_region = CrossRegionReplication(ports, read_only_mode, view, peers, rings, storage)
         self.late_attempts = LateAttempts(ports, read_only_mode, view, peers, load, storage)
-        self.recount = Recount(ports, view, load.background, storage, storage.sizes)
-        self.sizes = Sizes(ports, view, peers, storage, bootstrap)
+        self.sizes = Sizes(ports, view, peers, storage, bootstrap, load.background)
         self.quotas = Quotas(self.parts, view, storage, self.sizes)
         self.key_uses = self.quotas.uses
         self.gate = WriteGate(view, self.write_holds, self.quotas)

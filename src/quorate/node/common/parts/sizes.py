@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Final
 
+from quorate.base.admission.background import BackgroundAdmission
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.answers import answers_with_own, serve_questions
@@ -22,6 +23,7 @@ from quorate.net.waits import pause, run
 from quorate.node.common.parts.messages import SizesAsk, SizesReply
 from quorate.node.common.parts.peers import NodePeers
 from quorate.replica.sizes.counters import OTHERS
+from quorate.replica.sizes.recount import Recount
 from quorate.replica.sizes.sums import Sums, counting_member
 from quorate.replica.storage import NodeStorage
 
@@ -38,7 +40,13 @@ class Sizes:
     """Adds up this node's counters, and collects the other members' sums."""
 
     def __init__(
-        self, ports: Ports, view: NodeView, peers: NodePeers, storage: NodeStorage, bootstrap: Bootstrap
+        self,
+        ports: Ports,
+        view: NodeView,
+        peers: NodePeers,
+        storage: NodeStorage,
+        bootstrap: Bootstrap,
+        budget: BackgroundAdmission,
     ) -> None:
         self._ports = ports
         self._view = view
@@ -46,6 +54,7 @@ class Sizes:
         self._storage = storage
         self._bootstrap = bootstrap
         self._sums: Sums | None = None
+        self.recount = Recount(ports, view, budget, storage, storage.sizes)
         ports.tasks.add("sizes", self._drop_expired_slots, 0)
         serve_questions(peers, SizesAsk, self._answer)
 

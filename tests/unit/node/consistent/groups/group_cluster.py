@@ -12,6 +12,8 @@ GROUP = (1, 2, 3)
 def group_cluster(size: int = 3, **more: Any) -> TransactionCluster:
     """Return a cluster that has finished its startup repair, and in which node 1 leads the replica group."""
     cluster = TransactionCluster(size, anti_entropy=True, **more)
+    for node in cluster.nodes:
+        cluster.server(node)  # A new front end registers its subscriptions.
     cluster.world.run(3_000)
     assert cluster.client(1).call("MSET", "b:x", 0, "c:y", 0) == b"OK"
     cluster.world.run(3_000)
