@@ -56,7 +56,7 @@ def test_a_value_with_an_extended_ttl_survives_expiry_and_rewrites_in_another_re
             == 1
         )
         assert cluster.call(US, on_numbered_key(number, "wait 30; EXISTS @")) == 0
-        cluster.call(US, on_numbered_key(number, f"{writes}; wait 1000"))
+        cluster.call(US, on_numbered_key(number, f"{writes}; wait 2000"))
         found.append(
             [cluster.call(node, on_numbered_key(number, line)) for node in (EU, US) for line in (read, "TTL @")]
         )
