@@ -1,0 +1,42 @@
+"""A request needs about as many messages on large hosts as on small ones, and the workers share the work."""
+
+from functools import cache
+
+import pytest
+from benchmarks.scaling.hosts import Shape
+from benchmarks.scaling.requests import measure
+from benchmarks.scaling.simulated_hosts import SimulatedHosts
+from benchmarks.scaling.workloads import WORKLOADS, Application
+
+pytestmark = pytest.mark.extended
+
+
+@pytest.fixture(scope="module")
+def cost_of():
+    @cache
+    def application(workers, *kind):
+        return Application(SimulatedHosts(Shape(3, workers), *kind, is_timed=False))
+
+    def cost(name, workers):
+        workload = WORKLOADS[name]
+        clients = workload.clients or 48 * workers
+        return measure([application(workers, workload.as_redis, workload.conflicts)], workload, 12 * clients, clients)
+
+    return cost
+
+
+@pytest.mark.parametrize("workers", [3, pytest.param(16, marks=pytest.mark.slow)])
+@pytest.mark.parametrize(("name", "messages_max"), [("SET", 1.3), ("GET", 0.7), ("none GET", 2.1), ("Celery job", 6.0)])
+def test_more_workers_add_few_messages(cost_of, name, messages_max, workers):
+    small, large = cost_of(name, 1), cost_of(name, workers)
+    assert small.messages <= messages_max
+    assert large.messages <= 1.5 * small.messages
+
+
+@pytest.mark.parametrize("workers", [3, pytest.param(16, marks=pytest.mark.slow)])
+@pytest.mark.parametrize(("name", "messages_max"), [("none SET", 0.7), ("16 databases", 1.5)])
+def test_leaders_share_the_writes_and_still_batch_them(cost_of, name, messages_max, workers):
+    """A single leader puts all writes in flight into one message, so a ratio to it would say little."""
+    small, large = cost_of(name, 1), cost_of(name, workers)
+    assert large.messages <= messages_max
+    assert small.busiest_us / large.busiest_us >= workers / 2
