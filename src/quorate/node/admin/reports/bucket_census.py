@@ -24,6 +24,7 @@ from quorate.base.limits import MIB, SCAN_CHUNK_BYTES, SCAN_WAIT_MS_MAX
 from quorate.base.ports import Space
 from quorate.base.ranges import STORED_BUCKET_BYTES_MAX
 from quorate.dynamo.gossip.answers import answers_with_own, serve_questions
+from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import BucketView
 from quorate.interface.reports.bucket_sizes import BUCKETS_PER_PAGE_MAX, BucketSize, SizesPage, SizesRequest
 from quorate.metadata.bucket_epochs import is_wildcard
@@ -265,9 +266,9 @@ class BucketCensus(Component):
             end = prefix_end(start)
         self._storage.commits.flush()
         heads: list[tuple[bytes, int]] = []
-        views = self._view.listed(ask.bucket)
+        views = self._kinds_of_buckets(ask.bucket)
         for partition in range(self._view.ring.partitions):
-            if any(self._ports.number in view.placements[partition].all_replicas for view in views):
+            if any(self._is_counted_here(view, partition, ask) for view in views):
                 await self._seek_next_bucket(heads, partition, start, end)
         sizes: list[tuple[bytes, int, int]] = []
         ttls: list[tuple[int, int]] = []
@@ -305,6 +306,12 @@ class BucketCensus(Component):
         if counted is None or sizes.recount_from is not None:
             return tally.may_skip_partition()
         return tally.add_counted(counted, self._ports.clock.wall_ms())
+
+    def _kinds_of_buckets(self, name: bytes) -> list[BucketView]:
+        """The bucket `name`, or one bucket for each way in which the members share the counting."""
+        view = self._view
+        buckets = [view.bucket(name)] if name else [view.bucket(DEFAULTS), *view.named().values()]
+        return list({(one.scheme, one.serialised): one for one in buckets}.values())
 
     def _is_counted_here(self, bucket: BucketView, partition: int, ask: CensusAsk) -> bool:
         placement = bucket.placements[partition]
