@@ -25,14 +25,14 @@ both_layouts = pytest.mark.parametrize("keys", [EVEN_KEYS, SKEWED_KEYS], ids=["e
 
 
 def stocked(keys, size, **options):
-    """A cluster that holds `keys`, and in which each block of a transfer takes two seconds."""
+    """A cluster that holds `keys`, and in which each block of a transfer takes 1.8 s, just under `SLOW_RANGE_MS`."""
     cluster = MembershipCluster(size, anti_entropy=True, **options)
     cluster.world.run(2_000)
     for number in cluster.nodes:
         for key in keys:
             plant_record(cluster, number, key, record_of(b'{"city": "Oslo"}'))
     cluster.world.run(10)
-    cluster.postpones = lambda sender, target, message: 2_000 * isinstance(message, LeafKeysReply)
+    cluster.postpones = lambda sender, target, message: 1_800 * isinstance(message, LeafKeysReply)
     return cluster
 
 
