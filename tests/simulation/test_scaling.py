@@ -40,3 +40,14 @@ def test_leaders_share_the_writes_and_still_batch_them(cost_of, name, messages_m
     small, large = cost_of(name, 1), cost_of(name, workers)
     assert large.messages <= messages_max
     assert small.busiest_us / large.busiest_us >= workers / 2
+
+
+def test_a_worker_spends_its_comparisons_on_the_members_that_share_its_partitions():
+    hosts = SimulatedHosts(Shape(3, 4), is_timed=False)
+    hosts.wait(5_000)
+    counters = hosts.cluster.machines[1].node.ports.counters
+    for _ in range(hosts.shape.members):
+        before = counters["partitions_compared"]
+        hosts.cluster.machines[1].node.router.bootstrap.wake()
+        hosts.wait(300)
+        assert counters["partitions_compared"] > before

@@ -117,6 +117,7 @@ _BY_MEMBER: Final = (
     "Links._losses_ms",
     "Links._queued_notice_ms",
     "Links.by_destination",
+    "NodeAntiEntropy._partners",
     "NodeHandoff._replicas_fully_tried",
     "NodePeers._returning_until_ms",
     "PageTransfer._disconnection_counts",

@@ -50,6 +50,7 @@ class NodeAntiEntropy(AntiEntropy):
         self._history: dict[int, dict[int, _ComparisonHistory]] = defaultdict(lambda: defaultdict(_ComparisonHistory))
         """The history of comparisons, keyed by replica placement (`dynamo.ring.schemes`) and then by partition."""
         self._last_end_reason = ""
+        self._partners: set[int] | None = None
         self._bucket_task = node.ports.tasks.add("bucket-transfer", self._exchange_for_bucket_plan, 0)
         self._backlogs = node.cross_region.backlogs
         self.notices = CatchUpNotices(node, self._peer_of_slow_exchange)
@@ -58,6 +59,7 @@ class NodeAntiEntropy(AntiEntropy):
         """Forget the peers that have left, and start an exchange immediately if this node needs data. Call this with
         each new ring.
         """
+        self._partners = None
         self._last_with = {peer: last for peer, last in self._last_with.items() if peer in self._view.names}
         if self._has_bucket_plan():
             self._bucket_task.hurry()
@@ -85,7 +87,18 @@ class NodeAntiEntropy(AntiEntropy):
         return self.notices.postpones(peer, has_begun) and not self._is_bootstrap_waiting()
 
     def _peers_to_compare(self) -> list[int]:
-        return [peer for peer in super()._peers_to_compare() if not self._is_postponed(peer, has_begun=False)]
+        peers = [peer for peer in super()._peers_to_compare() if not self._is_postponed(peer, has_begun=False)]
+        if self._bootstrap.partitions or self._view.ring.transition is not None:
+            return peers
+        # An aligned worker shares partitions with few members. Turns for the others would only delay its repairs.
+        return sorted(peers, key=lambda peer: peer in self._last_with and not self._shares_partitions_with(peer))
+
+    def _shares_partitions_with(self, peer: int) -> bool:
+        if self._partners is None:
+            schemes = self._parts.storage.trees.schemes()
+            placements = [one for scheme in schemes for one in self._view.placements_of(scheme) if one.stores]
+            self._partners = {member for placement in placements for member in placement.partners}
+        return peer in self._partners
 
     def _is_awaiting_first_exchange(self, peer: int) -> bool:
         return super()._is_awaiting_first_exchange(peer) and not self._is_postponed(peer, has_begun=False)
