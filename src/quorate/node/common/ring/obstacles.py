@@ -117,7 +117,10 @@ def advice_on_blockers(node: NodeContext, leavers_away: Collection[int], newcome
         return [f"{_format_members(peers, silent)}: not answering, {_with_advice(node, silent, text)}"]
     needed = members_blocking_plan(view.joint, down, view.quorums)
     newcomers = [number for number in needed if number in transition.joining]
-    if newcomers and newcomers_are_late:
+    if newcomers and newcomers_are_late and all(map(peers.connected, newcomers)) and not view.joint.connecting:
+        # A newcomer that is busy with copying is often suspected. Aborting would discard its work.
+        found.append(f"{_format_members(peers, newcomers)}: connected but slow, and must receive its data first")
+    elif newcomers and newcomers_are_late:
         text = "must receive its data first. Start it, or run `quorate abort`"
         if view.joint.connecting:
             text = "has to connect first. Start it; if it does not connect within a minute, the plan is aborted"

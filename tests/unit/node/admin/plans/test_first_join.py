@@ -86,3 +86,18 @@ def test_the_log_advises_an_abort_if_the_newcomer_dies_after_it_has_connected(ca
     assert not isinstance(cluster.abort(1), Failure)
     write_while(cluster, lambda: not cluster.steady())
     assert isinstance(cluster.put(1, KEYS[0], b"v-" + KEYS[0]), PutResult)
+
+
+def test_the_log_advises_no_abort_while_a_slow_newcomer_is_connected(caplog: pytest.LogCaptureFixture) -> None:
+    cluster = begin_first_join()
+    cluster.run_until(lambda: cluster.starting == 2, "it is told")
+    cluster.reports_plan_progress = False
+    cluster.join(2, newborn=True)
+    cluster.until_stage(Stage.READ_OLD)
+    cluster.holds = lambda sender, target, message: sender == 2
+    cluster.nodes[1].peers.detector.suspect(2, cluster.ports[1].monotonic_ms(), "it is slow")
+    cluster.world.run(60_000)
+    assert "waits. n2" in caplog.text and "quorate abort" not in caplog.text
+    cluster.kill(2)
+    cluster.world.run(60_000)
+    assert "quorate abort" in caplog.text
