@@ -125,10 +125,13 @@ class JointPlacements:
         made = self._placements_by_scheme.get(scheme)
         if made is None:
             made = self._placements_by_scheme[scheme] = [None] * self.ring.partitions
-        partition = self._first_with_same_placement[partition] if None in pins_of(scheme) else 0
+            if None not in pins_of(scheme):
+                made[:] = [self._compute_placement(self._placement_partitions(0, scheme), scheme)] * len(made)
         found = made[partition]
         if found is None:
-            found = made[partition] = self._compute_placement(self._placement_partitions(partition, scheme), scheme)
+            first = self._first_with_same_placement[partition]
+            found = made[first] or self._compute_placement(self._placement_partitions(first, scheme), scheme)
+            made[first] = made[partition] = found
         return found
 
     @cached_property

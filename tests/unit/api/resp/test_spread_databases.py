@@ -1,5 +1,7 @@
 """Databases with their own replica groups: clients find their leaders, and commands across them stay atomic."""
 
+from unittest import mock
+
 import pytest
 from msgspec.structs import replace
 
@@ -9,9 +11,11 @@ from quorate.client.policy.routing import Node, Router
 from quorate.client.wire.commands import get_command, ring_of_reply
 from quorate.client.wire.ring_reply import databases_of_reply, groups_of_reply
 from quorate.dynamo.ring.transition import side_of
+from quorate.interface.membership import Join
 from quorate.metadata.contents import decode_ring_value, encode_metadata
 from quorate.metadata.placement.pinning import with_first_pins
 from quorate.metadata.redis_settings import RedisSettings
+from quorate.node.upkeep.repair.bootstrap import PlanBootstrap
 from tests.support.protocols.cluster_client import ClusterClient
 from tests.unit.api.resp.three_servers import RedisServers
 
@@ -61,6 +65,18 @@ def test_clients_learn_the_pins_of_databases_although_those_count_as_buckets_wit
     assert client.call("KV.BUCKETS") == b"{}"
     placement = databases_of_reply(client.call("KV.RING"), 3)[BUCKETS[1]]
     assert (placement.conflicts, placement.pinned_to) == ("none", cluster.nodes[1].bucket_properties(BUCKETS[1]).pin)
+
+
+def test_a_join_chooses_sources_for_whole_databases_and_not_for_each_partition():
+    cluster = RedisServers(anti_entropy=True, before_boot=found_as_redis, partitions=128)
+    cluster.run_until(lambda: not any(node.lacking() for node in cluster.nodes.values()), "all nodes are ready")
+    client = cluster.client(1, *[f"SET {name} v" for name in NAMES])
+    cluster.wait_to_join(4)
+    with mock.patch.object(PlanBootstrap, "_is_due", autospec=True, side_effect=PlanBootstrap._is_due) as is_due:
+        cluster.begin(1, Join("n4"))
+        cluster.until_steady()
+    assert 0 < is_due.call_count < 128
+    assert client.call("EXISTS " + " ".join(NAMES)) == len(NAMES)
 
 
 def test_a_small_database_is_flushed_without_a_ring_change(cluster):

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection, Iterator, Mapping
+from itertools import groupby
 from typing import Any, Final
 
 import msgspec
@@ -41,6 +42,8 @@ REPORT_ROWS_MAX: Final = 64
 PlacedPartition = tuple[Scheme, int]
 """A replica placement (`dynamo.ring.schemes`) and a partition number. Buckets with one placement are copied
 together."""
+_State = tuple[Scheme, JointPlacement, dict[int, bool], bool]
+"""A waiting partition's scheme, placement and comparisons, and whether this node's own copy is incomplete."""
 
 
 class PlanBootstrap(Component):
@@ -93,12 +96,25 @@ class PlanBootstrap(Component):
 
     def partitions_wanted_from(self, peer: int) -> dict[PlacedPartition, bool]:
         """Return the partitions that this node should now compare with `peer`."""
+        wanted: dict[PlacedPartition, bool] = {}
+        for (_, placed, compared, _), run in self._runs_of(self.waiting):
+            if not compared.get(peer) and self._is_due(peer, placed, compared):
+                wanted.update(dict.fromkeys(run, True))
+        return wanted
+
+    def _runs_of(self, parts: Collection[PlacedPartition]) -> Iterator[tuple[_State, Iterator[PlacedPartition]]]:
+        """Group consecutive `parts` that are in the same state, so that each run is examined once.
+
+        Every database that moves adds all partitions of the ring, and they all have the same replicas.
+        """
         joint = self._view.joint
-        return {
-            (scheme, partition): True
-            for (scheme, partition), compared in self.waiting.items()
-            if not compared.get(peer) and self._is_due(peer, joint.of(partition, scheme), compared)
-        }
+        incomplete = self._bootstrap.partitions
+
+        def state_of(part: PlacedPartition) -> _State:
+            scheme, partition = part
+            return scheme, joint.of(partition, scheme), self.waiting[part], partition in incomplete
+
+        return groupby(parts, state_of)
 
     def _is_due(self, peer: int, placed: JointPlacement, compared: Mapping[int, bool]) -> bool:
         """True if the partition should be compared with `peer` now.
@@ -132,11 +148,11 @@ class PlanBootstrap(Component):
         self._plan_rank, self._has_begun_saving = rank, False
         self.waiting = {part: {} for part in self._parts()}
         self._has_work = bool(self.waiting) or self._view.converting is not None
-        for scheme, partition in list(self.waiting):
-            sources = _source_groups(self._view.joint.of(partition, scheme))
-            if all(member in transition.stopped for before in sources for member in before):
-                # The operator has declared all sources of this partition lost, so there is nothing to copy.
-                del self.waiting[scheme, partition]
+        for (_, placed, _, _), run in self._runs_of(list(self.waiting)):
+            if all(member in transition.stopped for before in _source_groups(placed) for member in before):
+                # The operator has declared all sources of these partitions lost, so there is nothing to copy.
+                for part in run:
+                    del self.waiting[part]
         self._began_ms = self._last_received_ms = self._ports.clock.monotonic_ms()
         self._awaits_first_replica = True
         self._records_at_start = self._ports.counters.get("records_received_in_repair", 0)
@@ -202,11 +218,9 @@ class PlanBootstrap(Component):
         down = self._peers.unusable()
         found: dict[PlacedPartition, list[int]] = {}
         known: dict[tuple[object, ...], list[int]] = {}
-        for part in parts:
-            scheme, partition = part
-            before, *given_up = _source_groups(view.joint.of(partition, scheme))
-            compared = self.waiting[part]
-            stays, incomplete = me in before, partition in self._bootstrap.partitions
+        for (scheme, placed, compared, incomplete), run in self._runs_of(parts):
+            before, *given_up = _source_groups(placed)
+            stays = me in before
             alike = (scheme, before, *given_up, incomplete, *compared.items())
             if alike not in known:
                 quorums = [found for found in view.quorums if found.scheme == scheme and (found.former or not stays)]
@@ -219,7 +233,7 @@ class PlanBootstrap(Component):
                     every = [found for found in view.quorums if found.scheme == scheme]
                     awaited += sources_awaited(replicas, whole, lost, down, every, stays=True)
                 known[alike] = sorted(awaited, key=lambda member: member in down)
-            found[part] = known[alike]
+            found.update(dict.fromkeys(run, known[alike]))
         return found
 
     def _finish_if_complete(self, parts: Collection[PlacedPartition]) -> bool:
