@@ -1,6 +1,6 @@
 """Measure how long `conflicts=none` keys refuse writes after `kill -9` of their leader.
 
-    python -m benchmarks.availability.failover [--kills 10] [--keys 10]
+    python -m benchmarks.availability.failover [--kills 10] [--keys 10] [--read-lease]
 
 It runs five nodes and a bucket with `conflicts=none`. One Python client writes keys that have the same leader, and
 rewrites each key as soon as its last write is acknowledged. Then the leader is killed. The outage of a key is the
@@ -37,12 +37,13 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--kills", type=int, default=10, help="how many leaders to kill")
     parser.add_argument("--keys", type=int, default=10, help="keys that are written at the same time")
+    parser.add_argument("--read-lease", action="store_true", help="give the bucket read_lease=true")
     options = parser.parse_args()
     with (
         tempfile.TemporaryDirectory(prefix="quorate-failover-") as folder,
         running_cluster(Path(folder) / "data") as nodes,
     ):
-        outages_s = asyncio.run(measure(nodes, options.kills, options.keys))
+        outages_s = asyncio.run(measure(nodes, options.kills, options.keys, options.read_lease))
     worst_s, median_s = max(outages_s), statistics.median(outages_s)
     met = "ok  " if worst_s <= OUTAGE_MAX_S else "MISS"
     say(
@@ -51,13 +52,13 @@ def main() -> None:
     )
 
 
-async def measure(nodes: Nodes, kills: int, count: int) -> list[float]:
+async def measure(nodes: Nodes, kills: int, count: int, read_lease: bool) -> list[float]:
     """Kill a leader `kills` times, and return the seconds for which each key could not be written each time."""
     outages_s: list[float] = []
     addresses = [member.client_address for member in nodes.members]
     async with quorate.aio.connect(",".join(addresses)) as client:
         bucket = client.bucket(BUCKET)
-        await bucket.configure(conflicts="none")
+        await bucket.configure(conflicts="none", read_lease=read_lease)
         for turn in range(kills):
             victim = 1 + turn % len(nodes.members)
             histories: list[list[float]] = [[] for _ in range(count)]
