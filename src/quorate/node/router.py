@@ -23,7 +23,6 @@ from functools import partial
 from msgspec.structs import replace
 
 from quorate.base.admission.limit import CLIENT, GaveUp, Limit
-from quorate.base.keyspace import bucket_name
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.load import Load
@@ -151,7 +150,7 @@ class Router(NodeContext):
         if self._cold_reads.is_on and self.cold_requests.parks(request, reply, partial(self.route_expiry, limit=limit)):
             return
         if self.view.has_bucket_epochs:
-            request = replace(request, bucket=self.view.bucket_epochs.live(bucket_name(request.bucket)))
+            request = replace(request, bucket=self.live_buckets.live_name(request.bucket))
         bucket = self.view.bucket(request.bucket)
         refusal = self._plain_path.refusal("w", bucket.w, bucket.n_max)
         refusal = refusal or self.gate.expiry_refusal(bucket, request)

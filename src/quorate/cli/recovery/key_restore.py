@@ -1,6 +1,7 @@
 """`restore --key` and `--written-between`: return some keys to the backup, while clients use the others.
 
-`key_plan` finds the keys. Their records go to a staged epoch, from which the nodes copy them (`data.restored_keys`).
+`key_plan` finds the keys. Their records go to a staged epoch, from which the nodes copy them
+(`data.types.restored_keys`).
 A restored key has a new write, outside the window, so repeating an interrupted command continues it.
 """
 

@@ -62,6 +62,10 @@ def _needs_live_epoch(request: GetRequest | PutRequest) -> bool:
 class LiveBuckets(Component):
     """Adds the live epoch to a request's bucket name, and retries the request if the bucket is deleted or replaced."""
 
+    def live_name(self, bucket: bytes) -> bytes:
+        """The name under which the live epoch of `bucket` is stored."""
+        return self._view.bucket_epochs.live(bucket_name(bucket))
+
     def direct_get_to_live_epoch(self, request: GetRequest) -> GetRequest:
         """Return the get, directed to the epoch of its bucket that reads now use."""
         stored = self._view.bucket_epochs.read_as(request.bucket)

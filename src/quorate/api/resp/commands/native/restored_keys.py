@@ -1,4 +1,4 @@
-"""The subcommands of KV.RESTORE for `quorate restore --key` and `--written-between` (`data.restored_keys`).
+"""The subcommands of KV.RESTORE for `quorate restore --key` and `--written-between` (`data.types.restored_keys`).
 
     LIST bucket cursor               -> [cursor, [[key, time] ...]] for the keys that exist
     TIMES bucket key ...             -> [[1 if it exists, time] ...]; the time is 0 without a value or tombstone
@@ -20,7 +20,7 @@ from quorate.base.keyspace import check_bucket_name, check_key, stored_bucket
 from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.base.ranges import COUNT_MAX
 from quorate.data.fan_out import for_each
-from quorate.data.restored_keys import delete_key, restore_key
+from quorate.data.types.restored_keys import delete_key, restore_key
 from quorate.interface.store import KeysRequest
 
 KEY_SUBCOMMANDS: Final = (b"LIST", b"TIMES", b"COPY", b"DELETE")
