@@ -9,19 +9,20 @@ comes from the kernel (`ss`, of iproute2): on loopback, each frame between nodes
 from __future__ import annotations
 
 import argparse
-import json
+import os
 import re
 import socket
 import subprocess
 import sys
 import time
-import urllib.request
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import ExitStack
-from functools import partial
+from functools import cache, partial
 from typing import Any
 
+import boto3
 import hiredis
+from botocore import xform_name
 
 from benchmarks.scaling.hosts import Connection, Shape, Words, parse_shapes
 from benchmarks.scaling.requests import measure
@@ -31,6 +32,13 @@ from benchmarks.shared.installed_cluster import installed_cluster
 from benchmarks.shared.local_nodes import WAIT_S, say
 from quorate.base import steps
 from quorate.cli.nodes.local_cluster import HTTP_PORT_OFFSET, PEER_PORT_OFFSET
+
+
+@cache
+def _dynamodb_client(port: int) -> Any:
+    os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
+    keys = {"aws_access_key_id": "any", "aws_secret_access_key": "any"}
+    return boto3.client("dynamodb", "us-east-1", endpoint_url=f"http://127.0.0.1:{port}", **keys)
 
 
 class RealHosts:
@@ -62,11 +70,8 @@ class RealHosts:
         return send
 
     async def call_dynamodb(self, member: int, operation: str, body: dict[str, Any]) -> dict[str, Any]:
-        url = f"http://127.0.0.1:{self.base_port + HTTP_PORT_OFFSET + member}/"
-        headers = {"X-Amz-Target": f"DynamoDB_20120810.{operation}", "Content-Type": "application/x-amz-json-1.0"}
-        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with opener.open(urllib.request.Request(url, json.dumps(body).encode(), headers), timeout=WAIT_S) as reply:
-            return json.load(reply)
+        client = _dynamodb_client(self.base_port + HTTP_PORT_OFFSET + member)
+        return getattr(client, xform_name(operation))(**body)
 
     def run(self, *clients: Coroutine[Any, Any, Any]) -> None:
         for client in clients:
