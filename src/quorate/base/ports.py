@@ -110,6 +110,9 @@ class Transport(Protocol):
         Returns False, and never sends the message, if there is no connection or its buffer is full.
         """
 
+    def flush(self, member: int) -> None:
+        """Send the frame for `member` now. A frame is delivered whole, so later messages would delay its first ones."""
+
     def connected(self, member: int) -> bool: ...
 
     def heard_ms(self, member: int) -> float:

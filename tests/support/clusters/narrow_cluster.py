@@ -28,8 +28,12 @@ class NarrowCluster(RedisCluster):
         self.inward = Bottleneck(bytes_per_s)
         self.bytes_by_kind: Counter[str] = Counter()
         self.waits_ms: list[float] = []
-        """How long each message has waited for the link."""
+        """How long each frame has waited for the link."""
         self.suspicions: set[tuple[int, int]] = set()
+        self.jitter_ms = 0.0
+        """The mean of a random delay of each frame, as on busy hosts."""
+        self._open_frames: dict[tuple[int, int], list[PeerMessage]] = {}
+        self._arrival_us: dict[tuple[int, int], int] = {}
         self._random = Random(1)
         super().__init__(*properties, **{"size": 6, "regions": ("eu", "us"), "places": {0: "far"}, **more})
         self.world.run(2_000)
@@ -40,11 +44,22 @@ class NarrowCluster(RedisCluster):
             super().send_on_link(sender, target, message)
             self.sent.clear()
             return
-        frame = encode_messages([message])
+        self.bytes_by_kind[type(message).__name__] += len(encode_messages([message]))
+        if (sender, target) not in self._open_frames:
+            self.world.at(0, lambda: self.end_frame(sender, target))
+        self._open_frames.setdefault((sender, target), []).append(message)
+
+    def end_frame(self, sender: int, target: int) -> None:
+        """Send the queued messages. As with the real transport, they all arrive with the last byte."""
+        if (sender, target) not in self._open_frames:
+            return
+        frame = encode_messages(self._open_frames.pop((sender, target)))
         now_us = self.world.loop.now_us
         wait_ms = ((self.outward if target in self.far else self.inward).passed_us(now_us, len(frame)) - now_us) / 1000
         self.waits_ms.append(wait_ms)
-        self.bytes_by_kind[type(message).__name__] += len(frame)
+        delay_ms = wait_ms + self.way_ms + self.jitter_ms * self._random.expovariate(1)
+        arrival_us = max(now_us + round(delay_ms * 1000), self._arrival_us.get((sender, target), 0))
+        self._arrival_us[sender, target] = arrival_us
         self.suspicions.update((sender, other) for other in self.nodes[sender].peers.detector.suspects)
         self.frames[sender, target, "sent"] += 1
 
@@ -52,9 +67,10 @@ class NarrowCluster(RedisCluster):
             if self.linked(sender, target):
                 self.heard_ms[target, sender] = self.world.now_ms
                 self.frames[target, sender, "received"] += 1
-                self.nodes[target].on_message(sender, CODEC.decode(frame)[0], wait_ms)
+                for message in CODEC.decode(frame):
+                    self.nodes[target].on_message(sender, message, (arrival_us - now_us) / 1000 - self.way_ms)
 
-        self.world.loop.at(now_us + round((wait_ms + self.way_ms) * 1000), deliver)
+        self.world.loop.at(arrival_us, deliver)
 
     def call(self, *arguments: Any) -> Any:
         """Run Redis commands at a node, or a function that takes a callback."""

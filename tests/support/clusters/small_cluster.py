@@ -93,6 +93,9 @@ class Wire:
         self._cluster.transmit(self._number, member, message)
         return True
 
+    def flush(self, member: int) -> None:
+        self._cluster.end_frame(self._number, member)
+
     def connected(self, member: int) -> bool:
         return self._cluster.linked(self._number, member)
 
@@ -412,6 +415,9 @@ class SmallCluster:
 
         way_ms = self.one_way_ms(sender, target)
         self.world.at(max(way_ms, self.delay_ms.get(sender, 1), self.delay_ms.get(target, 1)), deliver)
+
+    def end_frame(self, sender: int, target: int) -> None:
+        """Do nothing, because each message travels alone here."""
 
     def one_way_ms(self, sender: int, target: int) -> float:
         """Return how long a message takes between two healthy members."""

@@ -49,6 +49,9 @@ class FaultyTransport:
         self._scheduler.call_later(delay_ms, arrive)
         return True
 
+    def flush(self, member: int) -> None:
+        self._inner.flush(member)
+
     def connected(self, member: int) -> bool:
         return self._inner.connected(member)
 

@@ -196,6 +196,11 @@ class TcpTransport:
         connection = self._ready.get(member)
         return connection is not None and connection.send(message)
 
+    def flush(self, member: int) -> None:
+        connection = self._ready.get(member)
+        if connection is not None:
+            connection.flush()
+
     def connected(self, member: int) -> bool:
         return member in self._ready
 

@@ -102,6 +102,10 @@ class SimTransport:
             queued.append(message)
         return True
 
+    def flush(self, member: int) -> None:
+        if member in self._outbox:
+            self._send_frame(member, self._outbox.pop(member))
+
     def connected(self, member: int) -> bool:
         return member in self.connections
 
@@ -136,7 +140,10 @@ class SimTransport:
     def _flush_outbox(self) -> None:
         outbox, self._outbox = self._outbox, {}
         for member, messages in outbox.items():
-            connection = self.connections.get(member)
-            if connection is not None:
-                self.sent[member] = self.sent.get(member, 0) + 1
-                self._network.transmit(connection, self._member, member, encode_messages(messages))
+            self._send_frame(member, messages)
+
+    def _send_frame(self, member: int, messages: list[PeerMessage]) -> None:
+        connection = self.connections.get(member)
+        if connection is not None:
+            self.sent[member] = self.sent.get(member, 0) + 1
+            self._network.transmit(connection, self._member, member, encode_messages(messages))

@@ -1,7 +1,10 @@
 """One link: a queue for each lane, emptied as fast as the window allows.
 
-After each quarter of a window, the link sends a `Probe`. A connection keeps its order, so the reply acknowledges all
+The lanes take turns. After each, the link sends a `Probe`. A connection keeps its order, so the reply acknowledges all
 earlier bytes. The replies to the messages themselves would not do: they also wait for disks and other replicas.
+
+A probe ends its frame. If a whole window left as one frame, nothing would be acknowledged before its last byte, and the
+link would then stand idle for a round trip.
 """
 
 from __future__ import annotations
@@ -24,7 +27,7 @@ from quorate.metadata.view import NodeView
 from quorate.net.codec import encode_messages
 from quorate.net.messages import LIGHT_BYTES, PeerMessage, PeerReply
 from quorate.node.common.links.messages import Fragment, RepliesQueued
-from quorate.node.common.links.window import WINDOW_BYTES_MIN, Window
+from quorate.node.common.links.window import QUEUE_TARGET_MS, WINDOW_BYTES_MIN, Window
 
 QUEUED_NOTICE_INTERVAL_MS: Final = 1_000.0
 _START_WITHIN_MS: Final = {
@@ -39,6 +42,7 @@ restart, and merges with later writes of its key. Hints may wait, as the window 
 _TICK_MS: Final = 100.0
 _PROBE_TIMEOUT_MS: Final = 2_000.0
 _FRAGMENT_BYTES_MAX: Final = MIB
+_SHORT_TURN_BYTES_MIN: Final = 4 * KIB
 _NEAR_WHOLE_BYTES_MAX: Final = 128 * KIB
 """Within a region, smaller parcels are sent whole until the link proves narrow."""
 _PROBED_BYTES_MAX: Final = 256 * KIB
@@ -141,7 +145,7 @@ class Link:
         self._is_sending = True
         try:
             window_bytes = self.window_bytes()
-            turn_bytes = min(_FRAGMENT_BYTES_MAX, max(WINDOW_BYTES_MIN, window_bytes // 4))
+            turn_bytes = self._turn_bytes(window_bytes)
             while self._queues and self._in_flight_bytes < window_bytes:
                 self._give_turn(Lane.AWAITED if Lane.AWAITED in self._queues else next(iter(self._queues)), turn_bytes)
                 if self._unprobed_bytes >= min(turn_bytes, _PROBED_BYTES_MAX):
@@ -152,6 +156,13 @@ class Link:
             self._unchecked_bytes = min(turn_bytes, _PROBED_BYTES_MAX, window_bytes - self._in_flight_bytes)
         finally:
             self._is_sending = False
+
+    def _turn_bytes(self, window_bytes: int) -> int:
+        """A quarter of the window, or less on a full link, where the time to transmit a turn looks like a queue."""
+        size_bytes = window_bytes // 4
+        if self._is_ticking:
+            size_bytes = min(size_bytes, max(_SHORT_TURN_BYTES_MIN, self._window.bytes_within(QUEUE_TARGET_MS / 4)))
+        return min(_FRAGMENT_BYTES_MAX, max(WINDOW_BYTES_MIN, size_bytes))
 
     def _give_turn(self, lane: Lane, turn_bytes: int) -> None:
         """Send about `turn_bytes` from `lane`, and put it behind the other lanes."""
@@ -218,6 +229,7 @@ class Link:
                 progress.probed = progress.sent
                 done = partial(self._on_probed, member, progress, progress.sent, self.acknowledged_bytes, now_ms)
                 ask(self._peers, [member], Probe, timeout_ms, done)
+                self._ports.transport.flush(member)
 
     def _on_probed(
         self, member: int, progress: _Progress, probed: int, acknowledged_before: int, sent_ms: float, answers: Answers

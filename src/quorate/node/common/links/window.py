@@ -31,6 +31,10 @@ _MEAN_QUEUE_MAX_MS: Final = 2 * QUEUE_TARGET_MS
 """Above this mean delay, the window shrinks immediately. With a backlog in both directions, traffic comes in bursts,
 whose first bytes are never late."""
 _MEAN_WEIGHT: Final = 0.1
+_NO_DOUBLING_MS: Final = 5_000.0
+"""For this long after a queue, the window grows gently. Doubling would overflow the routers' buffers."""
+_JITTER_MAX_MS: Final = QUEUE_TARGET_MS
+"""Busy hosts delay both directions. So the acknowledgements' mean delay, up to this limit, is excused outward too."""
 _DRAIN_INTERVAL_MS: Final = 20_000
 _DRAIN_MS: Final = 1_000
 _DRAIN_FRACTION: Final = 0.6
@@ -49,6 +53,7 @@ class Window:
         self._filled_ms = now_ms
         self._late_since_ms = inf
         self._mean_queue_ms = 0.0
+        self._jitter_ms = 0.0
         self._queue_seen_ms = -inf
         self._period_began_ms = now_ms
         self._distance_ms = inf
@@ -66,6 +71,10 @@ class Window:
             return max(WINDOW_BYTES_MIN, int(_DRAIN_FRACTION * without_queue))
         return int(self._size_bytes)
 
+    def bytes_within(self, duration_ms: float) -> int:
+        """About how many bytes a full link carries in this time, or 0 before the first acknowledgement."""
+        return int(self._size_bytes * duration_ms / (self._distance_ms + QUEUE_TARGET_MS))
+
     @property
     def was_congested(self) -> bool:
         return self._queue_seen_ms > -inf
@@ -78,13 +87,14 @@ class Window:
         `return_queue_ms` behind traffic in the other direction, which a smaller window would not shorten."""
         outward_ms = max(0.0, round_trip_ms - return_queue_ms)
         self.note_distance(outward_ms, now_ms)
-        queue_ms = outward_ms - self._distance_ms
+        self._jitter_ms += _MEAN_WEIGHT * (min(return_queue_ms, _JITTER_MAX_MS) - self._jitter_ms)
+        queue_ms = max(0.0, outward_ms - self._distance_ms - self._jitter_ms)
         self._mean_queue_ms += _MEAN_WEIGHT * (queue_ms - self._mean_queue_ms)
         is_bursty = self._mean_queue_ms > _MEAN_QUEUE_MAX_MS
         if queue_ms <= QUEUE_TARGET_MS:
             self._late_since_ms = inf
             wanted = 2.0 * size_bytes
-            if is_bursty or queue_ms > QUEUE_TARGET_MS / 4:
+            if is_bursty or queue_ms > QUEUE_TARGET_MS / 4 or now_ms - self._queue_seen_ms < _NO_DOUBLING_MS:
                 wanted = min(wanted, self._size_for(size_bytes, round_trip_ms, queue_ms))
             self._size_bytes = min(LINK_WINDOW_BYTES_MAX, max(self._size_bytes, wanted))
             return

@@ -35,6 +35,16 @@ def test_a_burst_drains_at_the_rate_of_the_link(is_cut: bool, rate: float, count
     check_crossed_once(cluster, count * size)
 
 
+@pytest.mark.sample(1)
+@pytest.mark.parametrize(("way_ms", "jitter_ms"), [(40, 0), (100, 0), (40, 20)])
+def test_one_sender_fills_a_link(way_ms: float, jitter_ms: float) -> None:
+    cluster = NarrowCluster(5e5, way_ms=way_ms)
+    cluster.jitter_ms = jitter_ms
+    cluster.burst(6, 1_000_000, (1,))
+    assert cluster.seconds_to_agree() < 15
+    check_crossed_once(cluster, 6_000_000)
+
+
 @pytest.mark.slow
 def test_both_regions_can_have_a_backlog() -> None:
     cluster = NarrowCluster(5e5)
