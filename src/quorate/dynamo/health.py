@@ -32,6 +32,7 @@ class _ProbeOperation:
         self._peers = peers
         self._member = member
         self._sent_ms = ports.clock.monotonic_ms()
+        self._is_reported = False
         distance_ms = peers.patience_ms((member,))
         # A long link that is in full use adds a queue in each direction.
         self.id = peers.requests.open(
@@ -58,12 +59,20 @@ class _ProbeOperation:
         """Report the unanswered probe to the failure detector, but accept a late answer until `PROBE_TIMEOUT_MS`."""
         now_ms = self._ports.clock.monotonic_ms()
         waited_ms = now_ms - self._sent_ms
-        if waited_ms >= PROBE_TIMEOUT_MS:
+        is_over = waited_ms >= PROBE_TIMEOUT_MS
+        if not self._is_reported and (is_over or not self._may_be_queued()):
+            self._is_reported = True
+            if self._member not in self._peers.detector.suspects:
+                self._peers.detector.on_timeout(self._member, waited_ms, now_ms)
+        if is_over:
             self._peers.requests.close(self.id)
-            return
-        if self._member not in self._peers.detector.suspects:
-            self._peers.detector.on_timeout(self._member, waited_ms, now_ms)
-        self._peers.requests.remind(self.id, PROBE_TIMEOUT_MS - waited_ms)
+        else:
+            self._peers.requests.remind(self.id, PROBE_TIMEOUT_MS - waited_ms)
+
+    def _may_be_queued(self) -> bool:
+        """True if the peer is distant and still sends, so a full link explains the delay."""
+        is_distant = self._member in self._peers.detector.distant
+        return is_distant and self._ports.transport.heard_ms(self._member) > self._sent_ms
 
 
 class HealthMonitor:

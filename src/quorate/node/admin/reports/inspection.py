@@ -207,11 +207,22 @@ class Inspection(Component):
 
     def status(self, reply: Callable[[Admin], None]) -> None:
         """Reply with the report of every member, or with the reason why it sent none."""
+        run(self._reports_of_others(), lambda found: reply(self._status_document(found)))
+
+    async def _reports_of_others(self) -> dict[int, dict[str, Any]]:
+        """Late members are asked again if they still send, or are so distant that a lost packet explains the delay."""
         timeout_ms = self._ports.options.request_timeout_ms // 2
-        run(
-            status_reports(self._peers, self._view.other_numbers, timeout_ms),
-            lambda found: reply(self._status_document(found)),
-        )
+        asked_ms = self._ports.clock.monotonic_ms()
+        reports = await status_reports(self._peers, self._view.other_numbers, timeout_ms)
+        late = [
+            member
+            for member in self._view.other_numbers
+            if member not in reports
+            and (member in self._peers.detector.distant or self._ports.transport.heard_ms(member) > asked_ms)
+        ]
+        if late:
+            reports |= await status_reports(self._peers, late, 2 * timeout_ms)
+        return reports
 
     def _status_document(self, reports: dict[int, dict[str, Any]]) -> Admin:
         """Build a `ClusterDocument`. Reports are passed on as they came, because a newer node may have added fields."""

@@ -37,6 +37,15 @@ def test_a_backlog_is_shown_with_its_rate_and_the_time_that_it_will_take(capsys:
     assert status_of(cluster)["regions"][1]["behind"]["eu"]["delay_ms"] < 100
 
 
+def test_nodes_behind_a_congested_link_are_shown_as_up() -> None:
+    cluster = NarrowCluster(5e5)
+    for _ in range(30):
+        cluster.way_ms += 10
+        cluster.world.run(100)
+    assert {member["report"]["state"] for member in status_of(cluster)["members"]} == {"up"}
+    assert not cluster.suspicions
+
+
 def test_the_lag_grows_while_writes_are_in_flight_and_unconfirmed() -> None:
     cluster = SmallCluster(6, regions=("eu", "us"))
     cluster.muted = set(US)
