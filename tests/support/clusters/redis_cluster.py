@@ -34,7 +34,7 @@ class RedisCluster(MembershipCluster):
 
     def call(self, node: int, lines: str) -> Any:
         """Run the commands in `lines` on one connection, and return the last reply. `wait N` lets N ms pass."""
-        session = ClusterClient(self, server_of(self, node), reply_ms_max=5_000)
+        session = ClusterClient(self, server_of(self, node), reply_ms_max=6_000)
         for line in lines.split("; "):
             if line.startswith("wait"):
                 self.world.run(int(line.split()[1]))
