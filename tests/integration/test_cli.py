@@ -8,8 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from quorate.server.cluster.identity import HTTP_PORT_OFFSET
-from tests.support.processes.cluster import QUORATE, Cluster, MakeCluster, NodeProcess, run_cli
+from tests.support.processes.cluster import QUORATE, Cluster, MakeCluster, NodeProcess, free_base_port, run_cli
 from tests.support.processes.free_ports import free_ports
 from tests.support.processes.patience import retry_until_success
 from tests.support.processes.settled import eventually
@@ -27,16 +26,17 @@ def test_a_command_that_reaches_no_node_exits_with_5_and_gives_advice() -> None:
 
 def test_status_names_the_hosts_that_a_new_cluster_waits_for(tmp_path: Path) -> None:
     """The error must not advise starting a cluster, which would create a second one."""
-    http, peer = free_ports(2)
+    client = free_base_port() + 1
+    (peer,) = free_ports(1)
     flags = ["--peers", f"127.0.0.1:{peer},127.0.0.2:{peer}", "--peer-listen", f"127.0.0.1:{peer}"]
-    flags += ["--client-listen", f"127.0.0.1:{http - HTTP_PORT_OFFSET}", "--data", str(tmp_path / "n1")]
+    flags += ["--client-listen", f"127.0.0.1:{client}", "--data", str(tmp_path / "n1")]
     (tmp_path / "quorate.toml").write_text('secret = "a secret that all nodes share"\n')
     flags += ["--config", str(tmp_path / "quorate.toml")]
     process = NodeProcess([*QUORATE, "start", "--attached", *flags], tmp_path / "log")
     process.start()
     try:
         eventually("the node is asked", lambda: f"waiting for 127.0.0.2:{peer} to start" in process.log())
-        done = run_cli("status", "--node", f"127.0.0.1:{http - HTTP_PORT_OFFSET}")
+        done = run_cli("status", "--node", f"127.0.0.1:{client}")
     finally:
         process.close()
     assert done.returncode == 5
