@@ -56,22 +56,27 @@ class HashTree:
 
 
 class Forest:
-    """Holds one Merkle tree per partition for a group of buckets. All roots share one list, and all leaves another."""
+    """Holds one Merkle tree per partition for a group of buckets.
+
+    A tree gets leaves of its own with its first record. In a large cluster, most of a node's trees stay empty.
+    """
 
     def __init__(self, partitions: int, leaf_count: int) -> None:
         assert leaf_count & (leaf_count - 1) == 0, "a power of two"
         self.leaf_count = leaf_count
-        self._leaves: list[Any] = [0] * (partitions * leaf_count)
         self._zero_leaves = [0] * leaf_count
+        self._leaves: list[list[Any]] = [self._zero_leaves] * partitions
         self.roots: list[Any] = [0] * partitions
         """The root hash of each partition. The type is `Any`, so that mypyc need not convert each 64-bit integer."""
-        self._leaf_bits = leaf_count.bit_length() - 1
         self._leaf_mask = leaf_count - 1
 
     def update(self, key: bytes, delta: Any) -> None:
         """Apply the change of one record. `delta` is its old digest XOR its new one. Every write calls this."""
         partition = key[0] << 8 | key[1]
-        self._leaves[partition << self._leaf_bits | _crc32(key) & self._leaf_mask] ^= delta
+        leaves = self._leaves[partition]
+        if leaves is self._zero_leaves:
+            leaves = self._leaves[partition] = leaves[:]
+        leaves[_crc32(key) & self._leaf_mask] ^= delta
         self.roots[partition] ^= delta
 
     def tree(self, partition: int) -> HashTree:
@@ -82,22 +87,19 @@ class Forest:
         return tree
 
     def leaf(self, partition: int, leaf: int) -> int:
-        return int(self._leaves[partition << self._leaf_bits | leaf])
+        return int(self._leaves[partition][leaf])
 
     def leaves(self, partition: int) -> list[int]:
         """A copy of the leaves of a partition."""
-        start = partition * self.leaf_count
-        return self._leaves[start : start + self.leaf_count]
+        return self._leaves[partition][:]
 
     def set_leaves(self, partition: int, leaves: Sequence[int]) -> None:
         assert len(leaves) == self.leaf_count, "a forest only ever has the size it was made with"
-        start = partition * self.leaf_count
-        self._leaves[start : start + self.leaf_count] = leaves
+        self._leaves[partition] = list(leaves)
         self.roots[partition] = reduce(xor, leaves)
 
     def clear(self, partition: int) -> None:
-        start = partition * self.leaf_count
-        self._leaves[start : start + self.leaf_count] = self._zero_leaves
+        self._leaves[partition] = self._zero_leaves
         self.roots[partition] = 0
 
     def subtract(self, partition: int, part: HashTree) -> None:
@@ -116,8 +118,8 @@ class Forest:
 
     def empty(self, partition: int) -> bool:
         """True if all hashes in the tree of `partition` are zero, as they are without records."""
-        start = partition * self.leaf_count
-        return not self.roots[partition] and self._leaves[start : start + self.leaf_count] == self._zero_leaves
+        leaves = self._leaves[partition]
+        return leaves is self._zero_leaves or (not self.roots[partition] and leaves == self._zero_leaves)
 
 
 def leaf_of(key: bytes, leaf_count: int) -> int:
