@@ -5,6 +5,7 @@ from unittest import mock
 import pytest
 from msgspec.structs import replace
 
+from quorate.api.resp.peers.topology import Topology
 from quorate.base.databases import BUCKETS, PREFIXES
 from quorate.base.keyspace import DEFAULT_BUCKET, slot_of_name
 from quorate.client.policy.routing import Node, Router
@@ -16,7 +17,7 @@ from quorate.metadata.contents import decode_ring_value, encode_metadata
 from quorate.metadata.placement.pinning import with_first_pins
 from quorate.metadata.redis_settings import RedisSettings
 from quorate.node.upkeep.repair.bootstrap import PlanBootstrap
-from tests.support.protocols.cluster_client import ClusterClient
+from tests.support.protocols.cluster_client import ClusterClient, server_of
 from tests.unit.api.resp.three_servers import RedisServers
 
 NAMES = [f"{prefix.decode()}k" for prefix in PREFIXES]
@@ -77,6 +78,25 @@ def test_a_join_chooses_sources_for_whole_databases_and_not_for_each_partition()
         cluster.until_steady()
     assert 0 < is_due.call_count < 128
     assert client.call("EXISTS " + " ".join(NAMES)) == len(NAMES)
+
+
+def test_the_masters_follow_the_balance_after_a_join(cluster):
+    def masters():
+        return [master_of(cluster, f"mymaster-db{database}") for database in range(len(NAMES))]
+
+    masters()
+    cluster.world.run(2_000)
+    cluster.wait_to_join(5)
+    cluster.begin(1, Join("n5"))
+    cluster.run_until(lambda: 5 in cluster.nodes, "the new node runs")
+    cluster.servers[5] = server_of(cluster, 5)
+    cluster.until_steady()
+    view = Topology(cluster.nodes[1]).view()
+    preferred = [
+        masters()[0] if one == view.voters else view.leaders.in_order(one)[0] for one in view.voters_by_database
+    ]
+    cluster.world.run(8_000)
+    assert masters() == preferred
 
 
 def test_a_small_database_is_flushed_without_a_ring_change(cluster):

@@ -87,6 +87,7 @@ class MasterChoice:
         self._probes_in_flight: set[int] = set()
         self._waiters: list[Callable[[None], None]] = []
         self._down_ticks = 0
+        self._balanced_owners = topology.owners_at_start
 
     def candidates(self) -> list[Member]:
         """Return all members, in their order of preference as master."""
@@ -160,8 +161,24 @@ class MasterChoice:
             elif self._is_ready(number):
                 self._last_ready_ticks[number] = self._ticks
         if self._waiters or self._ticks % self._probe_interval_ticks(self.claim.member) == 0:
+            self._claim_after_plan()
             self.choose_master()
         self._down_ticks = self._down_ticks + 1 if self.is_down else 0
+
+    def _claim_after_plan(self) -> None:
+        """Take the role once after the owners have changed, if this node is the group's preferred leader.
+
+        A plan balances all leaders anew. If only the moved databases followed it, a join could leave the busiest node
+        with more of them than before. The master of database 0 stays, because clients of all databases may use it.
+        """
+        if self.group == MAIN_GROUP or self.is_down:
+            return
+        owners = self._topology.owners()
+        if owners != self._balanced_owners and self._is_ready_here():
+            self._balanced_owners = owners
+            own = self._store.self_number()
+            if self.candidates()[0].number == own and self.claim.member != own:
+                self.claim = Claim(self.claim.epoch + 1, own)
 
     def _probe_interval_ticks(self, number: int) -> int:
         master = self.claim.member
