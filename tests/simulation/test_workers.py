@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorate_testing.sim.base.options import SimOptions
+from quorate_testing.sim.runner.coverage import idle_reason
 from quorate_testing.sim.workers.run import WorkerSimulation
 from tests.simulation.tiers import tiers
 
@@ -16,6 +17,7 @@ OPTIONS = SimOptions(seconds=5)
 def test_databases_stay_linearizable_while_hosts_and_workers_change(seed: int) -> None:
     outcome = WorkerSimulation(seed, OPTIONS).run()
     assert outcome.violations == []
+    assert not idle_reason(outcome, OPTIONS)
     assert any(name.startswith("membership") and name.endswith("finished") for name in outcome.reached)
 
 

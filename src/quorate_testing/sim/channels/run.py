@@ -132,7 +132,7 @@ class ChannelSimulation:
             operations=dict(sorted(self._counts.items())),
             faults={"pause": self._pauses},
             violations=self.all_violations(),
-            reached={},
+            reached=dict(sorted(cluster.counters().items())),
             occurred=[],
         )
 

@@ -89,7 +89,11 @@ _TABLE_COUNTERS = (
     "GetRecords",
 )
 _REDIS_COUNTERS = ("command", "multi", "script", "pipelined")
-ACKNOWLEDGED_COUNTERS = tuple(f"{name} ok" for name in ("get", "put", "list", *_REDIS_COUNTERS, *_TABLE_COUNTERS))
+_DATABASE_COUNTERS = ("read", "write", "transfer")
+ACKNOWLEDGED_COUNTERS = (
+    *(f"{name} ok" for name in ("get", "put", "list", *_REDIS_COUNTERS, *_TABLE_COUNTERS, *_DATABASE_COUNTERS)),
+    "deliveries checked",
+)
 
 
 def states_of(outcome: Outcome) -> dict[str, int]:
