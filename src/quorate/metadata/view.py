@@ -134,7 +134,9 @@ class NodeView(ClusterView):
         scheme, number = quorum.scheme, self._self_number
         if None not in pins_of(scheme):
             return [member_placement(self.joint.of(0, scheme), number, self.region_of)] * self.ring.partitions
-        return [member_placement(self.joint.of(p, scheme), number, self.region_of) for p in range(self.ring.partitions)]
+        joints = [self.joint.of(partition, scheme) for partition in range(self.ring.partitions)]
+        shared = {joint: member_placement(joint, number, self.region_of) for joint in dict.fromkeys(joints)}
+        return [shared[joint] for joint in joints]
 
     def _on_read_side(self, quorum: Quorum) -> Quorum:
         return quorum.before if self.joint.reads_before else quorum.after

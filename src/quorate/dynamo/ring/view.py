@@ -9,6 +9,7 @@ two *sides*: its replicas before the change, and its replicas after it. Reads go
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
 from quorate.base.keyspace import bucket_of_storage_key
@@ -210,6 +211,10 @@ class ClusterView:
         A scheme identifies the buckets that have the same replicas. It is usually just their N (`schemes`).
         """
         return self._placements.get(scheme, [])
+
+    def distinct_placements(self, schemes: Iterable[Scheme]) -> list[Placement]:
+        """Return each placement of these schemes once. Many partitions share one, and in a pinned bucket all do."""
+        return [one for scheme in sorted(schemes) for one in dict.fromkeys(self.placements_of(scheme))]
 
     def read_quorums_of(self, scheme: Scheme) -> list[Quorum]:
         """The N, R and W that reads now use, for each group of buckets whose replicas are placed by `scheme`."""

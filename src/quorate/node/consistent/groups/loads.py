@@ -54,6 +54,10 @@ class Loads:
         """Stop relying on this node's storage, because it may have missed a decided write."""
         self.epoch += 1
         self._loaded_keys, self._compared_voters, self._complete_partitions = set(), {}, set()
+        view = self._node.view
+        if view.moved_version == view.version and view.ring.transition is None:  # A plan's schemes end with it.
+            ever = self._ever_complete_partitions
+            self._ever_complete_partitions = {one for one in ever if view.placements_of(one[0])}
 
     def on_compared(self, epoch: int, peer: int, partition: int, scheme: int) -> None:
         """Note that this node has all records of a partition that `peer` had when a comparison began in `epoch`."""

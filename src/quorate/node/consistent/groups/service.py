@@ -447,8 +447,7 @@ class Groups:
         view = self._view
         buckets = [view.bucket(DEFAULTS), *view.named().values()]
         schemes = {bucket.scheme for bucket in buckets if bucket.serialised or not only_serialised}
-        placements = [placement for scheme in sorted(schemes) for placement in view.placements_of(scheme)]
-        return {self.voters_of(placement) for placement in placements if placement.coordinates}
+        return {self.voters_of(placement) for placement in view.distinct_placements(schemes) if placement.coordinates}
 
     def _forgotten_tails(self) -> list[Tail]:
         """The tails that this node must get from a leader again, because it may have lost entries."""

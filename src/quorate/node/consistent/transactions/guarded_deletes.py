@@ -57,9 +57,8 @@ class GuardedDeletes:
         buckets = [view.bucket(name) for name in names]
         if any(bucket.converting for bucket in buckets):
             return ()
-        schemes = sorted({bucket.scheme for bucket in buckets if bucket.serialised})
-        placements = dict.fromkeys([placement for scheme in schemes for placement in view.placements_of(scheme)])
-        groups = {self._groups.voters_of(placement) for placement in placements}
+        schemes = {bucket.scheme for bucket in buckets if bucket.serialised}
+        groups = {self._groups.voters_of(placement) for placement in view.distinct_placements(schemes)}
         return groups.pop() if len(groups) == 1 else ()
 
     def delete_at(

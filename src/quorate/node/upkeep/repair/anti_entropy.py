@@ -7,11 +7,10 @@ it must neither wait for a long repair nor interrupt it.
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator
-from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from itertools import groupby
+from typing import Any, NamedTuple
 
 from quorate.dynamo.repair.anti_entropy import FOLLOW_UP_DELAY_MS, TICK_MS, AntiEntropy
 from quorate.dynamo.repair.exchange import Exchange, ExchangeStats, PartitionProgress
@@ -22,12 +21,11 @@ from quorate.node.upkeep.repair.bootstrap import PlanBootstrap
 from quorate.node.upkeep.repair.catching_up import CatchUpNotices
 
 
-@dataclass
-class _ComparisonHistory:
+class _ComparisonHistory(NamedTuple):
     """The comparisons of one partition since this node started."""
 
     compared_ms: int = 0
-    """When the last complete comparison, with `peer`, ended, in Unix milliseconds."""
+    """When the last complete comparison, with `peer`, ended, in Unix milliseconds; 0 if none has."""
     peer: int = 0
     differed_ms: int = 0
     """When a comparison last moved records; 0 if none has."""
@@ -47,7 +45,7 @@ class NodeAntiEntropy(AntiEntropy):
         self._loads = loads
         self._loads_epoch = -1
         """`Loads.epoch` when `_exchange` began."""
-        self._history: dict[int, dict[int, _ComparisonHistory]] = defaultdict(lambda: defaultdict(_ComparisonHistory))
+        self._history: dict[int, list[_ComparisonHistory]] = {}
         """The history of comparisons, keyed by replica placement (`dynamo.ring.schemes`) and then by partition."""
         self._last_end_reason = ""
         self._partners: set[int] | None = None
@@ -60,6 +58,7 @@ class NodeAntiEntropy(AntiEntropy):
         each new ring.
         """
         self._partners = None
+        self._history = {scheme: one for scheme, one in self._history.items() if self._view.placements_of(scheme)}
         self._last_with = {peer: last for peer, last in self._last_with.items() if peer in self._view.names}
         if self._has_bucket_plan():
             self._bucket_task.hurry()
@@ -96,7 +95,7 @@ class NodeAntiEntropy(AntiEntropy):
     def _shares_partitions_with(self, peer: int) -> bool:
         if self._partners is None:
             schemes = self._parts.storage.trees.schemes()
-            placements = [one for scheme in schemes for one in self._view.placements_of(scheme) if one.stores]
+            placements = [one for one in self._view.distinct_placements(schemes) if one.stores]
             self._partners = {member for placement in placements for member in placement.partners}
         return peer in self._partners
 
@@ -190,34 +189,41 @@ class NodeAntiEntropy(AntiEntropy):
     def note(self, peer: int, found: list[PartitionProgress]) -> None:
         """Add the partitions just compared with `peer` to the history."""
         now_ms = self._ports.clock.wall_ms()
+        never_differed = _ComparisonHistory(now_ms, peer)
         for one in found:
-            history = self._history[one.n][one.partition]
-            history.compared_ms, history.peer = now_ms, peer
-            if one.received or one.sent:
-                history.differed_ms = now_ms
-                history.received += one.received
-                history.sent += one.sent
+            histories = self._histories_of(one.n)
+            last = histories[one.partition]
+            differed_ms = now_ms if one.received or one.sent else last.differed_ms
+            histories[one.partition] = (
+                _ComparisonHistory(now_ms, peer, differed_ms, last.received + one.received, last.sent + one.sent)
+                if differed_ms
+                else never_differed
+            )
         super().note(peer, found)
+
+    def _histories_of(self, scheme: int) -> list[_ComparisonHistory]:
+        if scheme not in self._history:
+            self._history[scheme] = [_ComparisonHistory()] * self._view.ring.partitions
+        return self._history[scheme]
 
     def report(self) -> dict[str, Any]:
         """The part of `status` that shows how recently each partition was compared."""
         trees, counters = self._parts.storage.trees, self._ports.counters
-        shared = [
-            (n, partition)
-            for n in trees.schemes()
-            for partition, placement in enumerate(self._view.placements_of(n))
-            if placement.stores and placement.partners
-        ]
-        times = [self._history[n][p].compared_ms for n, p in shared if p in self._history.get(n, {})]
+        shared = {n: self._shared_partitions(n) for n in trees.schemes()}
+        shared_count = sum(map(len, shared.values()))
+        times = [found[partition].compared_ms for n, found in self._history.items() for partition in shared.get(n, ())]
+        compared_count = len(times) - times.count(0)
         oldest_s = None
-        if times and len(times) == len(shared):
+        if compared_count == shared_count > 0:
             oldest_s = round((self._ports.clock.wall_ms() - min(times)) / 1000, 1)
-        being_built = sum(not trees.ready(partition, n) for n, partition in shared)
+        being_built = 0
+        if trees.report()["ready"] < trees.partitions:
+            being_built = sum(not trees.ready(partition, n) for n in shared for partition in shared[n])
         return {
             "interval_ms": self._ports.options.anti_entropy_interval_ms,
             "running_with": None if self._exchange is None else self._peers.names([self._exchange.peer])[0],
-            "partitions": len(shared),
-            "compared": len(times),
+            "partitions": shared_count,
+            "compared": compared_count,
             "all_compared_within_s": oldest_s,
             "trees_being_built": being_built,
             "unready_trees": being_built,  # The first release's name for `trees_being_built`, kept for compatibility.
@@ -228,12 +234,17 @@ class NodeAntiEntropy(AntiEntropy):
             "comparisons": {str(n): self._comparison_rows(n) for n in trees.schemes() if n in self._history},
         }
 
+    def _shared_partitions(self, n: int) -> list[int]:
+        return [partition for partition, one in enumerate(self._view.placements_of(n)) if one.stores and one.partners]
+
     def _comparison_rows(self, n: int) -> list[dict[str, Any]]:
         """The history of the buckets with replica placement `n`. Partitions with equal figures share one entry."""
         groups: dict[tuple[int, int, int, int, int], list[int]] = {}
-        for partition, one in sorted(self._history[n].items()):
-            row = (one.compared_ms // 1000, one.peer, one.received, one.sent, one.differed_ms // 1000)
-            groups.setdefault(row, []).append(partition)
+        histories = self._history[n]
+        for one, run in groupby(range(len(histories)), histories.__getitem__):
+            if one.compared_ms:
+                row = (one.compared_ms // 1000, one.peer, one.received, one.sent, one.differed_ms // 1000)
+                groups.setdefault(row, []).extend(run)
         return [
             {
                 "partitions": format_ranges(partitions),

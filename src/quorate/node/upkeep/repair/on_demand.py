@@ -83,7 +83,7 @@ class OnDemandRepair(Component):
     def _shares_partitions_with(self, member: int) -> bool:
         view = self._view
         n_values = [view.bucket(self._bucket).scheme] if self._bucket else self._storage.trees.schemes()
-        return any(found.stores and member in found.partners for n in n_values for found in view.placements_of(n))
+        return any(found.stores and member in found.partners for found in view.distinct_placements(n_values))
 
     async def _run_pass(self) -> None:
         await self._anti_entropy.hold()

@@ -212,10 +212,14 @@ class Strays(Component):
 
     def stray_partitions(self) -> list[int]:
         """The partitions that still hold strays to hand over."""
-        partitions = range(self._view.ring.partitions)
-        return [
-            one for one in partitions if one not in self._only_withheld_partitions and self._foreign_placements(one)
-        ]
+        trees = self._storage.trees
+        found = {
+            partition
+            for scheme in trees.schemes()
+            for partition, placement in enumerate(self._view.placements_of(scheme))
+            if not placement.stores and not trees.is_partition_empty(partition, scheme)
+        }
+        return sorted(found.difference(self._only_withheld_partitions))
 
     def _foreign_placements(self, partition: int) -> dict[int, Placement]:
         """The replica sets of `partition` that exclude this node, but whose records it may still hold. They are keyed
