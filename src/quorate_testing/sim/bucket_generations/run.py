@@ -174,7 +174,7 @@ class BucketSimulation:
         self._request_change("swap" if order == "load" else "rollback" if order == "rollback" else None, staged)
         if self._change_done_us < math.inf:
             self._write_during_change(cut_off, number)
-        version = self._bucket_entry().changed
+        version = self._last_change_version()
         self._wait_until(lambda: self._count_members_behind(version) <= 1, "the members do not adopt the ring")
         present.ended_us = min(self._change_done_us, self.loop.now_us)
         self._outlast_faults()
@@ -208,9 +208,10 @@ class BucketSimulation:
         self._changes_requested += 1
         order = self._changes_requested
         unanswered: list[Node] = []
+        version = self.cluster.rings.newest.metadata.ring.version
 
         def is_decided() -> bool:
-            return self._bucket_entry().changed > before.changed
+            return self._last_change_version() > version
 
         def give(node: Node, reply: Reply) -> None:
             def returned(result: Admin | Failure) -> None:
@@ -238,6 +239,10 @@ class BucketSimulation:
 
     def _bucket_entry(self) -> EpochEntry:
         return self.cluster.rings.newest.metadata.bucket_epochs.entry(BUCKET)
+
+    def _last_change_version(self) -> int:
+        """The ring version of the bucket's last change, or a later one if the entry of the empty bucket was freed."""
+        return self._bucket_entry().changed or self.cluster.rings.newest.metadata.bucket_epochs.complete_after
 
     def _stage_and_load(self, edition: int) -> int:
         """Stage a new epoch of the bucket, load half of the keys into it, and return its number."""

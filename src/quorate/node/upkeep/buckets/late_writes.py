@@ -72,9 +72,14 @@ class LateWrites(Component):
         self._lone_spans.end_span()
         before, table = self._previous_epochs, self._view.bucket_epochs
         self._previous_epochs = table if self._view.serves else None
+        freed: set[bytes] = set()
         if before is not None and before.freed != table.freed:
-            # No member has a record of a bucket whose entry was freed, so none will ask about it.
-            for name in sorted(set(before.closed or ()) - table.buckets.keys()):
+            # No member has a record of a bucket whose entry was freed, so none will ask about it. This node may have
+            # skipped the ring that closed the bucket.
+            removed = before.buckets.keys() - table.buckets.keys()
+            freed = {name for name in removed if before.buckets[name].changed <= table.complete_after}
+            freed |= set(before.closed or ()) - table.buckets.keys()
+            for name in sorted(freed):
                 self._live_since_ms.pop(name, None)
         if before is None or before.changed == table.changed:
             return
@@ -82,6 +87,7 @@ class LateWrites(Component):
         found = {
             name: self._replaced_at_ms(name) if before.entry(name).live == table.entry(name).live else now_ms
             for name in (ALL_BUCKETS, *before.buckets, *table.buckets, *self._live_since_ms)
+            if name not in freed
         }
         self._prefix_lengths = lengths = prefix_lengths(found)
         own = {
