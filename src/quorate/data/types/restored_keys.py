@@ -4,8 +4,8 @@ A backup's record cannot simply be merged, because the mistaken write is newer, 
 loads the records into a staged epoch of the bucket, and this module copies their values from there, as new writes.
 Indexes, feeds, quotas and other regions treat those like any client's.
 
-The check that a key is unchanged is atomic with `conflicts=none`. Elsewhere a write that arrives in the same moment is
-concurrent with the copy, as with `COPY … REPLACE`.
+The check that a key is unchanged is part of the write. In an always-writable bucket, that write takes the key's lease,
+and is ordered before every write that it has not seen (`values.plain.conditional_writes`).
 """
 
 from __future__ import annotations
@@ -25,7 +25,15 @@ from quorate.data.types.generic import copy_request, expiry_in_target, require_t
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import Context
 from quorate.metadata.bucket_epochs import LOAD_CANCELLED_ERROR
-from quorate.values.elements.changes import ASSIGN, DELETE, IF_UNCHANGED, Change
+from quorate.values.elements.changes import (
+    ASSIGN,
+    DELETE,
+    IF_UNCHANGED,
+    Change,
+    adopts_tree,
+    clear_if_unchanged,
+    string_with_type,
+)
 from quorate.values.elements.elements import EXPIRY
 from quorate.values.requests import PutRequest
 
@@ -87,12 +95,21 @@ async def _write(session: Session, request: PutRequest, seen: GetResult | None) 
     """Send `request`, and return the new context, or None if the key has changed since the read `seen`."""
     if seen is not None and session.is_register((request.bucket, request.key)):
         request = replace(request, context=seen.context, condition=IF_UNCHANGED)
-    elif seen is not None and not request.changes and seen.collection is None:
-        request = replace(request, context=seen.context)
+    elif seen is not None and not adopts_tree(request.changes):  # An adoption has its own condition.
+        changes = clear_if_unchanged(seen.context.clock) + _new_value_in(request)
+        request = PutRequest(request.bucket, request.key, changes=changes)
     try:
         result = await session.put(request)
     except Failed as error:
-        if error.failure.code is not Code.KEY_CHANGED:
+        if error.failure.code is not Code.KEY_CHANGED and error.failure.kind != "wrong type":
             raise
         return None
     return result.context if result.done else None
+
+
+def _new_value_in(request: PutRequest) -> tuple[Change, ...]:
+    """The changes that give a cleared key the value and TTL that `request` writes."""
+    if request.changes or request.delete:
+        return request.changes[1:]
+    ttl_change = () if request.ttl_ms == BUCKET else (Change(ASSIGN, EXPIRY, request.expiry_ms),)
+    return string_with_type(request.value, request.content_type), *ttl_change

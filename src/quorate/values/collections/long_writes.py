@@ -34,6 +34,7 @@ from quorate.values.elements.changes import (
     RESCORE,
     WITHDRAW,
     Change,
+    guards_whole_key,
 )
 from quorate.values.elements.elements import EXPIRY, SORTED_SET
 from quorate.values.expiry.key_epochs import is_replaced_after
@@ -109,6 +110,8 @@ def try_rebase(
     if record.clock.get(actor) != base.clock.get(actor):
         return False
     first = incremental.changes[0]
+    if guards_whole_key(first):
+        return False
     if first.action == REQUIRE_CONTINUED and isinstance(first.value, int) and is_replaced_after(record, first.value):
         return False
     if incremental.result is not None:
@@ -164,7 +167,8 @@ def _divide_changes(
     Members are sorted by name, so that each page is rewritten about once. Removals come last, because a key that
     becomes empty in between loses its TTL.
     """
-    begin = int(changes[0].action == CLEAR or changes[0].action in GUARDS)
+    begin = int(changes[0].action in GUARDS)
+    begin += int(changes[begin].action == CLEAR)
     end = len(changes) - (changes[-1].name == EXPIRY)
     kind, actions = changes[begin].name[:1], dict[bytes, int]()
     runs: list[list[tuple[bool, bytes, int]]] = []

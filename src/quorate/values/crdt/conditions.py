@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from quorate.base.errors import CallerError, WrongType
 from quorate.dynamo.requests import Outcome
-from quorate.dynamo.versions.version_vectors import covers
+from quorate.dynamo.versions.version_vectors import covers, descends
 from quorate.storage.element_types import Element
 from quorate.values.crdt import seen
 from quorate.values.crdt.counter_writes import add_scores
@@ -24,6 +24,7 @@ from quorate.values.elements.changes import (
     REQUIRE_CONTINUED,
     REQUIRE_UNCHANGED,
     Change,
+    guards_whole_key,
 )
 from quorate.values.expiry.key_epochs import is_replaced_after
 
@@ -73,6 +74,10 @@ def _require_same_collection(buffer: EditBuffer, time: int) -> Outcome:
 
 def _refuse_if_changed_since_read(buffer: EditBuffer, change: Change, elements: list[Element]) -> None:
     read_clock = seen.decode(change.value if isinstance(change.value, bytes) else b"").clock
+    if guards_whole_key(change):
+        if buffer.changed or not descends(read_clock, buffer.record.clock):
+            raise WrongType("the key has changed since it was read; read it again")
+        return
     dots = [element.dot for element in buffer.without_reset_sums(elements)]
     if change.name == read.COUNTER:
         dots += [one.dot for one in buffer.siblings]

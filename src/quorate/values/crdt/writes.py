@@ -51,6 +51,7 @@ from quorate.values.elements.changes import (
     UNCHANGED,
     WITHDRAW,
     Change,
+    guards_whole_key,
 )
 from quorate.values.expiry.fields import elements_after
 from quorate.values.versions.write_rules import WriteRules
@@ -122,7 +123,8 @@ class ElementWrite:
             # Locking or unlocking a key for a move such as RENAME writes nothing. The request is queued only to wait
             # for earlier writes.
             return [1]
-        if action not in (CLEAR, REQUIRE_ABSENT) and not (action == REMOVE_SEEN and changes[0].name == read.COUNTER):
+        fits_any_type = action in (CLEAR, REQUIRE_ABSENT) or (action in GUARDS and guards_whole_key(changes[0]))
+        if not fits_any_type and not (action == REMOVE_SEEN and changes[0].name == read.COUNTER):
             buffer.refuse_other_type(read.COUNTER if action == EXCHANGE else changes[0].name[:1])
         if changes[-1].action == KEEP_EXPIRY:
             return self._apply_keeping_expiry(changes[:-1])

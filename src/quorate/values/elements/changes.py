@@ -97,7 +97,8 @@ REQUIRE_ABSENT: Final = 20
 REQUIRE_TYPE: Final = 21
 """Fail with `WrongType` if the key holds another type than `Change.name`."""
 REQUIRE_UNCHANGED: Final = 22
-"""Fail with `WrongType` if the string or member has changed since it was read (`only_if_unchanged`)."""
+"""Fail with `WrongType` if the string or member has changed since it was read (`only_if_unchanged`). An empty
+`Change.name` stands for the whole key (`clear_if_unchanged`)."""
 REQUIRE_CONTINUED: Final = 23
 """Fail unless the collection that was created at the HLC time `value` still exists (`only_if_continued`)."""
 
@@ -241,6 +242,16 @@ def only_if_unchanged(name: bytes, read: VersionVector) -> Change:
     """Build a guard to put first in a request. It fails the request if the string or member `name` has changed or been
     removed since a read. `read` is the clock that the read returned."""
     return Change(REQUIRE_UNCHANGED, name, msgspec.msgpack.encode(Context(read)))
+
+
+def clear_if_unchanged(read: VersionVector) -> tuple[Change, ...]:
+    """Build the changes that clear a key of any type, unless it has a write or delete that the clock `read` does not
+    cover. The caller may append the new value. This needs feature level 13."""
+    return only_if_unchanged(b"", read), DELETE[0]
+
+
+def guards_whole_key(change: Change) -> bool:
+    return change.action == REQUIRE_UNCHANGED and not change.name
 
 
 def only_if_continued(kind: bytes, time: int) -> Change:
