@@ -108,6 +108,11 @@ def test_a_cluster_that_has_lost_every_disk_can_be_restored_from_an_s3_backup(
     fresh.output("restore", url)
     assert has_all_values(fresh, values)
     check(fresh)
+    fresh.output("bucket", "delete", "big", "--yes")
+    fresh.output("restore", url, "--key", "big:1-7")
+    assert has_all_values(fresh, {"big:1-7": values["big:1-7"]})
+    fresh.output("restore", url, "--bucket", "b*", "--replace")
+    assert has_all_values(fresh, values)
     assert b"another cluster" in fresh.output("backup", url, code=1)
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 import shutil
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
@@ -36,6 +36,7 @@ _CACHE_BYTES: Final = 8 * MIB
 """The block cache can be small, because each block is read only once."""
 _OPEN_FILES_MAX: Final = 32
 """The limit of open files for one copy. It is low because a restore opens the copies of all nodes together."""
+_TABLE_NAME_PATTERN: Final = re.compile(r"\d+\.sst\b")
 SETTINGS_FILE_NAME: Final = "rocksdict-config.json"
 """The settings file of `rocksdict`, which it rewrites whenever it opens a database."""
 
@@ -48,12 +49,20 @@ class Snapshot:
       need a broken table raise `DamagedBlock`.
     - `without_manifest`: use all intact tables in the directory. The tables' levels are then unknown, so scans are
       correct but gets may not be.
+    - `fetch_table`: with `damaged`, called with the name of a missing table when a read needs it. It puts that file
+      into `directory`, so that a remote store need not be copied whole.
     """
 
     def __init__(
-        self, directory: Path, of_node: bool = False, damaged: bool = False, without_manifest: bool = False
+        self,
+        directory: Path,
+        of_node: bool = False,
+        damaged: bool = False,
+        without_manifest: bool = False,
+        fetch_table: Callable[[str], None] | None = None,
     ) -> None:
         self._directory = directory
+        self._fetch_table = fetch_table
         self.dropped_tables: list[str] = []
         """The names of the damaged tables that were left out, if the store was opened `without_manifest`."""
         self._intact_tables_snapshot: Snapshot | None = None
@@ -80,13 +89,40 @@ class Snapshot:
 
     def scan(self, space: Space, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over the pairs with start ≤ key < end, in key order. Raises `StorageError`."""
+        if self._fetch_table is not None:
+            return self._scan_and_fetch(space, start, end)
         return RocksDbScan(self._families[space], self._directory, start, end)
+
+    def _scan_and_fetch(self, space: Space, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+        while True:
+            try:
+                for key, value in RocksDbScan(self._families[space], self._directory, start, end):
+                    yield key, value
+                    start = key + b"\0"
+                return
+            except DamagedBlock as error:
+                if not self._add_missing_table(error):
+                    raise
+
+    def _add_missing_table(self, error: Exception) -> bool:
+        """Fetch the table that `error` names, at most once. Returns True if the read should be repeated."""
+        named = _TABLE_NAME_PATTERN.search(str(error))
+        if self._fetch_table is None or named is None:
+            return False
+        link = Path(self._links_directory.name, named[0])
+        if link.is_symlink():
+            return False
+        self._fetch_table(link.name)
+        link.symlink_to((self._directory / link.name).absolute())
+        return True
 
     def get(self, space: Space, key: bytes) -> bytes | None:
         """Return the value of `key`, or None if there is none. Raises `StorageError`."""
         try:
             found: bytes | None = self._families[space].get(key)
         except Exception as error:
+            if self._add_missing_table(error):
+                return self.get(space, key)
             raise read_error(self._directory, error) from error
         return found
 

@@ -374,7 +374,7 @@ def verified_backup(
     """Verify and yield the backup `backup_id`, or the latest. A backup in S3 is downloaded to a temporary folder.
 
     If disk space is short and `needs_all` is false, redundant parts are not downloaded. Only the records in
-    `selection` are read.
+    `selection` are read, and only the table files that may hold them are downloaded.
     """
     if isinstance(place, Path):
         backup = chosen_backup(place, backup_id)
@@ -386,7 +386,9 @@ def verified_backup(
     with temporary_folder() as folder:
         if not needs_all:
             drop_redundant_parts(backup, shutil.disk_usage(folder).free)
-        with transfer_bar(backup.size_bytes, "downloaded") as on_bytes:
+        if selection != EVERYTHING:
+            backup.fetch_table = lambda node, name: archive.download_table(backup, node, name)
+        with transfer_bar(backup.local_bytes, "downloaded") as on_bytes:
             archive.download(backup, folder, on_bytes)
         _verify_files_and_records(backup, selection)
         backup.problems = {node: text.replace(f"{folder}/", "") for node, text in backup.problems.items()}
@@ -396,7 +398,7 @@ def verified_backup(
 def _verify_files_and_records(backup: Backup, selection: Selection) -> None:
     from quorate.server.backups.reader import read_records  # noqa: PLC0415 - loads RocksDB
 
-    with transfer_bar(backup.size_bytes, "verified") as on_bytes:
+    with transfer_bar(backup.local_bytes, "verified") as on_bytes:
         verify(backup, on_bytes, reads_tables=selection == EVERYTHING)
     with local_job("checked", "records") as show:
         read_records(backup, show, selection)

@@ -34,6 +34,7 @@ from quorate.server.backups.writer import BackupFailed, Writer, backups_before
 from quorate.server.directory.json_files import DOCUMENT_BYTES_MAX, decode_as, encode_document, raise_os_errors_as
 
 _DOWNLOADS_IN_FLIGHT: Final = 8
+_ADVICE: Final = "Set TMPDIR to a larger folder"
 _PART_OBJECT_PATTERN: Final = re.compile(r"(\w+)/([^/]+)\.json")
 _FILE_NAME_PATTERN: Final = re.compile(r"\w[\w.-]*")
 
@@ -91,10 +92,12 @@ class S3Archive:
         return part
 
     def download(self, backup: Backup, folder: Path, on_bytes: Callable[[int], None]) -> None:
-        """Copy the files of `backup` into the empty `folder`, and make that its path. Verify it afterwards."""
-        needed, advice = backup.size_bytes, "Set TMPDIR to a larger folder"
+        """Copy the `local_files` of `backup` into the empty `folder`, and make that its path. Verify it afterwards."""
+        needed = backup.local_bytes
         if shutil.disk_usage(folder).free < needed:
-            raise CallerError(f"the backup needs {needed // MIB:,} MiB of temporary space in {folder.parent}. {advice}")
+            raise CallerError(
+                f"the backup needs {needed // MIB:,} MiB of temporary space in {folder.parent}. {_ADVICE}"
+            )
         backup.path = folder
         lock, ended = threading.Lock(), threading.Event()
 
@@ -110,13 +113,29 @@ class S3Archive:
 
         pool = ThreadPoolExecutor(_DOWNLOADS_IN_FLIGHT)
         try:
-            downloads = [pool.submit(fetch, node, file) for node, part in backup.parts.items() for file in part.files]
-            with raise_os_errors_as(CallerError, f"cannot write to {folder.parent}", advice):
+            downloads = [
+                pool.submit(fetch, node, file)
+                for node, part in backup.parts.items()
+                for file in backup.local_files(part)
+            ]
+            with raise_os_errors_as(CallerError, f"cannot write to {folder.parent}", _ADVICE):
                 for download in as_completed(downloads):
                     download.result()
         finally:
             ended.set()  # After an error or Ctrl-C, the other downloads stop at their next piece.
             pool.shutdown(cancel_futures=True)
+
+    def download_table(self, backup: Backup, node: str, name: str) -> None:
+        """Implement `Backup.fetch_table`. The reader waits, so the pieces of the file are fetched in parallel."""
+        file = next((one for one in backup.readable[node].files if one.name == name), None)
+        path = backup.store_of(node) / name
+        if file is None or path.exists():
+            return
+        with (
+            raise_os_errors_as(CallerError, f"cannot write to {backup.path.parent}", _ADVICE),
+            contextlib.suppress(FileNotFoundError),  # The file stays empty, so it counts as damaged.
+        ):
+            self.store.download(_file_object_name(node, file), path, lambda size: None, _DOWNLOADS_IN_FLIGHT)
 
     def require_cluster(self, cluster_id: str) -> None:
         """Raise `BackupFailed` if another cluster has claimed this prefix."""

@@ -101,22 +101,25 @@ class ObjectStore:
         with self._translate_errors(name):
             return self._store.head(self._object_key(name))["version"] not in (None, "", "null")
 
-    def pieces(self, name: str) -> Iterator[bytes]:
+    def pieces(self, name: str, in_flight: int = 1) -> Iterator[bytes]:
         """Yield the content of one version of an object. Each piece is a request with its own retries."""
-        with self._translate_errors(name):
-            head = self._store.head(self._object_key(name))
-            for start in range(0, head["size"], PIECE_BYTES):
-                span = (start, min(start + PIECE_BYTES, head["size"]))
-                found = self._store.get(
-                    self._object_key(name), options={"range": span, "if_match": head["e_tag"] or "*"}
-                )
-                yield bytes(found.bytes())
 
-    def download(self, name: str, path: Path, on_bytes: Callable[[int], None]) -> None:
+        def fetch(start: int) -> bytes:
+            span = (start, min(start + PIECE_BYTES, head["size"]))
+            found = self._store.get(self._object_key(name), options={"range": span, "if_match": head["e_tag"] or "*"})
+            return bytes(found.bytes())
+
+        with self._translate_errors(name), ThreadPoolExecutor(in_flight) as pool:
+            head = self._store.head(self._object_key(name))
+            starts = range(0, head["size"], PIECE_BYTES)
+            for first in range(0, len(starts), in_flight):
+                yield from (pool.map if in_flight > 1 else map)(fetch, starts[first : first + in_flight])
+
+    def download(self, name: str, path: Path, on_bytes: Callable[[int], None], in_flight: int = 1) -> None:
         """Copy an object to the new file `path`. Also raises `OSError` if that file cannot be written."""
         path.parent.mkdir(parents=True, exist_ok=True)
         with path.open("xb") as file:
-            for piece in self.pieces(name):
+            for piece in self.pieces(name, in_flight):
                 file.write(piece)
                 on_bytes(len(piece))
 

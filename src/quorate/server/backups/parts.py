@@ -132,10 +132,20 @@ class Backup(msgspec.Struct):
     untraced: set[bytes] = set()
     """The buckets that may have had transactions before records carried a flag for that. A restore flags all their keys
     as written by transactions."""
+    fetch_table: Callable[[str, str], None] | None = None
+    """Set if table files are downloaded only when they are read. It takes the names of a node and of a file."""
 
     @property
     def size_bytes(self) -> int:
         return sum(part.size_bytes for part in self.parts.values())
+
+    def local_files(self, part: Part) -> list[StoredFile]:
+        """The files that must be in the folder before `part` is opened."""
+        return [file for file in part.files if self.fetch_table is None or not file.name.endswith(".sst")]
+
+    @property
+    def local_bytes(self) -> int:
+        return sum(file.size_bytes for part in self.parts.values() for file in self.local_files(part))
 
     @property
     def readable(self) -> dict[str, Part]:
@@ -339,7 +349,7 @@ def verify(backup: Backup, on_bytes: Callable[[int], None] = lambda count: None,
         refuse_unknown_families(store)
         problems = {
             file.name: found
-            for file in part.files
+            for file in backup.local_files(part)
             if (found := _verify_file(store / file.name, file, on_bytes, reads_tables))
         }
         if problems:

@@ -92,6 +92,11 @@ def _hint_as_record(key: bytes, stored: bytes) -> StoredRecord:
     return split_hint_key(key)[1], unpack_hint(key, stored).body
 
 
+def _open_part(backup: Backup, node: str) -> Snapshot:
+    fetch_table = None if backup.fetch_table is None else partial(backup.fetch_table, node)
+    return Snapshot(backup.store_of(node), damaged=True, fetch_table=fetch_table)
+
+
 class BackupReader:
     """The records of `backup`, or of some `buckets` or `keys` in it. Raises `StorageError`. Close it after use."""
 
@@ -106,7 +111,7 @@ class BackupReader:
         self._keys = sorted(self._storage_key_of((self._bucket_epochs.live(bucket), key)) for bucket, key in keys)
         self._newest_bucket_table = backup.newest.cluster().read_table()
         self._bucket_tables = [part.cluster().read_table() for part in backup.readable.values()]
-        self._snapshots = {node: Snapshot(backup.store_of(node), damaged=True) for node in backup.readable}
+        self._snapshots = {node: _open_part(backup, node) for node in backup.readable}
         self._stored_pages = BackupPages(self._snapshots.values())
         self._deduplicating_snapshots = [one for one in self._snapshots.values() if _may_have_deduplication(one)]
         self._pages = PageSet()
@@ -352,7 +357,7 @@ def read_records(
     """
     for node in list(backup.readable):
         try:
-            Snapshot(backup.store_of(node), damaged=True).close()
+            _open_part(backup, node).close()
         except DamagedRecord as error:
             backup.exclude(node, backup.problems.get(node) or f"its store cannot be opened: {error.__cause__}")
     if not backup.readable:

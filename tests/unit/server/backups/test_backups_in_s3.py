@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import shutil
+from contextlib import closing
+from functools import partial
 from unittest.mock import Mock
 
 import pytest
 from obstore.store import MemoryStore
 
-from quorate.base.errors import CallerError, StartupError, Unavailable
+from quorate.adapters.storage.snapshot import Snapshot
+from quorate.base.errors import CallerError, DamagedBlock, StartupError, Unavailable
+from quorate.base.ports import Space
 from quorate.cli.main import run
 from quorate.cli.recovery.backup import _read_for_list
 from quorate.server.backups.in_s3 import S3Archive, drop_redundant_parts
@@ -71,6 +75,32 @@ def test_a_file_is_uploaded_once_and_outlives_the_backup_that_uploaded_it(store,
     assert (backups_by_table_file(store, "n1"), backups_by_table_file(store, "n2")) == ([THIRD, THIRD], []), (
         "n2 has left the cluster"
     )
+
+
+def test_only_the_tables_that_are_read_are_downloaded(store, nodes, tmp_path):
+    for key, backup_id in ((b"second", SECOND), (b"third", THIRD)):
+        nodes[0].write(key)
+        nodes[0].back_up(backup_id)
+    archive = S3Archive(store)
+    backup = chosen_backup(archive, THIRD)
+    backup.fetch_table = partial(archive.download_table, backup)
+    (tmp_path / "download").mkdir()
+    archive.download(backup, tmp_path / "download", lambda count: None)
+    verify(backup)
+    assert not backup.problems
+    folder = backup.store_of("n1")
+    with closing(Snapshot(folder, damaged=True, fetch_table=partial(backup.fetch_table, "n1"))) as snapshot:
+        assert snapshot.get(Space.DATA, b"third") == b"value of third"
+        assert len(list(folder.glob("*.sst"))) == 1
+        assert list(dict(snapshot.scan(Space.DATA, b"a", b"z"))) == [b"first", b"second", b"third"]
+
+    min(folder.glob("*.sst")).unlink()
+    store.delete(f"files/n1/{FIRST}/{name}" for name, _ in store.sizes(f"files/n1/{FIRST}"))
+    with (
+        closing(Snapshot(folder, damaged=True, fetch_table=partial(backup.fetch_table, "n1"))) as snapshot,
+        pytest.raises(DamagedBlock),
+    ):
+        snapshot.get(Space.DATA, b"first")
 
 
 def test_pruning_spares_the_files_that_another_member_is_uploading(store, nodes, tmp_path, monkeypatch):
