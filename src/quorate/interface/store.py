@@ -386,6 +386,11 @@ class ClusterAdmin(Protocol):
         The reply has the epoch ids `live`, `previous` and `staged`. `force` works as in `delete_buckets`.
         """
 
+    def swap_buckets(
+        self, staged: dict[bytes, int], reply: Callable[[Admin | Failure], None], force: bool = False
+    ) -> None:
+        """Take the step `swap` in all of these buckets, or in none. `staged` has the id of each one's staged epoch."""
+
     def set_user(
         self, name: str, change: UserChange, password: PasswordHash | None, reply: Callable[[Admin | Failure], None]
     ) -> None:

@@ -238,15 +238,16 @@ class BucketEpochs(msgspec.Struct, frozen=True):
             name, version, lambda entry: replace(entry, staged=None) if entry.staged == staged else entry
         )
 
-    def swapped_in(self, name: bytes, staged: int, version: int) -> BucketEpochs:
-        """Make the staged epoch live. The epoch that was live becomes the previous epoch."""
-
-        def swap(entry: EpochEntry) -> EpochEntry:
-            if entry.staged != staged:
-                raise CallerError(LOAD_CANCELLED_ERROR)
-            return EpochEntry(staged, entry.live)
-
-        return replace(self._with_entries_changed(name, version, swap), swapped=version)
+    def swapped_in(self, staged: Mapping[bytes, int], version: int) -> BucketEpochs:
+        """Make the staged epochs with these ids live. In each bucket, the live epoch becomes the previous one."""
+        if ALL_BUCKETS in staged:
+            staged = {**dict.fromkeys(self.buckets, staged[ALL_BUCKETS]), **staged}
+        if any(self.entry(name).staged != number for name, number in staged.items()):
+            raise CallerError(LOAD_CANCELLED_ERROR)
+        entries = self.buckets | {
+            name: EpochEntry(number, self.entry(name).live, changed=version) for name, number in staged.items()
+        }
+        return replace(self._with_entries(entries.pop(ALL_BUCKETS, self.shared), entries, version), swapped=version)
 
     def rolled_back(self, name: bytes, version: int) -> BucketEpochs:
         """Exchange the live and the previous epoch, after a swap.

@@ -534,6 +534,9 @@ class FakeStore:
     ) -> None:
         self.delete_buckets([bucket], reply)
 
+    def swap_buckets(self, staged: dict[bytes, int], reply: Callable[[Any], None], force: bool = False) -> None:
+        reply(NOT_FAKED)
+
     serves = True
 
     def begin_move(self, source: tuple[bytes, bytes], target: tuple[bytes, bytes]) -> None:

@@ -7,8 +7,9 @@ same way, for `bucket load` and `restore --replace`.
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
+from itertools import chain
 from typing import Any, Final
 
 import click
@@ -43,24 +44,28 @@ all_option = click.option("--all", "every", is_flag=True, help="All buckets, as 
 
 
 @contextmanager
-def staged_replacement(bucket: bytes, cluster: Cluster, force: bool = False) -> Iterator[int]:
-    """Yield the id of a new, empty epoch of `bucket`. It becomes live if the block succeeds, and is dropped otherwise.
+def staged_replacement(buckets: Iterable[bytes], cluster: Cluster, force: bool = False) -> Iterator[dict[bytes, int]]:
+    """Yield the id of a new, empty epoch for each bucket. An empty name stands for all buckets.
 
-    An empty `bucket` stands for all buckets.
+    The epochs become live together if the block succeeds, and are dropped otherwise.
     """
 
-    def step(action: str, *arguments: int, patience_ms: float | None = None) -> Any:
+    def step(action: str, *arguments: Any, patience_ms: float | None = None) -> Any:
         with cluster.link(patience_ms=patience_ms) as link:
-            return link.document("KV.SWAP", action, bucket, *arguments, *["FORCE"] * force, write=True)
+            return link.document("KV.SWAP", action, *arguments, *["FORCE"] * force, write=True)
 
-    staged = step("STAGE")["staged"]
+    staged: dict[bytes, int] = {}
     try:
+        for bucket in buckets:
+            staged[bucket] = step("STAGE", bucket)["staged"]
         yield staged
+        warn_of_unreached(step("COMMIT", *chain(*staged.items()), patience_ms=_COMMIT_TIMEOUT_MS))
     except BaseException:
-        with suppress(QuorateError):  # If this cleanup fails, the next load drops the staged epoch.
-            step("CANCEL", staged)
+        # This spares epochs that have become live. If it fails, the next load drops the others.
+        with suppress(QuorateError):
+            for bucket, number in staged.items():
+                step("CANCEL", bucket, number)
         raise
-    warn_of_unreached(step("COMMIT", staged, patience_ms=_COMMIT_TIMEOUT_MS))
 
 
 def warn_of_unreached(decision: dict[str, Any]) -> None:
@@ -139,8 +144,8 @@ def rollback_command(
 
     It undoes FLUSHALL, FLUSHDB, `bucket delete` and DeleteTable for as long as the property `undo` says, and
     `bucket load` and `restore --replace` until `bucket prune`. A table's bucket is dynamodb.TABLE. --all undoes the
-    flush or restore that covered all buckets, or else the latest flush. Keys return with their TTLs and indexes. A
-    deleted table gets a new stream.
+    flush or restore that covered all buckets, or else the latest flush, if no deletion or load has followed it. Keys
+    return with their TTLs and indexes. A deleted table gets a new stream.
 
     The keys that are live now are hidden, and kept in the same way, so a second rollback undoes this. With --id, the
     command is safe to repeat.

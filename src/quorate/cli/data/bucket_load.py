@@ -110,7 +110,8 @@ def load_command(
             return count
 
     table = TableTarget(name, cluster) if name.startswith(BUCKET_PREFIX) else None
-    with ExitStack() as pipes, staged_replacement(name, cluster, force) as staged:
+    with ExitStack() as pipes, staged_replacement([name], cluster, force) as epochs:
+        staged = epochs[name]
         rows = asyncio.run(load(staged, _FileOpener(table, key_field, layout, pipes)))
         renew_streams([name], cluster, staged)
     document = {"bucket": bucket, "rows": rows, "generation": staged, "seconds": round(time.monotonic() - began, 1)}

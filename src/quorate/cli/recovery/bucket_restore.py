@@ -18,7 +18,7 @@ from typing import Any, Final
 
 import click
 
-from quorate.base.errors import CallerError, QuorateError, Unavailable
+from quorate.base.errors import CallerError, Unavailable
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.base.limits import (
     REQUEST_TIMEOUT_MAX_MS,
@@ -53,7 +53,6 @@ from quorate.cli.recovery.restored_properties import (
 from quorate.cli.recovery.restored_settings import restore_settings
 from quorate.cli.recovery.write_hold import HELD_BUCKETS_MAX, buckets_to_hold, fetch_conflict_modes, writes_held
 from quorate.dynamo.ring.buckets import BucketSettings
-from quorate.interface.partial_transactions import format_bucket_list
 from quorate.server.backups.parts import Backup
 from quorate.server.backups.reader import BUCKETS_LISTED_MAX, BackupReader
 
@@ -255,22 +254,13 @@ class BucketRestore:
         return buckets_to_hold(conflicts, lambda name: self.sources.had_registers(renamed or name))
 
     def _load_and_swap(self) -> RecordLoader:
-        """Load the backup into staged epochs. Once all are complete, make them live, one after the other."""
-        with ExitStack() as stack:
-            swaps = {target: stack.enter_context(ExitStack()) for target in self._targets.values()}
-            staged = {one: swap.enter_context(staged_replacement(one, self.cluster)) for one, swap in swaps.items()}
+        """Load the backup into staged epochs. Once all are complete, make them live together."""
+        with staged_replacement(self._targets.values(), self.cluster) as staged:
             loader = self._load(staged)
             if not self.incomplete:
                 loader.check_sizes("so nothing was replaced")
             for table in loader.tables:
                 renew_streams([table], self.cluster, staged.get(table) or staged[ALL_BUCKETS])
-            if len(swaps) > 1 and not self.hold_writes:
-                # No transaction may write to one bucket before its swap, and to another after it.
-                held = self._buckets_to_hold()
-                # Too many to name: stop other buckets' writers only if these buckets are known to use transactions.
-                if held != [ALL_BUCKETS] or self.backup.traces:
-                    stack.enter_context(writes_held(self._members, self.cluster, held))
-            _swap_all(swaps)
         return loader
 
     def _load(self, staged: dict[bytes, int] | None = None) -> RecordLoader:
@@ -302,18 +292,6 @@ class BucketRestore:
         if self.merge:  # Do not suggest --hold-writes here: it would also load the buckets that this merge left out.
             return "To continue, run the same command again"
         return "To finish the restore, run the same command with --replace"
-
-
-def _swap_all(swaps: dict[bytes, ExitStack]) -> None:
-    replaced: list[bytes] = []
-    try:
-        for bucket, swap in swaps.items():
-            swap.close()
-            replaced.append(bucket)
-    except (QuorateError, KeyboardInterrupt):
-        if replaced:
-            click.echo(f"replaced only {format_bucket_list(replaced)}. Run the same command again", err=True)
-        raise
 
 
 def _describe_replacement(backup: Backup, bucket: bytes) -> str:

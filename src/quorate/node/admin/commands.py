@@ -127,6 +127,9 @@ class AdminCommands:
     ) -> None:
         self._ring_service.bucket_epochs.take(bucket, step, staged, reply, force)
 
+    def swap_buckets(self, staged: dict[bytes, int], reply: Reply, force: bool = False) -> None:
+        self._ring_service.bucket_epochs.swap(staged, reply, force)
+
     def set_user(self, name: str, change: UserChange, password: PasswordHash | None, reply: Reply) -> None:
         self._ring_service.users.set(name, change, password, reply)
 

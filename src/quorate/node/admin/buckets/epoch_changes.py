@@ -9,7 +9,7 @@ needs all members, unless it is to keep the keys for a rollback (`metadata.undo`
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -234,6 +234,9 @@ class BucketEpochChanges(Component):
         if step == "rollback":
             self.roll_back(bucket, 0, Author("rollback"), reply, force, if_changed=staged)
             return
+        if step == "swap":
+            self.swap({bucket: staged}, reply, force)
+            return
 
         def changed(present: ClusterMetadata, version: int) -> BucketEpochs:
             _check_names([bucket])
@@ -241,23 +244,35 @@ class BucketEpochChanges(Component):
             match step:
                 case "stage":
                     return table.with_staged(bucket, version)
-                case "swap":
-                    return table.swapped_in(bucket, staged, version)
                 case "cancel":
                     return table.without_staged(bucket, staged, version)
                 case "prune":
                     return table.without_previous(bucket, version)
 
         async def taken() -> Admin | Failure:
-            if self._view.region_of and step in ("stage", "swap"):
-                failure = self._unreachable_region_failure(bucket) or (
-                    await self._lagging_region_failure() if step == "swap" else None
-                )
-                if failure is not None:
-                    return failure
+            if self._view.region_of and step == "stage" and (failure := self._unreachable_region_failure(bucket)):
+                return failure
             return await self._decide_change([bucket], changed, force or step in ("cancel", "prune"))
 
         run_command(taken(), reply)
+
+    def swap(self, staged: Mapping[bytes, int], reply: Reply, force: bool = False) -> None:
+        """Make staged epochs live, as described for `interface.store.ClusterAdmin.swap_buckets`."""
+        buckets = list(staged)
+
+        def swapped(present: ClusterMetadata, version: int) -> BucketEpochs:
+            _check_names(buckets)
+            return present.bucket_epochs.swapped_in(staged, version)
+
+        async def decided() -> Admin | Failure:
+            if self._view.region_of:
+                one_of_each = {self._view.bucket(name).scheme: name for name in buckets}.values()
+                unreachable = next(filter(None, map(self._unreachable_region_failure, one_of_each)), None)
+                if failure := unreachable or await self._lagging_region_failure():
+                    return failure
+            return await self._decide_change(buckets, swapped, force)
+
+        run_command(decided(), reply)
 
     def _unreachable_region_failure(self, bucket: bytes) -> Failure | None:
         """Return a failure if a region that stores the bucket is unreachable, because that region would miss part of a

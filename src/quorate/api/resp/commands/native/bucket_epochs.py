@@ -26,9 +26,9 @@ from quorate.interface.store import Admin, BucketEpochStep
 from quorate.interface.undo import list_loads, list_undos
 from quorate.metadata.bucket_epochs import Author
 
+_SWAPPED_BUCKETS_MAX: Final = 1_000
 _SWAP_STEPS: Final[dict[tuple[bytes, int], BucketEpochStep]] = {
     (b"STAGE", 3): "stage",
-    (b"COMMIT", 4): "swap",
     (b"CANCEL", 4): "cancel",
     (b"ROLLBACK", 3): "rollback",
     (b"ROLLBACK", 4): "rollback",
@@ -86,9 +86,15 @@ def kv_drop(connection: RespConnection, arguments: list[bytes]) -> None:
 def kv_swap(connection: RespConnection, arguments: list[bytes]) -> None:
     """KV.SWAP STAGE | ROLLBACK | PRUNE bucket [FORCE], or KV.SWAP COMMIT | CANCEL bucket id [FORCE]
 
-    An empty name stands for all buckets. ROLLBACK also takes an id from KV.UNDO.
+    An empty name stands for all buckets. ROLLBACK also takes an id from KV.UNDO. COMMIT takes further pairs of a
+    bucket and an id, and swaps all or none.
     """
     arguments, force = _split_force_option(arguments, 3)
+    if arguments[1].upper() == b"COMMIT" and len(arguments) % 2 == 0:
+        ids = [parse_integer(word, "the id", 1, COUNT_MAX) for word in arguments[3::2]]
+        staged = dict(zip(arguments[2::2], ids, strict=True))
+        connection.store.admin.swap_buckets(staged, connection.pending_reply().tell, force)
+        return
     step = _SWAP_STEPS.get((arguments[1].upper(), len(arguments)))
     if step is None:
         raise CallerError("expected KV.SWAP STAGE|ROLLBACK|PRUNE <bucket>, or KV.SWAP COMMIT|CANCEL <bucket> <id>")
@@ -154,7 +160,7 @@ COMMANDS = [
         "kv.swap",
         kv_swap,
         3,
-        5,
+        3 + 2 * _SWAPPED_BUCKETS_MAX,
         "Stage, swap in or roll back a bucket epoch",
         ADMIN,
         group="kv",
