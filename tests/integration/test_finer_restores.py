@@ -138,6 +138,19 @@ def test_a_key_that_got_a_short_ttl_is_restored_or_reported(operator, kind):
     assert operator.send(bucket, "GET k") == [b"good"]
 
 
+def test_a_change_of_only_a_ttl_is_reported_and_can_be_undone(operator):
+    operator.send("ttls", "SET a v", "SET b v EX 9000", "SET c v", "SET d v EX 9000", "INCR e", "SET f v")
+    operator.back_up()
+    operator.send("ttls", "DEL f")
+    expected = operator.contents("ttls")
+    options = "--bucket", "ttls", "--written-between", moment()
+    operator.send("ttls", "EXPIRE a 9000", "PERSIST b", "PEXPIRE c 1")
+    result = operator.cluster.document("restore", operator.folder, *options, "now")
+    assert (result["keys"], result["buckets"][0]["other_ttl"]) == (0, 3)
+    assert operator.cluster.document("restore", operator.folder, *options, "now", "--with-ttls")["keys"] == 3
+    assert operator.contents("ttls") == expected
+
+
 def test_single_keys_return_and_the_others_stay(operator):
     operator.send("single", "SET a good", "SET b good", "SET c good")
     operator.back_up()

@@ -8,6 +8,9 @@ A key or its tombstone stores only the time of its last write. With a window fro
     no              written at 10:30    delete
     any             written at 11:30    none, even if it was also written at 10:30
     yes             no tombstone        none: `undated`, unless the delete must be older than the window
+    yes             only another TTL    none: `other_ttl`, unless `with_ttls` is set
+
+The last case is a string in an always-writable bucket, whose TTL changes without a write, and so without a time.
 
 The plan is a temporary SQLite database, because a bucket's keys may not fit in memory.
 """
@@ -25,13 +28,14 @@ from quorate.base.keyspace import BATCH_KEY_PREFIX, split_storage_key
 from quorate.cli.connections.link import Link
 from quorate.cli.output.jobs import local_job
 from quorate.cli.recovery.time_window import TimeWindow
+from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import decode_record
 from quorate.interface.backups.merged_records import StoredRecord
 from quorate.values.expiry.key_epochs import has_live_value
-from quorate.values.versions.contexts import context_of
+from quorate.values.plain.results import got
 
 T = TypeVar("T")
-Action = Literal["overwrite", "recreate", "delete", "undated", "gone_later", "in_backup", "keep"]
+Action = Literal["overwrite", "recreate", "delete", "undated", "gone_later", "in_backup", "other_ttl", "keep"]
 """`in_backup`: the backup already has a write from the window. `gone_later`: the tombstone is newer than the window.
 With `conflicts=none`, an expired value gets such a tombstone, which loses the time of the value's write."""
 _KEYS_PER_REQUEST: Final = 128
@@ -46,9 +50,12 @@ def in_batches(items: Iterable[T]) -> Iterator[list[T]]:
 class KeyPlan:
     """What to do with each key, by its bucket in the cluster. Raises `sqlite3.Error`. Close it after use."""
 
-    def __init__(self) -> None:
+    def __init__(self, with_ttls: bool) -> None:
+        self._with_ttls = with_ttls
         self._database = sqlite3.connect("")
-        self._database.execute("CREATE TABLE plan (bucket, key, action, time, PRIMARY KEY (bucket, key)) WITHOUT ROWID")
+        self._database.execute(
+            "CREATE TABLE plan (bucket, key, action, time, expiry, PRIMARY KEY (bucket, key)) WITHOUT ROWID"
+        )
 
     def close(self) -> None:
         self._database.close()
@@ -75,49 +82,56 @@ class KeyPlan:
     ) -> None:
         """Plan to restore the keys with this prefix that were last written in `window`."""
         with local_job("compared", "records") as show:
-            for count, (key, written) in enumerate(_list_times(link, bucket)):
+            for count, (key, written, expiry_ms) in enumerate(_list_times(link, bucket)):
                 if _is_wanted(key, prefix):
-                    self._add(bucket, key, "delete" if window.includes(written) else "keep", written)
+                    self._add(bucket, key, "delete" if window.includes(written) else "keep", written, expiry_ms)
                 if count % _KEYS_PER_REQUEST == 0:
                     show(count, None)
 
-        def unlisted_keys() -> Iterator[bytes]:
-            for key, backed_up in _live_keys(records, prefix):
-                action = self.action_of(bucket, key)
-                if action is None:
-                    yield key
-                elif action == "delete":
-                    self._database.execute(
-                        "UPDATE plan SET action = CASE time WHEN ? THEN 'in_backup' ELSE 'overwrite' END "
-                        "WHERE bucket = ? AND key = ?",
-                        [backed_up, bucket, key],
-                    )
+        def unlisted_keys() -> Iterator[tuple[bytes, int]]:
+            query = "SELECT time, expiry FROM plan WHERE bucket = ? AND key = ?"
+            for key, old in _live_keys(records, prefix):
+                listed = self._database.execute(query, [bucket, key]).fetchone()
+                if listed is None:
+                    yield key, old.context.time
+                    continue
+                written, expiry_ms = listed
+                is_same_write = written == old.context.time
+                if is_same_write and expiry_ms != old.own_expiry_ms:
+                    self._add(bucket, key, "overwrite" if self._with_ttls else "other_ttl", written)
+                elif window.includes(written):
+                    self._add(bucket, key, "in_backup" if is_same_write else "overwrite", written)
 
-        for key, exists, written in _fetch_times(link, bucket, unlisted_keys()):
-            if not written:
-                self._add(bucket, key, "undated", 0)
-            elif window.includes(written):
-                self._add(bucket, key, "overwrite" if exists else "recreate", written)
-            elif not exists and window.ends_before(written):
-                self._add(bucket, key, "gone_later", written)
+        for backed_up in map(dict, in_batches(unlisted_keys())):
+            for key, exists, written in _fetch_times(link, bucket, backed_up):
+                if not written:
+                    self._add(bucket, key, "undated", 0)
+                elif window.includes(written):
+                    self._add(bucket, key, "overwrite" if exists else "recreate", written)
+                elif not exists and written <= backed_up[key] + 1:
+                    # It has expired early, or was evicted. Such a tombstone is dated one tick after its value.
+                    self._add(bucket, key, "recreate" if self._with_ttls else "other_ttl", written)
+                elif not exists and window.ends_before(written):
+                    self._add(bucket, key, "gone_later", written)
 
-    def _add(self, bucket: bytes, key: bytes, action: Action, written: int) -> None:
-        self._database.execute("REPLACE INTO plan VALUES (?, ?, ?, ?)", [bucket, key, action, written])
+    def _add(self, bucket: bytes, key: bytes, action: Action, written: int, expiry_ms: int = 0) -> None:
+        self._database.execute("REPLACE INTO plan VALUES (?, ?, ?, ?, ?)", [bucket, key, action, written, expiry_ms])
 
 
 def _is_wanted(key: bytes, prefix: bytes) -> bool:
     return key.startswith(prefix) and not key.startswith(BATCH_KEY_PREFIX)
 
 
-def _live_keys(records: Iterable[StoredRecord], prefix: bytes) -> Iterator[tuple[bytes, int]]:
+def _live_keys(records: Iterable[StoredRecord], prefix: bytes) -> Iterator[tuple[bytes, GetResult]]:
     for stored_key, body in records:
         key = split_storage_key(stored_key)[2]
         record = decode_record(body)
-        if _is_wanted(key, prefix) and has_live_value(record, int(1000 * time.time())):
-            yield key, context_of(record).time
+        now_ms = int(1000 * time.time())
+        if _is_wanted(key, prefix) and has_live_value(record, now_ms):
+            yield key, got(record, 0, now_ms)
 
 
-def _list_times(link: Link, bucket: bytes) -> Iterator[tuple[bytes, int]]:
+def _list_times(link: Link, bucket: bytes) -> Iterator[tuple[bytes, int, int]]:
     cursor = b""
     while True:
         cursor, rows = link.command("KV.RESTORE", "LIST", bucket, cursor)

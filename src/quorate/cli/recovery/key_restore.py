@@ -64,15 +64,16 @@ class KeyRestore:
     keys: tuple[KeyName, ...]
     window: TimeWindow | None
     new_name: bytes
+    with_ttls: bool
     accept_partial_transactions: bool
     dry_run: bool
     yes: bool
     cluster: Cluster
     as_json: bool
-    _plan: KeyPlan = field(default_factory=KeyPlan)
     _outcomes: Counter[str] = field(default_factory=Counter)
 
     def run(self) -> None:
+        self._plan = KeyPlan(self.with_ttls)
         try:
             with closing(self._plan), self.cluster.link(patience_ms=REQUEST_TIMEOUT_MAX_MS) as link:
                 self._plan_and_restore(link)
@@ -142,18 +143,24 @@ class KeyRestore:
             action: [printable_line(key) for key, _ in islice(self._plan.keys(bucket, action), NAMES_SHOWN_MAX)]
             for action in _CHANGES
         }
-        reported: tuple[Action, ...] = (*_CHANGES, "undated", "gone_later", "in_backup")
+        reported: tuple[Action, ...] = (*_CHANGES, "undated", "gone_later", "in_backup", "other_ttl")
         return {"bucket": printable(bucket), **{action: counts[action] for action in reported}, "examples": examples}
 
     def _describe(self, plan: dict[str, Any]) -> Iterator[str]:
         subject = f"bucket '{plan['bucket']}':"
         when = f" last written {self.window}" if self.window else ""
         if count := plan["overwrite"]:
-            yield f"{subject} {keys_text(count)}{when} will lose all writes since backup {self.backup.id}"
+            also = ", or with another TTL," if self.with_ttls else ""
+            yield f"{subject} {keys_text(count)}{when}{also} will lose all writes since backup {self.backup.id}"
         if count := plan["delete"]:
             yield f"{subject} {keys_text(count)}{when} will be deleted, being absent from backup {self.backup.id}"
         if count := plan["in_backup"]:
             yield f"{subject} {keys_text(count)}{when} will not change, because the backup has the same write"
+        if count := plan["other_ttl"]:
+            yield (
+                f"{subject} {keys_text(count)} got another TTL, expired early or were evicted since the backup, at an "
+                "unknown time. To restore them too, add --with-ttls"
+            )
         if plan["gone_later"]:
             yield (
                 f"{subject} {plan['gone_later']} keys were deleted or found expired after TO, and stay deleted. "

@@ -65,6 +65,7 @@ _BUCKET_OPTIONS: Final = ("merge", "incomplete", "accept_revived_keys", "hold_wr
     metavar="FROM TO",
     help="Restore only the keys that were last written or deleted in this time.",
 )
+@click.option("--with-ttls", is_flag=True, help="With --written-between, also undo TTL changes of unknown time.")
 @click.option("--as", "new_name", metavar="NAME", help="Load one bucket as NAME.")
 @click.option("--merge", is_flag=True, help="Load into a cluster, or a bucket, that holds data already.")
 @click.option("--replace", is_flag=True, help="Replace all keys of the named buckets, or else of ALL buckets.")
@@ -90,26 +91,29 @@ def restore_command(
     buckets: tuple[str, ...],
     keys: tuple[str, ...],
     windows: tuple[tuple[str, str], ...],
+    with_ttls: bool,
     new_name: str | None,
     **options: Any,
 ) -> None:
     """Load a backup from SRC into a running cluster of any size, with its settings and users.
 
     SRC is a folder or s3://BUCKET/PREFIX that `quorate backup` has written to. If each node has written to its own
-    disk, copy these folders into one first. A backup in S3 is first downloaded to the temporary folder (TMPDIR). Until
-    the restore ends, the nodes refuse writes to the buckets that it loads.
+    disk, copy these folders into one first. Until the restore ends, the nodes refuse writes to the buckets that it
+    loads. A backup in S3 is downloaded to the temporary folder (TMPDIR). --bucket and --key download only the files
+    that they read. Buckets share files, so --bucket saves little below about 64 MiB for each partition.
 
     With --merge, clients can write to always-writable buckets, and later writes and deletes win: deleted keys stay
     deleted, so a backup older than `grace` is refused. To see old values, load them under another name with --as. The
     cluster keeps its defaults, and the bucket properties that you have set. With --replace, clients use the present
     keys until the backup is loaded, and then see only the backup's. `quorate bucket rollback` undoes that. Several
-    named buckets are all loaded first, and then swapped one after the other. A bucket that has keys must have the
+    named buckets are all loaded first, and then swapped in a single step. A bucket that has keys must have the
     backup's `conflicts`. The command warns before it replaces keys, and asks at a terminal.
 
     --key and --written-between write the old values as new writes, which no rollback undoes. They cancel a running load
     of the same bucket. --written-between also deletes the keys from that time that the backup lacks, and uses the
     latest backup before FROM. A time is 2026-12-23T16:15:00Z, 16:15 (local time), Unix seconds, an age such as 90m, or
-    now. In an always-writable bucket, changing only a string's TTL does not count as a write.
+    now. In an always-writable bucket, a change of only a string's TTL has no time. The command reports the strings
+    that differ from the backup in that way, and --with-ttls restores them.
 
     If a bucket's n exceeds the number of nodes, it gets the default n, r and w. A key whose siblings total 64 MiB or
     more fails the restore, unless you add --incomplete. If TMPDIR is short of room, spare parts are not downloaded.
@@ -125,6 +129,8 @@ def restore_command(
     window = _parse_windows(windows, selection, target)
     if (keys or window) and (given := [name for name in _BUCKET_OPTIONS if options.pop(name)]):
         raise click.UsageError(f"--{given[0].replace('_', '-')} cannot be combined with --key or --written-between")
+    if with_ttls and not window:
+        raise click.UsageError("--with-ttls needs --written-between. Other restores always include the TTLs")
     if window and backup_id is None:
         backup_id = _latest_backup_before(folder, window)
     with verified_backup(folder, backup_id, needs_all=False, selection=selection) as backup:
@@ -133,7 +139,7 @@ def restore_command(
             _check_buckets(backup, selection, target, options["cluster"])
         if keys or window:
             del options["replace"]  # These keys are always replaced.
-            KeyRestore(backup, selection.keys, window, target, **options).run()
+            KeyRestore(backup, selection.keys, window, target, with_ttls, **options).run()
         else:
             BucketRestore(backup, sorted(backup.buckets) if buckets else [ALL_BUCKETS], target, **options).run()
 

@@ -47,6 +47,8 @@ def _parse_time(text: str, now_s: float) -> float:
         return now_s - float(ago_s)
     if re.fullmatch(r"[0-9]{10}(\.[0-9]+)?", text):
         return float(text)
+    if text[1:2] == ":":
+        text = f"0{text}"
     today = f"{datetime.fromtimestamp(now_s, UTC).astimezone().date()}T" if text[2:3] == ":" else ""
     try:
         return datetime.fromisoformat(today + text).timestamp()

@@ -1,6 +1,6 @@
 """The subcommands of KV.RESTORE for `quorate restore --key` and `--written-between` (`data.types.restored_keys`).
 
-    LIST bucket cursor               -> [cursor, [[key, time] ...]] for the keys that exist
+    LIST bucket cursor               -> [cursor, [[key, time, own expiry] ...]] for the keys that exist
     TIMES bucket key ...             -> [[1 if it exists, time] ...]; the time is 0 without a value or tombstone
     COPY bucket id key time ...      -> [outcome ...]; copies the keys from the staged epoch `id`
     DELETE bucket key time ...       -> [outcome ...]
@@ -39,7 +39,8 @@ async def run_key_subcommand(call: Call, arguments: list[bytes]) -> bytes:
     match [arguments[1].upper(), *arguments[3:]]:
         case [b"LIST", cursor]:
             page = await call.keys(KeysRequest(bucket, b"", LIST_PAGE_KEYS_MAX, parse_cursor(cursor), values=True))
-            answer = [page.cursor, [[key, one.context.time] for key, one in zip(page.keys, page.results, strict=True)]]
+            found = zip(page.keys, page.results, strict=True)
+            answer = [page.cursor, [[key, one.context.time, one.own_expiry_ms] for key, one in found]]
         case [b"TIMES", *keys]:
             answer = await for_each(call, keys, read_time)
         case [b"COPY", number, *pairs]:
