@@ -38,6 +38,11 @@ class RedisSettings(msgspec.Struct, frozen=True):
         return self.maxmemory_policy or NO_EVICTION
 
     @property
+    def evicts_any_key(self) -> bool:
+        """True if the databases are a cache. Under a `volatile-` policy, they also hold data that must stay."""
+        return bool(self.maxmemory) and self.policy.startswith("allkeys-")
+
+    @property
     def shown_events(self) -> str:
         """`events` as CONFIG GET shows it, with the full set of event classes abbreviated to `A`."""
         return self.events.replace(ALL_EVENT_CLASSES, "A")

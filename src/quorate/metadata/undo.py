@@ -21,8 +21,9 @@ from msgspec.structs import replace
 from quorate.base.databases import FUNCTIONS_BUCKET
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import ALL_BUCKETS
+from quorate.base.plain_text import printable
 from quorate.base.ranges import COUNT_MAX
-from quorate.dynamo.ring.buckets import BucketTable
+from quorate.dynamo.ring.buckets import BucketSettings, BucketTable
 from quorate.metadata.bucket_epochs import (
     NOTHING_KEPT_ERROR,
     Author,
@@ -32,6 +33,8 @@ from quorate.metadata.bucket_epochs import (
     is_wildcard,
     names_matching,
 )
+from quorate.metadata.size_limits import is_in_database
+from quorate.metadata.table_names import BUCKET_PREFIX
 
 FEW_KEYS: Final = 100
 NEARLY_EMPTY_FACTOR: Final = 10
@@ -40,6 +43,7 @@ UNDOS_MAX: Final = 1_000
 SMALL_UNDOS_MAX: Final = 32
 """The most of those that have up to `FEW_KEYS` keys. Each table that a test suite deletes would otherwise stay in the
 ring, and slow down every change of it."""
+_AMBIGUOUS_ERROR: Final = "nothing was changed: name a bucket, or give an --id from `quorate bucket list`"
 
 
 class KeyCounts(NamedTuple):
@@ -62,14 +66,19 @@ def is_nearly_empty(live_keys: int, kept_keys: int) -> bool:
 class KeptVersions:
     """The previous epochs in one ring. Methods with a `version` return the epochs for the ring of that version."""
 
-    def __init__(self, buckets: BucketTable, epochs: BucketEpochs) -> None:
+    def __init__(self, buckets: BucketTable, epochs: BucketEpochs, evicts_any_key: bool = False) -> None:
         self._buckets = buckets
+        self._evicts_any_key = evicts_any_key
         self.epochs = epochs
 
     def undo_s(self, name: bytes) -> int:
-        """The property `undo` of a bucket or wildcard."""
-        own = self._buckets.settings(name).own_undo
-        return (self._buckets.defaults.undo or 0) if own is None else own
+        """The property `undo` of a bucket or wildcard. One from which `maxmemory` may evict any key inherits none."""
+        settings = self._buckets.settings(name)
+        if name != ALL_BUCKETS and settings.own_undo is not None:
+            return settings.own_undo
+        if self._evicts_any_key and is_in_database(name) and _may_be_evicted(settings):
+            return 0
+        return self._buckets.defaults.undo or 0
 
     def keeps_any(self, names: Sequence[bytes], spared: Sequence[bytes]) -> bool:
         """True if a flush of these buckets and wildcards covers a bucket that has `undo`."""
@@ -120,7 +129,8 @@ class KeptVersions:
         live = counts.live.by_bucket
         keys = sum(live[name] for name in live if is_covered(name) and not choice.keeps_older(name))
         undos[version] = replace(undo, keys=keys if counts.live.is_complete else None)
-        return KeptVersions(self._buckets, self.epochs.with_undos(entries, undos, version))._within_limits(version)
+        epochs = self.epochs.with_undos(entries, undos, version)
+        return KeptVersions(self._buckets, epochs, self._evicts_any_key)._within_limits(version)
 
     def noting_unkept(self, emptied: BucketEpochs, version: int) -> BucketEpochs:
         """Record a flush that must delete key by key, instead of resulting in `emptied`. Raises `CallerError` if there
@@ -181,6 +191,8 @@ class KeptVersions:
         """The id of the latest flush, or of its rollback, or 0. Raises `CallerError` if that would be a guess."""
         flushes = [number for number, undo in undos.items() if not undo.by.is_deletion]
         latest = max(flushes, default=0)
+        if latest and self._has_deletion_or_load_after(latest):
+            raise CallerError(_AMBIGUOUS_ERROR)
         if not latest or undos[latest].by.command != "rollback":
             return latest
         name, *others = [name for name, entry in self.entries().items() if entry.undo == latest]
@@ -189,12 +201,23 @@ class KeptVersions:
         # One bucket was rolled back. If it was part of a flush, continue with that flush's other buckets.
         flush = self.epochs.entry(name).previous or 0
         if flush not in flushes:
-            raise CallerError("nothing was changed: name a bucket, or give an --id from `quorate bucket list`")
+            raise CallerError(_AMBIGUOUS_ERROR)
         return flush
 
+    def _has_deletion_or_load_after(self, version: int) -> bool:
+        undos = self.epochs.undos or {}
+        return self.epochs.swapped > version or any(
+            number > version and undos[number].by.is_deletion for number in undos
+        )
+
     def _why_nothing_is_kept(self, name: bytes) -> str:
+        for meant in (BUCKET_PREFIX + name, b"redis-db-" + name):
+            if self.epochs.undo_of(meant) is not None:
+                return f"Did you mean the bucket '{printable(meant)}'?"
+        if name == ALL_BUCKETS and self.epochs.keeps_several(name):
+            return "--all undoes only a flush, or a restore of all buckets. Name a bucket from `quorate bucket list`"
         if not self.undo_s(name):
-            return "With undo=0, a flush or deletion cannot be undone. Restore a backup"
+            return "With undo=0, as in a cache that evicts, a flush or deletion cannot be undone. Restore a backup"
         return (
             f"Deleted keys are kept for undo={self.undo_s(name)} seconds, unless they are pruned, a disk is short of "
             "space, or several nodes are down during a flush. `quorate bucket list` shows what can be undone"
@@ -213,6 +236,10 @@ class KeptVersions:
                 entries[one] = EpochEntry(old.previous, old.live, old.staged, version, version, rolled_back=version)
         # Like a flush, this leaves `swapped` alone, which would fail the SCANs of all other users.
         return self.epochs.with_undos(entries, {version: undo}, version)
+
+
+def _may_be_evicted(settings: BucketSettings) -> bool:
+    return not (settings.read_only or settings.max_size or settings.when_full == "refuse")
 
 
 def _keys_or_many(undo: Undo) -> int:

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
+from msgspec.structs import replace
+
 from quorate.base.databases import NUMBER_BY_BUCKET
 from quorate.base.keyspace import ALL_BUCKETS, bucket_name, bucket_of_storage_key
 from quorate.dynamo.ring.buckets import DEFAULTS, majority
@@ -21,6 +23,7 @@ from quorate.metadata.placement.leaders import Leaders
 from quorate.metadata.placement.regions import region_of, regions_of
 from quorate.metadata.plans.succession import converted_bucket
 from quorate.metadata.ring_changes import RingChanges
+from quorate.metadata.undo import KeptVersions
 from quorate.metadata.users import covers
 
 
@@ -110,12 +113,19 @@ class NodeView(ClusterView):
         self._begin_conversions(quorums)
         for view in self._views.values() if metadata.redis.maxmemory else ():
             view.is_limited = True
+        if metadata.redis.evicts_any_key:
+            self._apply_undo_of_caches(KeptVersions(metadata.buckets, metadata.bucket_epochs, True))
         self._note_conflicts_change()
         self.changes.note(metadata, quorums, self._views)
         self.graces_ms = sorted({view.grace_ms for view in self._views.values()})
         """The distinct values of `BucketView.grace_ms`."""
         self.has_registers = any(view.serialised for view in self._views.values())
         """True if any bucket has `conflicts=none`."""
+
+    def _apply_undo_of_caches(self, versions: KeptVersions) -> None:
+        for name, view in self._views.items():
+            if view.properties.undo and not versions.undo_s(bucket_name(name)):
+                view.properties = replace(view.properties, undo=0)
 
     def _drop_outdated_placements(self, quorums: list[Quorum]) -> None:
         """Drop the cached replica placements that the new ring changes, and update `moved_version` if keys move."""

@@ -149,6 +149,60 @@ def test_the_rollback_of_a_flush_returns_neither_caches_nor_buckets_that_were_de
     assert cluster.names() == kept | deleted and cluster.refuses_rollback()
 
 
+@pytest.mark.sample(1)
+@pytest.mark.parametrize(("policy", "undo_s"), [("allkeys-lru", 0), ("volatile-lru", 3600), ("noeviction", 3600)])
+def test_a_bucket_inherits_no_undo_if_maxmemory_may_evict_all_its_keys(policy, undo_s):
+    cluster = UndoCluster()
+    cluster.configure("KV.BUCKET", "own", "undo=600")
+    cluster.configure("KV.BUCKET", "spared", "when_full=refuse")
+    assert cluster.redis("CONFIG", "SET", "maxmemory", "1gb", "maxmemory-policy", policy) == b"OK"
+    assert [cluster.document("KV.BUCKET", name)["undo"] for name in ("a", "own", "spared")] == [undo_s, 600, 3600]
+    cached = cluster.fill("a", 6)
+    kept = cluster.fill("own", 6) | cluster.fill("spared", 6)
+    cluster.flush()
+    cluster.roll_back()
+    assert cluster.names() == (kept | cached if undo_s else kept)
+
+
+def test_config_set_logs_a_maxmemory_below_the_size_of_the_data(caplog):
+    cluster = UndoCluster()
+    cluster.fill("a", 17)
+    for setting, is_logged in [
+        ("maxmemory 200gb", False),
+        ("maxmemory 20", True),
+        ("maxmemory-policy allkeys-lru", True),
+    ]:
+        caplog.clear()
+        assert cluster.redis("CONFIG", "SET", *setting.split()) == b"OK"
+        cluster.world.run(1_000)
+        assert any("user default" in line and "17 keys" in line for line in caplog.messages) == is_logged
+
+
+def test_several_buckets_are_swapped_in_one_change_or_not_at_all():
+    cluster = UndoCluster("none")
+    before = cluster.fill("a", 1) | cluster.fill("b", 1)
+    first, cancelled, second = (cluster.document("KV.SWAP", "STAGE", name)["staged"] for name in "abb")
+    assert isinstance(cluster.redis("KV.SWAP", "COMMIT", "a", first, "b", cancelled), Exception)
+    assert cluster.names() == before
+    version = cluster.nodes[1].view.version
+    cluster.document("KV.SWAP", "COMMIT", "a", first, "b", second)
+    assert (cluster.names(), cluster.nodes[1].view.version) == (set(), version + 1)
+
+
+@pytest.mark.parametrize("mistake", ["deletion", "load"])
+def test_a_rollback_of_all_does_not_pick_an_older_flush_of_another_team(mistake):
+    cluster = UndoCluster()
+    cluster.fill("shop", 2)
+    cluster.fill("redis-db-3", 2)
+    assert cluster.team("shop*").call("FLUSHALL") == b"OK"
+    if mistake == "deletion":
+        cluster.document("KV.DROP", "redis-db-3")
+        assert "redis-db-3" in str(cluster.redis("KV.UNDO", "3"))
+    else:
+        cluster.document("KV.SWAP", "COMMIT", "a", cluster.document("KV.SWAP", "STAGE", "a")["staged"])
+    assert cluster.refuses_rollback()
+
+
 def test_another_team_neither_sees_nor_feels_a_rollback():
     cluster = UndoCluster("none")
     before = cluster.fill("shop1", 8) | cluster.fill("shop2", 2)

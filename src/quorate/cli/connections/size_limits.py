@@ -12,8 +12,9 @@ from quorate.base.errors import QuorateError
 from quorate.base.plain_text import printable
 from quorate.cli.connections.bucket_sizes import fetch_sizes
 from quorate.cli.connections.link import Cluster, Link
+from quorate.cli.connections.undos import fetch_undos, undo_text
 from quorate.cli.output.tables import size_text
-from quorate.metadata.redis_settings import NO_EVICTION, describe_excess
+from quorate.metadata.redis_settings import NO_EVICTION, RedisSettings, describe_excess
 from quorate.metadata.size_limits import is_in_database
 
 _PLAUSIBLE_LIMIT_BYTES_MIN: Final = 10_000
@@ -50,6 +51,17 @@ def losses_by_maxmemory(link: Link, maxmemory: int, policy: str) -> Iterator[str
         yield f"some partitions could not be counted, so the data may exceed {maxmemory:,} bytes"
     elif maxmemory < _PLAUSIBLE_LIMIT_BYTES_MIN:
         yield f"the limit is only {maxmemory} bytes. Add a unit, as in {maxmemory}mb"
+    if RedisSettings(maxmemory=maxmemory, maxmemory_policy=policy).evicts_any_key:
+        yield from _undos_lost_to_eviction(link)
+
+
+def _undos_lost_to_eviction(link: Link) -> Iterator[str]:
+    undos = [one for one in fetch_undos(link) if any(is_in_database(name.encode()) for name in one["buckets"])]
+    if undos and link.document("KV.DEFAULTS").get("undo"):
+        yield (
+            "buckets that evict get undo=0, unless they set their own. That prunes the keys that they keep, as from "
+            f"the {undo_text(undos[0])}"
+        )
 
 
 def warn_about_limits(cluster: Cluster, buckets: Collection[bytes] = (), size_bytes: int = 0) -> None:

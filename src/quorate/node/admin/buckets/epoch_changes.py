@@ -60,7 +60,7 @@ Change = Callable[[ClusterMetadata, int], BucketEpochs]
 
 
 def kept_versions(metadata: ClusterMetadata) -> KeptVersions:
-    return KeptVersions(metadata.buckets, metadata.bucket_epochs)
+    return KeptVersions(metadata.buckets, metadata.bucket_epochs, metadata.redis.evicts_any_key)
 
 
 class BucketEpochChanges(Component):
