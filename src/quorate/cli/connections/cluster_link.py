@@ -15,6 +15,7 @@ from typing import Any
 
 from quorate.base.errors import QuorateError, Unavailable
 from quorate.cli.connections.link import Link, PasswordRefused
+from quorate.metadata.plans.removal_advice import MAY_BE_CUT_OFF
 
 RECONNECT_TIMEOUT_S = 60.0
 """How long a command keeps polling the progress of a change while no node responds."""
@@ -40,6 +41,8 @@ class ClusterLink(Link):
             try:
                 return self.document(*arguments, write=write)
             except Unavailable as error:
+                if MAY_BE_CUT_OFF in str(error):
+                    raise  # Near members would say the same, and each far one would take a timeout.
                 problem = problem or error
                 self._try_next_node()
             except PasswordRefused:

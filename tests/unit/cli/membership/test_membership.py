@@ -15,6 +15,7 @@ from quorate.cli.connections import cluster_link
 from quorate.cli.connections.link import Link
 from quorate.cli.main import run
 from quorate.cli.membership import changes
+from tests.support.clusters.small_cluster import SmallCluster
 from tests.support.processes.free_ports import held_port
 from tests.unit.cli.scripted_cluster import (
     CLUSTER_ID,
@@ -428,3 +429,18 @@ def test_the_cli_retries_the_given_address_between_attempts_at_unreachable_membe
         link.learn_members()
         link.until(lambda _: True, "KV.TRANSFERS", 2)
     assert tried == ["forwarded:1", "10.0.0.0:1", "forwarded:1"]
+
+
+@pytest.mark.extended
+def test_a_change_during_a_cut_between_regions_fails_at_the_first_member(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = SmallCluster(6, regions=("eu", "us"))
+    cluster.isolate(2, 4, 6)
+    refusal = cluster.call(lambda reply: cluster.nodes[1].admin.set_bucket(b"b", {"ttl": "5"}, reply))
+    members = {"members": [{"client_address": "other:1"}]}
+    document = MagicMock(side_effect=[members, Unavailable(refusal.message), {}])
+    monkeypatch.setattr(Link, "_connect_to", MagicMock())
+    monkeypatch.setattr(Link, "document", document)
+    with cluster_link.ClusterLink("first:1", None) as link:
+        link.learn_members()
+        with pytest.raises(Unavailable):
+            link.ask_any_member("KV.PLAN", "{}")
