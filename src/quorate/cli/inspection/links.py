@@ -14,7 +14,7 @@ def print_links(status: ClusterDocument) -> None:
 def _row(link: LinkStatus) -> tuple[str, ...]:
     return (
         f"{link.source or '–'} to {link.target or '–'}" if link.between_regions else f"to {link.target}",
-        size_text(link.bytes),
+        ("over " if link.sends_collections else "") + size_text(link.bytes),
         f"{link.writes:,}",
         duration_text(link.lag_s) if link.lag_s >= 1 else "–",
         f"{size_text(link.bytes_per_s)}/s",
@@ -27,6 +27,8 @@ def _outlook_text(link: LinkStatus) -> str:
         return "no connection"
     if link.needs_repair:
         return "after repair"
+    if link.sends_collections:
+        return "after large collections"
     if link.catch_up_s is None:
         return "not at this rate"
     return f"in {duration_text(link.catch_up_s)}" if link.catch_up_s else "up to date"

@@ -45,6 +45,8 @@ class LinkReport(Struct, frozen=True, kw_only=True):
     """How fast the backlog shrinks. Negative if it grows."""
     needs_repair: bool
     """True if further writes found no room as hints, so that anti-entropy must deliver them."""
+    sends_collections: bool
+    """True if large collections are crossing too. `bytes` omits their members."""
 
 
 class PeerHealth(Struct, frozen=True):

@@ -33,6 +33,7 @@ def _link_report(node: NodeContext, destination: Destination, backlog: Backlog) 
         bytes_per_s=round(sent_per_s),
         drained_bytes_per_s=round(drained_per_s),
         needs_repair=backlog.needs_repair,
+        sends_collections=backlog.writes > 0 and node.cross_region.backlogs.sends_collections(destination),
     )
 
 
@@ -52,8 +53,9 @@ def _combined(source: str, reports: list[LinkReport]) -> LinkStatus:
     lag_s = max(one.lag_s for one in reports)
     connected = any(one.connected for one in reports)
     needs_repair = any(one.needs_repair for one in reports)
+    sends_collections = lag_s >= BEHIND_S and any(one.sends_collections for one in reports)
     catch_up_s = None
-    if connected and not needs_repair:
+    if connected and not (needs_repair or sends_collections):
         if lag_s < BEHIND_S:
             catch_up_s = 0
         elif drained_per_s > 0:
@@ -69,6 +71,7 @@ def _combined(source: str, reports: list[LinkReport]) -> LinkStatus:
         bytes_per_s=sum(one.bytes_per_s for one in reports),
         drained_bytes_per_s=drained_per_s,
         needs_repair=needs_repair,
+        sends_collections=sends_collections,
         catch_up_s=catch_up_s,
     )
 

@@ -102,6 +102,8 @@ class Link:
         """Until this many bytes are unprobed, the window has room and no probe is due."""
         self.acknowledged_bytes = 0
         self.sent_bytes = 0
+        self.pages_asked_ms = -inf
+        """When the other end last fetched pages of a large collection."""
         self._is_sending = False
         self._is_ticking = False
         self._notified_ms = -inf
@@ -116,6 +118,8 @@ class Link:
         if self._queued_bytes[lane] > LINK_QUEUE_BYTES_MAX or not self._ports.transport.connected(parcel.member):
             parcel.on_left(False)
             return
+        if lane == Lane.PAGES and isinstance(parcel.messages[0], PeerReply):
+            self.pages_asked_ms = parcel.queued_ms
         if not self._queues and self._unprobed_bytes + parcel.size_bytes < self._unchecked_bytes:
             parcel.on_left(self._send_whole(parcel))  # The usual case, on a link that keeps up.
             return

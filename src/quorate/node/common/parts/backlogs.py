@@ -16,6 +16,7 @@ from quorate.node.common.parts.region_sender import RegionSender
 _SAMPLES_KEPT: Final = 15
 """Rates are averages over this many samples, which are a second apart."""
 _TREND_SAMPLES_MIN: Final = 5
+_FETCH_GAP_MAX_MS: Final = 10_000.0
 
 
 @dataclass(slots=True)
@@ -91,6 +92,11 @@ class Backlogs:
             samples.append(_Sample(self._clock.monotonic_ms(), links[destination].sent_bytes, backlog_bytes))
             while len(samples) > 2 and samples[0].sent_bytes == samples[1].sent_bytes:
                 samples.popleft()  # The time before the link was used says nothing about its speed.
+
+    def sends_collections(self, destination: Destination) -> bool:
+        """True while `destination` fetches large collections. Only it knows which pages it lacks."""
+        link = self._links.by_destination.get(destination)
+        return link is not None and self._clock.monotonic_ms() - link.pages_asked_ms < _FETCH_GAP_MAX_MS
 
     def rates(self, destination: Destination) -> tuple[float, float]:
         """The bytes a second that the link sends, and by which its backlog shrinks."""

@@ -37,6 +37,19 @@ def test_a_backlog_is_shown_with_its_rate_and_the_time_that_it_will_take(capsys:
     assert status_of(cluster)["regions"][1]["behind"]["eu"]["delay_ms"] < 100
 
 
+def test_no_time_is_promised_while_collections_of_unknown_size_cross() -> None:
+    cluster = NarrowCluster(1e5)
+    cluster.isolate(*US)
+    cluster.call(1, "HSET b:h " + " ".join(f"{field} {'v' * 5_000}" for field in range(200)))
+    cluster.burst(5, 50_000)
+    cluster.heal()
+    cluster.world.run(6_000)
+    link = status_of(cluster)["links"][0]
+    assert link["sends_collections"] and link["catch_up_s"] is None
+    cluster.run_until(lambda: status_of(cluster)["links"][0]["catch_up_s"] == 0, step_ms=2_000)
+    assert cluster.stores_agree()
+
+
 def test_nodes_behind_a_congested_link_are_shown_as_up() -> None:
     cluster = NarrowCluster(5e5)
     for _ in range(30):
