@@ -4,7 +4,7 @@
 
 Six real nodes run in network namespaces, which need root, `ip` and `nft`. The regions are 80 ms apart. For each rate
 and size, the link is cut while clients write a backlog of random values. Traffic counts the Ethernet frames to the
-region that is behind. Exits with 1 if a target is missed.
+region that is behind. Times include reconnecting. Exits with 1 if a target is missed.
 """
 
 from __future__ import annotations
@@ -27,6 +27,10 @@ from quorate_testing.trials.regional_network import RegionalNetwork
 
 TRAFFIC_TARGET_FACTOR = 1.3
 LAG_TARGET_S = 1.0
+DRAIN_TARGET_FACTOR = 1.5
+LINK_BOUND_BYTES_MIN = 10_000
+"""Smaller values may be limited by the processors instead of the link."""
+RECONNECT_S = 5
 CUT_NOTICED_S = 3
 DRAIN_TIMEOUT_S = 600
 COUNTED_WRITES = {
@@ -92,6 +96,9 @@ def measure_catch_up(cluster: RegionalCluster, verdicts: Verdicts, value_bytes: 
     size = count * cluster.record_bytes("eu", value_bytes)
     least_s = size / cluster.net.bytes_per_s
     say(f"{count} values of {value_bytes} bytes: {took_s:.1f} s, of which the link needs {least_s:.1f}")
+    if value_bytes >= LINK_BOUND_BYTES_MIN:
+        most_s = DRAIN_TARGET_FACTOR * least_s + RECONNECT_S
+        verdicts.check_target("time to catch up", f"{took_s:.1f} s", f"< {most_s:.0f} s", took_s < most_s)
     is_equal = cluster.wait_equal(cluster.net.regions, 60) < float("inf")
     verdicts.check_target("all replicas are equal", str(is_equal), "True", is_equal)
     ratio = carried / size
