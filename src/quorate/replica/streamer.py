@@ -308,14 +308,21 @@ class RangeStreamer:
     # --- send ---
 
     async def send(
-        self, members: Sequence[int], key: bytes, body: bytes, bucket: BucketView, version: int, timeout_ms: int
+        self,
+        members: Sequence[int],
+        key: bytes,
+        body: bytes,
+        bucket: BucketView,
+        version: int,
+        timeout_ms: int,
+        lane: Lane = Lane.REPAIR,
     ) -> list[int]:
         """Merge a record into the stores of other `members`. Returns those that have acknowledged it."""
         write = partial(Write, remaining_ms=timeout_ms, ring_version=version, key=key, body=body, flags=bucket.flags)
         replies = await together(
             answer(self._peers, member, write, timeout_ms)
             if self._view.is_near(member)
-            else self._parts.bulk.ask(member, write, Lane.REPAIR, timeout_ms)
+            else self._parts.bulk.ask(member, write, lane, timeout_ms)
             for member in members
         )
         return [member for member, reply in zip(members, replies, strict=True) if reply and reply.status == Status.OK]

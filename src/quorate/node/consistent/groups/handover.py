@@ -19,6 +19,7 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.base.limits import BYTES_PER_MS_MIN, FAN_OUT_REQUESTS_MAX, REQUEST_TIMEOUT_DEFAULT_MS
+from quorate.dynamo.bulk import Lane
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import Placement
 from quorate.metadata.view import NodeView
@@ -117,4 +118,6 @@ class EntryCopier:
         usable = [member for member in others if node.peers.usable(member)]
         timeout_ms = REQUEST_TIMEOUT_DEFAULT_MS + len(body) // BYTES_PER_MS_MIN
         asked = usable if len(usable) >= needed else others
-        return needed <= len(await self._streamer.send(asked, key, body, bucket, version, timeout_ms) if asked else ())
+        if not asked:
+            return needed <= 0
+        return needed <= len(await self._streamer.send(asked, key, body, bucket, version, timeout_ms, Lane.AWAITED))

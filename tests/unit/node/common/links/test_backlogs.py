@@ -7,7 +7,7 @@ import pytest
 from quorate.base.errors import PeerError
 from quorate.base.options import NodeOptions
 from quorate.dynamo.bulk import Lane
-from quorate.interface.membership import Join, Region
+from quorate.interface.membership import Join, Region, SwitchRegion
 from quorate.net.codec import encode_messages
 from quorate.node.common.links.messages import Fragment
 from tests.support.clusters.narrow_cluster import EU, US, NarrowCluster
@@ -120,6 +120,21 @@ def test_a_bucket_changes_during_a_backlog_and_nothing_is_sent_again() -> None:
     cluster.until_steady(2_000)
     assert cluster.seconds_to_agree() > 3
     check_crossed_once(cluster, 8_000_000)
+
+
+def test_writes_during_a_switch_of_regions_pass_the_data_that_it_copies() -> None:
+    cluster = NarrowCluster(1.5e5, options=NodeOptions(hints_bytes_max=10))
+    cluster.call(1, "KV.BUCKET b conflicts=none; wait 1000")
+    cluster.isolate(*US)
+    cluster.burst(4, 1_000_000)
+    cluster.world.run(1_000)
+    cluster.heal()
+    cluster.begin(1, SwitchRegion(Region("us")))
+    for count in range(1, 20):
+        began_ms = cluster.world.now_ms
+        assert cluster.call(1, "INCR b:count") == count
+        assert cluster.world.now_ms - began_ms < 2_000
+        cluster.world.run(1_000)
 
 
 def test_a_wide_link_needs_no_hints() -> None:
