@@ -25,6 +25,8 @@ class Lane(IntEnum):
     PAGES = 2
     HINTS = 3
     REPAIR = 4
+    READS = 5
+    """Pages of large collections that a client is reading."""
 
 
 class BulkSender:

@@ -45,7 +45,7 @@ from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.messages import FarWrite
 from quorate.node.consistent.messages import LocalRead
-from quorate.replica.pages.messages import PagesAsk, PagesOffer, PagesPush
+from quorate.replica.pages.messages import PagesAsk, PagesOffer, PagesPush, PagesRead
 from quorate.replica.registers.messages import Accept, GroupMessage, Promise
 from quorate.replica.retries.deduplication_store import row_keys_of
 from quorate.replica.retries.messages import DeduplicationAsk
@@ -253,7 +253,7 @@ class ColdRequests(Component):
             return self._cold_pages.stored(key, message.sources)
         if kind is PagesOffer:
             return self._cold_pages.stored(key, message.roots)
-        if kind is PagesAsk:
+        if kind is PagesAsk or kind is PagesRead:
             return self._cold_pages.stored(key, message.roots) + self._cold_pages.requested_rows(
                 key, message.pages, message.ends
             )

@@ -72,3 +72,7 @@ class PagesAsk(PeerMessage, frozen=True, tag=71):
 
     replies = (PagesReply,)
     checks_key = True
+
+
+class PagesRead(PagesAsk, frozen=True, tag=103):
+    """Asks another region for pages that a client waits for, so the reply passes a backlog. Since level 13."""

@@ -30,12 +30,14 @@ from quorate.node.common.links.messages import Fragment, RepliesQueued
 from quorate.node.common.links.window import QUEUE_TARGET_MS, WINDOW_BYTES_MIN, Window
 
 QUEUED_NOTICE_INTERVAL_MS: Final = 1_000.0
+LANES_WITH_REPLIES: Final = (Lane.PAGES, Lane.REPAIR, Lane.READS)
 _START_WITHIN_MS: Final = {
     Lane.AWAITED: 5_000.0,
     Lane.WRITES: 2_000.0,
     Lane.PAGES: LINK_WAIT_MAX_MS / 2,
     Lane.HINTS: inf,
     Lane.REPAIR: LINK_WAIT_MAX_MS / 2,
+    Lane.READS: LINK_WAIT_MAX_MS / 2,
 }
 """A message that has not begun to leave after this time is given up. A write then becomes a hint, which survives a
 restart, and merges with later writes of its key. Hints may wait, as the window bounds how many are queued."""
@@ -290,6 +292,6 @@ class Link:
         if now_ms - self._notified_ms < QUEUED_NOTICE_INTERVAL_MS or self._view.metadata.level < LEVEL_0_14:
             return
         self._notified_ms = now_ms
-        parcels = [*self._queues.get(Lane.PAGES, ()), *self._queues.get(Lane.REPAIR, ())]
+        parcels = [parcel for lane in LANES_WITH_REPLIES for parcel in self._queues.get(lane, ())]
         for member in dict.fromkeys(one.member for one in parcels if isinstance(one.messages[0], PeerReply)):
             self._peers.send(member, RepliesQueued())

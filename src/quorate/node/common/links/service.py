@@ -18,7 +18,7 @@ from quorate.dynamo.gossip.peers import Peers
 from quorate.metadata.view import NodeView
 from quorate.net.codec import Codec
 from quorate.net.messages import PeerMessage
-from quorate.node.common.links.link import QUEUED_NOTICE_INTERVAL_MS, Link, Parcel
+from quorate.node.common.links.link import LANES_WITH_REPLIES, QUEUED_NOTICE_INTERVAL_MS, Link, Parcel
 from quorate.node.common.links.messages import Fragment, RepliesQueued
 
 _BLOCK_BYTES_MIN: Final = 64 * KIB
@@ -69,7 +69,7 @@ class Links(BulkSender):
         done: Callable[[Any], None],
     ) -> None:
         """Like `ask`, with a callback. The messages `ahead` are sent immediately before the question."""
-        request = _Request(self, self._peers, member, timeout_ms, lane in (Lane.PAGES, Lane.REPAIR), done)
+        request = _Request(self, self._peers, member, timeout_ms, lane in LANES_WITH_REPLIES, done)
         message = question(request.id)
         request.reply_kinds = message.replies
         parcel = Parcel(member, [*ahead, message], self._ports.clock.monotonic_ms(), request.on_left)

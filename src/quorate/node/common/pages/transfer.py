@@ -18,6 +18,7 @@ import msgspec
 
 from quorate.base.errors import PeerError, StorageError
 from quorate.base.failure import Failure
+from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.limits import (
     COLLECTION_READ_BYTES_MAX,
     PAGE_FETCHES_MAX,
@@ -35,7 +36,7 @@ from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import Wait, pause, run
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.replica.pages.messages import PagesAsk, PagesOffer, PagesReply
+from quorate.replica.pages.messages import PagesAsk, PagesOffer, PagesRead, PagesReply
 from quorate.replica.pages.selections import Selector
 from quorate.values.collections.members import READ_TOO_LARGE_ERROR
 from quorate.values.pages.missing import LongMerge, PagesMissing
@@ -77,7 +78,7 @@ class PageTransfer(Component):
         store.fetch = self.fetch
         node.storage.page_merges.supply = self.supply
         store.select = Selector(node.ports, store, node.storage.cold_reads, self._fetch_for_read).select
-        node.peers.dispatch.register({PagesOffer: self._on_pages_offer})
+        node.peers.dispatch.register({PagesOffer: self._on_pages_offer, PagesRead: self._on_pages_ask})
         node.peers.dispatch.register({PagesAsk: self._on_pages_ask, PagesReply: node.peers.dispatch.on_reply})
 
     def on_disconnected(self, member: int) -> None:
@@ -118,7 +119,8 @@ class PageTransfer(Component):
         if self._view.is_near(member):  # Clients' requests wait for these pages.
             self._ports.transport.send(member, PagesReply(message.id, Status.OK, found))
         else:
-            self._node.cross_region.links.reply(member, PagesReply(message.id, Status.OK, found), Lane.PAGES)
+            lane = Lane.READS if type(message) is PagesRead else Lane.PAGES
+            self._node.cross_region.links.reply(member, PagesReply(message.id, Status.OK, found), lane)
 
     # --- receiving ---
 
@@ -256,17 +258,20 @@ class PageTransfer(Component):
         sources: list[int],
         timeout_ms: int,
         ends: bool = False,
+        lane: Lane = Lane.PAGES,
     ) -> dict[bytes, bytes]:
         """Download some of the pages `ids` from the first member in `sources` that has any. That member moves to the
         front of `sources`.
         """
         asked = list(ids[:PAGES_ASKED_MAX])
-        question = partial(PagesAsk, key=key, pages=asked, roots=list(roots[:PAGES_ASKED_MAX]), ends=ends)
+        far_kind = PagesRead if lane == Lane.READS and self._view.metadata.level >= LEVEL_0_14 else PagesAsk
         for member in list(sources):
+            kind = PagesAsk if self._view.is_near(member) else far_kind
+            question = partial(kind, key=key, pages=asked, roots=list(roots[:PAGES_ASKED_MAX]), ends=ends)
             if self._view.is_near(member):
                 reply = await answer(self._peers, member, question, timeout_ms)
             else:
-                reply = await self._node.cross_region.links.ask(member, question, Lane.PAGES, timeout_ms)
+                reply = await self._node.cross_region.links.ask(member, question, lane, timeout_ms)
             found = {id_of(encoded): encoded for encoded in reply.pages} if isinstance(reply, PagesReply) else {}
             wanted = {page: found[page] for page in asked if page in found}
             if wanted:
@@ -310,7 +315,7 @@ class PageTransfer(Component):
         wanted = [*ids, *_neighbour_pages(pages, ids, _MISSES_BEFORE_PREFETCH)]
         while wanted and pages.fetched_bytes <= 2 * COLLECTION_READ_BYTES_MAX:
             batch = wanted[:PAGES_ASKED_MAX]
-            found = await self._download_pages(pages.key, batch, pages.roots, sources, timeout_ms, ends)
+            found = await self._download_pages(pages.key, batch, pages.roots, sources, timeout_ms, ends, Lane.READS)
             if not found:
                 break
             try:

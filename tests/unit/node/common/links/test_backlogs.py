@@ -137,6 +137,20 @@ def test_writes_during_a_switch_of_regions_pass_the_data_that_it_copies() -> Non
         cluster.world.run(1_000)
 
 
+def test_a_read_of_a_far_collection_passes_a_backlog_of_collections() -> None:
+    cluster = NarrowCluster(1.5e5)
+    cluster.call(1, "KV.BUCKET far regions=eu; wait 3000")
+    cluster.isolate(*US)
+    for key in ["far:h", *(f"b:{number}" for number in range(20))]:
+        cluster.call(1, f"HSET {key} " + " ".join(f"{field} {key * 600}" for field in range(60)))
+    cluster.heal()
+    cluster.world.run(3_000)
+    began_ms = cluster.world.now_ms
+    assert cluster.call(2, "HGET far:h 5") == b"far:h" * 600
+    assert cluster.world.now_ms - began_ms < 2_500
+    assert cluster.hints()
+
+
 def test_a_wide_link_needs_no_hints() -> None:
     cluster = NarrowCluster(1e9)
     cluster.burst(30, 1_000_000)
