@@ -25,7 +25,7 @@ from quorate_testing.sim.base.random_streams import SeededRng, Streams
 from quorate_testing.sim.cluster.candidates import Candidates
 from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.faults.context import FaultInstance
-from quorate_testing.sim.faults.membership import MembershipChanges
+from quorate_testing.sim.faults.membership import RETRY_MS, MembershipChanges
 from quorate_testing.sim.faults.schedule import Faults
 
 SPREAD_BUCKET: Final = "spread"
@@ -91,6 +91,27 @@ class HostChanges(MembershipChanges):
         super().__init__(cluster, faults, streams)
         self._candidates: _WaitingWorkers = _WaitingWorkers(cluster)
         faults.scene.may_lose_ring_votes = self._may_lose_ring_votes
+        self._is_undisturbed = False
+
+    def start_undisturbed(self) -> None:
+        """Like `start`, but only add, remove or replace members, and crash no node."""
+        self._running = True
+        self._is_undisturbed = True
+        self._crashes_during_plans = False
+        self._request_while_steady()
+
+    def _run_random_action(self) -> None:
+        if not self._is_undisturbed:
+            super()._run_random_action()
+
+    def _request_while_steady(self) -> None:
+        if not self._running:
+            return
+        self._schedule_step(RETRY_MS, self._request_while_steady)
+        self._action_count += 1
+        fault = self._faults.scene.fault_named(f"m{self._action_count}")
+        if fault is not None and self.is_settled():
+            self._request_plan(fault, fault.rng.choice(("join", "leave", "replace")))
 
     def _request_plan(self, fault: FaultInstance, kind: str) -> None:
         rng = fault.rng

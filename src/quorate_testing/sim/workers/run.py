@@ -35,6 +35,8 @@ UPGRADED_SHARE: Final = 0.25
 class WorkerSimulation(Phases[DatabaseClients]):
     """One run of the workers workload, built from its seed. It chooses its own nodes, in one region."""
 
+    _membership_changes: HostChanges
+
     def __init__(self, seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None) -> None:
         rng = Streams(seed).stream("hosts")
         level = options.level or (LEVEL_0_13 if rng.chance(UPGRADED_SHARE) else FEATURE_LEVEL_MAX)
@@ -75,7 +77,7 @@ class WorkerSimulation(Phases[DatabaseClients]):
         self._settle()
         members = self.cluster.ring.members
         self.load.start()
-        self._membership_changes.start()
+        self._membership_changes.start_undisturbed()
         self.wait(lambda: self._has_other_members_than(members), "a healthy cluster finished no change of members")
         self._membership_changes.stop()
         self.load.stop()
