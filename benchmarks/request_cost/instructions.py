@@ -117,7 +117,7 @@ def main() -> int:
     for python in pythons.values():
         check_compiled(python)
     rounds = max(1, options.requests // KEYS)
-    cases = [name for name in CASES if not options.only or name in options.only.split(",")]
+    cases = [name for name in CASES if not options.only or name in re.split(",(?! )", options.only)]
     with tempfile.TemporaryDirectory(prefix="quorate-instructions-") as temporary:
         folder = options.keep or Path(temporary)
         release, here = [measure(python, folder / side, cases, rounds) for side, python in pythons.items()]
