@@ -130,7 +130,7 @@ class ChannelSimulation:
             virtual_ms=self.loop.now_us // 1000,
             durability=cluster.defaults.durability,
             operations=dict(sorted(self._counts.items())),
-            faults={"pause": self._pauses},
+            faults={"membership": 2 if self._leaver else 1, "pause": self._pauses},
             violations=self.all_violations(),
             reached=dict(sorted(cluster.counters().items())),
             occurred=[],
