@@ -264,6 +264,7 @@ class _Choice:
         """Both are totals by `EpochEntry.undo`."""
         live = Counter(counts.live.by_bucket)
         kept = Counter(counts.previous.by_bucket)
+        self._deletes_keys = any(map(is_covered, +live))
         names = [name for name in live + kept if is_covered(name) and epochs.entry(name).previous is not None]
         for name in names:
             self._live_keys[epochs.entry(name).undo] += live[name]
@@ -290,4 +291,6 @@ class _Choice:
         kept = self.kept_keys[entry.undo]
         if not self._counts.previous.is_complete and not kept:
             kept = COUNT_MAX if undo is None else _keys_or_many(undo)
+        if not kept and self._deletes_keys:
+            return False  # Keeping an empty version would split this flush, and a rollback could pick the wrong part.
         return is_nearly_empty(live, kept) and (self._counts.live.is_complete or kept > FEW_KEYS)

@@ -203,6 +203,17 @@ def test_a_rollback_of_all_does_not_pick_an_older_flush_of_another_team(mistake)
     assert cluster.refuses_rollback()
 
 
+def test_a_flush_after_the_rollback_of_one_bucket_is_undone_as_a_whole():
+    cluster = UndoCluster()
+    before = cluster.fill("a", 6)
+    cluster.flush()
+    cluster.roll_back("a")
+    cluster.flush()
+    assert not cluster.document("KV.UNDO", "")["left_out"]
+    cluster.roll_back()
+    assert cluster.names() == before
+
+
 def test_another_team_neither_sees_nor_feels_a_rollback():
     cluster = UndoCluster("none")
     before = cluster.fill("shop1", 8) | cluster.fill("shop2", 2)
