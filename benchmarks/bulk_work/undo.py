@@ -4,6 +4,7 @@
 
 For each kind of bucket, it fills a database, flushes it, and times `quorate bucket rollback` until a sample of the keys
 has been read. Another team works in its own database meanwhile. A second round kills all nodes before the rollback.
+The time includes the start of the command line, which dominates on busy cores.
 """
 
 from __future__ import annotations
