@@ -54,7 +54,8 @@ class UndoService(Component):
 
     def on_ring(self) -> None:
         if self._view.bucket_epochs.undos:
-            self._task.hurry(CHECK_INTERVAL_MS)
+            # Do not wait on a full disk: a compaction could end the shortage narrowly, and the keys would then stay.
+            self._task.hurry(0 if self._is_short_of_space() else CHECK_INTERVAL_MS)
 
     def versions(self) -> KeptVersions:
         return kept_versions(self._view.metadata)
