@@ -12,6 +12,7 @@ from quorate.base import limits, measures, traffic
 from quorate.base.admission.background import WINDOWS_KEPT
 from quorate.data.tables.catalog import _CACHED_TABLES_MAX
 from quorate.dynamo.quorum.forward import FORWARDS_SEEN_MAX
+from quorate.dynamo.store.merkle import LEAVES_MAX
 from quorate.interface.reports.command_log import SLOW_LOG_LENGTH_MAX
 from quorate.interface.reports.user_counts import SAMPLED_BUCKETS_MAX
 from quorate.metadata.bucket_epochs import is_wildcard
@@ -180,6 +181,9 @@ def allowances(cluster: Cluster) -> dict[str, int]:
         **dict.fromkeys(_BY_GROUP, groups),
         **dict.fromkeys(_BY_VOTER, groups * members),
         "ClusterMetadata.grace_marks": 1 + len(cluster.rings.newest.metadata.buckets.buckets),
+        # A tree keeps the leaves that it got with its first record.
+        "Forest._leaves": partitions * LEAVES_MAX,
+        "StagedRing.owners": partitions,
         "IndexEntries._declared_indexes": indexed_buckets,
         "RecentLatencies._newer_snapshot": 2 * measures.BUCKETS,
         "RecentLatencies._older_snapshot": 2 * measures.BUCKETS,
