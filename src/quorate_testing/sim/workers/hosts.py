@@ -98,6 +98,8 @@ class HostChanges(MembershipChanges):
         self._running = True
         self._is_undisturbed = True
         self._crashes_during_plans = False
+        assert self.is_settled()
+        self._cluster.copies.leaving.clear()  # A plan that was lost with its node can no longer begin.
         self._request_while_steady()
 
     def _run_random_action(self) -> None:
