@@ -85,6 +85,8 @@ CONSTANTS: Final = (
     "quorate/node/queries/listing/messages.py",
     "quorate/replica/registers/messages.py",
     "quorate/storage/element_types.py",
+    "quorate/values/collections/merge.py",
+    "quorate/values/crdt/messages.py",
     "quorate/values/crdt/takes.py",
     "quorate/values/elements/changes.py",
     "quorate/values/expiry/late_extensions.py",
