@@ -73,6 +73,8 @@ class Promise(GroupMessage, frozen=True, tag=201):
     """The ballot of the entry before `entries`. It is the candidate's last entry if the voter has that entry, and
     otherwise the last entry that the voter has dropped from its log."""
     entries: list[Entry]
+    term_ends: Annotated[tuple[Ballot, ...], Meta(max_length=TERM_ENDS_MAX)] = ()
+    """As in `Accept`. A former leader that takes over again needs it to answer its open writes."""
 
     def weigh(self) -> int:
         """The estimated size of this message in bytes."""

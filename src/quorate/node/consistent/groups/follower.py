@@ -61,7 +61,10 @@ class Follower:
                 return
             self._last_sent_by_group[tail.voters] = (message.term, now_ms + weigh_entries(entries) / BYTES_PER_MS_MIN)
         remembers = self._store.counts_in_takeover(tail)
-        promise = Promise(message.ring_version, tail.voters, tail.promised, remembers, tail.last, previous, entries)
+        term_ends = tail.term_ends if previous == tail.floor else ()
+        promise = Promise(
+            message.ring_version, tail.voters, tail.promised, remembers, tail.last, previous, entries, term_ends
+        )
         is_refusal = tail.promised != message.term
         due_ms = 0.0 if is_refusal else self._store.grants.binds_until_ms(tail.voters, (member,))
         self._commits.wait(False, _call_if_stored, partial(self._send_promise, member, promise, due_ms))

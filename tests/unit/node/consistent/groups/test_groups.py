@@ -325,7 +325,8 @@ def test_a_cut_off_leader_of_a_replaced_group_acknowledges_no_write():
 
 
 @pytest.mark.parametrize("is_sent", [False, True])
-def test_a_write_at_a_deposed_leader_gets_its_reply_and_is_applied_once(is_sent):
+@pytest.mark.parametrize("leads_again", [False, True])
+def test_a_write_at_a_deposed_leader_gets_its_reply_and_is_applied_once(is_sent, leads_again):
     cluster = group_cluster(options=NodeOptions(request_timeout_ms=5_000))
     cluster.drops = lambda sender, target, message: target == 1 or (sender == 1 and not is_sent)
     client = cluster.client(1)
@@ -336,6 +337,10 @@ def test_a_write_at_a_deposed_leader_gets_its_reply_and_is_applied_once(is_sent)
         assert cluster.client(2).call("SET", "c:y", 1) == b"OK"
     cluster.world.run(300)
     cluster.drops = lambda sender, target, message: False
+    if leads_again:
+        group = cluster.nodes[1].consensus.groups.groups[GROUP]
+        group.on_term(cluster.nodes[2].storage.tails.of(GROUP).promised)
+        assert group.take_over()
     assert client.reply() == 1 and read_both_keys(cluster, 2) == [b"1", b"1"]
 
 
