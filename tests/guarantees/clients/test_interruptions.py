@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import signal
+import socket
 import sys
 import threading
 from collections.abc import Callable
@@ -17,6 +18,7 @@ import uvloop
 
 import quorate
 import quorate.aio
+from quorate.client.connections.sockets import Connection
 from tests.support.protocols.client_fakes import NEVER_REPLY, FakeCluster
 
 
@@ -132,6 +134,25 @@ def test_a_signal_handler_may_interrupt_a_waiting_call_and_use_the_client_itself
                 with pytest.raises(Interrupted):
                     bucket.get("slow")
             assert found == ["b"] * 50
+    finally:
+        signal.signal(signal.SIGUSR1, before)
+
+
+@pytest.mark.extended
+def test_a_signal_that_does_not_wake_the_waiting_thread_is_handled_before_the_reply() -> None:
+    handled = threading.Event()
+
+    def reply_when_handled() -> None:
+        theirs.recv(100)
+        signal.pthread_kill(threading.get_ident(), signal.SIGUSR1)
+        theirs.sendall(b":%d\r\n" % handled.wait(20))
+
+    ours, theirs = socket.socketpair()
+    before = signal.signal(signal.SIGUSR1, lambda *_: handled.set())
+    try:
+        with ours, theirs:
+            threading.Timer(0.1, reply_when_handled).start()  # No event tells that a thread has begun to wait.
+            assert Connection(ours).exchange(b"PING\r\n", 60_000) == 1
     finally:
         signal.signal(signal.SIGUSR1, before)
 

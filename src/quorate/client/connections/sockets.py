@@ -35,6 +35,7 @@ from quorate.base.limits import (
 )
 from quorate.client.connections.dns import Address, literal_address, look_up, share_ms
 from quorate.client.connections.handshake import Handshake
+from quorate.client.connections.interruptible import receive
 from quorate.client.connections.reset import reset_on_close
 from quorate.client.policy.routing import Node
 from quorate.client.wire.commands import ping_command
@@ -50,7 +51,6 @@ from quorate.client.wire.protocol import (
 if TYPE_CHECKING:
     from ssl import SSLContext, SSLSocket
 
-_RECEIVE_BYTES = 65_536
 _READ_TIMEOUT_MIN_MS = 10
 _CONNECTION_ERRORS = (OSError, hiredis.ProtocolError, MemoryError)
 
@@ -164,8 +164,7 @@ class Connection:
             remaining_ms = deadline_ms - now_ms()
             if remaining_ms <= 0:
                 raise TimeoutError
-            self.socket.settimeout(remaining_ms / 1000)
-            data = self.socket.recv(_RECEIVE_BYTES)
+            data = receive(self.socket, remaining_ms / 1000)
             if not data:
                 raise ConnectionResetError("closed by the node")
             self._reader.feed(data)
