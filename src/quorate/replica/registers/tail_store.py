@@ -174,9 +174,10 @@ class TailStore:
             for key, body in entry.records.items():
                 self._registers.note_trace(key, body)
 
-    def accept(self, tail: Tail, previous: Ballot, entries: list[Entry]) -> None:
+    def accept(self, tail: Tail, previous: Ballot, entries: list[Entry], term_ends: tuple[Ballot, ...]) -> None:
         """Append the leader's `entries` after the entry `previous`, replacing any that conflict. If the tail lacks
-        `previous`, that must be the last entry which the leader has dropped."""
+        `previous`, that must be the last entry which the leader has dropped, and the tail adopts its `term_ends`."""
+        follows = tail.has(previous)
         dropped = [one.ballot for one in entries[: max(0, tail.floor.step - previous.step)]]
         if tail.contradicts(previous) or any(map(tail.contradicts, dropped)):
             self._drop_up_to(tail, tail.last)
@@ -192,6 +193,8 @@ class TailStore:
                 if entry.ballot.step <= tail.last.step:
                     self._cut_after(tail, entry.ballot.step - 1)
                 self.append(tail, entry)
+        if not follows:
+            tail.term_ends = term_ends
 
     def _cut_after(self, tail: Tail, last: int) -> None:
         for number in range(last + 1, tail.last.step + 1):

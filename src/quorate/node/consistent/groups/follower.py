@@ -92,9 +92,7 @@ class Follower:
         entries = message.entries
         if self._node.read_only_mode.reason:
             entries = list(takewhile(lambda one: not (one.records and is_same_term(one.ballot, message.term)), entries))
-        self._store.accept(tail, message.previous, entries)
-        if not follows:
-            tail.term_ends = message.term_ends
+        self._store.accept(tail, message.previous, entries, message.term_ends)
         if not is_same_term(tail.last, message.term):
             raise PeerError("a leader's entries do not end in its own term")
         tail.stable = max(tail.stable, min(message.stable, tail.last.step))

@@ -186,10 +186,7 @@ class Leader:
             return
         latest = max(promises.values(), key=lambda promise: promise.last, default=None)
         if latest is not None and latest.last > tail.last:
-            follows = tail.has(latest.previous)
-            self._store.accept(tail, latest.previous, latest.entries)
-            if not follows:
-                tail.term_ends = latest.term_ends
+            self._store.accept(tail, latest.previous, latest.entries, latest.term_ends)
         for follower in self._followers:
             promise = promises.get(follower.number)
             if promise is not None:
