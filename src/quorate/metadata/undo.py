@@ -80,6 +80,12 @@ class KeptVersions:
             return 0
         return self._buckets.defaults.undo or 0
 
+    def pruned_by_eviction(self) -> list[bytes]:
+        """The buckets and wildcards that would lose their kept keys if `maxmemory` could evict any key."""
+        evicting = KeptVersions(self._buckets, self.epochs, evicts_any_key=True)
+        kept = [name for name in self.entries() if self.until_ms(name) is not None]
+        return [name for name in kept if self.undo_s(name) and not evicting.undo_s(name)]
+
     def keeps_any(self, names: Sequence[bytes], spared: Sequence[bytes]) -> bool:
         """True if a flush of these buckets and wildcards covers a bucket that has `undo`."""
         if any(map(self.undo_s, names)):

@@ -164,6 +164,23 @@ def test_a_bucket_inherits_no_undo_if_maxmemory_may_evict_all_its_keys(policy, u
     assert cluster.names() == (kept | cached if undo_s else kept)
 
 
+@pytest.mark.parametrize(("policy", "prunes"), [("volatile-lru", False), ("allkeys-lru", True)])
+def test_config_set_logs_a_policy_that_prunes_flushed_keys(caplog, policy, prunes):
+    cluster = UndoCluster()
+    cluster.fill("a", 17)
+    cluster.flush()
+    assert cluster.redis("CONFIG", "SET", "maxmemory", "200gb", "maxmemory-policy", policy) == b"OK"
+    assert any("user default" in line and "undo=0" in line for line in caplog.messages) == prunes
+
+
+def test_a_swap_that_repeats_a_bucket_is_refused():
+    cluster = UndoCluster()
+    names = cluster.fill("a", 3)
+    staged = json.loads(cluster.redis("KV.SWAP", "STAGE", "a"))["staged"]
+    assert isinstance(cluster.redis("KV.SWAP", "COMMIT", "a", 1, "a", staged), Exception)
+    assert cluster.names() == names
+
+
 def test_config_set_logs_a_maxmemory_below_the_size_of_the_data(caplog):
     cluster = UndoCluster()
     cluster.fill("a", 17)

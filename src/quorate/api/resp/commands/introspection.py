@@ -246,15 +246,15 @@ def _change_settings(connection: RespConnection, changes: dict[str, str]) -> Non
         pending.fill(replies.OK if failure is None else replies.failure(failure))
 
     if shared.keys() & {"maxmemory", "maxmemory_policy"}:
-        _log_excess(server.store, shared, connection.state.account.name)
+        _log_losses(server.store, shared, connection.state.account.name)
     if shared:
         server.store.notifications.configure(shared, on_result)
     else:
         on_result(None)
 
 
-def _log_excess(store: Store, changes: dict[str, object], user: str) -> None:
-    """Log a warning if the data exceeds the new `maxmemory`. CONFIG SET has no way to warn its client."""
+def _log_losses(store: Store, changes: dict[str, object], user: str) -> None:
+    """Log a warning if the new `maxmemory` will delete data. CONFIG SET has no way to warn its client."""
     wanted = replace(store.notifications.settings, **changes)
 
     def on_sizes(sizes: ClusterSizes | None) -> None:
@@ -267,6 +267,8 @@ def _log_excess(store: Store, changes: dict[str, object], user: str) -> None:
 
     if wanted.maxmemory:
         store.admin.cluster_sizes(on_sizes)
+    if wanted.evicts_any_key and store.admin.undo.versions().pruned_by_eviction():
+        _log.warning("CONFIG SET by user %s: buckets that evict get undo=0, which prunes their flushed keys", user)
 
 
 def _extract_cluster_settings(changes: dict[str, str]) -> dict[str, object]:

@@ -93,6 +93,8 @@ def kv_swap(connection: RespConnection, arguments: list[bytes]) -> None:
     if arguments[1].upper() == b"COMMIT" and len(arguments) % 2 == 0:
         ids = [parse_integer(word, "the id", 1, COUNT_MAX) for word in arguments[3::2]]
         staged = dict(zip(arguments[2::2], ids, strict=True))
+        if len(staged) < len(ids):
+            raise CallerError("KV.SWAP COMMIT takes each bucket only once")
         connection.store.admin.swap_buckets(staged, connection.pending_reply().tell, force)
         return
     step = _SWAP_STEPS.get((arguments[1].upper(), len(arguments)))
