@@ -25,6 +25,7 @@ from quorate.metadata.users import Account, User
 from quorate.node.node import Node
 from quorate.values.requests import PutRequest
 from quorate_testing.sim.base.random_streams import SeededRng
+from quorate_testing.sim.bucket_generations.orders import Orders
 from quorate_testing.sim.bucket_generations.single_keys import WaitFor, put
 from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.mixed.operator import Operator, Reply
@@ -51,22 +52,21 @@ class FlushChecker:
         self._cluster = cluster
         self._operator = operator
         self._rng = rng
-        self._wait = wait
+        self._orders = Orders(cluster, operator, wait)
         self._heal = heal
         self._account = Account("team", User(write=rng.choice([["team*"], ["team-a", "team-b"]])))
         self._written: list[Key] = []
         self._live: list[Key] = []
-        self._unanswered: list[Node] = []
         self._flushes: list[_WatchedFlush] = []
         self.counts: Counter[str] = Counter()
         self.problems: list[str] = []
 
     def switch_undo_on(self) -> None:
         self._operator.set_bucket("", undo="3600")
-        self._finish_orders()
+        self._orders.finish()
         if not self._cluster.defaults.serialised and self._rng.chance(0.5):
             self._operator.convert(BUCKETS[1].decode(), "none")
-            self._finish_orders()
+            self._orders.finish()
 
     def run_round(self, inject_faults: Callable[[], None]) -> None:
         rng = self._rng
@@ -74,8 +74,8 @@ class FlushChecker:
         inject_faults()
         for key in rng.sample(self._team_keys(), KEYS_PER_ROUND // 3):
             self._live.remove(key)
-            self._order(partial(put, PutRequest(*key, delete=True)))
-        self._finish_orders()
+            self._orders.give(partial(put, PutRequest(*key, delete=True)))
+        self._orders.finish()
         flushed = self._team_keys()
         version = self._cluster.ring.version
         is_for_good = self._flush()
@@ -87,15 +87,15 @@ class FlushChecker:
             self.counts["flush by key"] += 1
             if not is_for_good or (found and len(self._flushes) == 1):
                 self.problems.append(f"a flush {'by key offers a' if found else 'has kept nothing for its'} rollback")
-            self._order(lambda node, reply: node.admin.change_bucket_epoch(ALL_BUCKETS, "prune", 0, reply))
+            self._orders.give(lambda node, reply: node.admin.change_bucket_epoch(ALL_BUCKETS, "prune", 0, reply))
             return
         for _ in range(rng.below(3)):
             self._write([rng.choice(BUCKETS)])
             self._flush()
         self._write([rng.choice(BUCKETS), OTHER_TEAM_BUCKET])
         inject_faults()
-        self._order(partial(self._roll_back, min(found)))
-        self._finish_orders()
+        self._orders.give(partial(self._roll_back, min(found)))
+        self._orders.finish()
         self._heal()
         self._live = [key for key in self._live if key[0] not in BUCKETS] + flushed
         self._check_keys("a rollback")
@@ -109,8 +109,8 @@ class FlushChecker:
             key = (bucket, b"%d" % len(self._written))
             self._written.append(key)
             self._live.append(key)
-            self._order(partial(put, PutRequest(*key, b"v")))
-        self._finish_orders()
+            self._orders.give(partial(put, PutRequest(*key, b"v")))
+        self._orders.finish()
 
     def _flush(self) -> bool:
         """Repeat FLUSHALL until it succeeds. Returns True if an attempt has had to delete key by key."""
@@ -124,8 +124,8 @@ class FlushChecker:
             session.run(self._flushes[-1].run(), end)
 
         self._flushes = []
-        self._order(flush)
-        self._finish_orders()
+        self._orders.give(flush)
+        self._orders.finish()
         self._live = [key for key in self._live if key[0] not in BUCKETS]
         return any(one.has_fallen_back for one in self._flushes)
 
@@ -145,24 +145,5 @@ class FlushChecker:
             node.get(GetRequest(*key), judge)
 
         for key in self._written:
-            self._order(partial(read, key))
-        self._finish_orders()
-
-    def _order(self, give: Callable[[Node, Reply], None]) -> None:
-        def attempt(node: Node, reply: Reply) -> None:
-            def answered(result: Admin | Failure) -> None:
-                self._unanswered.remove(node)
-                reply(result)
-
-            self._unanswered.append(node)
-            give(node, answered)
-
-        self._operator.order(attempt)
-
-    def _finish_orders(self) -> None:
-        """Wait for every attempt, because a slow one could still take effect after the next step."""
-        machines = self._cluster.machines.values()
-        self._wait(
-            lambda: not self._operator.pending and not any(one.node in self._unanswered for one in machines),
-            "a request around a flush did not finish",
-        )
+            self._orders.give(partial(read, key))
+        self._orders.finish()

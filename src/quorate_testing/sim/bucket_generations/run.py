@@ -4,7 +4,7 @@ The operator makes one change per round. In some rounds a minority is cut off an
 with a wrong clock or just before a kill. Additional buckets are deleted, and written again while the ring's metadata is
 dropping their entries. At the end the model judges every read, and no disk may hold a dropped record.
 
-Further rounds switch the property `undo` on, and undo flushes (`flushes`).
+Further rounds switch the property `undo` on, and undo flushes (`flushes`). The last restores keys (`key_restores`).
 """
 
 from __future__ import annotations
@@ -34,7 +34,9 @@ from quorate_testing.sim.base.options import Outcome, SimOptions
 from quorate_testing.sim.base.random_streams import Streams
 from quorate_testing.sim.base.trace import Trace
 from quorate_testing.sim.bucket_generations.flushes import FlushChecker
+from quorate_testing.sim.bucket_generations.key_restores import KeyRestoreChecker
 from quorate_testing.sim.bucket_generations.model import LivePeriod, Model, Read, Write
+from quorate_testing.sim.bucket_generations.orders import Orders
 from quorate_testing.sim.bucket_generations.single_keys import ANSWERED_WITHIN_MS, SingleKeyChecker, put
 from quorate_testing.sim.checks.hash_trees import check_all_trees
 from quorate_testing.sim.cluster.cluster import Cluster
@@ -102,6 +104,8 @@ class BucketSimulation:
         self._flushes = FlushChecker(
             self.cluster, self._operator, streams.stream("flushes"), self._wait_until, self._outlast_faults
         )
+        orders = Orders(self.cluster, self._operator, self._wait_until)
+        self._key_restores = KeyRestoreChecker(self.cluster, orders, streams.stream("key restores"))
         self._rollback_edition: int | None = None
         """The edition that a rollback returns to."""
         self._ring_version_by_member: dict[int, int] = {}
@@ -130,7 +134,7 @@ class BucketSimulation:
                 lambda: not self._stores_dropped_records(), "records of a dropped bucket generation were not deleted"
             )
             self._check_single_keys()
-            self._run_flush_rounds()
+            self._undo_mistakes()
             self._violations += check_all_trees(self.cluster)
         except Stuck as stuck:
             self._violations.append(Violation("heal", str(stuck)))
@@ -184,13 +188,15 @@ class BucketSimulation:
         self._single_keys.delete_other_buckets(number, self._wait_until)
         self._advance_time(rng.choice((100.0, 1_500.0)))
 
-    def _run_flush_rounds(self) -> None:
+    def _undo_mistakes(self) -> None:
         if self.cluster.level < LEVEL_0_14:
             return
         self._flushes.switch_undo_on()
         numbers = count(len(self._model.periods))
         for _ in range(math.ceil(self.options.seconds / SECONDS_PER_FLUSH)):
             self._flushes.run_round(lambda: self._inject_fault(next(numbers)))
+        problems = self._key_restores.run(lambda: self._inject_fault(next(numbers)), self._outlast_faults)
+        self._violations += [Violation("model", text) for text in problems]
 
     def _write_during_change(self, members: list[int], round_: int) -> None:
         self._single_keys.write_alone(members, BUCKET, b"after %d" % round_, stays=True)
