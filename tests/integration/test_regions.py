@@ -1,17 +1,22 @@
-"""Two regions of one real node each: a switch by the command line, and local reads by HTTP and Python."""
+"""Two regions of one real node each: a switch and a restore by the command line, and local reads by HTTP and Python."""
 
+import time
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection
 
 import pytest
 
 import quorate
+from quorate.cli.connections.link import Cluster, Link
+from quorate.cli.recovery.key_plan import fetch_times
+from quorate.cli.recovery.other_regions import OtherRegions
 from tests.support.processes.cluster import ENVIRONMENT, QUORATE, NodeProcess, free_base_port, run_cli
 
 pytestmark = [pytest.mark.integration, pytest.mark.extended]
 
 
-def test_a_region_hands_over_deciding_and_still_reads_alone(tmp_path, monkeypatch):
+@pytest.fixture
+def regions(tmp_path, monkeypatch):
     base = free_base_port()
     addresses = {
         region: [f"127.0.0.1:{base + number + offset}" for offset in (0, 100, 200)]
@@ -30,6 +35,39 @@ def test_a_region_hands_over_deciding_and_still_reads_alone(tmp_path, monkeypatc
             stack.callback(nodes[region].close)
         for node in nodes.values():
             node.wait_ready()
+        yield addresses, nodes
+
+
+def test_a_restore_by_time_keeps_the_writes_of_another_region(regions, tmp_path):
+    addresses, nodes = regions
+    near, far = addresses["eu"][0], addresses["us"][0]
+    with Link(near) as eu, Link(far) as us:
+        eu.command("KV.BUCKET", "b", "conflicts=lww", "w=each")
+        eu.command("MSET", "b:1", "good", "b:2", "good")
+        assert run_cli("backup", str(tmp_path / "backups"), "--node", near).returncode == 0
+        start = str(time.time())
+        eu.command("MSET", "b:1", "bad", "b:2", "bad")
+        done = run_cli(
+            "restore", str(tmp_path / "backups"), "--bucket", "b", "--written-between", start, "now", "--node", near
+        )
+        assert done.returncode == 0, done.stderr
+        assert us.command("MGET", "b:1", "b:2") == [b"good", b"good"]
+
+        times = {key: written for key, _, written in fetch_times(eu, b"b", [b"1", b"2"])}
+        others = OtherRegions(Cluster(near, None), eu, b"b")
+        us.command("SET", "b:2", "new")
+        with others.writes_refused():
+            assert others.written_later(times) == {b"2"}
+            with pytest.raises(quorate.Unavailable):
+                us.command("SET", "b:1", "new")
+        nodes["us"].close()
+        with pytest.raises(quorate.Unavailable), others.writes_refused():
+            pass
+
+
+def test_a_region_hands_over_deciding_and_still_reads_alone(regions):
+    addresses, nodes = regions
+    with ExitStack() as stack:
         client, http, _ = addresses["eu"]
         bucket = stack.enter_context(quorate.connect(client, region="eu")).bucket("b")
         bucket.set(conflicts="none")

@@ -63,10 +63,10 @@ def old_nodes_refused() -> Iterator[None]:
 class ClusterAccess:
     """A connection to the whole cluster, as an async context manager. Raises `Unavailable` if no node answers."""
 
-    def __init__(self, node: str, password: str | None, timeout_ms: float) -> None:
+    def __init__(self, node: str, password: str | None, timeout_ms: float, region: str | None = None) -> None:
         self._node = node
         self.password = password
-        self.calls = AsyncCalls(commands.seed_addresses(node), password, timeout_ms, tls_context())
+        self.calls = AsyncCalls(commands.seed_addresses(node), password, timeout_ms, tls_context(), region)
 
     async def __aenter__(self) -> ClusterAccess:
         try:

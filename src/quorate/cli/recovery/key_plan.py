@@ -74,7 +74,7 @@ class KeyPlan:
 
     def add_records(self, link: Link, bucket: bytes, records: Iterable[StoredRecord]) -> None:
         """Plan to restore each of `records` that has a value."""
-        for key, exists, written in _fetch_times(link, bucket, (key for key, _ in _live_keys(records, b""))):
+        for key, exists, written in fetch_times(link, bucket, (key for key, _ in _live_keys(records, b""))):
             self._add(bucket, key, "overwrite" if exists else "recreate", written)
 
     def add_window(
@@ -103,7 +103,7 @@ class KeyPlan:
                     self._add(bucket, key, "in_backup" if is_same_write else "overwrite", written)
 
         for backed_up in map(dict, in_batches(unlisted_keys())):
-            for key, exists, written in _fetch_times(link, bucket, backed_up):
+            for key, exists, written in fetch_times(link, bucket, backed_up):
                 if not written:
                     self._add(bucket, key, "undated", 0)
                 elif window.includes(written):
@@ -140,7 +140,7 @@ def _list_times(link: Link, bucket: bytes) -> Iterator[tuple[bytes, int, int]]:
             return
 
 
-def _fetch_times(link: Link, bucket: bytes, keys: Iterable[bytes]) -> Iterator[tuple[bytes, bool, int]]:
+def fetch_times(link: Link, bucket: bytes, keys: Iterable[bytes]) -> Iterator[tuple[bytes, bool, int]]:
     for batch in in_batches(keys):
         for key, (exists, written) in zip(batch, link.command("KV.RESTORE", "TIMES", bucket, *batch), strict=True):
             yield key, bool(exists), written

@@ -12,7 +12,7 @@ import sqlite3
 import time
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain, islice
@@ -37,6 +37,7 @@ from quorate.cli.import_export.table_rows import TableTarget
 from quorate.cli.output.jobs import local_job
 from quorate.cli.output.tables import show_document
 from quorate.cli.recovery.key_plan import Action, KeyPlan, in_batches
+from quorate.cli.recovery.other_regions import OtherRegions
 from quorate.cli.recovery.record_loader import CONCURRENT_BATCHES, RecordLoader, staged_route
 from quorate.cli.recovery.restore_checks import NAMES_SHOWN_MAX, half_applied_error, has_tombstones_since
 from quorate.cli.recovery.restored_properties import restore_properties
@@ -48,6 +49,7 @@ from quorate.server.backups.parts import Backup
 from quorate.server.backups.reader import BackupReader
 from quorate.values.intent_types import KeyName
 
+_Commands = Iterator[tuple[Command, list[bytes]]]
 _COPIES: Final[tuple[Action, ...]] = ("overwrite", "recreate")
 _CHANGES: Final[tuple[Action, ...]] = (*_COPIES, "delete")
 _REASONS_BY_OUTCOME: Final = {
@@ -95,6 +97,8 @@ class KeyRestore:
                 )
         changed = [source for source, plan in plans.items() if any(plan[action] for action in _CHANGES)]
         warnings = [text for plan in plans.values() for text in self._describe(plan)]
+        others = {one: OtherRegions(self.cluster, link, self.new_name or one) for one in changed if self.window}
+        warnings += [text for one in others.values() for text in one.warnings()]
         result: dict[str, Any] = {"id": self.backup.id, "buckets": list(plans.values())}
         if self.dry_run:
             show_document(result | {"dry_run": True}, self.as_json, _print_plan)
@@ -105,7 +109,7 @@ class KeyRestore:
         began = time.monotonic()
         try:
             for source in changed:
-                self._restore_bucket(link, source)
+                self._restore_bucket(link, source, others.get(source))
         except (QuorateError, KeyboardInterrupt):
             advice = "To continue, run the same command again"
             if self.window:  # Times such as `now` would have moved.
@@ -181,7 +185,7 @@ class KeyRestore:
             raise half_applied_error(torn, "Their other keys would keep their values", "replace whole buckets")
         return [f"bucket '{printable(one)}' has had transactions, whose other keys stay as they are" for one in traced]
 
-    def _restore_bucket(self, link: Link, source: bytes) -> None:
+    def _restore_bucket(self, link: Link, source: bytes, others: OtherRegions | None) -> None:
         bucket = self.new_name or source
         if bucket != source and not may_hold_keys(link, bucket):
             with ClusterLink(*self.cluster) as members:
@@ -192,20 +196,33 @@ class KeyRestore:
             records = (
                 one for one in reader.records() if self._plan.action_of(bucket, split_storage_key(one[0])[2]) in _COPIES
             )
-            asyncio.run(loader.run(self.cluster, records, sum(counts[action] for action in _COPIES)))
-            asyncio.run(self._write_keys(bucket, staged, sum(counts[action] for action in _CHANGES)))
+            region = others.home if others else None
+            asyncio.run(loader.run(self.cluster, records, sum(counts[action] for action in _COPIES), region))
+            with others.writes_refused() if others else nullcontext():
+                commands = self._commands(bucket, staged, others)
+                asyncio.run(self._write_keys(bucket, commands, sum(counts[action] for action in _CHANGES), region))
 
-    def _commands(self, bucket: bytes, staged: int) -> Iterator[tuple[Command, list[bytes]]]:
+    def _commands(self, bucket: bytes, staged: int, others: OtherRegions | None) -> _Commands:
         for action in reversed(_CHANGES):  # Deletes come first, to make room in a full bucket.
             head = [b"DELETE", bucket] if action == "delete" else [b"COPY", bucket, b"%d" % staged]
             for batch in in_batches(self._plan.keys(bucket, action)):
-                pairs = [(key, b"%d" % written if self.window else b"ANY") for key, written in batch]
+                newer = others.written_later(dict(batch)) if others else set()
+                for key in newer:
+                    self._note_outcome(bucket, key, "written_since")
+                pairs = [
+                    (key, b"%d" % written if self.window else b"ANY") for key, written in batch if key not in newer
+                ]
                 payload = encode(b"KV.RESTORE", *head, *chain.from_iterable(pairs))
                 slot = slot_of_name(canonical_name(bucket, batch[0][0]))
-                yield Command("KV.RESTORE", payload, list, Safety.ONCE, slot), [key for key, _ in batch]
+                yield Command("KV.RESTORE", payload, list, Safety.ONCE, slot), [key for key, _ in pairs]
 
-    async def _write_keys(self, bucket: bytes, staged: int, total: int) -> None:
-        commands = self._commands(bucket, staged)
+    def _note_outcome(self, bucket: bytes, key: bytes, outcome: str) -> None:
+        self._outcomes[outcome] += 1
+        if outcome in _REASONS_BY_OUTCOME and self._outcomes[outcome] <= NAMES_SHOWN_MAX:
+            name = printable_line(canonical_name(bucket, key))
+            click.echo(f"warning: key {name}: {_REASONS_BY_OUTCOME[outcome]}", err=True)
+
+    async def _write_keys(self, bucket: bytes, commands: _Commands, total: int, region: str | None) -> None:
         retries = RetryWindow()
         before = self._outcomes.total()
 
@@ -213,14 +230,11 @@ class KeyRestore:
             for command, keys in commands:
                 outcomes = await retries.call(partial(access.calls.execute, command, bucket, REQUEST_TIMEOUT_MAX_MS))
                 for key, outcome in zip(keys, map(bytes.decode, outcomes), strict=True):
-                    self._outcomes[outcome] += 1
-                    if outcome in _REASONS_BY_OUTCOME and self._outcomes[outcome] <= NAMES_SHOWN_MAX:
-                        name = printable_line(canonical_name(bucket, key))
-                        click.echo(f"warning: key {name}: {_REASONS_BY_OUTCOME[outcome]}", err=True)
+                    self._note_outcome(bucket, key, outcome)
                 show(self._outcomes.total() - before, total)
 
         with local_job("written", "records") as show:
-            async with ClusterAccess(*self.cluster, retries.attempt_ms) as access:
+            async with ClusterAccess(*self.cluster, retries.attempt_ms, region) as access:
                 await asyncio.gather(*(work() for _ in range(CONCURRENT_BATCHES)))
 
 

@@ -92,7 +92,9 @@ class RecordLoader:
                 "--incomplete to skip them"
             )
 
-    async def run(self, cluster: Cluster, records: Iterable[StoredRecord], total: int) -> None:
+    async def run(
+        self, cluster: Cluster, records: Iterable[StoredRecord], total: int, region: str | None = None
+    ) -> None:
         """Send the `total` records to the cluster. Raises `Unavailable` if the cluster stays unavailable."""
         batches = self._batches(records)
         with restore_progress(self._backup, total, cluster) as show:
@@ -107,7 +109,7 @@ class RecordLoader:
                     self.count += count
                     show(self.count + self.too_large + self.skipped)
 
-            async with ClusterAccess(*cluster, self._retry_window.attempt_ms) as access:
+            async with ClusterAccess(*cluster, self._retry_window.attempt_ms, region) as access:
                 await asyncio.gather(*(work() for _ in range(CONCURRENT_BATCHES)))
 
     def _batches(self, records: Iterable[StoredRecord]) -> Iterator[tuple[Iterable[tuple[Command, bytes]], int, bool]]:

@@ -60,6 +60,8 @@ async def restore_key(session: Session, source: Key, key: Key, written: int | No
     if not old.found:
         return "missing"
     require_target_supports_type(session, old, key)
+    if session.store.bucket_properties(key[0]).conflicts != "siblings":
+        old = replace(old, siblings=old.siblings[-1:])  # Here, each further sibling would replace a client's write.
     if written in (None, present.context.time):
         seen = None if written is None else present
         latest = await _write(session, await _first_write(session, source, old, key, seen), seen)

@@ -1,0 +1,69 @@
+"""Keeps `restore --written-between` from replacing a write that another region has not delivered yet.
+
+In an always-writable bucket, a node checks only in its own region that a key is unchanged. So the restore writes in one
+region. Meanwhile the others refuse the bucket's writes, and are asked for the last write of each key.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from typing import Any
+
+from quorate.base.errors import Unavailable
+from quorate.base.plain_text import printable
+from quorate.cli.connections.link import Cluster, Link
+from quorate.cli.connections.member_routes import routed_members
+from quorate.cli.recovery.key_plan import fetch_times
+from quorate.cli.recovery.write_hold import writes_held
+from quorate.metadata.placement.regions import format_region
+
+
+class OtherRegions:
+    """Chooses the region in which `bucket` is restored, and watches the others that write it."""
+
+    def __init__(self, cluster: Cluster, link: Link, bucket: bytes) -> None:
+        self._cluster = cluster
+        self._bucket = bucket
+        properties = link.document("KV.BUCKET", bucket)
+        members = link.document("KV.RING")["members"]
+        sizes = Counter(map(_region_of, members))
+        named = properties["regions"].split(",") if properties.get("regions") else sizes
+        storing = [name for name in sizes if name in named and sizes[name] >= properties["n"]]
+        near = [_region_of(one) for one in members if one["client_address"] in cluster.node.split(",")]
+        storing.sort(key=lambda name: name not in near)
+        self.names = [] if properties["conflicts"] == "none" else storing[1:]
+        self.home = storing[0] if self.names else None
+        """The region in which the restore must write, or None for any."""
+        self._links: list[Link] = []
+
+    def warnings(self) -> Iterator[str]:
+        if self.names:
+            regions = printable(", ".join(map(format_region, self.names)))
+            yield f"bucket '{printable(self._bucket)}' will refuse writes in {regions} while its keys are restored"
+
+    @contextmanager
+    def writes_refused(self) -> Iterator[None]:
+        """Raises `Unavailable` if a member of the other regions does not answer."""
+        with ExitStack() as stack:
+            if self.names:
+                members = [one for one in routed_members(self._cluster) if _region_of(one) in self.names]
+                try:
+                    stack.enter_context(writes_held(members, self._cluster, [self._bucket]))
+                except Unavailable as error:
+                    raise Unavailable(
+                        f"another region may have newer writes, so its nodes must answer: {error}"
+                    ) from None
+                routes = {_region_of(one): self._cluster.at(one) for one in members}
+                self._links = [stack.enter_context(one.link()) for one in routes.values()]
+            yield
+
+    def written_later(self, times: dict[bytes, int]) -> set[bytes]:
+        """Return the keys that have a later write in another region. Call it within `writes_refused`."""
+        found = (one for link in self._links for one in fetch_times(link, self._bucket, times))
+        return {key for key, _, written in found if written > times[key]}
+
+
+def _region_of(member: dict[str, Any]) -> str:
+    return str(member.get("region", ""))
