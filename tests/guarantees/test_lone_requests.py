@@ -28,7 +28,8 @@ def cost_of(conflicts, command):
         with cProfile.Profile(builtins=False) as profile:
             for number in range(place * REQUESTS, (place + 1) * REQUESTS):
                 assert not isinstance(client.pipeline(command.format(number))[0], Exception)
-        calls = sum(one.callcount for one in profile.getstats() if one.code.co_filename.startswith(f"{PACKAGE_PATH}/"))
+        functions = [one for one in profile.getstats() if not isinstance(one.code, str)]  # Python 3.14 lists built-ins.
+        calls = sum(one.callcount for one in functions if one.code.co_filename.startswith(f"{PACKAGE_PATH}/"))
         costs.append((calls / REQUESTS, len(cluster.sent) / REQUESTS))
     return min(costs)  # At the node that coordinates or leads.
 
