@@ -201,7 +201,7 @@ class BucketChanges(Component):
         self, bucket: bytes, changes: Mapping[str, str], wanted: BucketProperties, converts: bool, ends_ms: float
     ) -> Admin | Failure:
         """Wait until the other members use the ring with the decided change, and build the reply."""
-        if not converts or not self._view.bucket(bucket).serialised:
+        if not (converts and wanted.serialised and self._view.bucket(bucket).serialised):
             await wait_until_ring_spreads(self._node, self._view.version)
         elif lagging := await self._lagging_members(bucket, ends_ms):
             text = f"the change is decided, but {', '.join(lagging)} has not confirmed it"
