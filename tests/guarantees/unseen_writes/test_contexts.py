@@ -267,13 +267,16 @@ def _write_during_change(change: MembershipChange, seed: int) -> SlowNetwork:
     write_all()
     assert min(stages.get(stage, 0) for stage in (Stage.READ_OLD, Stage.READ_NEW, None)) >= 1
     assert cluster.counter("forwards") > 50
+    extra_events = 0
     for key in KEYS:
         read = cluster.get(1, key, 3)
         assert isinstance(read, GetResult)
         assert [sibling.value for sibling in read.siblings] == [b"%d" % (puts - 1)]
-        assert sum(map(end_of_block, read.context.clock.values())) == puts * COUNTERS_PER_PUT, (
-            "so many puts are so many events"
-        )
+        events = sum(map(end_of_block, read.context.clock.values())) // COUNTERS_PER_PUT
+        assert events >= puts
+        extra_events += events - puts
+    # A put is one event. If its target seems silent, the repeat is another, and so may be that one's second round.
+    assert extra_events <= 2 * cluster.counter("forwards_repeated")
     return cluster
 
 

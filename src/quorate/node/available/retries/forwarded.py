@@ -101,6 +101,7 @@ class RepeatAfterSilence(RepeatById):
         if has_changed or self._repeats == _REPEATS_MAX or self._limit.is_abandoned():
             return
         self._repeats += 1
+        node.ports.count("forwards_repeated")
         if not node.peers.has_stopped(target):  # The repeat, and later requests, must choose another replica.
             node.peers.detector.suspect(target, node.ports.clock.monotonic_ms(), "it has stopped responding")
         first = _as_plain_put(self._request)
