@@ -19,6 +19,13 @@ Commands = Sequence[Sequence[Any]]
 TRANSFER = [("DECRBY", "b:x", 3), ("INCRBY", "c:y", 3)]
 
 
+def bypass_leaders(node: Any, assign: Callable[[Any, str, Any], None] = setattr) -> None:
+    """Make the node find no leader for its clients' transactions. It gets a wrapper, as compiled methods are fixed."""
+    batches = node.transactions().batches
+    methods = {name: getattr(batches, name) for name in dir(batches) if not name.startswith("_")}
+    assign(node.transactions(), "batches", SimpleNamespace(**methods | {"group_for": lambda keys: ()}))
+
+
 class TransactionCluster(MembershipCluster):
     """A cluster whose buckets have conflicts=none, with one Redis server for each node."""
 
@@ -54,7 +61,7 @@ class TransactionCluster(MembershipCluster):
     def run_here(self, *nodes: int) -> None:
         """Make these nodes run their clients' transactions themselves, as they do when a leader declines."""
         for node in nodes:
-            self.nodes[node].transactions().batches.group_for = lambda keys: ()
+            bypass_leaders(self.nodes[node])
 
     def use_intents(self, node: int) -> None:
         """Make the node commit with intents, as if its transactions spanned several replica groups."""

@@ -15,6 +15,7 @@ from quorate.data.types import generic, strings
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.metadata.users import Account, User
 from quorate.values.requests import PutRequest
+from tests.support.clusters.transaction_cluster import bypass_leaders
 from tests.support.protocols.fake_store import FakeClock, FakeScheduler, FakeStore
 from tests.support.scenarios.isolated_sessions import Client, Clients
 
@@ -67,7 +68,7 @@ def test_a_failed_command_reports_not_done_only_if_it_has_changed_nothing(
             patch.setattr(client.connection, "store", store)
             patch.setattr(client.connection.server.database, "store", store)
             if not at_leader:
-                patch.setattr(node.transactions().batches, "group_for", lambda keys: ())
+                bypass_leaders(node, patch.setattr)
             reply = str(client.call(*commands[-1]))
         if not reply.startswith(("UNAVAILABLE", "UNKNOWN")):
             break

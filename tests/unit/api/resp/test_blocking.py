@@ -10,6 +10,7 @@ import pytest
 from quorate.base import limits
 from quorate.base.failure import Failure
 from quorate.values.requests import PutRequest
+from tests.support.clusters.transaction_cluster import bypass_leaders
 from tests.support.protocols.user_examples import PASSWORD, SHOP_USER, user
 from tests.support.scenarios.isolated_sessions import Client, Clients
 
@@ -283,7 +284,7 @@ def test_a_stopping_node_delivers_popped_elements_and_pops_no_more(monkeypatch: 
     first, second, producer = clients.client(), clients.client(), clients.client(2)
     producer.call("RPUSH", KEY, "a", "b")
     on_first_write(clients, monkeypatch, lambda: [one.connection.flow.close_after_replies() for one in (first, second)])
-    clients.cluster.nodes[1].transactions().batches.group_for = lambda keys: ()  # This makes the second pop wait.
+    bypass_leaders(clients.cluster.nodes[1])  # This makes the second pop wait.
     first.send(("BLPOP", KEY, 0))
     second.send(("BLPOP", KEY, 0))
     assert first.replies() == [[KEY.encode(), b"a"]] and second.replies() == [None]

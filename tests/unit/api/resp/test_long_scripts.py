@@ -14,6 +14,7 @@ from quorate.api.resp.scripting.scripts import Scripts
 from quorate.base import limits
 from quorate.data.transactions import lookahead
 from quorate.data.transactions.attempts import Attempts
+from tests.support.clusters.transaction_cluster import bypass_leaders
 from tests.support.protocols.user_examples import PASSWORD, user
 from tests.support.scenarios.isolated_sessions import Client, Clients
 
@@ -127,7 +128,7 @@ def test_a_script_with_many_undeclared_keys_needs_few_reruns(nodes: int) -> None
 def test_a_script_reads_current_values_of_undeclared_keys_even_if_the_local_copy_is_stale() -> None:
     clients = Clients(3)
     client, database = clients.client(), clients.servers[1].database
-    clients.cluster.nodes[1].transactions().batches.group_for = lambda keys: ()
+    bypass_leaders(clients.cluster.nodes[1])
     read, add = "return redis.call('GET', 'job')", "return redis.call('INCR', 'job')"
     assert (call_and_wait(client, "EVAL", add, 1, "queue"), database.workspaces) == (1, 1)
     for script, wanted in ((read, b"2"), (add, 4)):
@@ -163,7 +164,7 @@ def test_other_scripts_run_during_a_long_one_and_do_not_see_its_writes(monkeypat
 
     monkeypatch.setattr(Scripts, "run", noting)
     # Bypass the leader, whose declined attempt would add a script run.
-    clients.cluster.nodes[1].transactions().batches.group_for = lambda keys: ()
+    bypass_leaders(clients.cluster.nodes[1])
     script = "redis.setresp(3) " + INCREMENT_LOOP_SCRIPT + "return redis.call('GET', KEYS[2]) == nil and ARGV[1]"
     long.send(("EVAL", script, 2, "n", "none", "own"))
     other.send(("GET", "n"), ("EVAL", "return {redis.call('GET', KEYS[1]) == false, ARGV[1]}", 1, "k", "other"))
