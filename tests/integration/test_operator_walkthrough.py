@@ -88,12 +88,14 @@ def hosts(tmp_path: Path) -> Iterator[Hosts]:
 
 def test_the_manuals_commands_take_a_cluster_from_its_start_to_replacing_a_host(hosts: Hosts, tmp_path: Path) -> None:
     for host in (1, 2, 3):
-        hosts.start(host, "hosts.md", "quorate start --data /var/lib/quorate --peers h1:7601,h2:7601,h3:7601")
+        hosts.start(
+            host, "hosts.md", "quorate start --data /var/lib/quorate --workers auto --peers h1:7601,h2:7601,h3:7601"
+        )
     for host in (1, 2, 3):
         hosts.nodes[host].wait_connected({f"h{other}" for other in (1, 2, 3) if other != host})
     hosts.run("hosts.md", "quorate status")
 
-    hosts.start(4, "scale.md", "quorate start --data /var/lib/quorate --join h1:7601,h2:7601")
+    hosts.start(4, "scale.md", "quorate start --data /var/lib/quorate --workers auto --join h1:7601,h2:7601")
     hosts.nodes[4].wait_for("waiting")
     hosts.run("scale.md", "quorate join h4 --node h1:7401")
 
@@ -107,7 +109,7 @@ def test_the_manuals_commands_take_a_cluster_from_its_start_to_replacing_a_host(
     assert json.loads(hosts.run("restore.md", "quorate get carts-before alice")) == {"milk": 1}
 
     hosts.nodes[3].kill()
-    hosts.start(5, "scale.md", "quorate start --data /var/lib/quorate --join h1:7601,h2:7601")
+    hosts.start(5, "scale.md", "quorate start --data /var/lib/quorate --workers auto --join h1:7601,h2:7601")
     hosts.nodes[5].wait_for("waiting")
     hosts.run("failures.md", "quorate replace n3 --by n4 --stopped", n4="n5")
     assert "h3" not in hosts.run("hosts.md", "quorate status")

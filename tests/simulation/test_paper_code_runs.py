@@ -77,7 +77,8 @@ def listed_in(table, functions):
 def reached_by(function, *arguments):
     profile = cProfile.Profile(subcalls=False, builtins=False)
     profile.runcall(function, *arguments)
-    calls = [(Path(entry.code.co_filename), entry.code.co_qualname) for entry in profile.getstats()]
+    functions = [one.code for one in profile.getstats() if not isinstance(one.code, str)]  # 3.14 lists built-ins.
+    calls = [(Path(code.co_filename), code.co_qualname) for code in functions]
     return {f"{path.relative_to(FOLDER)}:{name}" for path, name in calls if path.is_relative_to(FOLDER)}
 
 

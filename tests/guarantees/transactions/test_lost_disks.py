@@ -19,6 +19,7 @@ from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.interface.membership import Join, Leave
 from quorate.interface.store import Admin, BucketEpochStep
 from quorate.net.messages import PeerMessage
+from quorate.node.admin.buckets.bucket_changes import CONVERSION_WAIT_MS, PLAN_WAIT_MS
 from quorate.node.node import Node
 from quorate.replica.registers.emptied_note import EMPTIED_KEY
 from quorate.replica.registers.traced_buckets import TRACES_KEY
@@ -291,6 +292,7 @@ def test_changing_n_or_conflicts_is_refused_for_a_bucket_that_lost_disks_have_bl
         for changes in ({"n": "5"}, {"n": "1"}, {"conflicts": "lww"}):
             assert "b" in buckets_named_in(change_bucket(cluster, b"b", node, **changes))
     assert "b" in buckets_named_in(change_bucket(cluster, DEFAULTS, n="5"))
+    cluster.reply_limit_ms = int(PLAN_WAIT_MS + CONVERSION_WAIT_MS)
     free = [(b"b", {"ttl": "60"}), (b"carts", {"n": "5"}), (b"new", {"conflicts": "none"}), (b"locks", {"n": "5"})]
     for bucket, changes in free:
         assert isinstance(change_bucket(cluster, bucket, **changes), Admin)
