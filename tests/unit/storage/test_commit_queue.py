@@ -104,6 +104,17 @@ def test_neither_a_failed_batch_nor_any_later_one_is_acknowledged() -> None:
     assert bench.engine.get(Space.DATA, b"c") is None
 
 
+def test_a_failed_range_deletion_stops_later_ones() -> None:
+    bench = QueueFixture()
+    bench.put("a")
+    bench.world.run(1)
+    for failure in (StorageError("Input/output error"), None):
+        bench.engine.failure = failure
+        with pytest.raises(StorageError):
+            bench.queue.delete_range(b"a", b"z", 0, b"checkpoint")
+    assert bench.failures and bench.engine.get(Space.DATA, b"a") == b"va"
+
+
 def test_a_failed_fsync_acknowledges_no_write() -> None:
     bench = QueueFixture()
     held: list[Callable[[StorageError | None], None]] = []

@@ -95,9 +95,6 @@ class CompletionRecords:
     def has_room_for(self, size: int) -> bool:
         return size <= SMALL_REPLY_BYTES or self._replies_bytes + size <= REPLIES_BYTES_MAX
 
-    def can_store(self, result: PutResult) -> bool:
-        return self.has_room_for(len(_encode(result)))
-
     def record_result(self, delivery: Delivery, request: PutRequest, result: PutResult | Failure) -> None:
         """Store the result of a write that has just been applied or refused."""
         results, number = self._drop_unneeded_records(delivery), delivery.number

@@ -279,6 +279,24 @@ def test_a_damaged_page_comes_back_from_another_replica(conflicts: Conflicts, is
     cluster.run_until(lambda: disk.get((Space.DATA, leaf)) == intact, "the page is back")
 
 
+@pytest.mark.extended
+@pytest.mark.parametrize("is_one_down", [False, True])
+def test_a_version_whose_page_no_replica_has_counts_as_damaged_only_if_all_were_asked(is_one_down: bool):
+    cluster = cluster_of("siblings")
+    client(cluster, 1).call("HSET", "b:k", *field_arguments(range(30)))
+    cluster.world.run(50)
+    leaf = page_keys_at(cluster, 1)[-1]
+    for node, engine in cluster.engines.items():
+        cluster.kill(node)
+        engine.data = {row: value for row, value in engine.data.items() if row[1] != leaf}
+    for node in (1, 2) if is_one_down else (1, 2, 3):
+        cluster.come_back(node)
+    cluster.run_until(lambda: cluster.counter("records_not_repaired"), "the loss is noticed", 120_000, 100)
+    cluster.world.run(1_000)
+    assert bool(cluster.counter("records_damaged")) != is_one_down
+    assert isinstance(client(cluster, 1).call("HGETALL", "b:k"), Exception), "no read returns a part"
+
+
 def test_a_paged_collection_survives_conversion_in_both_directions():
     cluster = cluster_of("siblings")
     redis = client(cluster, 1)

@@ -45,6 +45,15 @@ def test_one_sender_fills_a_link(way_ms: float, jitter_ms: float) -> None:
     check_crossed_once(cluster, 6_000_000)
 
 
+def test_a_backlog_drains_after_a_cut_in_its_middle() -> None:
+    cluster = NarrowCluster(5e5)
+    cluster.burst(60, 50_000)
+    cluster.isolate(*US)
+    cluster.world.run(1_000)
+    cluster.heal()
+    assert 1 < cluster.seconds_to_agree() < 10
+
+
 @pytest.mark.slow
 def test_both_regions_can_have_a_backlog() -> None:
     cluster = NarrowCluster(5e5)

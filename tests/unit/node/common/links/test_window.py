@@ -37,3 +37,15 @@ def test_a_busy_peer_does_not_throttle_a_wide_link() -> None:
 
 def test_the_window_recovers_after_the_route_gets_longer() -> None:
     assert final_bytes(lambda size, now_ms: 80 if now_ms < 5_000 else 200, 55) > 8 * MIB
+
+
+def test_a_window_shrinks_to_its_first_size_while_nothing_is_acknowledged() -> None:
+    window = Window(0.0, 3)
+    first_bytes = window.limit_bytes(0, 0)
+    for now_ms in range(80, 801, 80):
+        window.on_filled(now_ms)
+        window.on_acknowledged(window.limit_bytes(now_ms, now_ms), 80, 0.0, now_ms)
+    assert window.limit_bytes(800, 800) > 2 * first_bytes
+    for _ in range(20):
+        window.on_unacknowledged()
+    assert window.limit_bytes(800, 800) == first_bytes
