@@ -20,6 +20,7 @@ from quorate.dynamo.ring.schemes import Quorum, sources_awaited
 from quorate.dynamo.ring.transition import Side, Stage, StagedRing, staged
 from quorate.metadata.placement.create import create_ring
 from quorate.metadata.placement.joint import JointPlacements
+from quorate.metadata.placement.lanes import hosts_of
 from quorate.metadata.placement.stages import abort, begin_plan, move_member, next_stage
 from quorate.metadata.plans.advance import may_advance
 from quorate.metadata.plans.plan import Plan, plan_force, plan_join, plan_leave, plan_replace, plan_weight, start
@@ -356,7 +357,7 @@ def test_a_plan_predicts_its_moves_copies_and_shares_correctly(seed: int) -> Non
     rings = random_ring_versions(rng, 1, [DEFAULT_QUORUM])
     ring = rings[-1]
     plan = random_plan(ring, rng, [DEFAULT_QUORUM])
-    assert len(plan.moves) <= plan.fewest_moves * 1.05
+    assert has_workers(ring.members, plan.after.members) or len(plan.moves) <= plan.fewest_moves * 1.05
     owners = list(ring.owners)
     for move in plan.moves:
         assert owners[move.partition] == move.source
@@ -415,6 +416,11 @@ def assert_replicas_apart(ring: StagedRing, n: int) -> None:
             assert len({zone_of[number] for number in replicas}) == zones
 
 
+def has_workers(*sides: list[Member]) -> bool:
+    """True if further tokens may move to keep lanes. `test_alignment` bounds the data that such plans copy."""
+    return any(len(hosts_of(members)) < len(members) for members in sides)
+
+
 def assert_few_moves(before: Side, after: Side) -> None:
     """Check that the moved tokens exceed the minimum for fair shares by at most 5%."""
     weight, size = sum(one.weight for one in after.members), len(after.owners)
@@ -423,7 +429,7 @@ def assert_few_moves(before: Side, after: Side) -> None:
     given = sum(max(0, count - shares.get(number, (0, 0))[1]) for number, count in held.items())
     taken = sum(max(0, least - held[number]) for number, (least, _) in shares.items())
     moved = sum(old != new for old, new in zip(before.owners, after.owners, strict=True))
-    assert moved <= 1.05 * max(given, taken)
+    assert has_workers(before.members, after.members) or moved <= 1.05 * max(given, taken)
 
 
 def begin_random_change(
@@ -450,7 +456,8 @@ def test_any_sequence_of_membership_changes_keeps_rings_balanced_and_moves_few_p
     seed: int, size: int, heavy: int, n: int
 ) -> None:
     rng = Random(seed)
-    hosts, zones, quorum = rng.randrange(1, 51), rng.randrange(1, 5), Quorum(n, 1, n)
+    hosts = rng.choice([rng.randrange(1, 51), 10**6])  # With so many, no two members share one.
+    zones, quorum = rng.randrange(1, 5), Quorum(n, 1, n)
     members = [random_member(number, rng, hosts, zones, heavy) for number in range(1, size + 1)]
     rings = [staged(create_ring("c" * 32, members, 128, n))]
     for _ in range(5):

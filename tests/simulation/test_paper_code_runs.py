@@ -37,10 +37,11 @@ SCENARIOS = (
     SimOptions(seconds=15),
     SimOptions(seconds=30, workload="mixed", features=STRINGS_AND_HASHES, small_pages=True),
     SimOptions(seconds=8, workload="buckets"),
+    SimOptions(seconds=4, workload="workers"),
     SimOptions(seconds=15, nodes=5, faults=("membership", "properties", "kill", "partition", "pause", "days")),
     *[SimOptions(seconds=12, clients=3, faults=(one,)) for one in ("bit flip", "set back", "pause")],
 )
-RUNS_MAX = 42
+RUNS_MAX = 48
 """Each change of the code gives the seeds new schedules. So the test runs more seeds until it has seen enough."""
 
 
