@@ -7,6 +7,7 @@ from benchmarks.scaling.hosts import Shape
 from benchmarks.scaling.idle import FEATURES, IdleCluster
 
 
+@pytest.mark.timeout(900)  # 48 nodes take minutes of processor time.
 @pytest.mark.parametrize(
     "workers", [pytest.param(4, marks=pytest.mark.extended), pytest.param(16, marks=pytest.mark.slow)]
 )

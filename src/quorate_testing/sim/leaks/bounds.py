@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorate.api.dynamodb import retries
+from quorate.api.resp.peers.sentinel import DATABASE_BY_SUFFIX
 from quorate.base import limits, measures, traffic
 from quorate.base.admission.background import WINDOWS_KEPT
 from quorate.data.tables.catalog import _CACHED_TABLES_MAX
@@ -78,6 +79,7 @@ CACHES: Final = {
     "Scripts._bodies": limits.SCRIPTS_MAX,
     "Scripts._compiled_by_digest": limits.SCRIPTS_MAX,
     "Scripts.declined_ms": limits.SCRIPTS_MAX,
+    "Sentinel._announcers": len(DATABASE_BY_SUFFIX),
     "TombstoneCollector._confirmed_ms": limits.COLLECT_PROOFS_REMEMBERED_MAX,
     "TracedBuckets._trace_by_bucket": TRACED_BUCKETS_MAX,
     "TrafficSampler._use_by_key": traffic.KEYS_MAX,
@@ -90,10 +92,21 @@ CACHES: Final = {
 
 _EARLIER_RINGS: Final = ("NodeView.drained_epochs", "Quotas._epochs")
 """Each holds a part of one earlier ring, to compare the next one with."""
+_LAST_RESULTS: Final = (
+    "EmptiedCheck._last_complete_result",
+    "LimitSurvey._question",
+    "Topology._cached_preference_lists",
+    "Topology._cached_view",
+)
+"""Each holds one value, which the next one replaces."""
 OPAQUE: Final = frozenset(
     {
         *CACHES,
         *_EARLIER_RINGS,
+        *_LAST_RESULTS,
+        "EmptiedCheck._traces_by_member",
+        "LimitSurvey._replies",
+        "Sentinel._choices",
         "Backlogs._samples",
         "Links._losses_ms",
         "Links.by_destination",
@@ -112,16 +125,29 @@ _BY_MEMBER: Final = (
     "ColdRequests._disconnection_counts",
     "CurrentRing._asked_versions",
     "CurrentRing._sent_versions",
+    "EmptiedCheck._traces_by_member",
+    "FailureDetector._health_by_peer",
     "FailureDetector.farther",
     "FailureDetector.slow",
     "Feed.watchers",
     "ForwardTarget._returned_ms",
+    "Incarnations._attested_by_member",
+    "Incarnations._peer_histories",
+    "LimitSurvey._replies",
     "Links._fragments",
     "Links._losses_ms",
     "Links._queued_notice_ms",
     "Links.by_destination",
+    "Loads.emptied",
+    "MasterChoice._last_ready_ticks",
+    "MasterChoice._reports",
+    "MasterChoice.ready",
+    "MissedCollections._ring_versions",
+    "NodeAntiEntropy._last_with",
     "NodeAntiEntropy._partners",
     "NodeHandoff._replicas_fully_tried",
+    "NodePeers._disconnected_members",
+    "NodePeers._incarnations",
     "NodePeers._returning_until_ms",
     "PageTransfer._disconnection_counts",
     "Proposer._abstainers",
@@ -130,12 +156,14 @@ _BY_MEMBER: Final = (
     "Proposer._promises",
     "Proposer._refusing_voters",
     "PutBatches._batches_by_member",
+    "Readiness._awaited_members",
     "RecoveryRound._blank_voters",
     "RegionSender.delays",
+    "RegisterVotes._seen_members",
     "Registry._chains",
-    "Sums.members",
     "SubscriberCounts._counts_by_peer",
     "SubscriberCounts._outboxes_by_peer",
+    "Sums.members",
     "TombstoneCollector._unconfirming_members",
     "_StoredIncarnations.recent",
 )
@@ -157,7 +185,9 @@ _BY_GROUP: Final = (
     "Groups.groups",
     "Leaders._orders",
     "Leaders._tables",
+    "LeaseGrants._grants",
     "META tail",
+    "Sentinel._choices",
     "TailStore.tails",
 )
 _BY_VOTER: Final = ("Group._drain_waiters", "Leader._followers")
@@ -168,6 +198,7 @@ def allowances(cluster: Cluster) -> dict[str, int]:
     members = len(cluster.machines)  # Former members count too.
     partitions = cluster.ring.partitions
     groups = min(2**members, partitions * members)
+    forests = max(len(one.node.storage.trees.forests) for one in cluster.machines.values() if one.node is not None)
     journal = cluster.options.journal_bytes_max // _ENTRY_BYTES_MIN
     indexed_buckets = len(cluster.rings.newest.metadata.indexes)
     deleted_buckets = indexed_buckets + sum(map(is_wildcard, cluster.rings.newest.metadata.bucket_epochs.buckets))
@@ -182,7 +213,7 @@ def allowances(cluster: Cluster) -> dict[str, int]:
         **dict.fromkeys(_BY_VOTER, groups * members),
         "ClusterMetadata.grace_marks": 1 + len(cluster.rings.newest.metadata.buckets.buckets),
         # A tree keeps the leaves that it got with its first record.
-        "Forest._leaves": partitions * LEAVES_MAX,
+        "Forest._leaves": forests * partitions * LEAVES_MAX,
         "StagedRing.owners": partitions,
         "IndexEntries._declared_indexes": indexed_buckets,
         "RecentLatencies._newer_snapshot": 2 * measures.BUCKETS,

@@ -45,6 +45,8 @@ REQUEST_LIMIT_MS: Final = 60_000
 def check_leaks(cluster: Cluster) -> list[Violation]:
     """Empty a healthy cluster, and return a violation for each kind of row or table that does not shrink."""
     cluster.rings.on_newest.clear()  # Some workloads write keys whenever the ring changes.
+    for machine in cluster.machines.values():
+        machine.clock.match_wall_rate()  # Leases allow more drift than the removal of tombstones, which then waits.
     _run(cluster, AWAKE_MS)
     try:
         _remove_everything(cluster)

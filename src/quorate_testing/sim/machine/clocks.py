@@ -32,6 +32,11 @@ class MachineClock:
     def monotonic_ms(self) -> float:
         return self._monotonic_offset_ms + self._loop.now_us * self.rate / 1000
 
+    def match_wall_rate(self) -> None:
+        """Let the monotonic clock go on at the rate of the wall clock. A running process keeps its timers' rate."""
+        self._monotonic_offset_ms += self._loop.now_us * (self.rate - self._wall_rate) / 1000
+        self.rate = self._wall_rate
+
     def suspend(self, for_ms: float) -> None:
         """Make the monotonic clock miss the next `for_ms`. The machine's process must be paused for that long."""
         self._monotonic_offset_ms -= for_ms * self.rate
