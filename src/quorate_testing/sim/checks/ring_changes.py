@@ -35,7 +35,10 @@ def check_quorums(cluster: Cluster, history: History) -> list[Violation]:
                 # receive it asynchronously.
                 continue
             holders = [n for n in replicas if covers(cluster.copies.clock_on_disk(n, write.storage_key), dots[0])]
-            needed = write.w or len(replicas) - cluster.rings.newest.r(write.storage_key) + 1
+            overlapping = len(replicas) - cluster.rings.newest.r(write.storage_key) + 1
+            needed = write.w or overlapping
+            if cluster.pins:  # A change of placement skips replicas that are down, and keeps only the bucket's quorums.
+                needed = min(needed, overlapping)
             if len(holders) < min(needed, len(replicas)):
                 message = f"write #{write.number} of {write.storage_key!r} was acknowledged with w={write.w}, and of"
                 version = cluster.ring.version
