@@ -44,7 +44,8 @@ class Hosts:
         options = ["--config", str(self._path / "quorate.toml"), "--name", f"h{host}", "--attached"]
         for kind in KIND_BY_PORT_PREFIX.values():
             options += [f"--{kind}-listen", self.address(host, kind)]
-        words = self._words(page, command.replace("/var/lib/quorate", str(self._path / f"data{host}")), command)
+        here = command.replace("--workers auto", "--workers 1")  # The hosts share this machine's cores.
+        words = self._words(page, here.replace("/var/lib/quorate", str(self._path / f"data{host}")), command)
         node = self.nodes[host] = NodeProcess([*QUORATE, *words, *options], self._path / f"h{host}.log")
         node.start()
         return node

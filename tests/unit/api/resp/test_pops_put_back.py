@@ -71,6 +71,8 @@ def test_an_undelivered_element_is_put_back_whenever_a_node_or_link_fails_during
             begin()
             cluster.world.run(1_100)
             end()
+            cluster.run_until(lambda: not client.server.pops_in_flight, "the pop ends")  # noqa: B023
+            cluster.run_until(lambda: not any(one.storage.hints.backlog_by_replica for one in cluster.nodes.values()))
             assert size_after_pop_ends(cluster, client, size) == count, (name, delay_ms)
             assert 0 < cluster.call(node, on_key("TTL @")) < 5_000, (name, delay_ms)
         assert delay_ms and size_after_pop_ends(cluster, client, size) == count, "the faults have met every step"
