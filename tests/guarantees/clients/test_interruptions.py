@@ -18,6 +18,7 @@ import uvloop
 
 import quorate
 import quorate.aio
+from quorate.client.connections.interruptible import receive
 from quorate.client.connections.sockets import Connection
 from tests.support.protocols.client_fakes import NEVER_REPLY, FakeCluster
 
@@ -153,6 +154,23 @@ def test_a_signal_that_does_not_wake_the_waiting_thread_is_handled_before_the_re
         with ours, theirs:
             threading.Timer(0.1, reply_when_handled).start()  # No event tells that a thread has begun to wait.
             assert Connection(ours).exchange(b"PING\r\n", 60_000) == 1
+    finally:
+        signal.signal(signal.SIGUSR1, before)
+
+
+@pytest.mark.extended
+def test_a_signal_handler_that_raises_timeout_error_ends_the_wait() -> None:
+    def give_up(*_: object) -> None:
+        theirs.sendall(b"a late reply")
+        raise TimeoutError
+
+    ours, theirs = socket.socketpair()
+    before = signal.signal(signal.SIGUSR1, give_up)
+    alarm = threading.Timer(0.1, signal.pthread_kill, (threading.get_ident(), signal.SIGUSR1))
+    try:
+        with ours, theirs, pytest.raises(TimeoutError):
+            alarm.start()
+            receive(ours, 60)
     finally:
         signal.signal(signal.SIGUSR1, before)
 

@@ -21,5 +21,10 @@ def receive(connected: socket.socket, timeout_s: float) -> bytes:
             return connected.recv(_RECEIVE_BYTES)
         except TimeoutError as error:
             timeout_s -= _SLICE_S
-            if timeout_s <= 0 or error.errno:  # With a number, it is the kernel that has given up.
+            if timeout_s <= 0 or not _is_end_of_slice(error):
                 raise
+
+
+def _is_end_of_slice(error: TimeoutError) -> bool:
+    """False for the kernel's own time-out, which has a number, and for a signal handler's, which has another frame."""
+    return not error.errno and not (error.__traceback__ and error.__traceback__.tb_next)
