@@ -17,7 +17,7 @@ from quorate.cli.connections.link import Cluster, Link
 from quorate.cli.connections.member_routes import routed_members
 from quorate.cli.recovery.key_plan import fetch_times
 from quorate.cli.recovery.write_hold import writes_held
-from quorate.metadata.placement.regions import format_region
+from quorate.metadata.placement.regions import format_region, regions_storing
 
 
 class OtherRegions:
@@ -29,8 +29,9 @@ class OtherRegions:
         properties = link.document("KV.BUCKET", bucket)
         members = link.document("KV.RING")["members"]
         sizes = Counter(map(_region_of, members))
-        named = properties["regions"].split(",") if properties.get("regions") else sizes
-        storing = [name for name in sizes if name in named and sizes[name] >= properties["n"]]
+        named = properties["regions"].split(",") if properties.get("regions") else ()
+        bits = sum(1 << place for place, name in enumerate(sizes) if name in named)
+        storing = regions_storing(sizes, list(sizes), properties["n"], bits)
         near = [_region_of(one) for one in members if one["client_address"] in cluster.node.split(",")]
         storing.sort(key=lambda name: name not in near)
         self.names = [] if properties["conflicts"] == "none" else storing[1:]
