@@ -395,7 +395,7 @@ class Simulation:
     def _check_quorums(self) -> None:
         """Run the handover check for a new ring, while clients are sending requests."""
         if self.planning and self.workload.issuing:
-            self.violations += check_quorums(self.cluster, self.workload.history)
+            self.violations += check_quorums(self.cluster, self.workload.history, self.bucket_changes.moved)
 
     def _check_placement(self) -> None:
         metadata = self.cluster.rings.newest.metadata

@@ -11,13 +11,18 @@ Sloppy writes, writes below the bucket's w, and writes from before a data loss a
 
 from __future__ import annotations
 
+from quorate.base.keyspace import bucket_of_storage_key
+from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate_testing.sim.base.check_names import Check
 from quorate_testing.sim.base.history import History, Violation, covers
 from quorate_testing.sim.cluster.cluster import Cluster
 
 
-def check_quorums(cluster: Cluster, history: History) -> list[Violation]:
-    """Check the current state against the newest ring that any node uses."""
+def check_quorums(cluster: Cluster, history: History, moved: set[bytes]) -> list[Violation]:
+    """Check the current state against the newest ring that any node uses.
+
+    A change of placement skips replicas that are down. So the buckets in `moved` keep only their own quorums.
+    """
     violations = []
     lost_us = max(history.losses_us, default=-1)
     for write in history.writes:
@@ -37,7 +42,7 @@ def check_quorums(cluster: Cluster, history: History) -> list[Violation]:
             holders = [n for n in replicas if covers(cluster.copies.clock_on_disk(n, write.storage_key), dots[0])]
             overlapping = len(replicas) - cluster.rings.newest.r(write.storage_key) + 1
             needed = write.w or overlapping
-            if cluster.pins:  # A change of placement skips replicas that are down, and keeps only the bucket's quorums.
+            if DEFAULTS in moved or bucket_of_storage_key(write.storage_key) in moved:
                 needed = min(needed, overlapping)
             if len(holders) < min(needed, len(replicas)):
                 message = f"write #{write.number} of {write.storage_key!r} was acknowledged with w={write.w}, and of"

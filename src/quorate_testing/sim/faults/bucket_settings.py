@@ -36,6 +36,8 @@ class BucketChanges:
         self._change_count = 0
         self._running = False
         self.counts: dict[str, int] = {}
+        self.moved: set[bytes] = set()
+        """The buckets whose placement it has tried to change. May include `DEFAULTS`."""
 
     def start(self) -> None:
         if PROPERTIES in self._faults.enabled:
@@ -70,6 +72,7 @@ class BucketChanges:
             changes["placement"] = fault.rng.choice(("together", "spread", "default"))
             if fault.rng.chance(0.3):
                 bucket, changes = DEFAULTS, {"placement": changes["placement"]}
+            self.moved.add(bucket)
         told = " ".join(f"{name}={value}" for name, value in changes.items())
         what = "conflicts" if "conflicts" in changes else "quorum"
 
