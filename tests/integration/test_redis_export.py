@@ -211,6 +211,18 @@ def test_a_deleted_library_is_deleted_unless_others_have_changed_its_copy(quorat
     assert (copy(port)[0], redis.fcall("answer", 0)) == (1, 3)
 
 
+def test_functions_may_move_between_libraries(quorate, start_redis, copy):
+    redis, port = start_redis(program=REDIS)
+    quorate.set("a", 1)
+    for functions in ("fg", "gf", "fh"):
+        quorate.function_flush()
+        for number, name in enumerate(functions):
+            quorate.function_load(LIBRARY.replace("answers", f"library{number}").replace("answer", name) % number)
+        code, result = copy(port)
+        assert (code, result["libraries"], result["deleted_libraries"]) == (0, 2, 0)
+        assert [redis.fcall(name, 0) for name in functions] == [0, 1]
+
+
 def test_an_export_that_stopped_within_a_key_resumes(quorate, start_redis, copy, monkeypatch):
     redis, port = start_redis(program=REDIS)
     quorate.rpush("jobs", *range(3_000))

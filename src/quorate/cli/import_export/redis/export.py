@@ -10,7 +10,7 @@ import asyncio
 import json
 import sqlite3
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
@@ -288,15 +288,27 @@ class _Export:
         copied = {
             name for one in servers for names in self._libraries_of(one).names(self._batch_size) for name in names
         }
-        # Delete first, because a renamed library registers the same functions.
-        for name in [*sorted(copied - libraries.keys()), *libraries]:
-            try:
-                for server in servers:
-                    self._retrier.request(partial(self._copy_library, server, name, libraries.get(name)))
-                self._result.libraries += name in libraries
-                self._result.deleted_libraries += name not in libraries
-            except (KeyRefused, Forbidden) as error:
-                self._result.rejected_libraries[printable_line(name)] = printable_line(str(error))
+        rejected: dict[bytes, str] = {}
+
+        def copy_all(codes: Mapping[bytes, bytes | None]) -> None:
+            for name, code in codes.items():
+                try:
+                    for server in servers:
+                        self._retrier.request(partial(self._copy_library, server, name, code))
+                    rejected.pop(name, None)
+                except (KeyRefused, Forbidden) as error:
+                    rejected[name] = str(error)
+
+        # Redis lets only one library have a function. So if it has moved, the library that had it must go first.
+        deleted = dict.fromkeys(sorted(copied - libraries.keys()))
+        copy_all(deleted)
+        copy_all(libraries)
+        clashing = {name: code for name, code in libraries.items() if rejected.get(name, "").endswith("already exists")}
+        copy_all(dict.fromkeys(clashing))
+        copy_all(clashing)
+        self._result.libraries += len(libraries.keys() - rejected.keys())
+        self._result.deleted_libraries += len(deleted.keys() - rejected.keys())
+        self._result.rejected_libraries |= {printable_line(name): printable_line(why) for name, why in rejected.items()}
 
     def _libraries_of(self, server: Server) -> Copies:
         return Copies(self._journal, f"functions of {server.name}")
