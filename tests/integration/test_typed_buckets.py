@@ -358,3 +358,41 @@ def test_every_write_stays_in_the_index_of_a_field_with_an_alias(with_each_clien
             await typed.index("second").create(asked)
 
     with_each_client(scenario)
+
+
+def counted_as(alias):
+    return pydantic.create_model("Counted", item_count=(int, pydantic.Field(validation_alias=alias)))
+
+
+@pytest.mark.parametrize(
+    ("name", "kind", "stored"),
+    [
+        ("union", Purchase | counted_as("n"), {"n": 1}),
+        ("in-list", counted_as(pydantic.AliasPath("n", 0)), {"n": [1]}),
+        ("dotted", counted_as("a.b"), {"a.b": 1}),
+    ],
+)
+def test_an_index_is_refused_if_a_value_has_its_field_out_of_reach(shared_node, name, kind, stored):
+    with quorate.connect(shared_node.address(1), timeout_ms=PATIENT_TIMEOUT_MS) as db:
+        index = db.bucket(name, type=kind).index("item_count")
+        db.bucket(name).put("k", stored)
+        with pytest.raises(CallerError, match="would miss"):
+            index.create()
+        db.bucket(name).put("k", {"item_count": 1})
+        index.create()
+        assert [key for key, _ in index.query(1)] == ["k"]
+
+
+def test_an_existing_index_finds_a_default_that_the_struct_omits(with_each_client):
+    class Ticket(msgspec.Struct, omit_defaults=True):
+        state: str = "new"
+
+    async def scenario(db, name):
+        await db.bucket(name).index("state").create()
+        tickets = db.bucket(name, type=Ticket)
+        await tickets.put_many({"a": Ticket(), "b": Ticket("done")})
+        await tickets.update("b", lambda _: Ticket())
+        await tickets.put("c", Ticket())
+        assert [key for key, _ in (await tickets.index("state").page("new"))[0]] == ["a", "b", "c"]
+
+    with_each_client(scenario)

@@ -95,7 +95,7 @@ class Index:
     async def _find_stored_name(self, typed: TypedCodec, path: str) -> str:
         """Return the spelling of the field `path` that this index has already, or else the bucket's values have."""
         field = typed.find_field(path)
-        if len(field.spellings) == 1 and not field.obstacle:
+        if len(field.spellings) == 1 and not field.obstacle and not field.unindexable:
             return field.spellings[0]
         indexed = {index["name"]: str(index["field"]) for index in await self._run_index_command("LIST")}
         if indexed.get(self._name) in field.spellings:
@@ -109,6 +109,9 @@ class Index:
         ]
         if len(used) > 1:
             obstacle = f"it is stored both as `{used[0]}` and as `{used[1]}`"
+        for place in field.unindexable:
+            if any(value_at(document, place) is not ABSENT for document in sample):
+                obstacle = f"some have it at {list(place)}"
         if obstacle:
             raise CallerError(
                 f"an index on `{path}` would miss values, because {obstacle}. Store the field in every value under one "

@@ -1,6 +1,6 @@
 """Gives a typed write the fields that its bucket's indexes cover, so that it can spell them alike (`stored_names`).
 
-Only Pydantic types with aliases or computed fields need them. That costs one request a second for each such bucket.
+Only types with aliases, computed fields or omitted defaults need them. That costs one request a second for each bucket.
 """
 
 from __future__ import annotations

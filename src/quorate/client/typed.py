@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, get_args, get_origin, get_type_hin
 import msgspec
 
 from quorate.base.errors import CallerError, WrongType
+from quorate.client.fields.omitted_defaults import dump_with_defaults, omits_any_default
 from quorate.client.fields.stored_names import Naming, StoredNames
 from quorate.client.fields.unknown_fields import (
     Field,
@@ -102,22 +103,22 @@ class TypedCodec:
             self._load = self._names.load
         else:
             self._dump, self._load = msgspec.json.encode, msgspec.json.Decoder(kind).decode
+        self.names_vary = omits_any_default(kind) if self._names is None else self._names.vary
+        """True if the stored names depend on the bucket's indexes or values."""
 
     def __reduce__(self) -> tuple[Any, ...]:
         return TypedCodec, (self._value_type,)
 
-    @property
-    def names_vary(self) -> bool:
-        """True if the stored names depend on the bucket's indexes and values."""
-        return self._names is not None and self._names.vary
-
     def for_indexes(self, indexed: list[str], stored: Sequence[bytes] = ()) -> TypedCodec:
         """Return a codec that spells fields as the `stored` values do, or else as the `indexed` paths do."""
-        if self._names is None or not self._names.vary:
+        if not self.names_vary:
             return self
         codec = copy(self)
         codec._indexed = indexed
-        codec._dump = partial(self._names.dump, self._names.choose(indexed, stored))
+        if self._names is not None:
+            codec._dump = partial(self._names.dump, self._names.choose(indexed, stored))
+        elif indexed:
+            codec._dump = partial(dump_with_defaults, indexed)
         return codec
 
     def __copy__(self) -> TypedCodec:
@@ -162,10 +163,11 @@ class TypedCodec:
         try:
             data = self._dump(value)
             return data, find_difference(value, self._load(data))
-        except (TypeError, ValueError, ArithmeticError, RecursionError) as error:
-            raise CallerError(
-                f"the value cannot be stored as {self._type_name}: {self._describe_error(error)}"
-            ) from None
+        except (TypeError, ValueError, ArithmeticError, LookupError, RecursionError) as error:
+            message = f"the value cannot be stored as {self._type_name}: {self._describe_error(error)}"
+            if self._names is not None and self._names.vary:
+                message += ". If its __init__ or a validator expects aliases, set serialize_by_alias=True"
+            raise CallerError(message) from None
 
     def encode_over(self, value: Any, siblings: list[bytes]) -> bytes:
         """Encode `value`, keeping the fields of `siblings` that the type lacks. Raises `WrongType` if it cannot."""

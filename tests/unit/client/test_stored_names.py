@@ -148,6 +148,57 @@ class Sparse(msgspec.Struct, rename="camel", omit_defaults=True):
     state: str = "new"
 
 
+class Chain(msgspec.Struct):
+    links: "dict[str, Chain]" = {}
+    order: Sparse | None = None
+
+
+def test_an_indexed_default_is_not_omitted():
+    def reopen(chain):
+        chain.links["a"].order.state = Sparse(1).state
+
+    stored = {"links": {"a": {"order": {"itemCount": 1, "state": "paid"}}}}
+    found = update(Chain, stored, reopen, ["links.a.order.state", "links.a.order.giftNote", "order.state", "other"])
+    assert found == {"links": {"a": {"links": {}, "order": {"itemCount": 1, "state": "new"}}}, "order": None}
+    assert TypedCodec(Sparse).for_indexes(["itemCount"]).encode(Sparse(1))[0] == b'{"itemCount":1}'
+
+
+def test_every_member_of_a_union_follows_the_indexes():
+    members = [pydantic.create_model(tag, __base__=Line, line_kind=(Literal[tag], tag)) for tag in "AB"]
+    codec = TypedCodec(members[0] | members[1])
+    for member in members:
+        assert json.loads(codec.for_indexes(["totalPrice"]).encode(member())[0])["totalPrice"] == 10
+        assert "lineKind" in json.loads(codec.for_indexes(["lineKind"]).encode(member())[0])
+
+
+def test_a_model_whose_validator_needs_aliases_must_store_them():
+    class Picky(Line):
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def keep_only_count(cls, data):
+            return {"itemCount": data["itemCount"]}
+
+    class Mended(Picky, serialize_by_alias=True):
+        pass
+
+    with pytest.raises(CallerError, match="serialize_by_alias"):
+        TypedCodec(Picky).encode(Picky(itemCount=2))
+    assert json.loads(TypedCodec(Mended).encode(Mended(itemCount=2))[0])["itemCount"] == 2
+
+
+def tagged(name, **options):
+    return msgspec.defstruct(name, [("item_count", int, 1)], tag=True, **options)
+
+
+class Home(pydantic.BaseModel):
+    basket: Basket
+    embedded: pydantic.Json[Cat]
+
+    @property
+    def size(self):
+        return 1
+
+
 @pytest.mark.parametrize(
     ("kind", "path", "stored", "index_type"),
     [
@@ -171,6 +222,15 @@ def test_an_index_finds_a_field_by_any_of_its_names(kind, path, stored, index_ty
         (Line, "totalPrice"),
         (Dog, "chip_id"),
         (msgspec.defstruct("Row", ["a"], array_like=True), "a"),
+        (msgspec.defstruct("Row", ["a"], array_like=True, tag=True), "type"),
+        (msgspec.defstruct("Dotted", ["a"], rename={"a": "a.b"}), "a.b"),
+        (tagged("A") | tagged("B", rename="camel"), "item_count"),
+        (tagged("A", rename="camel") | tagged("B", rename="camel", omit_defaults=True), "item_count"),
+        (model_with(Field(alias="a.b")), "a.b"),
+        (model_with(Field()) | model_with(Field(exclude=True)), "item_count"),
+        (Home, "size"),
+        (Home, "basket.cat"),
+        (Home, "embedded.kind"),
     ],
 )
 def test_a_field_that_is_not_always_stored_cannot_be_indexed(kind, path):

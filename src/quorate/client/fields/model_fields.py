@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import chain
 from typing import Any, Final, NamedTuple
 
 from quorate.client.fields.unknown_fields import decode_document
@@ -46,6 +47,7 @@ class Shape:
         self.items: Shape | None = None
         """The shape of a list's items, or of a dictionary's values."""
         self.literals: list[Any] = []
+        self.classes: list[Any] = []
         self.is_embedded = False
         """True for `Json[…]`, whose document is stored inside a string."""
 
@@ -64,17 +66,22 @@ class Shape:
             return self.records[0]
         return max([*self.records, []], key=lambda fields: _rank_fit(fields, document))
 
-    def walk(self, document: Any, path: str = "$") -> Iterator[tuple[str, ModelField, dict[str, Any]]]:
-        """Yield each field with its path of Python names and its JSON object. Inner fields come first."""
+    def walk(
+        self, document: Any, path: str = "$", all_records: bool = False
+    ) -> Iterator[tuple[str, ModelField, dict[str, Any]]]:
+        """Yield each field with its path of Python names and its JSON object. Inner fields come first.
+
+        In a union, these are the fields of the record that fits best, unless `all_records` is set.
+        """
         document = self.unpack(document)
         fields = self.fields_of(document)
-        for field in fields:
+        for field in chain(*self.records) if all_records else fields:
             for spelling in field.spellings_in(document):
-                yield from field.shape.walk(value_at(document, spelling), f"{path}.{field.name}")
+                yield from field.shape.walk(value_at(document, spelling), f"{path}.{field.name}", all_records)
             yield f"{path}.{field.name}", field, document
         if not fields and self.items is not None and isinstance(document, list | dict):
             for item in document.values() if isinstance(document, dict) else document:
-                yield from self.items.walk(item, f"{path}[]")
+                yield from self.items.walk(item, f"{path}[]", all_records)
 
 
 def value_at(document: Any, spelling: Spelling) -> Any:
@@ -119,9 +126,12 @@ class SchemaReader:
         if "config" in schema:
             by_alias = bool(schema["config"].get("serialize_by_alias"))
             self.heeds_extras |= schema["config"].get("extra_fields_behavior", "ignore") != "ignore"
+        if "cls" in schema:
+            shape.classes.append(schema["cls"])
         if schema["type"] == "named-tuple":
             items += schema["fields"]
         if schema["type"] == "call":  # A named tuple, in older versions of Pydantic.
+            shape.classes.append(schema["function"])
             items += [one["schema"] for one in schema["arguments_schema"].get("arguments_schema", ())]
         if schema["type"] in _RECORDS:
             shape.records.append(self._read_record(schema, by_alias))

@@ -28,11 +28,11 @@ class Naming:
         self._style: Callable[[ModelField], Spelling] = attrgetter("default")
         self.has_computed = False
 
-    def follow(self, shape: Shape, documents: Iterable[Any]) -> None:
+    def follow(self, shape: Shape, documents: Iterable[Any], all_records: bool = False) -> None:
         """Adopt the spellings of `documents`, in place of those adopted before."""
         found: dict[tuple[str, int], dict[Spelling, None]] = {}
         for document in documents:
-            for path, field, owner in shape.walk(document):
+            for path, field, owner in shape.walk(document, all_records=all_records):
                 if spellings := field.spellings_in(owner):
                     found.setdefault((path, id(field)), {}).update(dict.fromkeys(spellings))
                     self.has_computed |= field.is_computed
@@ -60,7 +60,7 @@ class StoredNames:
         """Return the spellings for a write over the values `stored`, in a bucket whose indexes cover `indexed`."""
         naming = Naming()
         if self.vary:
-            naming.follow(self.shape, map(_document_with, indexed))
+            naming.follow(self.shape, map(_document_with, indexed), all_records=True)
             naming.follow(self.shape, map(decode_document, stored))
         return naming
 
