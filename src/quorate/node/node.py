@@ -139,11 +139,12 @@ class Node:
         )
         self.admin = AdminCommands(router, ring_service, self.upkeep, self.consensus.groups)
         self.queries = Queries(router, scanner, ring_service.decisions, self.on_disk_failed)
-        self.orderly_stop = OrderlyStop(router, introductions, router.leases.locks.has_unexpired_lock)
+        forwards = ForwardResults(router.parts)
+        self.orderly_stop = OrderlyStop(router, introductions, forwards, router.leases.locks.has_unexpired_lock)
         self.pressure: Pressure = router.pressure
         self._publisher = Publisher(router)
         self._saved_trees = SavedTrees(ports, storage)
-        _register_handlers(router, replica, introductions)
+        _register_handlers(router, replica, introductions, forwards)
         _connect_callbacks(self)
 
         # Requests use these all the time. A forwarding method would add an interpreted call between compiled modules.
@@ -426,9 +427,10 @@ def _store_state(node: Node) -> StoreState:
     )
 
 
-def _register_handlers(router: Router, replica: ExtendedReplica, introductions: Introductions) -> None:
+def _register_handlers(
+    router: Router, replica: ExtendedReplica, introductions: Introductions, results: ForwardResults
+) -> None:
     """Register the handlers of peers' reads and writes. Other components register their own."""
-    results = ForwardResults(router.parts)
     target = ForwardTarget(router.parts, partial(_serve_forwarded, router, results))
     router.cold_requests.refuse_forward = target.refuse
     batch_replica = BatchReplica(router.parts, replica)

@@ -17,6 +17,7 @@ from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.common.introductions.introductions import Introductions
 from quorate.node.common.introductions.messages import Stopping
+from quorate.node.common.requests.inquiries import ForwardResults
 
 PROBE_WAIT_MS: Final = 500
 """How long a stopping node waits for its peers to answer the probe. It then waits as long again for running
@@ -29,11 +30,15 @@ STOPPING_PEER_AVOIDED_MS: Final = 5_000
 class OrderlyStop(Component):
     """Announces this node's shutdown to its peers, and sends no new requests to peers that announce theirs."""
 
-    def __init__(self, node: NodeContext, introductions: Introductions, has_moves: Callable[[], bool]) -> None:
+    def __init__(
+        self, node: NodeContext, introductions: Introductions, forwards: ForwardResults, has_moves: Callable[[], bool]
+    ) -> None:
         """`has_moves()` returns whether a RENAME or SMOVE still holds a lock on this node."""
         super().__init__(node)
         self._has_running_moves = has_moves
         self._introductions = introductions
+        self._forwards = forwards
+        self._queues = node.queues
         node.peers.dispatch.register({Stopping: self._on_stopping})
 
     def announce(self, done: Callable[[None], None]) -> None:
@@ -47,9 +52,13 @@ class OrderlyStop(Component):
         ]
         await answers(peers, told, Probe, PROBE_WAIT_MS)
         ends_ms = clock.monotonic_ms() + PROBE_WAIT_MS + peers.patience_ms(told)
-        parked = self._storage.cold_reads.requests
-        while (self._load.in_flight or parked or self._has_running_moves()) and clock.monotonic_ms() < ends_ms:
+        while self._has_requests() and clock.monotonic_ms() < ends_ms:
             await pause(self._ports, POLL_INTERVAL_MS)
+
+    def _has_requests(self) -> bool:
+        # A write is not in flight during all of its steps: for example, not while it completes earlier pops.
+        writes = self._queues.waiting or self._forwards.running
+        return bool(self._load.in_flight or writes or self._storage.cold_reads.requests or self._has_running_moves())
 
     def _on_stopping(self, member: int, message: Stopping, age_ms: float) -> None:
         """Send no new requests to `member`, which is shutting down. Replies to earlier requests are still accepted."""

@@ -242,6 +242,26 @@ def test_a_single_node_grants_leases_right_after_a_restart() -> None:
 
 
 @pytest.mark.extended
+@pytest.mark.sample(2)
+@pytest.mark.parametrize(
+    ("write", "reply"),
+    [("APPEND b:{k} v", 2), ("GETDEL b:{k}", b"a"), ("EXPIRE b:{k} 99", 1), ("SETRANGE b:{k} 2 c", 3)],
+)
+def test_a_coordinator_that_stops_cleanly_finishes_every_step_of_a_lone_write(cluster, write, reply) -> None:
+    first = cluster.first
+
+    def stop() -> None:
+        cluster.nodes[first].orderly_stop.announce(lambda _: cluster.world.at(1.1, lambda: cluster.kill(first)))
+
+    for delay_ms in range(8, 16):
+        cluster.call(cluster.fallback, "SET b:{k} a; wait 1500")
+        cluster.world.at(delay_ms + 0.5, stop)
+        assert race(cluster, (10, cluster.fallback, write)) == [reply]
+        assert not cluster.ports[first].alive
+        cluster.come_back(first)
+
+
+@pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("event", ["stops", "returns"])
 def test_a_rename_succeeds_while_its_coordinator_changes(cluster: RedisCluster, event: str) -> None:
