@@ -42,6 +42,7 @@ class BackgroundClients:
         self.written: dict[str, int] = {}
         """Acknowledged writes: key → value."""
         self.failures: list[str] = []
+        self.reads_may_miss = False
 
     def __enter__(self) -> BackgroundClients:
         self._thread.start()
@@ -57,7 +58,7 @@ class BackgroundClients:
     def wait_for(self, writes: int) -> None:
         """Wait for this many more acknowledged writes. Fails if a write is not acknowledged."""
         enough = self.served(writes)
-        assert self.failures == []
+        assert not self.failures, self.failures
         assert enough, f"{writes} writes did not come about"
 
     def served(self, writes: int) -> bool:
@@ -80,7 +81,8 @@ class BackgroundClients:
             try:
                 await bucket.put(key, number)
                 found = await bucket.get(key)
-                if [sibling.value for sibling in found.siblings] != [number]:
+                values = [sibling.value for sibling in found.siblings]
+                if values != [number] and (values or not self.reads_may_miss):
                     self._record_failure(f"{key} was written and reads as {found.siblings}")
             except QuorateError as error:
                 self._record_failure(f"{key}: {type(error).__name__}: {error}")
@@ -141,7 +143,7 @@ def run_during_fault(cluster: Cluster, bucket: str, trouble: Callable[[Backgroun
         users.wait_for(100)
         trouble(users)
         users.wait_for(100)
-    assert users.failures == []
+    assert not users.failures, users.failures
     with Link(cluster.address(1)) as link:
         wait_until_all_connected(link, names=[member.name for member in cluster.members])
         wait_until_hints_are_delivered(link)
