@@ -12,6 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from types import CodeType, FrameType
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import uvloop
@@ -173,6 +174,13 @@ def test_a_signal_handler_that_raises_timeout_error_ends_the_wait() -> None:
             receive(ours, 60)
     finally:
         signal.signal(signal.SIGUSR1, before)
+
+
+@pytest.mark.parametrize("text", ["timed out", "The read operation timed out"], ids=["plain", "TLS"])
+def test_a_wait_outlasts_a_slice_on_a_socket_that_is_written_in_python(text: str) -> None:
+    """The sockets of gevent and eventlet are."""
+    connected = Mock(recv=Mock(side_effect=[TimeoutError(text), b"reply"]))
+    assert receive(connected, 60) == b"reply"
 
 
 async def _assert_replies_match_keys(bucket: Any) -> None:

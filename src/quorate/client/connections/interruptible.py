@@ -26,5 +26,5 @@ def receive(connected: socket.socket, timeout_s: float) -> bytes:
 
 
 def _is_end_of_slice(error: TimeoutError) -> bool:
-    """False for the kernel's own time-out, which has a number, and for a signal handler's, which has another frame."""
-    return not error.errno and not (error.__traceback__ and error.__traceback__.tb_next)
+    """False for the kernel's own time-out, which has a number, and for a signal handler's, which has another text."""
+    return not error.errno and str(error).endswith("timed out")
