@@ -12,6 +12,7 @@ the highest.
     11   Quorate 0.12
     12   Quorate 0.13
     13   Quorate 0.14
+    14   Quorate 0.15
 
 A cluster below level 12 migrates when all its nodes are stopped and started (`server.cluster.upgrading`).
 
@@ -36,7 +37,9 @@ LEVEL_0_13: Final = 12
 """A cluster that was created below this level keeps its old defaults, and its first ring keeps its bytes."""
 LEVEL_0_14: Final = 13
 """The feature level from which nodes may use the messages and formats of Quorate 0.14."""
-FEATURE_LEVEL_MAX: Final = 13
+LEVEL_0_15: Final = 14
+"""The feature level from which nodes may use the messages and formats of Quorate 0.15."""
+FEATURE_LEVEL_MAX: Final = 14
 
 UPGRADE_ADVICE: Final = (
     "Stop all nodes, then start them with Quorate 0.14 or later. Or upgrade them to 0.13 first, and run `quorate level "
