@@ -103,7 +103,7 @@ def keys_of(nodes: Nodes, number: int, count: int) -> list[str]:
     """Return `count` keys whose replica group is led by the node `number` while all nodes are up."""
     cluster = nodes.plan.cluster
     ring = cluster.ring
-    leaders = Leaders(ring, cluster.feature_level, cluster.first_metadata().buckets.properties)
+    leaders = Leaders(ring, cluster.first_metadata().buckets.properties)
     preferences, found, tried = PreferenceLists(ring), list[str](), 0
     while len(found) < count:
         tried += 1

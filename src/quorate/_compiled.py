@@ -46,7 +46,6 @@ CONSTANTS: Final = (
     "quorate/api/resp/commands/streams/syntax.py",
     "quorate/api/resp/peers/replica_roles.py",
     "quorate/api/resp/peers/sentinel.py",
-    "quorate/api/resp/peers/subscriber_counts.py",
     "quorate/api/resp/scan_cursors.py",
     "quorate/api/resp/scripting/host_cache.py",
     "quorate/api/resp/scripting/libraries.py",

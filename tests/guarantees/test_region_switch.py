@@ -5,7 +5,6 @@ from itertools import count
 import pytest
 
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_13
 from quorate.dynamo.requests import PutResult
 from quorate.interface.membership import Region, SetWeight, SwitchRegion
 from quorate.interface.store import Admin
@@ -113,7 +112,6 @@ def test_an_aborted_switch_keeps_the_deciding_region():
         ({}, "eu", "already"),
         ({}, "mars", "Regions: eu, us"),
         ({"size": 5}, "us", "n=3 needs 3 nodes"),
-        ({"level": LEVEL_0_13}, "us", "feature level"),
     ],
 )
 def test_an_impossible_switch_is_refused(options, region, problem):

@@ -47,9 +47,10 @@ RELEASES = [
     Release("25663e11"),
     Release("646535b74"),
     Release("4392c5a55"),
+    Release("b5a8e3e37"),
 ]
 """All releases, oldest first. To add a release, add its line, and its origin in `origins.py`."""
-FIRST, SECOND, THIRD, FOURTH, FIFTH = RELEASES[:5]
+FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH = RELEASES[:6]
 PREVIOUS = RELEASES[-1]
 CURRENT = Release("")
 """The version in this checkout, as a `Release`."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from quorate.base.feature_level import FEATURE_LEVEL_MIN
-from tests.releases.installed import FIFTH, FIRST, FOURTH, PREVIOUS, SECOND, THIRD, Release
+from tests.releases.installed import FIFTH, FIRST, FOURTH, PREVIOUS, SECOND, SIXTH, THIRD, Release
 
 
 class Origin(NamedTuple):
@@ -33,6 +33,8 @@ CLUSTER_ORIGINS = [
     Origin(FOURTH, 10, FOURTH),
     Origin(FIFTH, 10, FOURTH),
     Origin(FIFTH, 11, FIFTH),
-    Origin(PREVIOUS, 11, FIFTH),
-    Origin(PREVIOUS, 12, PREVIOUS),
+    Origin(SIXTH, 11, FIFTH),
+    Origin(SIXTH, 12, SIXTH),
+    Origin(PREVIOUS, 12, SIXTH),
+    Origin(PREVIOUS, 13, PREVIOUS),
 ]

@@ -8,7 +8,7 @@ import subprocess
 import pytest
 
 from tests.releases.deployment import COMMAND_TIMEOUT_S, ENVIRONMENT
-from tests.releases.installed import CURRENT, FIFTH, FOURTH, PREVIOUS, THIRD
+from tests.releases.installed import CURRENT, FIFTH, FOURTH, PREVIOUS, SIXTH, THIRD
 from tests.support.processes.patience import make_patient
 
 EXAMPLES_FOLDER = PREVIOUS.source / "examples"
@@ -35,7 +35,7 @@ def test_this_file_covers_every_example_of_the_previous_release():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", [THIRD, FOURTH, FIFTH, PREVIOUS], ids=str)
+@pytest.mark.parametrize("release", [THIRD, FOURTH, FIFTH, SIXTH, PREVIOUS], ids=str)
 def test_the_released_simulator_example_runs_unchanged_on_this_version(release):
     assert run_example("cart_story", release=release).endswith("Nothing was lost, and nothing came back.\n")
 

@@ -8,7 +8,7 @@ import shutil
 import pytest
 
 from quorate.base.feature_level import FEATURE_LEVEL_MIN, UPGRADE_ADVICE
-from tests.releases.installed import CURRENT, FIFTH, FIRST, FOURTH, PREVIOUS, SECOND, THIRD
+from tests.releases.installed import CURRENT, FIFTH, FOURTH, PREVIOUS, RELEASES, SECOND, SIXTH, THIRD
 from tests.support.processes.settled import eventually
 
 pytestmark = pytest.mark.slow
@@ -27,7 +27,9 @@ def check_keys(nodes, node):
 
 
 @pytest.mark.parametrize(
-    ("release", "founder"), [(FOURTH, THIRD), (FOURTH, FOURTH), (FIFTH, FIFTH)], ids=["level 9", "level 10", "level 11"]
+    ("release", "founder"),
+    [(FOURTH, THIRD), (FOURTH, FOURTH), (FIFTH, FIFTH), (SIXTH, SIXTH)],
+    ids=["level 9", "level 10", "level 11", "level 12"],
 )
 def test_overwrites_and_locks_survive_the_migration(nodes, release, founder):
     nodes.found(release, 3, founder=founder)
@@ -76,7 +78,7 @@ def test_a_plan_that_adds_a_region_finishes_after_the_migration(nodes):
     assert nodes.level() == FEATURE_LEVEL_MIN
 
 
-@pytest.mark.parametrize("release", [FIRST, SECOND, THIRD, FOURTH, FIFTH, PREVIOUS], ids=str)
+@pytest.mark.parametrize("release", RELEASES, ids=str)
 def test_a_node_of_this_version_refuses_to_join_a_cluster_at_too_low_a_feature_level(nodes, release):
     nodes.found(release, 1, founder=THIRD if release == PREVIOUS else release)
     assert nodes.launch_candidate(CURRENT, 2).wait(60) == 1

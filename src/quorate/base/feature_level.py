@@ -14,7 +14,7 @@ the highest.
     13   Quorate 0.14
     14   Quorate 0.15
 
-A cluster below level 12 migrates when all its nodes are stopped and started (`server.cluster.upgrading`).
+A cluster below level 13 migrates when all its nodes are stopped and started (`server.cluster.upgrading`).
 
 To change a stored or sent format: add a level, write the new form only if `ClusterMetadata.level` has reached it, and
 keep reading the old form. In the handshake, a program's wire version is the range of levels that it accepts.
@@ -29,20 +29,21 @@ FIRST_LEVEL: Final = 1
 MIGRATING_LEVEL: Final = 9
 """The level that a ring gets when it is migrated from an old release. The members then vote to raise it to
 `FEATURE_LEVEL_MIN`."""
-FEATURE_LEVEL_MIN: Final = 12
+FEATURE_LEVEL_MIN: Final = 13
 """The lowest level whose formats this version writes."""
 LEVEL_0_12: Final = 11
 """A store or backup below this level may have been written by Quorate 0.11, and has fewer guarantees."""
 LEVEL_0_13: Final = 12
 """A cluster that was created below this level keeps its old defaults, and its first ring keeps its bytes."""
 LEVEL_0_14: Final = 13
-"""The feature level from which nodes may use the messages and formats of Quorate 0.14."""
+"""A cluster that was created below this level has `undo`, `read_lease` and `local_reads` off by default. The command
+line can also meet nodes that still run below it."""
 LEVEL_0_15: Final = 14
 """The feature level from which nodes may use the messages and formats of Quorate 0.15."""
 FEATURE_LEVEL_MAX: Final = 14
 
 UPGRADE_ADVICE: Final = (
-    "Stop all nodes, then start them with Quorate 0.14 or later. Or upgrade them to 0.13 first, and run `quorate level "
+    "Stop all nodes, then start them with Quorate 0.15 or later. Or upgrade them to 0.14 first, and run `quorate level "
     "raise`"
 )
 """The advice in the error for a cluster below `FEATURE_LEVEL_MIN`."""

@@ -256,7 +256,7 @@ class ClusterMember(Protocol):
         (`node.admin.reports.readiness`)."""
 
     def publish(self, channel: bytes, message: bytes, sharded: bool) -> None:
-        """Send a Pub/Sub message to the subscribers on all other nodes. Delivery is not guaranteed."""
+        """Send a message to the front ends of all other nodes. Delivery is not guaranteed."""
 
     def on_published(self, deliver: Callable[[bytes, bytes, bool], None]) -> None:
         """From now on, call `deliver(channel, message, sharded)` for each Pub/Sub message from another node."""

@@ -36,7 +36,7 @@ class LocalCopies:
         Buckets that are placed alike share the result, so take their other properties from `bucket`.
         """
         view = self._view
-        if not (view.has_regions and bucket.serialised and view.is_member) or view.level < LEVEL_0_14:
+        if not (view.has_regions and bucket.serialised and view.is_member):
             return None
         if not view.is_placed_as_in(self._ring_version):
             self._ring_version = view.version

@@ -23,7 +23,6 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
-from quorate.base.feature_level import FEATURE_LEVEL_MAX, LEVEL_0_14
 from quorate.base.keyspace import check_bucket_name, is_bucket_name
 from quorate.base.ranges import Text
 
@@ -144,9 +143,7 @@ def check_password(password: str) -> None:
         )
 
 
-def changed_users(
-    users: Users, name: str, change: UserChange, password: PasswordHash | None, level: int = FEATURE_LEVEL_MAX
-) -> dict[str, User]:
+def changed_users(users: Users, name: str, change: UserChange, password: PasswordHash | None) -> dict[str, User]:
     """Return `users` after applying `change` to the user `name`, who is added if new. Raises `CallerError`."""
     _check_user_name(name)
     known = users.get(name)
@@ -173,22 +170,9 @@ def changed_users(
     )
     if user.admin and False in (change.flush, change.monitor):
         raise CallerError(f"user '{name}' would be an admin, and admins have every right. Add --no-admin")
-    if level < LEVEL_0_14:
-        return {**users, name: _in_old_format(user)}
     if known is not None and known.has_rights and not user.has_rights and user.monitor is UNSET:
         user = replace(user, monitor=False)  # Losing the last right must not grant another.
     return {**users, name: user}
-
-
-def _in_old_format(user: User) -> User:
-    """Return `user` without the fields of Quorate 0.14. Raises `CallerError` if that changes the user's rights."""
-    old = replace(user, flush=UNSET, monitor=UNSET)
-    if (old.may_flush, old.may_monitor) != (user.may_flush, user.may_monitor):
-        raise CallerError(
-            f"the rights to flush and to monitor need feature level {LEVEL_0_14}. Upgrade all nodes, then run "
-            "`quorate level raise`"
-        )
-    return old
 
 
 def without_user(users: Users, name: str) -> dict[str, User]:

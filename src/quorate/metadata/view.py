@@ -107,7 +107,7 @@ class NodeView(ClusterView):
             quorums = {name: quorum.before for name, quorum in quorums.items()}
         self._drop_outdated_placements(list(quorums.values()))
         self.set_buckets(metadata.read_table(), quorums)
-        self.leaders = Leaders(self.read_ring, self.level, lambda name: self.bucket(name).properties)
+        self.leaders = Leaders(self.read_ring, lambda name: self.bucket(name).properties)
         self.converting = converted_bucket(metadata)
         """The bucket (or `DEFAULTS`) whose records are being converted to another `conflicts` mode, or None."""
         self._begin_conversions(quorums)

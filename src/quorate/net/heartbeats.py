@@ -25,7 +25,6 @@ from math import inf
 from typing import Final, Protocol
 
 from quorate.base.errors import PeerError
-from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.limits import PEER_PING_INTERVAL_MS, PEER_SILENCE_TIMEOUT_MS
 from quorate.base.ports import Cancellable, Clock, Scheduler
 
@@ -34,7 +33,7 @@ ANSWER: Final = b"\x02"
 ALARM: Final = b"\x03"
 ACK: Final = b"\x04"
 SIGNALS: Final = (QUERY, ANSWER, ALARM, ACK)
-"""The bodies of the heartbeats' frames, since level 13. A ping counts as data, so it is acknowledged: its sender may
+"""The bodies of the heartbeats' frames. A ping counts as data, so it is acknowledged: its sender may
 have an older ring, and expect pings too."""
 
 PINGED_PEERS_MAX: Final = 3
@@ -107,9 +106,9 @@ class Heartbeats:
         """False if the transport must ping all its peers itself."""
         return self._timer is not None
 
-    def configure(self, level: int, peers: int) -> None:
-        """Start or stop, given the cluster's feature level and size."""
-        if level < LEVEL_0_14 or peers <= PINGED_PEERS_MAX:
+    def configure(self, peers: int) -> None:
+        """Start or stop, given the number of peers."""
+        if peers <= PINGED_PEERS_MAX:
             self.stop()
         elif self._timer is None:
             for link in self._links.values():

@@ -5,11 +5,9 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from quorate.base.feature_level import LEVEL_0_13
 from quorate.base.options import NodeOptions
 from quorate.base.read_only import Cause
 from quorate.net.messages import PeerReply
-from quorate.node.common.parts.messages import HoldingsAsk, UsesAsk
 from quorate.replica.streamer import Chunk
 from tests.support.clusters.redis_cluster import RedisCluster, Regions, drop
 from tests.support.protocols.cluster_client import ClusterClient, server_of, session_of
@@ -232,10 +230,3 @@ def test_eviction_reads_dead_keys_only_once(name, monkeypatch):
     write(cluster, f"SET {name}-new {VALUE}", 150)
     assert sum(key.endswith(b"-dead") for key in scanned) < 900
     assert kept(cluster, f"{name}-new", 150) == list(range(131, 150))
-
-
-def test_a_cache_keeps_its_size_during_an_upgrade():
-    cluster = RedisCluster(CACHE, size=3, level=LEVEL_0_13)
-    write(cluster, f"SET b:# {VALUE}", 90)
-    assert 36 <= len(kept(cluster, "b:#", 90)) <= 46
-    assert cluster.count_sent(HoldingsAsk) == cluster.count_sent(UsesAsk) == 0

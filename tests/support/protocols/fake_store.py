@@ -27,7 +27,8 @@ from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Context, Record
 from quorate.interface.index_queries import IndexesDocument
 from quorate.interface.membership import NO_REMEDY, Join, MembershipChange, Remedy, SetWeight
 from quorate.interface.merged_backups import Source
-from quorate.interface.notifications.protocol import RedisSettings
+from quorate.interface.notifications.channels import SHARDED, Subject
+from quorate.interface.notifications.protocol import FrontEnd, RedisSettings
 from quorate.interface.reports.bucket_sizes import SizesPage, SizesRequest
 from quorate.interface.store import (
     Admin,
@@ -132,14 +133,38 @@ def members_with_ports(client_ports: list[int]) -> list[Member]:
     ]
 
 
+class NoSubscribers:
+    """The channels of a cluster whose other nodes have no subscribers."""
+
+    def __init__(self, record: Callable[[bytes, bytes, bool], None]) -> None:
+        self._record = record
+
+    def on_change(self, kind: int, name: bytes) -> None:
+        pass
+
+    def when_registered(self, reply: Callable[[], None]) -> None:
+        reply()
+
+    def publish(self, subject: Subject, message: bytes, reply: Callable[[int], None]) -> None:
+        kind, channel = subject
+        self._record(channel, message, kind == SHARDED)
+        reply(0)
+
+    def count(self, subject: Subject, reply: Callable[[int], None]) -> None:
+        reply(0)
+
+
 class NoListeners:
     """The notifications of a cluster in which no client tracks keys or subscribes to their events."""
 
     interest = 0
     settings = RedisSettings()
 
-    def attach(self, front_end: object) -> None:
-        pass
+    def __init__(self, channels: NoSubscribers) -> None:
+        self._channels = channels
+
+    def attach(self, front_end: FrontEnd) -> None:
+        front_end.subscriptions.use_channels(self._channels)
 
     def listen(self, interest: int, reply: Callable[[], None]) -> None:
         reply()
@@ -345,6 +370,7 @@ class FakeStore:
         """The buckets for which a repair was requested."""
         self.published: list[tuple[bytes, bytes, bool]] = []
         """The published messages, each as (channel, message, whether it is sharded)."""
+        self.notifications: Any = NoListeners(NoSubscribers(self.publish))
 
     def release(self, index: int = 0) -> None:
         """Answer one of the held requests."""
@@ -470,8 +496,6 @@ class FakeStore:
             reply,
             lambda: Admin({"bucket": bucket.decode(errors="backslashreplace") or None, "ready": False}),
         )
-
-    notifications: Any = NoListeners()
 
     def publish(self, channel: bytes, message: bytes, sharded: bool) -> None:
         self.published.append((channel, message, sharded))

@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-import msgspec
 import pytest
 
 from quorate.base.errors import CallerError
-from quorate.base.feature_level import LEVEL_0_13, LEVEL_0_14
 from quorate.metadata.users import User, UserChange, changed_users
 
 REVOKE = UserChange([], [], False)
 
 
-def changed(user, *changes, level=LEVEL_0_14):
+def changed(user, *changes):
     for change in changes:
-        user = changed_users({"u": user}, "u", change, None, level)["u"]
+        user = changed_users({"u": user}, "u", change, None)["u"]
     return user
 
 
@@ -36,11 +34,3 @@ def test_a_denial_of_flushes_outlasts_other_changes():
     assert changed(denied, UserChange(flush=True)).may_flush
     with pytest.raises(CallerError):
         changed(User(admin=True), UserChange(flush=False))
-
-
-def test_users_keep_their_old_format_during_an_upgrade():
-    user = changed(User(write=["a"]), UserChange(flush=True), REVOKE, level=LEVEL_0_13)
-    assert list(msgspec.to_builtins(user)) == ["read", "write", "admin", "passwords"]
-    for change in (UserChange(flush=False), UserChange(monitor=False)):
-        with pytest.raises(CallerError):
-            changed(user, change, level=LEVEL_0_13)

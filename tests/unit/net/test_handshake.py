@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from quorate.base.feature_level import FEATURE_LEVEL_MIN as MIN
 from quorate.base.feature_level import UPGRADE_ADVICE
 from quorate.base.limits import HANDSHAKE_FRAME_BYTES_MAX
 from quorate.base.members import Departed
@@ -252,7 +253,12 @@ def with_versions(identity: Identity, lowest: int, highest: int) -> Identity:
 
 
 @pytest.mark.parametrize(
-    ("ours", "theirs", "agreed"), [((12, 12), (12, 13), 12), ((12, 13), (13, 14), 13), ((12, 15), (13, 14), 14)]
+    ("ours", "theirs", "agreed"),
+    [
+        ((MIN, MIN), (MIN, MIN + 1), MIN),
+        ((MIN, MIN + 1), (MIN + 1, MIN + 2), MIN + 1),
+        ((MIN, MIN + 3), (MIN + 1, MIN + 2), MIN + 2),
+    ],
 )
 def test_both_sides_agree_on_the_highest_common_version(
     ours: tuple[int, int], theirs: tuple[int, int], agreed: int
@@ -264,10 +270,10 @@ def test_both_sides_agree_on_the_highest_common_version(
 
 
 def test_a_handshake_is_refused_if_the_protocol_versions_are_too_far_apart() -> None:
-    first = dialer(identity=with_versions(make_identity(2), 13, 14))
-    who, error, told = run_until_refused(first, acceptor(identity=with_versions(make_identity(1), 11, 12)))
+    first = dialer(identity=with_versions(make_identity(2), MIN + 1, MIN + 2))
+    who, error, told = run_until_refused(first, acceptor(identity=with_versions(make_identity(1), MIN - 1, MIN)))
     assert who == "acceptor" and error.code == told.code == RefusalCode.WIRE_VERSION
-    assert "level 13" in told.reason and "Upgrade n1" in told.reason
+    assert f"level {MIN + 1}" in told.reason and "Upgrade n1" in told.reason
 
 
 @pytest.mark.parametrize(
@@ -275,12 +281,12 @@ def test_a_handshake_is_refused_if_the_protocol_versions_are_too_far_apart() -> 
     [
         (2, (1, 1), False, False),
         (2, (1, 1), True, False),
-        (2, (11, 12), False, False),
-        (2, (11, 12), True, True),
-        (2, (11, 11), True, False),
-        (2, (12, 12), False, True),
+        (2, (MIN - 1, MIN), False, False),
+        (2, (MIN - 1, MIN), True, True),
+        (2, (MIN - 1, MIN - 1), True, False),
+        (2, (MIN, MIN), False, True),
         (CANDIDATE, (1, 1), False, False),
-        (CANDIDATE, (1, 12), False, True),
+        (CANDIDATE, (1, MIN), False, True),
     ],
 )
 def test_a_peer_may_lag_by_at_most_one_feature_level_upgrade(

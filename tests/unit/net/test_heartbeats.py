@@ -6,7 +6,6 @@ from itertools import product
 
 import pytest
 
-from quorate.base.feature_level import LEVEL_0_13, LEVEL_0_14
 from quorate.base.limits import PEER_PING_INTERVAL_MS, PEER_SILENCE_TIMEOUT_MS
 from quorate.net.codec import PING
 from quorate.net.heartbeats import IDLE_MS, SIGNALS, Heartbeats, Pulse
@@ -58,7 +57,7 @@ class Mesh:
         self.links = {own: {one: Link(self, own, one) for one in self.ports if one != own} for own in self.ports}
         self.nodes = {own: Heartbeats(own, ports, ports, self.links[own]) for own, ports in self.ports.items()}
         for node in self.nodes.values():
-            node.configure(LEVEL_0_14, size - 1)
+            node.configure(size - 1)
             self.world.run(7)
         self.world.run(4_000)
 
@@ -152,7 +151,7 @@ def test_the_silence_of_a_busy_connection_counts_from_its_last_frame() -> None:
 
 def test_a_peer_that_still_pings_gets_frames_in_return() -> None:
     mesh = Mesh()
-    mesh.nodes[2].configure(LEVEL_0_13, 8)
+    mesh.nodes[2].configure(2)  # Its ring is older, and small.
     assert not mesh.nodes[2].is_on
     for _ in range(10):
         mesh.links[2][6].signal(PING)

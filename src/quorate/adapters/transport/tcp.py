@@ -477,7 +477,7 @@ class TcpTransport:
     def _tick_connections(self) -> None:
         self._tick_timer = self._scheduler.call_later(PEER_PING_INTERVAL_MS, self._tick_connections)
         heartbeats = self._heartbeats
-        heartbeats.configure(self._identity.wire_version_min, len(self._roster.members))
+        heartbeats.configure(len(self._roster.members))
         for connection in [*(() if heartbeats.is_on else self._ready.values()), *self._candidate_connections]:
             if not connection.ended:
                 connection.tick()

@@ -15,7 +15,6 @@ from quorate.api.logins import Logins, logins_for_password
 from quorate.api.process_services import ProcessServices
 from quorate.api.resp.command import BLOCKING, Command, CommandTable
 from quorate.api.resp.peers.sentinel import Sentinel
-from quorate.api.resp.peers.subscriber_counts import SubscriberCounts
 from quorate.api.resp.peers.topology import Topology
 from quorate.api.resp.scan_cursors import CURSOR_CHANNEL, ScanCursors
 from quorate.api.resp.scripting.libraries import LIBRARIES_CHANGED, Libraries
@@ -112,13 +111,6 @@ class RespListener:
             self.scheduler,
             self.tasks,
             self._disconnect_clients,
-        )
-        self.subscriber_counts = SubscriberCounts(
-            self.store,
-            self.clock,
-            self.scheduler,
-            self.subscriptions,
-            lambda: self.as_redis and self.subscriptions.channels is None,
         )
         self.announces = self.configured_as_redis = False
         self.store.on_published(self._on_published)
@@ -230,12 +222,7 @@ class RespListener:
             if reply is not None:
                 reply(here + elsewhere if elsewhere and self.as_redis else here)
 
-        channels = self.subscriptions.channels
-        if channels is None:
-            self.store.publish(channel, message, sharded)
-            on_sent(self.subscriber_counts.elsewhere(channel, sharded))
-        else:
-            channels.publish((SHARDED if sharded else CHANNEL, channel), message, on_sent)
+        self.subscriptions.channels.publish((SHARDED if sharded else CHANNEL, channel), message, on_sent)
 
     def _on_published(self, channel: bytes, message: bytes, sharded: bool) -> None:
         # Do not deliver this to subscribers, who must not see the scripts of other users.
@@ -246,7 +233,7 @@ class RespListener:
                 self.scripts.receive(message)
         elif channel == CURSOR_CHANNEL and sharded:
             self.scan_cursors.on_message(message)
-        else:
+        else:  # From a node of 0.14 that has yet to learn of level 13.
             self.subscriptions.deliver(channel, message, sharded)
 
     def flush_soon(self, connection: Client) -> None:
@@ -280,5 +267,4 @@ class RespListener:
         for connection in list(self.connections.values()):
             if connection.overdue(now_ms):
                 connection.flow.abort()
-        self.subscriber_counts.renew()
         return self.timeouts.sweep_ms

@@ -12,7 +12,7 @@ from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.dispatch import dispatch
 from quorate.api.resp.leader.runner import ProgramRunner
 from quorate.api.resp.listener import RespListener
-from quorate.api.resp.peers import replica_roles, sentinel, subscriber_counts
+from quorate.api.resp.peers import replica_roles, sentinel
 from quorate.api.resp.rights import ARGUMENT_BYTES_SHOWN
 from quorate.api.resp.scripting import host_cache
 from quorate.api.resp.tracking import IDS_PER_NODE
@@ -96,8 +96,6 @@ class RespServer(RespListener):
         if question[:1] == [host_cache.SCRIPT_QUESTION]:
             return host_cache.answer_worker(self.scripts, question[1:])
         try:
-            if question[:1] == [subscriber_counts.UPDATE_COMMAND]:
-                return self.subscriber_counts.on_update(question[1:])
             return pubsub.answer_pubsub_query(self, question) or clients.answer_client_query(self, question)
         except (CallerError, ValueError):
             return []  # Send no error, because the asking node has already checked its client's arguments.

@@ -8,7 +8,6 @@ As in Redis, a subscriber that falls too far behind is disconnected.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final, Protocol
 
 from quorate.api.resp import replies
@@ -137,21 +136,19 @@ class Patterns:
 class Subscriptions:
     """The subscriptions of all clients of this node."""
 
+    channels: Channels
+    """Reaches the other nodes. The node sets it before the first client connects."""
+
     def __init__(self) -> None:
         self.subscribers: tuple[dict[bytes, dict[Subscriber, None]], ...] = ({}, {}, {})
         """The subscribers of each channel or pattern, indexed by kind."""
         self._patterns = Patterns()
-        self.on_change: Callable[[int, bytes], None] = lambda kind, name: None
-        """Called when a channel or pattern gains or loses a subscriber."""
-        self.channels: Channels | None = None
-        """None below level 13, where every message goes to all nodes."""
         self._held_bytes = 0
         self.keyspace_count = 0
         """How many subscriptions are to keyspace notifications."""
 
     def use_channels(self, channels: Channels) -> None:
         self.channels = channels
-        self.on_change = channels.on_change
 
     def new_patterns(self) -> Patterns:
         return Patterns()
@@ -175,7 +172,7 @@ class Subscriptions:
         self.subscribers[kind].setdefault(name, {})[subscriber] = None
         if kind == PATTERN:
             self._patterns.add(name)
-        self.on_change(kind, name)
+        self.channels.on_change(kind, name)
 
     def remove(self, subscriber: Subscriber, kind: int, name: bytes) -> None:
         if name not in subscriber.names[kind]:
@@ -189,7 +186,7 @@ class Subscriptions:
             del self.subscribers[kind][name]
             if kind == PATTERN:
                 self._patterns.discard(name)
-        self.on_change(kind, name)
+        self.channels.on_change(kind, name)
 
     def forget(self, subscriber: Subscriber) -> None:
         """Remove all subscriptions of `subscriber`."""

@@ -30,7 +30,7 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from quorate.base.errors import StartupError
-from quorate.base.feature_level import LEVEL_0_14
+from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.base.limits import WORKERS_MAX
 from quorate.base.members import Member
 from quorate.cli.nodes.supervisor import NodeSpec
@@ -195,10 +195,10 @@ class WorkerHost:
         refuse_retired_directory(self._path)
         if read_host_file(self._path.parent) is not None:
             raise StartupError(f"{node.name} is a worker. Use its host's directory: --data {self._path.parent}")
-        if node.feature_level < LEVEL_0_14:
+        if node.feature_level < FEATURE_LEVEL_MIN:
             raise StartupError(
-                f"{node.name} can get workers only at feature level {LEVEL_0_14}. Start it without --workers, finish "
-                "the upgrade with `quorate level raise`, and try again"
+                f"{node.name} can get workers only after its migration to feature level {FEATURE_LEVEL_MIN}. Start "
+                "it without --workers, wait until it is ready, and try again"
             )
         self._resume_as(node.name)
 

@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.limits import LISTED_READS_MAX
 from quorate.data.fan_out import for_each
 from quorate.data.indexes import FIRST_BATCH_KEYS, Hit, IndexWalk
@@ -63,7 +62,7 @@ class Expiry:
         self._rest: IndexRange | None = None
         """The part of the index that the current pass has not reached."""
         self._is_idle = False
-        """True between passes, from level 13 on. The next pass then begins only if there are expired items."""
+        """True between passes. The next pass then begins only if there are expired items."""
         self._has_skipped = False
         self._retry_ms = _RETRY_MS_MIN
         self._batch_items = LISTED_READS_MAX
@@ -86,7 +85,7 @@ class Expiry:
         index = None if table is None or table.deleting else indexes.ttl_index(node, table)
         # One member's deletes share their commits to a stream. Those of several members would make each other retry.
         if table is None or index is None or (table.stream is not None and self._share.number):
-            self._is_idle = node.level() >= LEVEL_0_14
+            self._is_idle = True
             return _PASS_INTERVAL_MS
         segment = (self._share.number, self._share.total if table.stream is None else 1)
         # A walk remembers all its hits, and its later listings search the removed entries too. So each step begins a
@@ -102,7 +101,7 @@ class Expiry:
             if walk.rest is None:
                 pause_ms = _INCOMPLETE_INTERVAL_MS if self._has_skipped else _PASS_INTERVAL_MS
                 self._has_skipped = False
-                self._is_idle = node.level() >= LEVEL_0_14
+                self._is_idle = True
                 return pause_ms
             if not walk.has_unread_entries:
                 break

@@ -18,7 +18,7 @@ from xxhash import xxh3_64_intdigest
 
 from quorate.base.byte_sizes import SIZE_BYTES_MAX, parse_size
 from quorate.base.errors import CallerError
-from quorate.base.feature_level import FIRST_LEVEL, LEVEL_0_14
+from quorate.base.feature_level import FIRST_LEVEL
 from quorate.base.limits import GRACE_MAX_S, GRACE_MIN_S, MEMBER_TEXT_CHARACTERS_MAX, REGIONS_MAX, REPLICAS_MAX
 from quorate.base.plain_text import quote_operands
 from quorate.dynamo.ring.pins import NAMED_PINS, Pins
@@ -240,7 +240,6 @@ _DECLARED: Final = (
         help="If `true`, a `conflicts=none` leader [reads alone](../internals/consensus.md).",
         default="`true` only with `--as-redis`",
         restore_group="behaviour",
-        level=LEVEL_0_14,
     ),
     Property(
         "local_reads",
@@ -250,7 +249,6 @@ _DECLARED: Final = (
         "[read their own region](../operate/regions.md#local-reads).",
         default="`true`; `false` in clusters from before 0.14",
         restore_group="behaviour",
-        level=LEVEL_0_14,
     ),
     Property(
         "undo",
@@ -261,7 +259,6 @@ _DECLARED: Final = (
         restore_group="space",
         lowest=0,
         highest=UNDO_S_MAX,
-        level=LEVEL_0_14,
     ),
 )
 PROPERTIES: Final = {one.name: one for one in _DECLARED}

@@ -52,7 +52,7 @@ class LocalSubscriptions(Protocol):
         """The subscribers of each channel or pattern, indexed by kind."""
 
     def use_channels(self, channels: Channels) -> None:
-        """Called once the cluster has level 13."""
+        """Called when the front end attaches to its node."""
 
     def new_patterns(self) -> PatternSet: ...
 

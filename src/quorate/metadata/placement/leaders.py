@@ -20,7 +20,6 @@ from functools import lru_cache
 from typing import Final
 
 from quorate.base.databases import BUCKETS
-from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.limits import REPLICAS_MAX
 from quorate.base.members import Member
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties
@@ -39,7 +38,7 @@ _GROUPS_TRIED_MAX: Final = 10_000
 
 
 def in_leader_order(voters: Voters) -> Voters:
-    """Rotate `voters` by their sum. This breaks ties, and is the whole rule below feature level 13."""
+    """Rotate `voters` by their sum, which breaks ties."""
     first = sum(voters) % len(voters)
     return voters[first:] + voters[:first]
 
@@ -47,10 +46,9 @@ def in_leader_order(voters: Voters) -> Voters:
 class Leaders:
     """The preferred leaders under one ring. They are computed on first use."""
 
-    def __init__(self, ring: Ring, level: int, properties_of: Callable[[bytes], BucketProperties]) -> None:
+    def __init__(self, ring: Ring, properties_of: Callable[[bytes], BucketProperties]) -> None:
         """`ring` is the ring that serves reads, with all its regions."""
         self._ring = ring
-        self._is_balanced = level >= LEVEL_0_14
         self._databases = [properties_of(name) for name in (DEFAULTS, *BUCKETS.values())]
         self._region_by_member = {member.number: member.region for member in ring.members}
         self._tables: dict[tuple[tuple[str, ...], int], Mapping[Voters, int]] = {}
@@ -67,8 +65,8 @@ class Leaders:
         return order
 
     def _of_groups_like(self, voters: Voters) -> Mapping[Voters, int]:
-        """Return the leaders of all groups with the size and the regions of `voters`. Empty below feature level 13."""
-        if not self._is_balanced or any(voter not in self._region_by_member for voter in voters):
+        """Return the leaders of all groups with the size and the regions of `voters`."""
+        if any(voter not in self._region_by_member for voter in voters):
             return {}
         counts = Counter(self._region_by_member[voter] for voter in voters)
         regions = tuple(sorted(counts))

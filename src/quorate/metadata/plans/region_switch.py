@@ -9,7 +9,6 @@ as non-voting copies.
 from __future__ import annotations
 
 from quorate.base.errors import CallerError
-from quorate.base.feature_level import LEVEL_0_14
 from quorate.dynamo.ring.transition import side_of
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.placement.regions import format_region, regions_of, with_first_region
@@ -22,7 +21,6 @@ from quorate.metadata.plans.region_changes import BUCKETS_NAMED_MAX, members_in
 def plan_switch(present: ClusterMetadata, region: str) -> Plan:
     """Plan to make `region` the deciding region. Raises `CallerError`."""
     ring = present.ring
-    present.require_level(LEVEL_0_14, "switching the deciding region")
     check_no_plan_running(ring)
     size = len(members_in(ring.members, region))
     if region == regions_of(ring)[0]:

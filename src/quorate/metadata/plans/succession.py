@@ -19,7 +19,6 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
-from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.members import Member
 from quorate.dynamo.ring.buckets import DEFAULTS, PROPERTIES, USE_DEFAULT, BucketTable, copies_for
 from quorate.dynamo.ring.schemes import Quorum
@@ -61,19 +60,17 @@ def plan_with_bucket_table(present: ClusterMetadata, make_plan: MemberPlanner) -
     if copies > table.copies:
         table = replace(table, copies=copies)
         plan = make_plan(quorums(replace(present, buckets=table, former=present.buckets)))
-    if plan.kind == "align":
-        present.require_level(LEVEL_0_14, "aligning workers")
     if _may_change_pins(present, plan):
         after, table = repinned(side_of(present.ring), present.buckets, plan.after, table)
         used = quorums(replace(present, buckets=table, former=present.buckets))
         plan = plan_for(present.ring, plan.kind, after, used, plan.stopped)
-    if plan.kind == "join" and present.level >= LEVEL_0_14 and has_mixed_workers(plan.after):
+    if plan.kind == "join" and has_mixed_workers(plan.after):
         plan = replace(plan, warnings=[*plan.warnings, "the workers are not aligned. See `quorate align --help`"])
     return plan, table
 
 
 def _may_change_pins(present: ClusterMetadata, plan: Plan) -> bool:
-    if present.level < LEVEL_0_14 or is_renaming(present.ring, plan.after):
+    if is_renaming(present.ring, plan.after):
         return False
     moves_replicas = plan.kind == "align" or plan.after.members != present.ring.members
     return moves_replicas and (present.buckets.pins is not msgspec.UNSET or has_lanes(plan.after))

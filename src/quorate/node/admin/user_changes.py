@@ -29,9 +29,7 @@ class UserChanges:
     def set(self, name: str, change: UserChange, password: PasswordHash | None, reply: Reply) -> None:
         """Add the user `name`, or apply `change` to that user. A new `password` is added, and the user's existing
         password stays valid too."""
-        run(
-            self._apply_user_change(lambda users: changed_users(users, name, change, password, self._view.level)), reply
-        )
+        run(self._apply_user_change(lambda users: changed_users(users, name, change, password)), reply)
 
     def delete(self, name: str, reply: Reply) -> None:
         run(self._apply_user_change(lambda users: without_user(users, name)), reply)

@@ -16,7 +16,6 @@ from itertools import count, product
 from typing import Any, Final
 
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.keyspace import bucket_epoch_of, bucket_name, bucket_of_storage_key, stored_bucket
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
@@ -189,8 +188,6 @@ class BucketSimulation:
         self._advance_time(rng.choice((100.0, 1_500.0)))
 
     def _undo_mistakes(self) -> None:
-        if self.cluster.level < LEVEL_0_14:
-            return
         self._flushes.switch_undo_on()
         numbers = count(len(self._model.periods))
         for _ in range(math.ceil(self.options.seconds / SECONDS_PER_FLUSH)):

@@ -14,7 +14,7 @@ from msgspec import UNSET
 from msgspec.structs import asdict, replace
 
 from quorate.base.errors import StorageError
-from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN, LEVEL_0_13, LEVEL_0_14
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.base.keyspace import canonical_name, slot_of_name, split_storage_key, storage_key
 from quorate.base.members import Member
 from quorate.base.node_ports import Ports
@@ -166,7 +166,7 @@ class Cluster:
         """True if the workload should raise the feature level while it runs."""
         self.level = max(level, FEATURE_LEVEL_MIN) if level else FEATURE_LEVEL_MAX - self.upgrades
 
-        self.syncs_commits = self.level < LEVEL_0_13 or self.streams.stream("founding").chance(0.25)
+        self.syncs_commits = self.streams.stream("founding").chance(0.25)
         """True if the cluster stands for one that was created before 0.13, which syncs every transaction."""
         metadata = metadata.at_level(self.level) if self.syncs_commits else metadata.founded_at(self.level)
         self.founding = encode_metadata(metadata, 0)
@@ -555,7 +555,7 @@ class Cluster:
 
 def read_lease_setting(cluster: Cluster) -> dict[str, str]:
     """Return the `read_lease` setting for `conflicts=none` buckets. Empty for most seeds."""
-    is_on = cluster.level >= LEVEL_0_14 and cluster.streams.stream("read lease").chance(0.3)
+    is_on = cluster.streams.stream("read lease").chance(0.3)
     return {"read_lease": "true"} if is_on else {}
 
 

@@ -161,8 +161,6 @@ _BY_MEMBER: Final = (
     "RegionSender.delays",
     "RegisterVotes._seen_members",
     "Registry._chains",
-    "SubscriberCounts._counts_by_peer",
-    "SubscriberCounts._outboxes_by_peer",
     "Sums.members",
     "TombstoneCollector._unconfirming_members",
     "_StoredIncarnations.recent",

@@ -13,7 +13,6 @@ from collections.abc import Coroutine
 from functools import partial
 from typing import Any, Final
 
-from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.limits import COMMAND_WAIT_MS_MAX
 from quorate.base.steps import Wait, run
 from quorate.net.waits import together
@@ -95,15 +94,13 @@ class SilentHost:
         loop = self._cluster.loop
         node = self._rng.choice(self._others)
         key = f"{BUCKET}:cart{number}"
-        store = self._cluster.machines[node].node
-        is_repeated = store is not None and store.level() >= LEVEL_0_14
         steps: list[tuple[Words, object]] = [(("SET", key, "a"), "OK"), (("GET", key), "a"), (("DEL", key), 1)]
         steps += [(("GET", key), None), (("INCR", f"{key}.views"), None)]
         for words, expected in steps * 4:
             began_us = loop.now_us
             reply = await self._call(node, words)
             waited_ms = (loop.now_us - began_us) / 1000
-            if waited_ms > REPLY_MS_MAX or (is_repeated and words[0] != "INCR" and reply != expected):
+            if waited_ms > REPLY_MS_MAX or (words[0] != "INCR" and reply != expected):
                 problem = f"{' '.join(words)} at n{node} → {reply!r} after {waited_ms:.0f} ms"
                 self.violations.append(Violation(Check.AVAILABILITY, f"{problem}, while n{self._victim} was silent"))
 

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from quorate.base import steps
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.keyspace import split_storage_key
 from quorate.base.ports import Space
 from quorate.data.session import Operation
@@ -140,7 +139,7 @@ class TableSimulation(Phases[TableLoad]):
         self._retry_until_done(self.load.ledger.create, "a healthy cluster failed to create the table")
         if self.load.offers:
             self._retry_until_done(self.load.offers.enable, "a healthy cluster failed to enable the TTL")
-        if self.load.local_reads and self.cluster.level >= LEVEL_0_14:
+        if self.load.local_reads:
             self._operator.set_bucket(ledger.BUCKET.decode(), local_reads="true")
             self._await_operator_requests()
         for change in (feed_change(ledger.BUCKET, True), profiles.INDEX_DECLARATIONS):

@@ -1,8 +1,8 @@
 """One run of the workers workload.
 
-Members change in every run. Some clusters stand for one of release 0.13, whose operator raises the feature level and
-aligns the workers during the faults. At the end, every key must be readable, and each database's Sentinel name must
-lead to its leader.
+Members change in every run. Some clusters stand for one that release 0.13 created, whose operator raises the feature
+level and aligns the workers during the faults. At the end, every key must be readable, and each database's Sentinel
+name must lead to its leader.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from quorate.base.databases import DATABASES
 from quorate.base.failure import Failure
-from quorate.base.feature_level import FEATURE_LEVEL_MAX, LEVEL_0_13, LEVEL_0_14
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.base.members import Member
 from quorate.interface.membership import AlignWorkers
 from quorate.interface.store import Admin
@@ -39,9 +39,9 @@ class WorkerSimulation(Phases[DatabaseClients]):
 
     def __init__(self, seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None) -> None:
         rng = Streams(seed).stream("hosts")
-        level = options.level or (LEVEL_0_13 if rng.chance(UPGRADED_SHARE) else FEATURE_LEVEL_MAX)
+        level = options.level or (FEATURE_LEVEL_MIN if rng.chance(UPGRADED_SHARE) else FEATURE_LEVEL_MAX)
         durability = options.durability or ("fsync" if rng.chance(0.5) else "os")
-        metadata = draw_metadata(rng, durability, level < LEVEL_0_14)
+        metadata = draw_metadata(rng, durability, level < FEATURE_LEVEL_MAX)
         options = replace(options, nodes=len(metadata.ring.members), regions=1, level=level, durability=durability)
         super().__init__(seed, options, transcript, DatabaseClients, metadata, HostChanges)
 
@@ -55,7 +55,7 @@ class WorkerSimulation(Phases[DatabaseClients]):
     def _schedule(self) -> None:
         if MEMBERSHIP not in self._faults.enabled:
             self._membership_changes.start()
-        if self.options.level < LEVEL_0_14:
+        if self.options.level < FEATURE_LEVEL_MAX:
             delay_ms = 500 * self.options.seconds * self._rng.random()
             self.loop.after_ms(delay_ms, self._operator.raise_level)
             self.loop.after_ms(delay_ms, partial(self._operator.order, self._align))

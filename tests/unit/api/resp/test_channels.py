@@ -7,7 +7,7 @@ from itertools import count
 
 import pytest
 
-from quorate.base.feature_level import LEVEL_0_13
+from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.dynamo.gossip.gossip import GossipMessage
 from quorate.interface.notifications import messages
 from quorate.interface.notifications.channels import CHANNEL
@@ -145,12 +145,11 @@ def test_a_subscription_waits_for_a_full_link_to_another_region() -> None:
     assert texts(subscriber) == ["a"]
 
 
-def test_a_subscription_of_level_12_outlasts_the_rise_of_the_level() -> None:
-    cluster = started(level=LEVEL_0_13)
+def test_a_subscription_outlasts_the_rise_of_the_level() -> None:
+    cluster = started(level=FEATURE_LEVEL_MIN)
     subscriber = cluster.client(2, "SUBSCRIBE news")
     publisher = cluster.client(1)
     assert publisher.call("PUBLISH news first") == 1
-    assert not cluster.count_sent((ChannelMessage, SubscribersAsk, messages.SubscriptionsUpdate))
     cluster.nodes[3].admin.raise_feature_level(lambda result: None)
     for number in range(100):
         publisher.call(f"PUBLISH news {number}")

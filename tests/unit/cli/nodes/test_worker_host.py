@@ -238,7 +238,7 @@ def test_directories_of_other_hosts_or_nodes_are_refused(tmp_path: Path, made: l
     write_identity(determine_identity(NodeConfiguration(name="n1", cluster=str(plan.cluster_path)), node), node)
     node.close()
     node.reassign(replace(node.identity(), feature_level=12))
-    with pytest.raises(StartupError, match="quorate level raise"):
+    with pytest.raises(StartupError, match="after its migration"):
         host_in(tmp_path / "node", made, workers=2)
     host_in(tmp_path / "host", made, workers=2, new_cluster=True, **listen_addresses())
     with pytest.raises(StartupError, match="holds the workers of one host; start them with: quorate start --data"):

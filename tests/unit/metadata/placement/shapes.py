@@ -41,10 +41,12 @@ class Shape:
     def ring(self):
         return self.metadata.ring
 
-    def as_upgraded(self, level=FEATURE_LEVEL_MAX):
+    def as_upgraded(self):
         """Give the cluster the owners and pins of release 0.13."""
         ring = replace(self.ring, owners=claim(None, self.ring.members, self.ring.partitions, 3))
-        self.metadata = ClusterMetadata(ring, BucketTable(3, self.metadata.buckets.defaults)).at_level(level)
+        self.metadata = ClusterMetadata(ring, BucketTable(3, self.metadata.buckets.defaults)).at_level(
+            FEATURE_LEVEL_MAX
+        )
         return self
 
     def new_workers(self, count, host=None, region=""):
@@ -101,7 +103,7 @@ class Shape:
         return [groups[self.metadata.buckets.properties(name).pin] for name in buckets]
 
     def led(self, groups):
-        leaders = Leaders(self.ring, self.metadata.level, self.metadata.buckets.properties)
+        leaders = Leaders(self.ring, self.metadata.buckets.properties)
         return Counter(leaders.in_order(group)[0] for group in groups)
 
 

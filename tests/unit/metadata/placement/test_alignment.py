@@ -4,8 +4,6 @@ from random import Random
 
 import pytest
 
-from quorate.base.errors import CallerError
-from quorate.base.feature_level import LEVEL_0_13
 from quorate.dynamo.ring.claim import claim
 from quorate.dynamo.ring.transition import side_of
 from quorate.metadata.placement.create import has_mixed_workers
@@ -103,8 +101,3 @@ def test_an_upgraded_cluster_is_aligned_only_by_its_own_plan(workers):
     shape.change(plan_align)
     assert not has_mixed_workers(side_of(shape.ring))
     assert not shape.change(plan_align).moves
-
-
-def test_aligning_waits_for_the_end_of_an_upgrade():
-    with pytest.raises(CallerError, match="level raise"):
-        Shape([2] * 3).as_upgraded(LEVEL_0_13).change(plan_align)

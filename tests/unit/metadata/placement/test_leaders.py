@@ -5,8 +5,6 @@ from random import Random
 
 import pytest
 
-from quorate.base.feature_level import LEVEL_0_13
-from quorate.metadata.placement.leaders import in_leader_order
 from tests.unit.metadata.placement.shapes import Shape
 
 
@@ -35,8 +33,3 @@ def test_no_group_of_any_shape_has_a_voter_that_would_be_less_busy_than_its_lead
     for group, size in Counter(shape.groups()).items():
         (leader,) = shape.led([group])
         assert all((led[voter] + size) / weights[voter] >= led[leader] / weights[leader] for voter in group)
-
-
-def test_nodes_choose_the_leaders_of_the_last_release_during_an_upgrade():
-    shape = Shape([1] * 5).as_upgraded(LEVEL_0_13)
-    assert shape.led(shape.groups()) == Counter(in_leader_order(group)[0] for group in shape.groups())

@@ -87,14 +87,8 @@ def _subscribe(kind: int, connection: RespConnection, arguments: list[bytes]) ->
         connection.pipeline.runs_alone = False
         pending.fill(b"".join(confirmations))
 
-    def confirm_when_registered() -> None:
-        if subscriptions.channels is None:
-            connection.server.subscriber_counts.when_counted(confirm)
-        else:
-            subscriptions.channels.when_registered(confirm)
-
     connection.server.store.notifications.listen(
-        SUBSCRIBES * bool(subscriptions.keyspace_count), confirm_when_registered
+        SUBSCRIBES * bool(subscriptions.keyspace_count), partial(subscriptions.channels.when_registered, confirm)
     )
 
 

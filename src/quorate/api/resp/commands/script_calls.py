@@ -196,8 +196,8 @@ class ScriptCalls:
         workspace.after_commit.append(partial(self._call.publish, channel, message, sharded))
         here = server.subscriptions.count(channel, sharded)
         channels = server.subscriptions.channels
-        if channels is None or not server.as_redis:
-            return replies.integer(here + server.subscriber_counts.elsewhere(channel, sharded))
+        if not server.as_redis:
+            return replies.integer(here)
         if self._counts is None:
             self._counts = ScriptCounts(channels, workspace, ("subscribers", len(workspace.after_commit)))
         return replies.integer(here + self._counts.of(subject_of(channel, sharded)))

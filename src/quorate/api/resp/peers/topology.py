@@ -18,7 +18,6 @@ import msgspec
 
 from quorate.base.databases import BUCKETS
 from quorate.base.errors import CallerError
-from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.keyspace import DEFAULT_BUCKET
 from quorate.base.limits import SLOTS
 from quorate.base.members import Departed, Member
@@ -98,9 +97,9 @@ class Topology:
         up = tuple([store.reachable(member.number) for member in ring.members])
         if self._cached_view is None or self._view_cache_key != (ring.version, bucket, up):
             reachable = frozenset(member.number for member, is_up in zip(ring.members, up, strict=True) if is_up)
-            leaders = Leaders(whole, store.level(), store.bucket_properties)
+            leaders = Leaders(whole, store.bucket_properties)
             voters = [self._voters_of(ring, name) for name in (DEFAULT_BUCKET, *BUCKETS.values())]
-            spreads = store.level() >= LEVEL_0_14 and bucket.pin is not None and len(set(voters)) > 1
+            spreads = bucket.pin is not None and len(set(voters)) > 1
             ranges = self._compute_slot_ranges(ring, bucket, reachable, leaders)
             self._cached_view = View(ring, ranges, reachable, leaders, voters, spreads)
             self._view_cache_key = (ring.version, bucket, up)
@@ -121,7 +120,7 @@ class Topology:
                 for partition in range(ring.partitions)
             }
             self._cached_groups = ((side_of(ring), kinds), sorted(groups))
-        leaders = Leaders(ring, store.level(), store.bucket_properties)
+        leaders = Leaders(ring, store.bucket_properties)
         return [leaders.in_order(group) for group in self._cached_groups[1]]
 
     def own_id(self) -> str:

@@ -3,7 +3,7 @@
 Each message is sent once, so unreachable nodes miss it. Messages for a slow node are dropped before they can delay the
 writes that share its connection.
 
-Scripts and the cursors of scans travel this way. Clients' messages do so only below level 13 (`node.queries.channels`).
+Scripts and the cursors of scans travel this way. Clients' messages use `node.queries.channels`.
 """
 
 from __future__ import annotations

@@ -18,7 +18,6 @@ from typing import Final
 
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.keyspace import ALL_BUCKETS, bucket_name, prefix_end
 from quorate.base.limits import MIB, SCAN_CHUNK_BYTES, SCAN_WAIT_MS_MAX
 from quorate.base.ports import Space
@@ -179,8 +178,6 @@ class BucketCensus(Component):
 
     async def _count_keys(self, buckets: list[bytes], away: Sequence[int], is_kept: bool) -> KeyCounts:
         found: dict[bytes, int] = {}
-        if is_kept and self._view.level < LEVEL_0_14:
-            return KeyCounts(found, False)
         is_complete = True
         requests = [SizesRequest(bucket) for bucket in buckets]
         for _ in range(EPOCH_PAGES_MAX):
@@ -315,7 +312,7 @@ class BucketCensus(Component):
 
     def _is_counted_here(self, bucket: BucketView, partition: int, ask: CensusAsk) -> bool:
         placement = bucket.placements[partition]
-        if bucket.serialised and self._view.level >= LEVEL_0_14 and not self._view.has_regions:
+        if bucket.serialised and not self._view.has_regions:
             # Prefer the leader, because one follower gets each write only after a delay.
             leader = self._view.leaders.in_order(tuple(sorted(placement.read_replicas)))[0]
             if leader in ask.members:

@@ -75,7 +75,7 @@ class MergingPath(Path):
         replicas = list(others) if needs_one_coordinator(request) else self.peers.in_order(others)
         targets = reachable_replicas(self.peers, replicas, put.bucket.strict or request.strict)
         policy: RepeatById
-        if may_repeat(self.node, request):
+        if may_repeat(request):
             policy = RepeatAfterSilence(self.node, put)
         else:
             policy = _MergingRepeatPolicy(put, request, self.leases)

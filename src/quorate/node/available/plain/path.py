@@ -158,7 +158,7 @@ class PlainPath(Path):
 
     def _move_to_merging_path(self, put: Put, request: PutRequest) -> None:
         node = self.node
-        if not put.is_routed and may_repeat(node, request) and element_coordinator(node, put.placement):
+        if not put.is_routed and may_repeat(request) and element_coordinator(node, put.placement):
             request = with_id(node, request)
         node.route_put(as_element_changes(request, self.ports.clock.wall_ms()), put.reply, put.limit, True)
 

@@ -18,7 +18,6 @@ from msgspec.structs import replace
 
 from quorate.base.admission.limit import CLIENT
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.limits import BYTES_PER_MS_MIN
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.jobs import Put
@@ -42,9 +41,9 @@ _REPEATS_MAX: Final = 5
 """On a busy key, a repeat may lose a race and end as unknown. The next one then finds that it was stored."""
 
 
-def may_repeat(node: NodeContext, request: PutRequest) -> bool:
+def may_repeat(request: PutRequest) -> bool:
     """True for a put or delete of a whole key that has no id of its client."""
-    if node.view.level < LEVEL_0_14 or request.operation or request.lock_token or request.origin_node is not None:
+    if request.operation or request.lock_token or request.origin_node is not None:
         return False
     return not request.changes or request.changes == DELETE or request.forward_id != 0
 
@@ -55,7 +54,7 @@ def with_id(node: NodeContext, request: PutRequest) -> PutRequest:
 
 def policy_for(node: NodeContext, put: Put) -> RepeatById:
     request = request_of(put)
-    return RepeatAfterSilence(node, put) if may_repeat(node, request) else RepeatById(put, request)
+    return RepeatAfterSilence(node, put) if may_repeat(request) else RepeatById(put, request)
 
 
 class RepeatAfterSilence(RepeatById):

@@ -16,7 +16,6 @@ from functools import partial
 from math import inf
 from typing import Any, Final
 
-from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.limits import KIB, LINK_BYTES_PER_MS_MIN, LINK_QUEUE_BYTES_MAX, LINK_WAIT_MAX_MS, MIB
 from quorate.base.node_ports import Ports
 from quorate.dynamo.bulk import Lane
@@ -191,7 +190,7 @@ class Link:
 
     def _should_fragment(self, parcel: Parcel) -> bool:
         is_fast = self._view.is_near(parcel.member) and not self._window.was_congested
-        return self._view.metadata.level >= LEVEL_0_14 and not (is_fast and parcel.size_bytes <= _NEAR_WHOLE_BYTES_MAX)
+        return not (is_fast and parcel.size_bytes <= _NEAR_WHOLE_BYTES_MAX)
 
     def _send_fragment(self, lane: Lane, parcel: Parcel, size_bytes: int) -> None:
         if not parcel.encoded:
@@ -289,7 +288,7 @@ class Link:
 
     def _notify_askers(self) -> None:
         now_ms = self._ports.clock.monotonic_ms()
-        if now_ms - self._notified_ms < QUEUED_NOTICE_INTERVAL_MS or self._view.metadata.level < LEVEL_0_14:
+        if now_ms - self._notified_ms < QUEUED_NOTICE_INTERVAL_MS:
             return
         self._notified_ms = now_ms
         parcels = [parcel for lane in LANES_WITH_REPLIES for parcel in self._queues.get(lane, ())]

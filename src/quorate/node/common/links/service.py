@@ -9,8 +9,7 @@ from math import inf
 from typing import Any, Final
 
 from quorate.base.errors import PeerError
-from quorate.base.feature_level import LEVEL_0_14
-from quorate.base.limits import FRAME_BYTES_MAX, KIB, LINK_BYTES_PER_MS_MIN, LINK_WAIT_MAX_MS, REQUEST_TIMEOUT_MAX_MS
+from quorate.base.limits import FRAME_BYTES_MAX, KIB, LINK_WAIT_MAX_MS
 from quorate.base.node_ports import Ports
 from quorate.base.steps import Wait
 from quorate.dynamo.bulk import BulkSender, Lane
@@ -80,12 +79,6 @@ class Links(BulkSender):
 
     def block_bytes(self, member: int) -> int:
         return max(_BLOCK_BYTES_MIN, 2 * self._link_to(member).window_bytes())
-
-    def timeout_ms(self, work_ms: int, size_bytes: int) -> int:
-        """The time limit for a message. Below level 13 there are no fragments, so it must cover the whole transfer."""
-        if self._view.metadata.level >= LEVEL_0_14:
-            return super().timeout_ms(work_ms, size_bytes)
-        return min(work_ms + size_bytes // LINK_BYTES_PER_MS_MIN, REQUEST_TIMEOUT_MAX_MS)
 
     def has_replies_queued(self, member: int) -> bool:
         return self._ports.clock.monotonic_ms() - self._queued_notice_ms.get(member, -inf) < _NOTICE_VALID_MS

@@ -18,7 +18,6 @@ import msgspec
 
 from quorate.base.errors import PeerError, StorageError
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.limits import (
     COLLECTION_READ_BYTES_MAX,
     PAGE_FETCHES_MAX,
@@ -264,7 +263,7 @@ class PageTransfer(Component):
         front of `sources`.
         """
         asked = list(ids[:PAGES_ASKED_MAX])
-        far_kind = PagesRead if lane == Lane.READS and self._view.metadata.level >= LEVEL_0_14 else PagesAsk
+        far_kind = PagesRead if lane == Lane.READS else PagesAsk
         for member in list(sources):
             kind = PagesAsk if self._view.is_near(member) else far_kind
             question = partial(kind, key=key, pages=asked, roots=list(roots[:PAGES_ASKED_MAX]), ends=ends)

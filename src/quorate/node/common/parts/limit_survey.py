@@ -21,7 +21,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.dynamo.gossip.answers import Answers, answers, serve_questions, with_request_id
 from quorate.dynamo.parts import Parts
@@ -31,8 +30,7 @@ from quorate.metadata.view import NodeView
 from quorate.net.messages import Status
 from quorate.net.waits import pause
 from quorate.node.common.parts.messages import HoldingsAsk, HoldingsReply
-from quorate.node.common.parts.sizes import TIMEOUT_MS, Sizes, sizes_by_name
-from quorate.replica.sizes.sums import counting_member
+from quorate.node.common.parts.sizes import TIMEOUT_MS, Sizes
 from quorate.replica.storage import NodeStorage
 
 _COMPARED_SHARE_MIN: Final = 0.4
@@ -117,8 +115,6 @@ class LimitSurvey:
         self, limits: list[SizeLimit], before: dict[SizeLimit, Measure], age_ms_max: int
     ) -> dict[SizeLimit, Measure]:
         """Measure all `limits`. Those that were far from reached `before`, and still are, get only an estimate."""
-        if self._view.level < LEVEL_0_14:
-            return await self._measure_at_level_12(limits)
         roomy = {one for one in limits if one in before and _is_roomy(one, before[one])}
         found = await self._ask_members(limits, roomy, age_ms_max)
         if all(_is_roomy(one, found[one]) for one in roomy):
@@ -210,31 +206,6 @@ class LimitSurvey:
             if partition in incomplete or not (placement.coordinates or own in placement.copies)
         }
         return sorted([list(replicas) for replicas in found if own in replicas])
-
-    async def _measure_at_level_12(self, limits: list[SizeLimit]) -> dict[SizeLimit, Measure]:
-        """Older members report only one copy. Their survey leaves out a replica whose number of keys stands out."""
-        view = self._view
-        own = self._ports.number
-        is_in_majority = 2 * len(self._peers.unusable()) <= len(view.names)
-        replies = await self._sizes.survey(0) if is_in_majority else {}
-        members = list(replies)
-        placements = [one for bucket in view.listed(ALL_BUCKETS) for one in bucket.placements]
-        own_replicas = {one.all_replicas for one in placements if counting_member(one, members) == own}
-        found = {one: Measure(own_replicas=own_replicas, is_complete=bool(replies)) for one in limits}
-        for member, reply in replies.items():
-            sizes = sizes_by_name([reply])
-            for limit, measure in found.items():
-                for name in limit.counted(sizes):
-                    size = sizes[name]
-                    measure.live_bytes += size.live_bytes
-                    measure.certain_bytes += size.live_bytes
-                    has_victims = size.expiring or not limit.evicts_only_expiring
-                    if has_victims and limit.may_evict_from(name, view.bucket(name).properties):
-                        measure.evictable_bytes += size.live_bytes
-                        measure.own_bytes += size.live_bytes if member == own else 0
-                    else:
-                        measure.unevictable_bytes += size.live_bytes
-        return found
 
 
 def _is_roomy(limit: SizeLimit, measure: Measure) -> bool:

@@ -13,7 +13,6 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from quorate.base.errors import StorageError
-from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
 from quorate.dynamo.bulk import Lane
@@ -100,7 +99,7 @@ class RegionSender:
                 if running.rewritten_ms is None:
                     running.rewritten_ms = transfer.written_ms
                 return
-            if not is_paged and self._view.metadata.level >= LEVEL_0_14:
+            if not is_paged:
                 transfer.edits = edits_between(transfer.previous, transfer.body)
         self.unconfirmed[transfer] = None
         if is_paged and is_reachable:

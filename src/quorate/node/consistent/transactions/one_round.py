@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from quorate.base import limits
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.keyspace import bucket_name
 from quorate.dynamo.requests import PutResult
 from quorate.net.waits import pause
@@ -98,7 +97,7 @@ class OneRoundCommits:
         """The put for a commit that its leader prepares in steps, or None if that needs intents."""
         node = self._node
         count = len(request.writes) + len(request.reads)
-        if node.view.level < LEVEL_0_14 or not large_commits.KEYS_MIN <= count <= large_commits.KEYS_MAX:
+        if not large_commits.KEYS_MIN <= count <= large_commits.KEYS_MAX:
             return None
         if adopts_tree(primary.changes) or not all(write.condition for write in request.writes):
             return None

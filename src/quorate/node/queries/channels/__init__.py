@@ -12,5 +12,5 @@ and loses none: a member whose registrations may be incomplete, as during a join
 Messages do not pass through the directory. That would reorder one client's messages to different channels, and would
 add a hop to every message of a busy channel.
 
-Read `service` first. Below level 13, `node.admin.peers.publishing` sends every message to all nodes.
+Read `service` first.
 """

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from quorate.base.feature_level import LEVEL_0_14
 from quorate.interface.notifications.channels import LocalSubscriptions, Subject
 from quorate.interface.notifications.messages import SubscriptionsReply
 from quorate.node.common.component import Component
@@ -17,29 +16,27 @@ from quorate.node.queries.channels.registry import Registry
 
 
 class ChannelService(Component):
-    """Implements `interface.notifications.channels.Channels`.
-
-    It answers peers at any level, because they may learn of level 13 first.
-    """
+    """Implements `interface.notifications.channels.Channels`."""
 
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
         self._registry = Registry(node)
         self._lookups = Lookups(node, self._registry)
         self._publisher = ChannelPublisher(node, self._registry, self._lookups)
-        self._local: LocalSubscriptions | None = None
         self._registrations: Registrations | None = None
-        """None below level 13, and without a front end."""
+        """None without a front end."""
         self._peers.dispatch.register({SubscriptionsReply: self._peers.dispatch.on_reply})
 
     def attach(self, local: LocalSubscriptions) -> None:
         if self._registrations is not None:
             self._registrations.stop()
             self._registrations = None
-        self._local = local
         self._publisher.deliver = local.deliver
         self._registry.use_patterns(local.new_patterns())
         self.on_ring()
+        self._registrations = Registrations(self._node, self._registry, local)
+        self._registrations.start_over()
+        local.use_channels(self)
 
     def on_ring(self) -> None:
         directories = Directories(self._view, self._ports.number)
@@ -48,10 +45,6 @@ class ChannelService(Component):
             self._lookups.clear()
             if self._registrations is not None:
                 self._registrations.start_over()
-        if self._registrations is None and self._local is not None and self._view.level >= LEVEL_0_14:
-            self._registrations = Registrations(self._node, self._registry, self._local)
-            self._registrations.start_over()
-            self._local.use_channels(self)
 
     def on_connected(self, member: int) -> None:
         if self._registrations is not None:

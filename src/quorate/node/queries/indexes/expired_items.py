@@ -10,7 +10,6 @@ from math import inf
 from typing import Final
 
 from quorate.base.errors import StorageError
-from quorate.base.feature_level import LEVEL_0_14
 from quorate.interface.index_queries import IndexRange
 from quorate.net.waits import pause
 from quorate.node.common.component import Component
@@ -43,14 +42,14 @@ class ExpiredItems(Component):
             if index.name == TTL_INDEX_NAME
         }
         self._reported_ms = {one: at_ms for one, at_ms in self._reported_ms.items() if one in self._indexes}
-        if self._indexes and self._view.level >= LEVEL_0_14:
+        if self._indexes:
             self._task.wake()
 
     def may_exist(self, index: int) -> bool:
         """True if some replica may have expired entries in this TTL index."""
         age_ms = self._ports.clock.monotonic_ms() - self._reported_ms.get(index, -inf)
         try:
-            return self._view.level < LEVEL_0_14 or age_ms < _REPORT_VALID_MS or self._has_expired_entries(index)
+            return age_ms < _REPORT_VALID_MS or self._has_expired_entries(index)
         except StorageError:
             return True
 

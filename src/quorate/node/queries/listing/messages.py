@@ -49,8 +49,7 @@ class ScannedPartition(msgspec.Struct, array_like=True, frozen=True, gc=False):
     left_out: Hash = 0
     """The XOR of the digests of the dead `conflicts=none` records that are not listed (`dead_runs`)."""
     left_out_by_scheme: Annotated[list[tuple[Bucket, Hash]], Meta(max_length=1 << 16)] = []
-    """In a listing of all buckets, the part of `left_out` for each placement, which is named by one of its buckets.
-    Empty below level 13."""
+    """In a listing of all buckets, the part of `left_out` for each placement, which is named by one of its buckets."""
 
 
 class ScanReply(PeerReply, frozen=True, tag=9):

@@ -8,7 +8,6 @@ from functools import partial
 import msgspec
 
 from quorate.base.errors import DamagedRecord, StorageError
-from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.keyspace import (
     ALL_BUCKETS,
     bucket_of_storage_key,
@@ -167,7 +166,7 @@ class Scanner:
             elif dead_ms and not (is_register and view.bucket_of(stored_key).placements[partition].sides):
                 # Skip the dead record, except a `conflicts=none` key in a moving partition. Such a key needs a get,
                 # which asks a majority of both the old and the new replicas.
-                if bucket == ALL_BUCKETS and view.level >= LEVEL_0_14:
+                if bucket == ALL_BUCKETS:
                     skipping_scan.enter_bucket(bucket_of_storage_key(stored_key), view.bucket_of(stored_key).scheme)
                 last = skipping_scan.leave_out(stored_key, found.digest if is_register else 0, dead_ms)
                 dead = found if last == stored_key else ScannedKey(_listed_name(bucket, last), UNKNOWN_DIGEST, False)

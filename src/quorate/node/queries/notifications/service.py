@@ -19,7 +19,6 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.keyspace import bucket_name, split_storage_key
 from quorate.base.limits import PUBLISHED_WAITING_BYTES_MAX
 from quorate.dynamo.gossip.answers import Answers, ask, serve_questions
@@ -202,7 +201,7 @@ class NotificationService:
 
     def _rotation_ms(self) -> float:
         """How long a listener takes to renew all its leases in rotation, or 0 if renewals do not rotate."""
-        rotates = self._view.level >= LEVEL_0_14 and self._peers.count > _RENEWALS_PER_TICK
+        rotates = self._peers.count > _RENEWALS_PER_TICK
         return RENEWAL_MS * self._peers.count / _RENEWALS_PER_TICK if rotates else 0
 
     def _renew_and_expire_leases(self) -> float | None:

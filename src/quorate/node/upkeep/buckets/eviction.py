@@ -15,7 +15,6 @@ from operator import attrgetter
 from typing import Final
 
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.keyspace import bucket_name, split_storage_key
 from quorate.dynamo.gossip.answers import answer, serve_questions
 from quorate.dynamo.requests import GetRequest, GetResult
@@ -98,7 +97,7 @@ class Eviction(Component):
     async def _with_uses(self, candidates: list[Candidate]) -> list[Candidate]:
         """Add the uses that the replicas of this region remember. A replica that does not answer is left out."""
         peers = self._peers
-        asked = set(filter(peers.usable, self._view.other_numbers)) if self._view.level >= LEVEL_0_14 else set()
+        asked = set(filter(peers.usable, self._view.other_numbers))
         used_ms: dict[bytes, int] = {}
         for first in range(0, len(candidates), USES_KEYS_MAX):
             keys_by_member: dict[int, list[bytes]] = {}

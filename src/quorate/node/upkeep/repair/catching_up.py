@@ -13,7 +13,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from quorate.base.feature_level import LEVEL_0_14
 from quorate.dynamo.bulk import Lane
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
@@ -49,7 +48,7 @@ class CatchUpNotices(Component):
             if is_same and now_ms - sent_ms < _REPEAT_MS:
                 return
         self._noticed_ms[self._ports.number, peer, by_repair] = now_ms
-        for member in self._view.other_numbers if self._view.metadata.level >= LEVEL_0_14 else ():
+        for member in self._view.other_numbers:
             self._peers.send(member, CatchingUp(peer, by_repair))
 
     def postpones(self, peer: int, has_begun: bool) -> bool:

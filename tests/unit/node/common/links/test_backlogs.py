@@ -102,13 +102,6 @@ def test_writes_that_exceed_a_link_within_a_region_do_not_fill_it_with_waste() -
     assert cluster.bytes_by_kind.total() < 1.3 * 20_000_000
 
 
-def test_a_cluster_that_is_being_upgraded_drains_without_new_messages() -> None:
-    cluster = NarrowCluster(5e5, level=12)
-    cluster.burst(8, 1_000_000)
-    assert cluster.seconds_to_agree() < 22
-    assert not cluster.bytes_by_kind.keys() & {"Fragment", "CatchingUp", "RepliesQueued"}
-
-
 def test_clients_and_decisions_pass_a_backlog() -> None:
     cluster = NarrowCluster(5e5)
     cluster.burst(20, 1_000_000)

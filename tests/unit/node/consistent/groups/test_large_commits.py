@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.net.waits import pause
 from quorate.node.consistent.groups import key_writes, large_commits
@@ -106,9 +105,9 @@ def test_a_large_script_takes_effect_once(event):
 
 
 @pytest.mark.sample(1)
-@pytest.mark.parametrize("cause", ["old level", "too many bytes", "placeholder in a value"])
+@pytest.mark.parametrize("cause", ["too many bytes", "placeholder in a value"])
 def test_intents_take_over_without_another_run_of_the_script(cause, monkeypatch):
-    cluster = group_cluster(level=FEATURE_LEVEL_MIN) if cause == "old level" else group_cluster()
+    cluster = group_cluster()
     if cause == "too many bytes":
         monkeypatch.setattr(large_commits, "ONE_ROUND_RECORDS_BYTES_MAX", 1_000)
     note = key_writes._ENCODED_PLACEHOLDER if cause == "placeholder in a value" else b"note"

@@ -9,7 +9,6 @@ from quorate.api.resp.commands.script_calls import ScriptCalls
 from quorate.api.resp.scripting import sandbox
 from quorate.base import limits
 from quorate.base.failure import Failure
-from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.dynamo.quorum.messages import Read
 from quorate.node.consistent.transactions import committer, steps
 from quorate.values.step_types import Abort, Apply, Check, Commit, Prepare
@@ -73,10 +72,10 @@ def on_step(cluster, node, action, key, event):
 
 
 @pytest.mark.sample(1)
-@pytest.mark.parametrize(("size", "level"), [(3, FEATURE_LEVEL_MAX), (5, FEATURE_LEVEL_MAX), (3, FEATURE_LEVEL_MIN)])
+@pytest.mark.parametrize("size", [3, 5])
 @pytest.mark.parametrize("way", WAYS_TO_INVALIDATE)
-def test_a_script_deletes_all_keys_of_a_cache_tag_in_one_transaction(way, size, level):
-    cluster = cluster_with_tagged_keys(size, level=level)
+def test_a_script_deletes_all_keys_of_a_cache_tag_in_one_transaction(way, size):
+    cluster = cluster_with_tagged_keys(size)
     client = cluster.client(2)
     client.send(*WAYS_TO_INVALIDATE[way])
     assert client.reply() in (1, [1] * (len(KEYS) + 1))
