@@ -21,7 +21,7 @@ from quorate.data.tables.upkeep import TableUpkeep
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.server.cluster.cluster_file import found_cluster
 from quorate.server.configuration import NodeConfiguration
-from quorate_testing.sim.base.layout import CLUSTER_ID, Layout, make_ring
+from quorate_testing.sim.base.layout import CLUSTER_ID, Layout, make_members
 from quorate_testing.sim.base.random_streams import Streams
 from quorate_testing.sim.base.trace import Trace
 from quorate_testing.sim.cluster.cluster import Cluster
@@ -68,7 +68,7 @@ class SimulatedHosts:
         self.shape = shape
         self._loop = VirtualCores(is_timed) if beside is None else beside._loop
         settings = NodeConfiguration(as_redis=as_redis, conflicts=conflicts)
-        members = make_ring(shape.members, 3, Layout(1024, shape.workers)).members
+        members = make_members(shape.members, Layout(workers=(shape.workers,) * shape.hosts))
         self.cluster = Cluster(
             nodes=shape.members,
             defaults=BucketProperties(),
@@ -79,7 +79,6 @@ class SimulatedHosts:
             skew_ms=1,
             metadata=found_cluster(CLUSTER_ID, members, settings).first_metadata(),
         )
-        assert not self.cluster.syncs_commits, "this seed draws a cluster of an older release"
         self._messages: Counter[str] = Counter()
         self._frames = 0
         self._watch_network()

@@ -84,7 +84,7 @@ def test_the_seeds_cover_every_kind_of_fault_and_outcome() -> None:
 def test_different_seeds_choose_different_cluster_layouts_and_client_counts() -> None:
     choices = [choose(Streams(seed), SimOptions()) for seed in range(100)]
     assert {choice.layout.partitions for choice in choices} == {*PARTITION_COUNTS}
-    assert {choice.layout.members_on_host for choice in choices} == {1, 2}
+    assert {tuple(sorted(choice.layout.workers)) for choice in choices} >= {(1, 1, 1), (2, 2, 2), (1, 2, 2), (1, 1, 3)}
     assert {choice.layout.zones for choice in choices} == {1, 2, 3}
     assert {choice.clients for choice in choices} == {3, 4, 5, 6, 7, 8}
     assert {choice.skewed for choice in choices} == {choice.large_values for choice in choices} == {True, False}
@@ -93,7 +93,7 @@ def test_different_seeds_choose_different_cluster_layouts_and_client_counts() ->
 
 def test_members_share_hosts_but_replicas_of_a_key_do_not(monkeypatch: pytest.MonkeyPatch) -> None:
     """The real placement passes the check, and a placement that ignores hosts fails it."""
-    ring = staged(make_ring(6, 3, Layout(members_on_host=2, zones=2)))
+    ring = staged(make_ring(6, 3, Layout(workers=(2, 2, 2), zones=2)))
     ring = msgspec.structs.replace(ring, owners=sorted(ring.owners))  # A host's workers follow each other.
     assert len({member.host for member in ring.members}) == 3
     assert check_placement(ring, 3) == []

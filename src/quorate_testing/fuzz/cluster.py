@@ -9,22 +9,19 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from quorate.base.failure import Failure
-from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.base.node_ports import Ports
 from quorate.base.options import NodeOptions
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
-from quorate.dynamo.ring.buckets import BucketTable, copies_for
-from quorate.dynamo.ring.transition import staged
 from quorate.interface.reports.activity import NodeHistory
 from quorate.interface.reports.command_log import CommandLog
-from quorate.metadata.contents import ClusterMetadata, encode_metadata
-from quorate.metadata.placement.create import create_ring
+from quorate.metadata.contents import encode_metadata
 from quorate.node.admin.reports.activity_survey import ActivityReports
 from quorate.node.admin.reports.relay import CommandRelay
 from quorate.node.node import Node
 from quorate.values.requests import PutRequest
 from quorate_testing.fuzz.findings import Findings
-from quorate_testing.sim.base.layout import CLUSTER_ID, make_member
+from quorate_testing.sim.base.founding import new_metadata
+from quorate_testing.sim.base.layout import CLUSTER_ID, Layout, make_member, make_members
 from quorate_testing.sim.base.loop import Process, VirtualLoop
 from quorate_testing.sim.base.random_streams import Streams
 from quorate_testing.sim.base.trace import Trace
@@ -64,11 +61,7 @@ class FuzzCluster:
         self.streams = Streams(seed)
         self.loop = VirtualLoop()
         self.network = Network(self.loop, self.streams, Trace(), [])
-        members = [make_member(number) for number in range(1, size + 1)]
-        ring = staged(create_ring(CLUSTER_ID, members, PARTITIONS, copies_for(size)))
-        self.founding = encode_metadata(
-            ClusterMetadata(ring, BucketTable(copies_for(size))).at_level(FEATURE_LEVEL_MAX), 0
-        )
+        self.founding = encode_metadata(new_metadata(CLUSTER_ID, make_members(size, Layout()), PARTITIONS), 0)
         """The cluster's first ring."""
         self.machines = {number: Machine(number, self.loop, self.streams) for number in range(1, size + 1)}
         for number in self.machines:

@@ -192,7 +192,8 @@ class Simulation:
             observer=self.observer,
             options=with_page_fanout(choices.options_of_nodes, options.small_pages),
             layout=choices.layout,
-            table=choices.table,
+            grows=choices.grows,
+            may_be_old=True,
             level=options.level,
             slow_reads=has_slow_reads(streams, options),
         )

@@ -9,26 +9,35 @@ import msgspec
 from quorate.base.members import Member
 from quorate.dynamo.ring.ring import Ring
 from quorate.metadata.placement.create import create_ring
+from quorate.metadata.workers import worker_name
+from quorate_testing.sim.base.random_streams import Streams
 
 CLUSTER_ID = "5" * 32
 REGIONS: Final = ("eu", "us", "ap")
+WORKERS_SHARE: Final = 0.35
+"""Share of seeds in which hosts have several workers."""
 
 
 class Layout(msgspec.Struct, frozen=True):
     """The partitions of a cluster's ring, and the placement of its founding members."""
 
     partitions: int = 32
-    members_on_host: int = 1
+    workers: tuple[int, ...] = ()
+    """Number of members on each founding host. Empty if each has one."""
     zones: int = 1
     regions: tuple[int, ...] = ()
-    """Number of founding members in each region. Empty if the cluster has no regions."""
+    """Number of founding hosts in each region. Empty if the cluster has no regions."""
     distances_ms: tuple[float, ...] = (0.0, 0.0, 0.0)
     """One-way latency between regions 1 and 2, 1 and 3, and 2 and 3."""
 
-    def region_of(self, number: int) -> str:
-        """The region of a founding member."""
+    @property
+    def has_workers(self) -> bool:
+        return any(count > 1 for count in self.workers)
+
+    def region_of(self, host: int) -> str:
+        """The region of a founding host."""
         places = [place for place, size in enumerate(self.regions) for _ in range(size)]
-        return REGIONS[places[number - 1]] if places else ""
+        return REGIONS[places[host - 1]] if places else ""
 
     def distance_ms(self, one: str, other: str) -> float:
         """Return the minimum latency from one region to another."""
@@ -37,14 +46,42 @@ class Layout(msgspec.Struct, frozen=True):
         return self.distances_ms[REGIONS.index(one) + REGIONS.index(other) - 1]
 
 
+def draw_workers(
+    streams: Streams, nodes: int, *, is_fixed: bool = False, has_regions: bool = False, share: float = WORKERS_SHARE
+) -> tuple[int, ...]:
+    """Draw `Layout.workers` for a cluster that would otherwise have `nodes` hosts with one member each.
+
+    Most clusters with workers have hosts of uneven sizes. If `is_fixed`, the members still add up to `nodes`. A cluster
+    that `has_regions` keeps its number of hosts.
+    """
+    rng = streams.stream("options", "workers")
+    if not rng.chance(share):
+        return (1,) * nodes
+    hosts = nodes if has_regions else min(nodes, rng.choice((3, 3, 4)))
+    members = nodes if is_fixed else max(nodes, hosts + rng.choice((1, 2, 3, 3)))
+    if members % hosts == 0 and rng.chance(0.7):
+        return (members // hosts,) * hosts
+    extra = [rng.below(hosts) for _ in range(members - hosts)]
+    return tuple(1 + extra.count(host) for host in range(hosts))
+
+
+def make_members(nodes: int, layout: Layout) -> tuple[Member, ...]:
+    """Return `nodes` members, placed as `layout` describes."""
+    members: list[Member] = []
+    for host, workers in enumerate(layout.workers or (1,) * nodes, 1):
+        for index in range(1, workers + 1):
+            own = make_member(len(members) + 1, layout.region_of(host))
+            name = worker_name(f"host{host}", index) if workers > 1 else own.name
+            members.append(
+                msgspec.structs.replace(own, name=name, host=f"host{host}", zone=f"zone{host % layout.zones}")
+            )
+    assert len(members) == nodes, "the hosts' workers add up to `nodes`"
+    return tuple(members)
+
+
 def make_ring(nodes: int, n: int, layout: Layout) -> Ring:
     """Create a ring of `nodes` members, placed as `layout` describes."""
-    members = []
-    for number in range(1, nodes + 1):
-        host = (number + layout.members_on_host - 1) // layout.members_on_host
-        own = make_member(number, layout.region_of(number))
-        members.append(msgspec.structs.replace(own, host=f"host{host}", zone=f"zone{host % layout.zones}"))
-    return create_ring(CLUSTER_ID, members, layout.partitions, n)
+    return create_ring(CLUSTER_ID, make_members(nodes, layout), layout.partitions, n)
 
 
 def make_member(number: int, region: str = "") -> Member:

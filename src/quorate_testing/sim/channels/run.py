@@ -15,7 +15,7 @@ from typing import Any, Final
 from quorate.base.options import NodeOptions
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate_testing.sim.base.history import Violation
-from quorate_testing.sim.base.layout import Layout
+from quorate_testing.sim.base.layout import Layout, draw_workers
 from quorate_testing.sim.base.loop import VirtualLoop
 from quorate_testing.sim.base.options import Outcome, SimOptions
 from quorate_testing.sim.base.random_streams import Streams
@@ -26,8 +26,8 @@ from quorate_testing.sim.mixed.redis_port import Connection, RedisPorts
 from quorate_testing.sim.observers.observer import Observer
 
 CHECK_NAME: Final = "messages"
-SHAPES: Final = (((3,), 1), ((4,), 1), ((6,), 1), ((6,), 2), ((9,), 3), ((3, 3), 1), ((5, 4), 1))
-"""The members of each region, and the workers of each host."""
+SIZES: Final = ((3,), (4,), (6,), (6,), (9,), (3, 3), (5, 4))
+"""Possible numbers of nodes in each region."""
 BUSY_CHANNELS: Final = 12
 PAUSE_MS_MAX: Final = 900
 LISTENING_MS: Final = 200
@@ -68,12 +68,13 @@ class ChannelSimulation:
         self.observer = Observer(judges=False)
         streams = Streams(seed)
         self._rng = streams.stream("channels")
-        sizes, workers = ((options.nodes,), 1) if options.nodes else self._rng.choice(SHAPES)
+        sizes = (options.nodes,) if options.nodes else self._rng.choice(SIZES)
         if options.regions > 1:
-            sizes, workers = (5, 4, 3)[: options.regions], 1
+            sizes = (5, 4, 3)[: options.regions]
+        workers = draw_workers(streams, sum(sizes), is_fixed=bool(options.nodes), has_regions=len(sizes) > 1, share=0.5)
         n = min(3, *sizes)
         self.cluster = Cluster(
-            nodes=sum(sizes),
+            nodes=sum(workers),
             defaults=BucketProperties(n=n, r=n // 2 + 1, w=n // 2 + 1),
             loop=self.loop,
             streams=streams,
@@ -83,11 +84,12 @@ class ChannelSimulation:
             layout=Layout(32, workers, regions=sizes if len(sizes) > 1 else (), distances_ms=(40.0, 20.0, 50.0)),
             level=options.level,
             may_upgrade=True,
+            as_redis=self._rng.chance(0.5),
         )
-        self._ports = RedisPorts(self.cluster, as_redis=self._rng.chance(0.5))
+        self._ports = RedisPorts(self.cluster)
         self._operator = Operator(self.cluster)
         self._has_pauses = "pause" in options.faults and self._rng.chance(0.5)
-        self._leaver = 0 if len(sizes) > 1 else 1 + self._rng.below(sizes[0])
+        self._leaver = 0 if len(sizes) > 1 else 1 + self._rng.below(sum(workers))
         """A member without clients, which leaves after the join. In a region, it could take messages with it."""
         self._nodes: list[int] = []
         """The members that clients use."""

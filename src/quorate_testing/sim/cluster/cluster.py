@@ -10,25 +10,25 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from functools import cached_property
 
-from msgspec import UNSET
-from msgspec.structs import asdict, replace
+from msgspec.structs import replace
 
 from quorate.base.errors import StorageError
-from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN, LEVEL_0_12
 from quorate.base.keyspace import canonical_name, slot_of_name, split_storage_key, storage_key
 from quorate.base.members import Member
 from quorate.base.node_ports import Ports
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
-from quorate.dynamo.ring.buckets import W_EACH_REGION, BucketProperties, BucketSettings, BucketTable
-from quorate.dynamo.ring.transition import StagedRing, staged
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.dynamo.ring.transition import StagedRing
 from quorate.dynamo.versions.record import Context, Record, VersionVector, decode_record
 from quorate.metadata.contents import ClusterMetadata, encode_metadata
 from quorate.metadata.paxos.ledger import Memory
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.node.node import Node
 from quorate.values.pages.page_set import PageSet
-from quorate_testing.sim.base.layout import Layout, make_ring
+from quorate_testing.sim.base.founding import new_metadata, settings_of, with_defaults
+from quorate_testing.sim.base.layout import CLUSTER_ID, Layout, make_members
 from quorate_testing.sim.base.loop import Process, VirtualLoop
 from quorate_testing.sim.base.random_streams import Streams
 from quorate_testing.sim.base.trace import Trace
@@ -133,16 +133,20 @@ class Cluster:
         observer: Observer,
         options: NodeOptions | None = None,
         layout: Layout | None = None,
-        table: BucketTable | None = None,
+        as_redis: bool = False,
+        grows: bool = False,
+        may_be_old: bool = False,
         skew_ms: float = 200.0,
         level: int = 0,
         may_upgrade: bool = False,
         slow_reads: bool = False,
         metadata: ClusterMetadata | None = None,
     ) -> None:
-        """`table` has the initial bucket settings, if they differ from `defaults`. `skew_ms` is the maximum clock skew.
-        `level` is the feature level, or 0 for the highest. With `may_upgrade`, some seeds start one level lower.
-        `metadata` is the first ring, instead of one made from `nodes` and `table`."""
+        """The cluster has the defaults of a new one, with `defaults` set over them. With `as_redis`, or if it `grows`
+        from one node, only their durability is set. `metadata` replaces that first ring.
+
+        `skew_ms` is the maximum clock skew. `level` is the feature level, or 0 for the highest. With `may_upgrade`,
+        some seeds start one level lower. With `may_be_old`, some have the defaults of release 0.12."""
         self.loop = loop
         self._skew_ms = skew_ms
         self._slow_reads = slow_reads
@@ -158,18 +162,17 @@ class Cluster:
         """The summed event counters of processes that have ended."""
         self.streams = streams
         self.layout = layout or Layout()
-        if metadata is None:
-            founding_ring = make_ring(nodes, defaults.n, self.layout)
-            metadata = ClusterMetadata(staged(founding_ring), table or bucket_table_with_defaults(defaults))
 
         self.upgrades = may_upgrade and not level and self.streams.stream("upgrade").chance(0.2)
         """True if the workload should raise the feature level while it runs."""
         self.level = max(level, FEATURE_LEVEL_MIN) if level else FEATURE_LEVEL_MAX - self.upgrades
 
-        self.syncs_commits = self.streams.stream("founding").chance(0.25)
+        self.syncs_commits = may_be_old and self.streams.stream("founding").chance(0.25)
         """True if the cluster stands for one that was created before 0.13, which syncs every transaction."""
-        metadata = metadata.at_level(self.level) if self.syncs_commits else metadata.founded_at(self.level)
-        self.founding = encode_metadata(metadata, 0)
+        founding_level = LEVEL_0_12 if self.syncs_commits else self.level
+        if metadata is None:
+            metadata = self._first_metadata(nodes, founding_level, as_redis, grows)
+        self.founding = encode_metadata(metadata.founded_at(founding_level).at_level(self.level), 0)
         """The cluster's first ring."""
         self.rings = Rings(self.founding, lambda: loop.now_us)
         self.rings.versions_in_use = self._versions_in_use
@@ -202,6 +205,13 @@ class Cluster:
         self.on_departed: Callable[[int, bool], None] = lambda number, has_failed: None
         """Called with (number, has_failed) when a node has left the cluster and exited. `has_failed` is true if its
         store refused writes."""
+
+    def _first_metadata(self, nodes: int, founding_level: int, as_redis: bool, grows: bool) -> ClusterMetadata:
+        members = make_members(nodes, self.layout)
+        metadata = new_metadata(CLUSTER_ID, members, self.layout.partitions, as_redis, founding_level)
+        if as_redis or grows:
+            return with_defaults(metadata, durability=self.defaults.durability)
+        return with_defaults(metadata, **settings_of(self.defaults))
 
     @cached_property
     def pins(self) -> bool:
@@ -568,12 +578,3 @@ def add_counts(sums: dict[str, int], counts: Mapping[str, int]) -> None:
 def counters_of(node: Node) -> dict[str, int]:
     """Return the event counters of this node's current process."""
     return node.ports.counters
-
-
-def bucket_table_with_defaults(defaults: BucketProperties) -> BucketTable:
-    """Return a table whose defaults are explicitly set to `defaults`."""
-    settings = {name: value for name, value in asdict(defaults).items() if value is not UNSET}
-    settings.pop("pinned_to", None)
-    if settings.pop("every_region", False):
-        settings["w"] = W_EACH_REGION
-    return BucketTable(defaults=BucketSettings(**settings))

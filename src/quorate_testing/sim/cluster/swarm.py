@@ -11,7 +11,7 @@ import msgspec
 
 from quorate.base.limits import KIB, MIB
 from quorate.base.options import NodeOptions
-from quorate.dynamo.ring.buckets import BucketProperties, BucketSettings, BucketTable, Durability, copies_for
+from quorate.dynamo.ring.buckets import BucketProperties, Durability
 from quorate_testing.sim.base.buckets import (
     BUCKET_CHANGING,
     BUCKET_ELEMENTS,
@@ -21,14 +21,12 @@ from quorate_testing.sim.base.buckets import (
     BUCKETS,
 )
 from quorate_testing.sim.base.fault_kinds import BLACKOUT, LOST_HOST, MEMBERSHIP, PROPERTIES, enabled
-from quorate_testing.sim.base.layout import REGIONS, Layout
+from quorate_testing.sim.base.layout import REGIONS, WORKERS_SHARE, Layout, draw_workers
 from quorate_testing.sim.base.options import ELEMENT_CLIENTS_MAX, SimOptions
 from quorate_testing.sim.base.random_streams import SeededRng, Streams
 
 CLIENTS_MIN, CLIENTS_MAX = 3, 8
 PARTITION_COUNTS: tuple[int, ...] = (16, 32, 32, 64)
-MEMBERS_ON_SHARED_HOSTS_MIN = 5
-"""With two members on each host, a smaller cluster would have fewer hosts than replicas."""
 CLUSTER_SIZES: tuple[int, ...] = (3, 4, 5, 5, 5, 6, 7)
 ELEMENTS_SHARE = 0.2
 """Share of seeds that add clients of counters and sets, if the options request none."""
@@ -85,13 +83,6 @@ class Choices(msgspec.Struct, frozen=True):
     grows: bool = False
     """True if the cluster starts as one node, and adds replicas as hosts join."""
 
-    @property
-    def table(self) -> BucketTable | None:
-        """Return the initial bucket settings, or None if all buckets use `defaults`."""
-        if not self.grows:
-            return None
-        return BucketTable(copies_for(1), BucketSettings(durability=self.defaults.durability))
-
 
 def choose(streams: Streams, options: SimOptions) -> Choices:
     """Draw the configuration of one run from its random `streams`, keeping whatever `options` specify."""
@@ -113,15 +104,15 @@ def choose(streams: Streams, options: SimOptions) -> Choices:
     strict += (BUCKET_ELEMENTS,) if of_elements.chance(0.5) else ()
     last_write_wins += (BUCKET_ELEMENTS,) if of_elements.chance(0.3) else ()
     nodes = 1 if grows else sum(regions) or nodes
-    layout = _choose_layout(streams.stream("options", "layout"), nodes, LOST_HOST in enabled(options.faults, streams))
+    layout = _choose_layout(streams, options, nodes, is_fixed=grows or bool(options.nodes), regions=regions)
     if regions:
-        layout = msgspec.structs.replace(layout, members_on_host=1, regions=regions, distances_ms=distances_ms)
+        layout = msgspec.structs.replace(layout, distances_ms=distances_ms)
     of_clients = streams.stream("options", "clients")
     clients = CLIENTS_MIN + of_clients.below(CLIENTS_MAX - CLIENTS_MIN + 1)
     n = min(3, max(regions, default=nodes))
     quorum = n // 2 + 1
     return Choices(
-        nodes=nodes,
+        nodes=sum(layout.workers),
         defaults=BucketProperties(n=n, r=quorum, w=quorum, durability=durability),
         options_of_nodes=options_of_nodes,
         next_day=next_day,
@@ -151,7 +142,7 @@ def _choose_changing_buckets(streams: Streams, options: SimOptions, regions: boo
 
 
 def _choose_regions(rng: SeededRng, options: SimOptions) -> tuple[tuple[int, ...], tuple[float, ...]]:
-    """Return the number of members in each region, and the latencies between regions. Empty for a single region."""
+    """Return the number of hosts in each region, and the latencies between regions. Empty for a single region."""
     several, count = rng.chance(REGIONS_SHARE), rng.choice((2, 2, 3))
     if options.regions or options.nodes or options.mutant:
         several, count = options.regions > 1, options.regions
@@ -160,9 +151,13 @@ def _choose_regions(rng: SeededRng, options: SimOptions) -> tuple[tuple[int, ...
     return (tuple(sizes[:count]) if several else ()), distances_ms
 
 
-def _choose_layout(rng: SeededRng, nodes: int, wants_workers: bool) -> Layout:
-    shared = (rng.chance(0.3) or wants_workers) and nodes >= MEMBERS_ON_SHARED_HOSTS_MIN
-    return Layout(rng.choice(PARTITION_COUNTS), members_on_host=2 if shared else 1, zones=rng.choice((1, 1, 2, 3)))
+def _choose_layout(
+    streams: Streams, options: SimOptions, nodes: int, is_fixed: bool, regions: tuple[int, ...]
+) -> Layout:
+    rng = streams.stream("options", "layout")
+    share = 1.0 if LOST_HOST in enabled(options.faults, streams) else WORKERS_SHARE
+    workers = draw_workers(streams, nodes, is_fixed=is_fixed, has_regions=bool(regions), share=share)
+    return Layout(rng.choice(PARTITION_COUNTS), workers, zones=rng.choice((1, 1, 2, 3)), regions=regions)
 
 
 def durability_of(streams: Streams, options: SimOptions) -> Durability:

@@ -144,6 +144,7 @@ class MixedSimulation:
             skew_ms=rng.choice((0.0, 0.0, 3.0, 40.0)),
             level=self.options.level,
             slow_reads=has_slow_reads(self._streams, self.options),
+            may_be_old=True,
             may_upgrade="fault" in self._features,
         )
 

@@ -315,13 +315,13 @@ class Dispatcher:
                 )
             if entry.everywhere:
                 self._check_every_region(entry, dots)
-            if entry.w > 1 and self.cluster.layout.members_on_host > 1:
+            if entry.w > 1 and self.cluster.layout.has_workers:
                 self._check_hosts(entry, dots)
 
     def _check_hosts(self, entry: WriteEntry, dots: list[Dot]) -> None:
         """Check that the write is on several hosts, if the key's replicas are all on different hosts."""
         cluster, key = self.cluster, entry.storage_key
-        machines, replicas = cluster.machines, cluster.replicas(key)
+        machines, replicas = cluster.machines, cluster.replicas(key, entry.region)
         if cluster.ring.transition is not None or cluster.count_damaged_copies(key):
             return
         hosts = {machines[member].own.host for dot in dots for member in cluster.copies.holders(key, dot)}

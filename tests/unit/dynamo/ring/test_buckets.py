@@ -12,7 +12,6 @@ from quorate.dynamo.ring.buckets import (
     BucketTable,
     default_properties,
 )
-from quorate_testing.sim.cluster.cluster import bucket_table_with_defaults
 
 
 def n_r_w_of_bucket(table: BucketTable, bucket: bytes) -> tuple[int, int, int]:
@@ -69,7 +68,7 @@ def test_invalid_properties_are_refused(bucket: bytes, changes: dict[str, str], 
 
 def test_explicitly_set_defaults_apply_to_every_bucket() -> None:
     wanted = BucketProperties(n=1, r=1, w=1, strict=True)
-    assert bucket_table_with_defaults(wanted).properties(b"any") == wanted
+    assert BucketTable(defaults=BucketSettings(n=1, r=1, w=1, strict=True)).properties(b"any") == wanted
 
 
 def test_a_conflicts_none_bucket_does_not_inherit_a_default_of_w_each() -> None:
