@@ -18,7 +18,7 @@ from quorate.base.members import Departed, Member
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
-from quorate.dynamo.ring.buckets import BucketProperties, BucketTable, copies_for
+from quorate.dynamo.ring.buckets import BucketProperties, BucketSettings, BucketTable, copies_for
 from quorate.dynamo.ring.transition import StagedRing, staged
 from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.versions.record import Context
@@ -34,7 +34,7 @@ from quorate.node.node import Node
 from quorate.storage.envelope import unpack
 from quorate.values.requests import PutRequest
 from quorate.values.versions.write_rules import EXPIRED_KEPT_MS
-from quorate_testing.sim.cluster.cluster import bucket_table_with_defaults
+from quorate_testing.sim.base.founding import settings_of
 from tests.support.clusters.small_machine import DictEngine, Ports, World
 
 _wire = msgspec.msgpack.Encoder()
@@ -551,7 +551,7 @@ def founding(
 ) -> RingValue:
     """Return the first metadata of a cluster, with `defaults` or those that follow from its size."""
     table = (
-        bucket_table_with_defaults(defaults)
+        BucketTable(defaults=BucketSettings(**settings_of(defaults)))
         if defaults is not None
         else BucketTable(copies_for(count_hosts(ring.members)))
     )
