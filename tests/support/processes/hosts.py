@@ -56,12 +56,12 @@ class ServiceHost:
     def signal_worker(self, index: int, number: int) -> None:
         os.kill(self.process.pids[f"{self.name}.{index}"], number)
 
-    def redis(self, worker: int = 0, **options: Any) -> Redis:
+    def redis(self, worker: int = 0, password: str = PASSWORD, **options: Any) -> Redis:
         """A client of one worker, or of the shared port. It does not retry."""
         return Redis(
             "127.0.0.1",
             self.port + worker,
-            password=PASSWORD,
+            password=password,
             socket_timeout=30,
             retry=Retry(NoBackoff(), 0),
             **options,
