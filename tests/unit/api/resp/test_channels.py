@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from itertools import count
+from itertools import count, islice
 
 import pytest
 
@@ -79,6 +79,19 @@ def test_a_busy_channel_needs_few_lookups_and_still_finds_a_new_subscriber() -> 
     subscriber = cluster.client(2, f"SUBSCRIBE {channel}")
     assert publisher.call(f"PUBLISH {channel} late") == 1
     assert texts(subscriber) == ["late"]
+
+
+def test_a_new_subscriber_is_found_at_any_age_of_the_publishers_cached_answer() -> None:
+    cluster = started()
+    directories = Directories(cluster.nodes[5].view, 5)
+    names = (f"c{one}" for one in count() if directories.to_ask((CHANNEL, b"c%d" % one)) == 5)
+    channels = list(islice(names, 22))
+    publisher = cluster.client(1, *[f"PUBLISH {channel} early" for channel in channels for _ in range(2)])
+    for channel in channels:
+        publisher.wait(CACHED_MS / 20)
+        subscriber = cluster.client(2, f"SUBSCRIBE {channel}")
+        assert publisher.call(f"PUBLISH {channel} late") == 1
+        assert texts(subscriber) == ["late"]
 
 
 def test_a_scripts_messages_keep_their_order_and_count_all_subscribers() -> None:

@@ -64,6 +64,16 @@ def test_only_a_member_that_stays_unready_degrades_its_host():
     assert "read-only" in judge_host([ready("h.1"), run(ready("h.2"), 100, Heartbeat("read-only"))]).degraded
 
 
+def test_a_recovered_worker_is_healthy_and_may_briefly_be_unready_again():
+    worker = run(ready("h.2"), limits.WORKER_UNREADY_S + 1, Heartbeat("read-only"))
+    workers = [ready("h.1"), worker]
+    assert judge_host(workers).degraded
+    run(worker, 1, READY)
+    assert judge_host(workers) == HEALTHY
+    run(worker, limits.WORKER_UNREADY_S - 1, Heartbeat("read-only"))
+    assert judge_host(workers) == HEALTHY
+
+
 @pytest.mark.parametrize(
     ("hosts", "down", "expected"), [("aabbcc", {1, 3, 5}, True), ("aabbcc", {1, 3}, False), ("aa", {1}, False)]
 )
