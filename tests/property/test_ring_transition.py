@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 from quorate.base.errors import CallerError
 from quorate.base.members import Member
 from quorate.dynamo.quorum.put_tally import FAIL, SUCCEED, WAIT, JointPutTally, PutTally
+from quorate.dynamo.ring.claim import claim
 from quorate.dynamo.ring.preference import PreferenceLists
 from quorate.dynamo.ring.schemes import Quorum, sources_awaited
 from quorate.dynamo.ring.transition import Side, Stage, StagedRing, staged
@@ -357,6 +358,7 @@ def test_a_plan_predicts_its_moves_copies_and_shares_correctly(seed: int) -> Non
     rings = random_ring_versions(rng, 1, [DEFAULT_QUORUM])
     ring = rings[-1]
     plan = random_plan(ring, rng, [DEFAULT_QUORUM])
+    assert_few_copies(Side(ring.members, ring.owners), plan.after, 3)
     assert has_workers(ring.members, plan.after.members) or len(plan.moves) <= plan.fewest_moves * 1.05
     owners = list(ring.owners)
     for move in plan.moves:
@@ -417,7 +419,7 @@ def assert_replicas_apart(ring: StagedRing, n: int) -> None:
 
 
 def has_workers(*sides: list[Member]) -> bool:
-    """True if further tokens may move to keep lanes. `test_alignment` bounds the data that such plans copy."""
+    """True if further tokens may move to keep lanes. `assert_few_copies` bounds the data that such plans copy."""
     return any(len(hosts_of(members)) < len(members) for members in sides)
 
 
@@ -430,6 +432,26 @@ def assert_few_moves(before: Side, after: Side) -> None:
     taken = sum(max(0, least - held[number]) for number, (least, _) in shares.items())
     moved = sum(old != new for old, new in zip(before.owners, after.owners, strict=True))
     assert has_workers(before.members, after.members) or moved <= 1.05 * max(given, taken)
+
+
+def copies_of(side: Side, n: int) -> set[tuple[int, int]]:
+    """Return (partition, member) for each stored copy."""
+    lists = PreferenceLists(side)
+    return {(partition, number) for partition in range(len(side.owners)) for number in lists.replicas(partition, n)}
+
+
+def assert_few_copies(before: Side, after: Side, n: int) -> None:
+    """Check that a plan copies at most 1.5 times as much as one that ignores lanes, plus two tokens for rounding.
+
+    A host whose workers change may also deal its own copies anew among them.
+    """
+    held = copies_of(before, n)
+    without_lanes = Side(after.members, claim(before.owners, after.members, len(before.owners), n))
+    changed_hosts = {one.host for one in set(before.members) ^ set(after.members)}
+    reshaped = [host for host in hosts_of(after.members) if len(host) > 1 and host[0].host in changed_hosts]
+    workers = {one.number for host in reshaped for one in host}
+    dealt_anew = sum(number in workers for _, number in held)
+    assert len(copies_of(after, n) - held) <= 1.5 * len(copies_of(without_lanes, n) - held) + dealt_anew + 2 * n
 
 
 def begin_random_change(
@@ -477,6 +499,8 @@ def test_any_sequence_of_membership_changes_keeps_rings_balanced_and_moves_few_p
     for earlier, later in pairwise(rings):
         assert later.version > earlier.version and later.last_number >= earlier.last_number
         assert later.departed[: len(earlier.departed)] == earlier.departed
+        if earlier.transition is None and later.transition is not None:
+            assert_few_copies(later.transition.before, later.transition.after, n)
     for ring in rings:
         for side in sides_of(ring):
             assert_balanced(side)

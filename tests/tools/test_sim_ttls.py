@@ -7,11 +7,12 @@ from msgspec.structs import replace
 from quorate.dynamo.versions.kinds import EXPIRY_CHANGED, with_ttl_changes
 from quorate.dynamo.versions.record import Record, Sibling
 from quorate.dynamo.versions.version_vectors import COUNTERS_PER_PUT
+from quorate.values.versions.ended_entries import new_forward_id
 from quorate_testing.sim.base.check_names import Check
 from quorate_testing.sim.base.history import History, LifetimeEntry
 from quorate_testing.sim.checks.checkers import check_no_value_rewritten
 from quorate_testing.sim.storage.ttl_client import check_lifetimes, least_change_counts
-from tests.tools.sim_histories import FIRST_RECORD, KEY, A, failed_checks, observer_of, record, sibling, write
+from tests.tools.sim_histories import FIRST_RECORD, KEY, A, B, failed_checks, observer_of, record, sibling, write
 
 REWRITTEN_RECORD = record({A: 2}, sibling(A, 2, b"one"))
 
@@ -73,3 +74,18 @@ def test_a_value_that_is_shown_with_the_ttl_of_a_later_one_need_not_have_its_cou
         return Sibling(actor, 1, actor, b"v", kind=with_ttl_changes(0, changes), expiry_ms=900)
 
     assert least_change_counts([shown(1, 3), shown(2, 5), shown(3, 5)], 700) == {(1, 1): 4, (2, 1): 1, (3, 1): 6}
+
+
+def test_the_versions_of_a_repeated_forward_are_bounded() -> None:
+    forward_id = new_forward_id(lambda bound: 7)
+
+    def failed_with(*actors: int) -> list[str]:
+        versions = [
+            sibling(actor, 10**6 * place + 1, b"one", operation=forward_id) for place, actor in enumerate(actors)
+        ]
+        observer = observer_of(*[record({one.actor: one.counter}, one) for one in versions])
+        return failed_checks(check_no_value_rewritten([write(b"one", acked={A: 1})], observer))
+
+    assert failed_with(A, A, B, B) == []
+    assert failed_with(A, A, A) == [Check.RESURRECTION]
+    assert failed_with(*range(A, A + 7)) == [Check.RESURRECTION]

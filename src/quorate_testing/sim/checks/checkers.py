@@ -20,6 +20,7 @@ stale-read.
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Mapping, Sequence
 
 from quorate.base.keyspace import split_storage_key
@@ -44,6 +45,8 @@ from quorate_testing.sim.base.history import (
 from quorate_testing.sim.observers.observer import Observer
 from quorate_testing.sim.observers.tombstones import CollectedTombstones
 
+COORDINATORS_MAX = 6
+"""A forwarded put has a first attempt, and up to five repeats."""
 EMPTY_RECORD = Record({}, [])
 _OPERATION_ID_AGE_MAX_MS = REQUEST_TIMEOUT_MAX_MS + CLOCK_SKEW_MAX_MS
 """A write records the operation id of a value that it replaces only if the value is younger than this."""
@@ -180,7 +183,8 @@ def check_no_value_rewritten(writes: Sequence[WriteEntry], observer: Observer) -
 
     An extra version comes from a node that read the value and wrote it again, which can undo its replacement. With an
     operation id, a node may also have sent the put twice, and a put may get a second version in its second round.
-    Dots from one put's block of counters count as one version, and so do those with one id of a node.
+    Dots from one put's block of counters count as one version. A node may repeat a forwarded put at other
+    coordinators, under one id. Each of them may then make two versions.
     """
     return [
         Violation(
@@ -189,16 +193,23 @@ def check_no_value_rewritten(writes: Sequence[WriteEntry], observer: Observer) -
             f"{observer.dots_of(write)}",
         )
         for write in writes
-        if not (write.operation or write.delete)
-        and _count_versions(write, observer) > 2 * (len(write.acks) + write.attempts_unknown + write.attempts_open)
+        if not (write.operation or write.delete) and _has_too_many_versions(write, observer)
     ]
 
 
-def _count_versions(write: WriteEntry, observer: Observer) -> int:
+def _has_too_many_versions(write: WriteEntry, observer: Observer) -> bool:
     siblings = [observer.dots[write.storage_key][dot] for dot in observer.dots_of(write)]
-    repeated = {one.operation for one in siblings if is_forward_id(one.operation)}
-    others = {(one.actor, end_of_block(one.counter)) for one in siblings if one.operation not in repeated}
-    return len(repeated) + len(others)
+    versions = {(one.actor, end_of_block(one.counter)): one.operation for one in siblings}
+    by_coordinator = Counter(
+        (operation, actor) for (actor, _), operation in versions.items() if is_forward_id(operation)
+    )
+    coordinators = Counter(operation for operation, _ in by_coordinator)
+    attempts = len(write.acks) + write.attempts_unknown + write.attempts_open
+    return (
+        len(versions) - by_coordinator.total() + len(coordinators) > 2 * attempts
+        or any(count > 2 for count in by_coordinator.values())
+        or any(count > COORDINATORS_MAX for count in coordinators.values())
+    )
 
 
 def check_replicas_equal(

@@ -12,6 +12,7 @@ from quorate.api.resp.peers.sentinel import DATABASE_BY_SUFFIX
 from quorate.base import limits, measures, traffic
 from quorate.base.admission.background import WINDOWS_KEPT
 from quorate.data.tables.catalog import _CACHED_TABLES_MAX
+from quorate.dynamo.bulk import Lane
 from quorate.dynamo.quorum.forward import FORWARDS_SEEN_MAX
 from quorate.dynamo.store.merkle import LEAVES_MAX
 from quorate.interface.reports.command_log import SLOW_LOG_LENGTH_MAX
@@ -109,7 +110,6 @@ OPAQUE: Final = frozenset(
         "Sentinel._choices",
         "Backlogs._samples",
         "Links._losses_ms",
-        "Links.by_destination",
         "RegionSender.delays",
         "OneWayLatencies._current_window",
         "OneWayLatencies._previous_window",
@@ -134,6 +134,7 @@ _BY_MEMBER: Final = (
     "Incarnations._attested_by_member",
     "Incarnations._peer_histories",
     "LimitSurvey._replies",
+    "Link._progress_by_member",
     "Links._fragments",
     "Links._losses_ms",
     "Links._queued_notice_ms",
@@ -214,6 +215,7 @@ def allowances(cluster: Cluster) -> dict[str, int]:
         "Forest._leaves": forests * partitions * LEAVES_MAX,
         "StagedRing.owners": partitions,
         "IndexEntries._declared_indexes": indexed_buckets,
+        "Link._queued_bytes": members * len(Lane),
         "RecentLatencies._newer_snapshot": 2 * measures.BUCKETS,
         "RecentLatencies._older_snapshot": 2 * measures.BUCKETS,
         # Between distant regions, some background request is always in flight.

@@ -26,6 +26,31 @@ def test_a_joining_host_copies_little_more_than_its_share(hosts, workers):
     assert copies(before, shape.groups()) <= 1.05 * 3 * 1024 / (hosts + 1)
 
 
+@pytest.mark.sample(3)
+@pytest.mark.parametrize(
+    ("workers", "leaving", "factor"),
+    [
+        ([4] * 4, 4, 1.05),
+        ([5] * 7, 5, 1.05),
+        ([8, 4, 6, 2], 8, 1.05),
+        ([2] * 3, 1, 1.05),
+        ([4] * 3, 1, 1.05),
+        ([16] * 3, 1, 1.25),
+        # With more hosts than replicas, the host's other workers take over the lane, and then pass on their surplus.
+        ([4] * 4, 1, 1.65),
+        ([8] * 4, 1, 1.8),
+        ([5] * 7, 1, 1.7),
+    ],
+    ids=str,
+)
+def test_a_departure_copies_a_bounded_multiple_of_what_the_leaving_workers_held(workers, leaving, factor):
+    shape = Shape(workers)
+    before = shape.groups()
+    leavers = shape.workers_of("h0")[-leaving:]
+    shape.change(plan_leave, leavers)
+    assert copies(before, shape.groups()) <= factor * sum(stored(before)[number] for number in leavers)
+
+
 @pytest.mark.sample(2)
 @pytest.mark.parametrize(("old", "new"), [(1, 4), (2, 3), (4, 8), (8, 9), (3, 16)])
 def test_hosts_that_add_workers_in_turn_copy_their_share_and_end_aligned(old, new):
