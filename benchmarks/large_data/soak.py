@@ -36,7 +36,7 @@ from benchmarks.large_data.soak_report import NODE_CURVES, Sample, judge, plot
 from benchmarks.large_data.soak_workloads import Workload
 from benchmarks.shared.local_nodes import QUORATE_COMMAND, Nodes, running_cluster, say
 
-RATE_DEFAULT = 200
+RATE_DEFAULT = 50
 CACHE_BYTES_PER_S = 2_000_000
 PIPELINES_PER_S = 2
 OUTAGE_BEGINS = 1 / 20
