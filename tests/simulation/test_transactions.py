@@ -10,7 +10,7 @@ import pytest
 
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.run import quiet_logs, run
-from quorate_testing.sim.transactions.dialogue import Answer, Dialogue, spread_keys
+from quorate_testing.sim.transactions.dialogue import Answer, Dialogue
 from quorate_testing.sim.transactions.intents import describe_progress, unfinished_transactions
 from quorate_testing.sim.transactions.run import TransactionSimulation
 from tests.simulation.tiers import tiers
@@ -75,7 +75,9 @@ def test_keys_are_consistent_and_usable_within_two_seconds_after_their_transacti
     power: bool,
 ) -> None:
     options = SimOptions(workload="transactions", faults=(), nodes=5, regions=1, durability="fsync")
-    simulation, keys, steps = TransactionSimulation(1, options), spread_keys("counter", 3), Counter[str]()
+    simulation = TransactionSimulation(1, options)
+    keys = simulation.load.table.spread_keys("counter", 3)
+    steps = Counter[str]()
     cluster, table = simulation.cluster, simulation.load.table
     end: Callable[[int], object] = cluster.lose_power if power else cluster.kill
     count, died_us = 0, 0

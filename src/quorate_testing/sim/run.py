@@ -168,6 +168,7 @@ class Simulation:
             strict_buckets=choices.strict_buckets,
             changing=choices.changing,
             every_region=choices.every_region,
+            databases=choices.databases,
         )
         return Workload(
             self.cluster,

@@ -15,7 +15,7 @@ import hiredis
 from quorate.base.errors import Unavailable
 from quorate.base.limits import KIB
 from quorate.client.wire.protocol import encode
-from quorate_testing.sim.transactions.dialogue import CONNECTION_LOST, Dialogue, Words, in_buckets
+from quorate_testing.sim.transactions.dialogue import BUCKETS, CONNECTION_LOST, Dialogue, Words, in_buckets
 
 T = TypeVar("T")
 
@@ -46,7 +46,7 @@ async def run_dialogue(address: str, password: str, dialogue: Dialogue[T], suffi
             if isinstance(step, int | float):
                 await asyncio.sleep(step / 1000)
             else:
-                replies = await _exchange(reader, writer, in_buckets(step, suffix), REPLY_TIMEOUT_S)
+                replies = await _exchange(reader, writer, in_buckets(step, BUCKETS, suffix), REPLY_TIMEOUT_S)
     finally:
         writer.close()
 

@@ -23,6 +23,7 @@ from typing import Final
 
 from quorate_testing.processes import LaunchError
 from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.fault_lengths import fault_length_ms
 from quorate_testing.sim.base.history import Violation
 from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.trials import healing
@@ -86,6 +87,11 @@ class FaultTarget:
         await asyncio.sleep(self.rng.uniform(low_s, high_s))
         self.workload.check()
 
+    async def let_fault_last(self, shortest_s: float = 0.0) -> None:
+        """Let the clients run for the length of one fault."""
+        await asyncio.sleep(max(shortest_s, fault_length_ms(self.rng) / 1000))
+        self.workload.check()
+
     def end_cycle(self) -> None:
         self._on_cycle_end()
 
@@ -98,7 +104,7 @@ async def kill(scene: FaultTarget) -> None:
         for victim in victims:
             await victim.kill()
         scene.count("kill two" if len(victims) > 1 else "kill")
-        await scene.load(0.0, 1.2)
+        await scene.let_fault_last()
         for victim in victims:
             await victim.start()
         if scene.rng.chance(0.3):
@@ -121,8 +127,7 @@ async def pause(scene: FaultTarget) -> None:
         for victim in victims:
             victim.pause()
         scene.count("pause two" if len(victims) > 1 else "pause")
-        # Pauses range from below to above the timeout of a silent connection.
-        await scene.load(0.05, 3.0)
+        await scene.let_fault_last()
         for victim in victims:
             victim.resume()
         scene.end_cycle()
@@ -189,7 +194,7 @@ async def restart(scene: FaultTarget) -> None:
             if code:
                 raise TrialError(f"{victim.name} was asked to stop, and exited with code {code}:\n{victim.log_tail()}")
         scene.count("restart two" if len(victims) > 1 else "restart")
-        await scene.load(0.0, 1.0)
+        await scene.let_fault_last()
         for victim in victims:
             await victim.start()
         for victim in victims:
@@ -216,7 +221,7 @@ async def network(scene: FaultTarget) -> None:
         await scene.load(0.1, 0.5)
         # Start with each kind in turn, so that a short trial covers them all.
         await (kinds[cycle] if cycle < len(kinds) else scene.rng.choice(kinds))()
-        await scene.load(0.3, 3.5)
+        await scene.let_fault_last(0.0 if dropped else 0.3)  # One fault must be seen to drop packets.
         dropped += await net.heal()
         scene.end_cycle()
     if not dropped:

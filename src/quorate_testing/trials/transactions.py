@@ -22,6 +22,7 @@ from typing import Final
 
 from quorate.base.errors import Unavailable
 from quorate_testing.processes import WAIT_S
+from quorate_testing.sim.base.fault_lengths import fault_length_ms
 from quorate_testing.sim.base.random_streams import SeededRng, Streams
 from quorate_testing.sim.transactions.dialogue import BUCKETS, Dialogue, Table
 from quorate_testing.sim.transactions.scenarios import all_scenarios
@@ -142,7 +143,7 @@ class TransactionTrial:
             await node.wait_ready()
         kind = rng.choice(("kill", "pause", "partition"))
         victims = rng.sample([node for node in nodes if node.ready], 2 if rng.chance(0.25) else 1)
-        lasts_s = rng.uniform(1.5, 3.5) if rng.chance(0.15) else rng.uniform(0.1, 0.9)
+        lasts_s = fault_length_ms(rng) / 1000
         if kind == "kill":
             for node in victims:
                 await node.kill()

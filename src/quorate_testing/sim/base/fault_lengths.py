@@ -18,7 +18,7 @@ class RandomSource(Protocol):
     def uniform(self, low: float, high: float, /) -> float: ...
 
 
-def fault_length_ms(random: RandomSource) -> int:
-    """Draw a length from 10 ms to 30 s, evenly in its logarithm."""
-    factor: float = (FAULT_MAX_MS / FAULT_MIN_MS) ** random.uniform(0.0, 1.0)
+def fault_length_ms(random: RandomSource, longest_ms: int = FAULT_MAX_MS) -> int:
+    """Draw a length from 10 ms to `longest_ms`, evenly in its logarithm."""
+    factor: float = (longest_ms / FAULT_MIN_MS) ** random.uniform(0.0, 1.0)
     return round(FAULT_MIN_MS * factor)

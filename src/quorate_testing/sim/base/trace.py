@@ -12,6 +12,8 @@ from collections.abc import Callable
 
 import xxhash
 
+from quorate_testing.sim.base.value_sizes import shorten_padding
+
 Watch = Callable[[int, int, int, bytes, Callable[[], str]], None]
 """Called as watch(time in microseconds, actor, kind, content, function that formats the line)."""
 
@@ -37,7 +39,7 @@ class Trace:
         self._hash.update(_EVENT_HEADER.pack(time_us, actor, kind))
         self._hash.update(content)
         if self._write_line is not None:
-            self._write_line(f"{time_us / 1000:12.3f}  {line()}")
+            self._write_line(f"{time_us / 1000:12.3f}  {shorten_padding(line())}")
         if self.watch is not None:
             self.watch(time_us, actor, kind, content, line)
 

@@ -12,14 +12,17 @@ from fnmatch import fnmatchcase
 from functools import partial
 from typing import Any, Final
 
+from quorate.base.databases import DATABASES
 from quorate.base.options import NodeOptions
 from quorate.dynamo.ring.buckets import BucketProperties
+from quorate_testing.sim.base.fault_lengths import fault_length_ms
 from quorate_testing.sim.base.history import Violation
 from quorate_testing.sim.base.layout import Layout, draw_workers
 from quorate_testing.sim.base.loop import VirtualLoop
 from quorate_testing.sim.base.options import Outcome, SimOptions
 from quorate_testing.sim.base.random_streams import Streams
 from quorate_testing.sim.base.trace import Trace
+from quorate_testing.sim.base.value_sizes import ValueSizes, shorten_padding
 from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.mixed.operator import Operator
 from quorate_testing.sim.mixed.redis_port import Connection, RedisPorts
@@ -42,7 +45,7 @@ class _Subscriber:
         self.name = name
         self.connection = connection
         self.expected: list[str] = []
-        """Each message is its node's number, and a serial number."""
+        """Each message is its node's number, a serial number, and perhaps padding."""
 
     def wants(self, command: str, channel: str) -> bool:
         return (command == "SPUBLISH") == (self.command == "SSUBSCRIBE") and fnmatchcase(channel, self.name)
@@ -50,10 +53,10 @@ class _Subscriber:
     def problem(self, checks_order: bool) -> str:
         received = [one[-1] for one in self.connection.pushed_messages()]
         if missed := [one for one in self.expected if one not in received]:
-            return f"missed {missed[:5]}"
+            return shorten_padding(f"missed {missed[:5]}")
         if len(set(received)) < len(received):
             return "got a message twice"
-        by_node = sorted([tuple(map(int, one.split())) for one in received], key=lambda one: one[0])
+        by_node = sorted([tuple(map(int, one.split()[:2])) for one in received], key=lambda one: one[0])
         return "got messages out of order" if checks_order and by_node != sorted(by_node) else ""
 
 
@@ -87,6 +90,8 @@ class ChannelSimulation:
             as_redis=self._rng.chance(0.5),
         )
         self._ports = RedisPorts(self.cluster)
+        self._sizes = ValueSizes(streams)
+        self._databases = self._rng.choice((1, DATABASES))
         self._operator = Operator(self.cluster)
         self._has_pauses = "pause" in options.faults and self._rng.chance(0.5)
         self._leaver = 0 if len(sizes) > 1 else 1 + self._rng.below(sum(workers))
@@ -165,8 +170,13 @@ class ChannelSimulation:
     def _pause(self) -> None:
         process = self.cluster.machines[self._rng.choice(self._nodes)].process
         assert process is not None
-        process.pause(self.loop.now_us + 1_000 * self._rng.below(PAUSE_MS_MAX))
+        process.pause(self.loop.now_us + 1_000 * fault_length_ms(self._rng, PAUSE_MS_MAX))
         self._pauses += 1
+
+    def _select(self) -> list[list[str]]:
+        """Return the commands that choose a client's database. All databases share the same channels."""
+        database = self._rng.below(self._databases)
+        return [["SELECT", str(database)]] if database else []
 
     def _subscribe(self) -> None:
         rng = self._rng
@@ -185,17 +195,17 @@ class ChannelSimulation:
             self.loop.after_ms(LISTENING_MS, partial(self._listening.remove, subscriber))
             self.loop.after_ms(LISTENING_MS + DELIVERY_MS_MAX, partial(self._check, subscriber))
 
-        subscriber.connection.send([[command, name]], on_confirmed)
+        subscriber.connection.send([*self._select(), [command, name]], on_confirmed)
 
     def _publish(self, command: str, channel: str) -> None:
         number = self._rng.choice(self._nodes)
         self._counts["publish"] += 1
-        message = f"{number} {self._counts['publish']}"
+        message = self._sizes.pad(f"{number} {self._counts['publish']} ")
         for subscriber in self._listening:
             if subscriber.wants(command, channel):
                 subscriber.expected.append(message)
         connection = self._ports.connect(number)
-        connection.send([[command, channel, message]], lambda replies: connection.hang_up())
+        connection.send([*self._select(), [command, channel, message]], lambda replies: connection.hang_up())
 
     def _check(self, subscriber: _Subscriber) -> None:
         self._counts["subscribers checked"] += 1

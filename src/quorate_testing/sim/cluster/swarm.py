@@ -20,6 +20,7 @@ from quorate_testing.sim.base.buckets import (
     BUCKET_SIBLINGS,
     BUCKETS,
 )
+from quorate_testing.sim.base.databases import draw_databases
 from quorate_testing.sim.base.fault_kinds import BLACKOUT, LOST_HOST, MEMBERSHIP, PROPERTIES, enabled
 from quorate_testing.sim.base.layout import REGIONS, WORKERS_SHARE, Layout, draw_workers
 from quorate_testing.sim.base.options import ELEMENT_CLIENTS_MAX, SimOptions
@@ -80,6 +81,8 @@ class Choices(msgspec.Struct, frozen=True):
     """Buckets whose n, r and w change."""
     every_region: tuple[bytes, ...] = ()
     """Buckets with w=each."""
+    databases: tuple[bytes, ...] = ()
+    """The buckets of numbered databases, which keep siblings."""
     grows: bool = False
     """True if the cluster starts as one node, and adds replicas as hosts join."""
 
@@ -128,6 +131,7 @@ def choose(streams: Streams, options: SimOptions) -> Choices:
         register_clients=options.register_clients,
         changing=changing,
         every_region=(BUCKET_LAST_WRITE_WINS,) if streams.stream("options", "w=each").chance(0.3) and regions else (),
+        databases=() if grows else tuple(draw_databases(streams, 1)),
         grows=grows,
     )
 

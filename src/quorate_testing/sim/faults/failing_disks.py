@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from quorate.base.errors import StorageError
 from quorate_testing.sim.base.fault_kinds import DISK_ERROR, DISK_FULL, READ_ONLY
+from quorate_testing.sim.base.fault_lengths import fault_length_ms
 from quorate_testing.sim.cluster.cluster import Machine
 from quorate_testing.sim.faults.context import FaultContext, FaultInstance, Injector
 from quorate_testing.sim.machine.disk import Operation
@@ -63,7 +64,8 @@ class FailingDisks:
         rng = fault.rng
         nearly, quite = rng.choice(((True, False), (False, True), (True, True)))
         free = rng.uniform(0.0, 0.019)
-        lasts_ms, quite_ms = rng.uniform(1_000.0, 12_000.0), rng.uniform(100.0, 4_000.0)
+        lasts_ms = fault_length_ms(rng)
+        quite_ms = rng.uniform(100.0, 4_000.0)
         stored = rng.chance(0.5)
         machine = self._choose_victim(fault)
         if machine is None:
@@ -94,7 +96,7 @@ class FailingDisks:
     def _fail_operations(self, fault: FaultInstance, why: str, operations: tuple[Operation, ...]) -> str:
         rng = fault.rng
         stored = rng.chance(0.5)
-        lasts_ms = rng.uniform(20.0, 1_000.0) if rng.chance(0.3) else rng.uniform(1_000.0, 12_000.0)
+        lasts_ms = fault_length_ms(rng)
         machine = self._choose_victim(fault)
         if machine is None:
             return ""

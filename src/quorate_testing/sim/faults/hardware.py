@@ -11,6 +11,7 @@ from quorate.base.ports import Space
 from quorate.dynamo.store.hint import split_hint_key
 from quorate.dynamo.store.journal import PREFIX as TREES
 from quorate_testing.sim.base.fault_kinds import BIT_FLIP
+from quorate_testing.sim.base.fault_lengths import fault_length_ms
 from quorate_testing.sim.faults.context import FaultContext, FaultInstance, Injector
 
 CLOCK_JUMPS_MS = (50, 2_000, 30_000, 600_000, 3_600_000, 13 * 3_600_000)
@@ -41,7 +42,7 @@ class HardwareFaults:
         number = rng.choice(self._fault_context.cluster.present_machines())
         by_ms = rng.choice(CLOCK_JUMPS_MS) * (1 if rng.chance(0.5) else -1)
         self._move_wall_clock(number, by_ms)
-        self._fault_context.undo_later(rng.uniform(200.0, 10_000.0), lambda: self._move_wall_clock(number, -by_ms))
+        self._fault_context.undo_later(fault_length_ms(rng), lambda: self._move_wall_clock(number, -by_ms))
         return f"n{number} by {by_ms} ms"
 
     def _move_wall_clock(self, number: int, by_ms: int) -> None:
@@ -62,7 +63,7 @@ class HardwareFaults:
             for disk in disks:
                 disk.recover()
 
-        self._fault_context.undo_later(rng.uniform(500.0, 8_000.0), recover)
+        self._fault_context.undo_later(fault_length_ms(rng), recover)
         return f"{slow}, a sync takes {mean_ms} ms"
 
     def _inject_bit_flip(self, fault: FaultInstance) -> str:

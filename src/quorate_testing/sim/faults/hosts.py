@@ -10,10 +10,10 @@ from functools import partial
 from typing import Final
 
 from quorate_testing.sim.base.fault_kinds import BLACKOUT, LOST_HOST, REBOOT_TWO, SLOW_HOST
+from quorate_testing.sim.base.fault_lengths import fault_length_ms
 from quorate_testing.sim.faults.context import FaultContext, FaultInstance, Injector
 from quorate_testing.sim.faults.processes import ProcessFaults
 
-SHORT_ABSENCE_MS: Final = (20.0, 2_000.0)
 LONG_ABSENCE_MS: Final = (15_000.0, 30_000.0)
 """The range of a long outage, which often lets the other voters continue without the absent node."""
 
@@ -62,7 +62,8 @@ class HostFaults:
                 cluster.machines[victim].disk.write_back()
             if cluster.lose_power(victim):
                 scene.history.unsynced_losses_us.append(cluster.loop.now_us)
-            absence_ms = fault.rng.uniform(*(LONG_ABSENCE_MS if first_stays_off and not place else SHORT_ABSENCE_MS))
+            stays_off = first_stays_off and not place
+            absence_ms = fault.rng.uniform(*LONG_ABSENCE_MS) if stays_off else fault_length_ms(fault.rng)
             scene.undo_later(absence_ms, partial(self._processes.start, victim))
             self._extend_outage(absence_ms)
         return f"{victims}" if victims else ""
@@ -90,7 +91,7 @@ class HostFaults:
 
     def _lose_host(self, fault: FaultInstance) -> str:
         """Cut off a host, so that its workers could acknowledge writes among themselves. Then wipe all its disks."""
-        workers, cut_ms = self._workers_of_random_host(fault), fault.rng.uniform(100.0, 4_000.0)
+        workers, cut_ms = self._workers_of_random_host(fault), fault_length_ms(fault.rng)
         if not workers:
             return ""
         others = [number for number in self._cluster.present_machines() if number not in workers]

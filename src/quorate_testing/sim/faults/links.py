@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from quorate_testing.sim.base.fault_lengths import fault_length_ms
 from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.faults.context import FaultContext, FaultInstance, Injector
 
@@ -42,7 +43,7 @@ class LinkFaults:
             link.recover()
 
     def _block_links(self, pairs: list[tuple[int, int]], rng: SeededRng, for_ms: float | None = None) -> None:
-        self._fault_context.block(pairs, rng.uniform(50.0, 6_000.0) if for_ms is None else for_ms)
+        self._fault_context.block(pairs, fault_length_ms(rng) if for_ms is None else for_ms)
 
     def _inject_partition(self, fault: FaultInstance) -> str:
         """Split the cluster into two random sides."""
@@ -129,7 +130,7 @@ class LinkFaults:
             for link in links:
                 link.recover()
 
-        self._fault_context.undo_later(rng.uniform(500.0, 8_000.0), recover)
+        self._fault_context.undo_later(fault_length_ms(rng), recover)
 
     def _delay_one_link(self, fault: FaultInstance) -> str:
         rng = fault.rng

@@ -19,6 +19,7 @@ from quorate.base.ports import Space
 from quorate.dynamo.versions.record import VersionVector
 from quorate.dynamo.versions.version_vectors import descends, join
 from quorate_testing.sim.base.fault_kinds import ALL_SET_BACK, DETACHED, MEMBERSHIP, SET_BACK
+from quorate_testing.sim.base.fault_lengths import fault_length_ms
 from quorate_testing.sim.faults.context import FaultContext, FaultInstance, Injector
 from quorate_testing.sim.machine.disk import DIRECTORY_MISSING, DiskSnapshot
 from quorate_testing.sim.observers.observer import known_clock
@@ -51,7 +52,7 @@ class OlderDisks:
 
     def _roll_back_one_disk(self, fault: FaultInstance) -> str:
         rng, cluster = fault.rng, self._fault_context.cluster
-        after_ms, away_ms = rng.uniform(50.0, 8_000.0), rng.uniform(20.0, 2_000.0)
+        after_ms, away_ms = rng.uniform(50.0, 8_000.0), fault_length_ms(rng)
         stopped, restarted = rng.chance(0.5), rng.chance(0.5) and MEMBERSHIP not in self._fault_context.enabled
         number = self._fault_context.victim(rng)
         if not number:
@@ -132,7 +133,7 @@ class OlderDisks:
 
     def _detach_volume(self, fault: FaultInstance) -> str:
         rng, cluster = fault.rng, self._fault_context.cluster
-        lasts_ms, away_ms, moved = rng.uniform(500.0, 9_000.0), rng.uniform(20.0, 2_000.0), rng.chance(0.5)
+        lasts_ms, away_ms, moved = fault_length_ms(rng), rng.uniform(20.0, 2_000.0), rng.chance(0.5)
         number = self._fault_context.victim(rng)
         machine = cluster.machines.get(number)
         if (

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from quorate_testing.sim.base.fault_kinds import MEMBERSHIP, ONE_DOWN
+from quorate_testing.sim.base.fault_lengths import fault_length_ms
 from quorate_testing.sim.base.loop import Process
 from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.faults.context import FaultContext, FaultInstance, Injector
@@ -36,7 +37,7 @@ class ProcessFaults:
         }
 
     def _restart_later(self, number: int, rng: SeededRng) -> None:
-        self._fault_context.undo_later(_choose_absence_ms(rng), lambda: self.start(number))
+        self._fault_context.undo_later(fault_length_ms(rng), lambda: self.start(number))
 
     def start(self, number: int) -> None:
         """Start a member's process, unless it is running or must stay down."""
@@ -163,7 +164,7 @@ class ProcessFaults:
                 self._restart_later(victim, rng)
             return f"killed {victims}"
         others = [number for number in cluster.present_machines() if number not in victims]
-        scene.block([pair for a in victims for b in others for pair in ((a, b), (b, a))], rng.uniform(500.0, 8_000.0))
+        scene.block([pair for a in victims for b in others for pair in ((a, b), (b, a))], fault_length_ms(rng))
         return f"{victims} | {others}"
 
     def _inject_pause(self, fault: FaultInstance) -> str:
@@ -175,9 +176,7 @@ class ProcessFaults:
         return self._pause_for_random_time(victim, process, rng)
 
     def _pause_for_random_time(self, victim: int, process: Process, rng: SeededRng) -> str:
-        long = rng.chance(0.15)
-        pause_ms = rng.uniform(3_000.0, 20_000.0) if long else rng.uniform(20.0, 3_000.0)
-        return self.pause_for(victim, process, pause_ms)
+        return self.pause_for(victim, process, fault_length_ms(rng))
 
     def pause_for(self, victim: int, process: Process, pause_ms: float) -> str:
         until_us = self._fault_context.cluster.loop.now_us + int(pause_ms * 1000)
@@ -202,11 +201,3 @@ class ProcessFaults:
         end(victim)
         self._restart_later(victim, rng)
         return f"{how} n{victim}"
-
-
-def _choose_absence_ms(rng: SeededRng) -> float:
-    """Choose how long a process stays down: usually briefly, sometimes long enough for the cluster to adapt."""
-    kind = rng.random()
-    if kind < 0.6:
-        return 20.0 + rng.exponential(2_000.0)
-    return rng.uniform(20.0, 100.0) if kind < 0.85 else rng.uniform(5_000.0, 25_000.0)

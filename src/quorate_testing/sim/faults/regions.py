@@ -5,11 +5,12 @@ from __future__ import annotations
 from typing import Final
 
 from quorate_testing.sim.base.fault_kinds import REGION_CUT, REGION_DOWN
+from quorate_testing.sim.base.fault_lengths import fault_length_ms
 from quorate_testing.sim.faults.context import FaultContext, FaultInstance, Injector
 from quorate_testing.sim.faults.processes import ProcessFaults
 
-CUT_DURATION_RANGE_MS: Final = (500.0, 40_000.0)
-"""The range of durations of a cut: usually beyond the timeouts of hints and repair, sometimes until all faults end."""
+LONG_CUT_MS: Final = (10_000.0, 40_000.0)
+"""Half of the cuts last this long, which is beyond the timeouts of hints and repair."""
 
 
 class RegionFaults:
@@ -34,7 +35,8 @@ class RegionFaults:
         """Cut a region off from all others, in one direction or in both."""
         rng = fault.rng
         region, inside, others = self._choose_region(fault)
-        ways, for_ms = rng.choice(("in and out", "in and out", "in", "out")), rng.uniform(*CUT_DURATION_RANGE_MS)
+        ways = rng.choice(("in and out", "in and out", "in", "out"))
+        for_ms = rng.uniform(*LONG_CUT_MS) if rng.chance(0.5) else fault_length_ms(rng)
         if not others:
             return ""
         pairs = [(a, b) for a in inside for b in others if ways != "in"]

@@ -7,11 +7,14 @@ from typing import Any, Final
 
 from quorate.base.keyspace import split_name
 from quorate_testing.sim.base.buckets import BUCKET_REGISTERS
+from quorate_testing.sim.base.databases import draw_buckets
 from quorate_testing.sim.base.history import FAILED, OK, UNKNOWN
 from quorate_testing.sim.base.random_streams import SeededRng, Streams
 from quorate_testing.sim.base.trace import KIND_INVOKE, KIND_RESULT, Trace
+from quorate_testing.sim.base.value_sizes import ValueSizes
 from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.mixed.redis_port import NOT_DONE, RedisPorts, Words, to_model_reply
+from quorate_testing.sim.mixed.selecting import SelectingClient
 from quorate_testing.sim.model.commands import Error
 from quorate_testing.sim.registers.history import LINEARIZABLE, READ, WRITE, Operation
 from quorate_testing.sim.registers.zones import check_zones
@@ -19,16 +22,16 @@ from quorate_testing.sim.transactions.bursts import Bursts
 from quorate_testing.sim.transactions.dialogue import Table
 
 CHECK_NAME: Final = "leases"
-BUCKET: Final = BUCKET_REGISTERS.decode()
-STRING: Final = f"{BUCKET}:{{one}}string"
-HASH: Final = f"{BUCKET}:{{one}}hash"
-READS: Final[tuple[tuple[str, Words], ...]] = (
-    (STRING, ("GET", STRING)),
-    (STRING, ("MGET", STRING, f"{STRING}2")),
-    (HASH, ("HGET", HASH, "field")),
-    (HASH, ("EVAL_RO", "return redis.call('HGET', KEYS[1], 'field')", "1", HASH)),
-)
-"""Each way to read, with the key whose value it returns first."""
+
+
+def _ways_to_read(string: str, hash: str) -> list[tuple[str, Words]]:
+    """Return each way to read, with the key whose value it returns first."""
+    return [
+        (string, ("GET", string)),
+        (string, ("MGET", string, f"{string}2")),
+        (hash, ("HGET", hash, "field")),
+        (hash, ("EVAL_RO", "return redis.call('HGET', KEYS[1], 'field')", "1", hash)),
+    ]
 
 
 class LeaseClients(Bursts):
@@ -37,8 +40,12 @@ class LeaseClients(Bursts):
     def __init__(self, cluster: Cluster, streams: Streams, trace: Trace, clients: int) -> None:
         rng = streams.stream("leases")
         super().__init__(cluster, streams, trace, clients, Table(lambda: cluster.loop.now_us), rng)
-        self._ports = RedisPorts(cluster, as_redis=rng.chance(0.7))
-        self._histories: dict[str, list[Operation]] = {STRING: [], HASH: []}
+        self._ports = RedisPorts(cluster, as_redis=rng.chance(0.5))
+        self._sizes = ValueSizes(streams)
+        (self.bucket,) = draw_buckets(streams, [BUCKET_REGISTERS.decode()])
+        self._string = f"{self.bucket}:{{one}}string"
+        self._hash = f"{self.bucket}:{{one}}hash"
+        self._histories: dict[str, list[Operation]] = {self._string: [], self._hash: []}
 
     def names(self) -> list[tuple[bytes, bytes]]:
         return [split_name(key.encode()) for key in self._histories]
@@ -50,7 +57,7 @@ class LeaseClients(Bursts):
         """Do nothing, because no transaction locks keys."""
 
     def read(self, number: int, rng: SeededRng, done: Callable[[object], None]) -> None:
-        reads = rng.sample(READS, rng.choice((1, 1, 3)))
+        reads = rng.sample(_ways_to_read(self._string, self._hash), rng.choice((1, 1, 3)))
         sent_us = self.table.now_us()
 
         def answered(replies: list[Any]) -> None:
@@ -64,8 +71,8 @@ class LeaseClients(Bursts):
         self._send(number, [words for _, words in reads], answered)
 
     def write(self, number: int, rng: SeededRng, done: Callable[[object], None]) -> None:
-        value = f"v{next(self.table.numbers)}"
-        words = rng.choice((["SET", STRING, value], ["HSET", HASH, "field", value]))
+        value = self._sizes.pad(f"v{next(self.table.numbers)}")
+        words = rng.choice((["SET", self._string, value], ["HSET", self._hash, "field", value]))
         sent_us = self.table.now_us()
 
         def answered(replies: list[Any]) -> None:
@@ -90,7 +97,7 @@ class LeaseClients(Bursts):
 
         self.turns_in_flight += 1
         self._trace_client(1, KIND_INVOKE, f"n{number} ← {' ; '.join(map(' '.join, pipeline))}")
-        connection.send(pipeline, answered)
+        SelectingClient(connection).send(pipeline, answered)
 
     def judge(self) -> None:
         for key, history in self._histories.items():

@@ -23,7 +23,7 @@ from quorate_testing.sim.base.fault_kinds import FAILOVER
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.faults.context import FaultInstance
-from quorate_testing.sim.leases.clients import BUCKET, LeaseClients
+from quorate_testing.sim.leases.clients import LeaseClients
 from quorate_testing.sim.transactions.phases import Phases
 
 CLOCK_RATES: Final = (0.955, 1.0, 1.045)
@@ -42,7 +42,7 @@ class LeaseSimulation(Phases[LeaseClients]):
     """One run of the leases workload, built from its seed."""
 
     def __init__(self, seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None) -> None:
-        super().__init__(seed, options, transcript, LeaseClients)
+        super().__init__(seed, options, transcript, LeaseClients, as_redis_share=0.4)
         self._episode_count = 0
 
     def boot(self) -> None:
@@ -53,7 +53,8 @@ class LeaseSimulation(Phases[LeaseClients]):
         self.wait(self._is_cluster_settled, "the cluster did not start")
         self._operator.raise_level()
         self._await_operator_requests()
-        self._operator.set_bucket(BUCKET, conflicts="none", read_lease="true", **self.cluster.placement_of(BUCKET))
+        bucket = self.load.bucket
+        self._operator.set_bucket(bucket, conflicts="none", read_lease="true", **self.cluster.placement_of(bucket))
         self._await_operator_requests()
 
     def _schedule(self) -> None:

@@ -19,6 +19,7 @@ from quorate_testing.sim.mixed.redis_port import (
     final_reply,
     to_model_reply,
 )
+from quorate_testing.sim.mixed.selecting import SelectingClient
 from quorate_testing.sim.mixed.traffic import KEY, TWIN, Request
 from quorate_testing.sim.model.commands import Command
 from quorate_testing.sim.model.facts import Moment
@@ -103,6 +104,7 @@ class Clients:
             then()  # Skip the write, because the read that should have supplied its context has failed.
             return
         connection = self._ports.connect(number)
+        selecting = SelectingClient(connection)
 
         def exchange(sent: Request, pipeline: list[Words], watch: Operation | None = None) -> None:
             told = f"c{client} n{number} {subject.name} {_describe_request(sent)}"
@@ -117,7 +119,7 @@ class Clients:
                     connection.hang_up()
                     then()
 
-            connection.send(pipeline, answered, self._timeouts.choice(TIMEOUTS_MS) if self.disturbed else 0)
+            selecting.send(pipeline, answered, self._timeouts.choice(TIMEOUTS_MS) if self.disturbed else 0)
 
         if request.watched:
             exchange(Request((("WATCH", KEY, f"@w{len(subject.history)}.{client}"),)), [("WATCH", subject.name)])

@@ -21,13 +21,16 @@ from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.metadata.placement.regions import regions_of
 from quorate.storage.envelope import unpack
 from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.databases import draw_buckets
 from quorate_testing.sim.base.fault_kinds import BLACKOUT, REBOOT_TWO, SLOW_HOST
+from quorate_testing.sim.base.fault_lengths import fault_length_ms
 from quorate_testing.sim.base.history import History, Violation
-from quorate_testing.sim.base.layout import REGIONS, Layout
+from quorate_testing.sim.base.layout import REGIONS, Layout, draw_workers
 from quorate_testing.sim.base.loop import VirtualLoop
 from quorate_testing.sim.base.options import Outcome, SimOptions
 from quorate_testing.sim.base.random_streams import SeededRng, Streams
 from quorate_testing.sim.base.trace import Trace
+from quorate_testing.sim.base.value_sizes import ValueSizes, shorten_padding
 from quorate_testing.sim.checks.hash_trees import check_all_trees
 from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.cluster.swarm import EXPIRED_KEPT_MS, durability_of, has_bursts
@@ -63,6 +66,8 @@ SIZES: Final = ((3,), (3,), (4,), (5,))
 """Possible numbers of nodes in a cluster with one region."""
 REGION_SIZES: Final = ((1, 1), (1, 1, 1), (1, 1, 1), (3, 3), (3, 3), (2, 2, 2))
 PAUSES_MS: Final = (0.0, 0.0, 1.0, 5.0, 60.0, 300.0, 900.0)
+FAULTS_BEGIN_MS: Final = 300
+"""Most faults of a round begin within this time."""
 OPERATIONS_SHOWN: Final = 14
 KEYS_CHECKED_COUNTER: Final = "keys checked against the model"
 CARTS_COUNTER: Final = "carts on the small side of a partition"
@@ -87,7 +92,8 @@ class MixedSimulation:
         self.cluster = cluster = self._make_cluster(streams.stream("cluster"))
         rng = streams.stream("buckets")
         kinds = [kind for kind in KINDS_OF_BUCKET if kind in self._features]
-        self._buckets = [Bucket(name, (rng.choice(kinds),), rng.chance(0.3), self._choose_ttl_s(rng)) for name in "ab"]
+        names = draw_buckets(streams, ("a", "b"))
+        self._buckets = [Bucket(name, (rng.choice(kinds),), rng.chance(0.3), self._choose_ttl_s(rng)) for name in names]
         regions = REGIONS[: len(cluster.layout.regions)]
         for bucket in self._buckets if regions else ():
             bucket.regions = rng.choice(((), (), regions, (rng.choice(regions),)))
@@ -106,6 +112,7 @@ class MixedSimulation:
             **RegionFaults(scene, processes).injectors(),
         }
         self._unique_numbers = itertools.count(1)
+        self._sizes = ValueSizes(streams)
         self._busy_clients = 0
         """Number of clients that have requests left."""
         self._backups: dict[str, Backup] = {}
@@ -122,8 +129,9 @@ class MixedSimulation:
         distances_ms = tuple(rng.uniform(5.0, 60.0) for _ in REGIONS)
         nodes = sum(sizes) if regions else self.options.nodes or sizes[0]
         n, durability = min(3, sizes[0], nodes), durability_of(self._streams, self.options)
+        workers = draw_workers(self._streams, nodes, is_fixed=bool(self.options.nodes), has_regions=regions)
         return Cluster(
-            nodes=nodes,
+            nodes=sum(workers),
             defaults=BucketProperties(n=n, r=n // 2 + 1, w=n // 2 + 1, durability=durability),
             loop=self.loop,
             streams=self._streams,
@@ -140,7 +148,7 @@ class MixedSimulation:
                 ),
                 self.options.small_pages,
             ),
-            layout=Layout(16, regions=sizes if regions else (), distances_ms=distances_ms),
+            layout=Layout(16, workers, regions=sizes if regions else (), distances_ms=distances_ms),
             skew_ms=rng.choice((0.0, 0.0, 3.0, 40.0)),
             level=self.options.level,
             slow_reads=has_slow_reads(self._streams, self.options),
@@ -203,7 +211,7 @@ class MixedSimulation:
         verdict = explain(subject.history)
         self._reached_counts[KEYS_CHECKED_COUNTER] = self._reached_counts.get(KEYS_CHECKED_COUNTER, 0) + 1
         if verdict.unexplained is not None:
-            self._violations.append(Violation("model", _describe_violation(subject, verdict)))
+            self._violations.append(Violation("model", shorten_padding(_describe_violation(subject, verdict))))
 
     def _check_pages(self) -> None:
         for number, machine in self.cluster.machines.items():
@@ -385,7 +393,12 @@ class MixedSimulation:
         tags = [f"{{{rng.below(1_000_000)}}}" for _ in range(carts.TAG_COUNT)]
         replicas = cluster.replicas(cluster.locate(carts.BUCKET.encode(), tags[0].encode()))
         # Choose the minority side so that it has as few replicas of the first hash tag as possible.
-        side = sorted(rng.sample(numbers, len(numbers)), key=replicas.__contains__)[:2]
+        first, *others = sorted(rng.sample(numbers, len(numbers)), key=replicas.__contains__)
+        # A write needs two hosts.
+        side = [
+            first,
+            next(one for one in others if cluster.machines[one].own.host != cluster.machines[first].own.host),
+        ]
         shoppers = [carts.draw_cart_script(rng, f"{tag}{number}") for number, tag in enumerate([*tags, *tags[:1] * 3])]
         self._send_and_expect([step for one in shoppers for step in one.before], numbers, rng)
         self.loop.run_until(self.loop.now_us + 1000 * BEYOND_CLOCK_SKEW_MS)
@@ -445,7 +458,7 @@ class MixedSimulation:
             if rng.chance(0.5):
                 self._backups[bucket.name] = backup
                 return
-            bucket.name += "2"
+            bucket.name += "r"
             self._create_bucket(bucket)
         operator.begin_restore(bucket.name, backup)
         self._settle()
@@ -506,7 +519,7 @@ class MixedSimulation:
         for place in range(1 + rng.below(3) if kinds else 0):
             name, kind = f"f{10 * number + place}", rng.choice(kinds)
             self.loop.after_ms(rng.choice(PAUSES_MS) * rng.random(), lambda n=name, k=kind: inject(n, k))  # type: ignore[misc]
-        self.loop.after_ms(rng.uniform(300.0, 4_000.0), heal)
+        self.loop.after_ms(FAULTS_BEGIN_MS + fault_length_ms(rng), heal)
 
     def _outage_left_ms(self) -> float:
         """Return the remaining time of a power failure or a slow host. The round waits for it to end."""
@@ -533,7 +546,7 @@ class MixedSimulation:
         usual = self._streams.stream("type", subject.tag).choice(types)
         type = usual if rng.chance(0.85) else rng.choice(types)
         decided = subject.bucket.conflicts == ("none",)
-        return Traffic(rng, features, type, self._unique_numbers, decided, self.cluster.latest_wall_ms())
+        return Traffic(rng, features, type, self._unique_numbers, decided, self.cluster.latest_wall_ms(), self._sizes)
 
     def _start_clients(self, name: str, subject: KeyUnderTest) -> None:
         occurrence = self._fault_context.fault_named(name)

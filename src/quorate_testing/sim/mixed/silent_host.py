@@ -1,7 +1,7 @@
-"""Freezes one node of a healthy cluster, or drops its packets, beside two kinds of clients.
+"""Freezes one host of a healthy cluster, or drops its packets, beside two kinds of clients.
 
 *Payers* set an order to "pending" and then to "paid". They time out, reconnect to any node and retry, and each order
-must end as "paid". *Shoppers* use the other nodes and an always-writable bucket, and never time out. They must get each
+must end as "paid". *Shoppers* use the other hosts and an always-writable bucket, and never time out. They must get each
 reply within `REPLY_MS_MAX`, and no GET, SET or DEL may fail.
 
 The model cannot check this, because it lets a write with an unknown outcome take effect at any time.
@@ -17,6 +17,7 @@ from quorate.base.limits import COMMAND_WAIT_MS_MAX
 from quorate.base.steps import Wait, run
 from quorate.net.waits import together
 from quorate_testing.sim.base.check_names import Check
+from quorate_testing.sim.base.fault_lengths import fault_length_ms
 from quorate_testing.sim.base.history import Violation
 from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.cluster.cluster import Cluster
@@ -39,10 +40,12 @@ class SilentHost:
         self._cluster = cluster
         self._clients = clients
         self._rng = rng
-        self._victim = rng.choice(cluster.present_machines())
-        self._others = [number for number in cluster.present_machines() if number != self._victim]
+        numbers = cluster.present_machines()
+        host = cluster.machines[rng.choice(numbers)].own.host
+        self._victims = [number for number in numbers if cluster.machines[number].own.host == host]
+        self._others = [number for number in numbers if number not in self._victims]
         self._is_frozen = rng.chance(0.5)
-        self._silence_ms = rng.uniform(1_100.0, 5_000.0)
+        self._silence_ms = fault_length_ms(rng)
         self.violations: list[Violation] = []
         self.retries = 0
         self.is_done = False
@@ -58,13 +61,14 @@ class SilentHost:
         cluster = self._cluster
         await self._sleep(self._rng.uniform(0.0, _START_MS / 2))
         if self._is_frozen:
-            process = cluster.machines[self._victim].process
-            assert process is not None, "the cluster is healthy"
-            until_us = cluster.loop.now_us + int(1000 * self._silence_ms)
-            process.pause(until_us)
-            cluster.network.process_paused(self._victim, until_us)
+            until_us = cluster.loop.now_us + 1000 * self._silence_ms
+            for victim in self._victims:
+                process = cluster.machines[victim].process
+                assert process is not None, "the cluster is healthy"
+                process.pause(until_us)
+                cluster.network.process_paused(victim, until_us)
             return
-        links = [pair for pair in cluster.network.links if self._victim in pair]
+        links = [pair for pair in cluster.network.links if (pair[0] in self._victims) != (pair[1] in self._victims)]
         for pair in links:
             cluster.network.block(*pair)
         await self._sleep(self._silence_ms)
@@ -75,11 +79,11 @@ class SilentHost:
         rng = self._rng
         key = f"{rng.choice((BUCKET, BUCKET, TWIN_BUCKET))}:order{number}"
         write, read = rng.choice(((["SET", key], ["GET", key]), (["HSET", key, "s"], ["HGET", key, "s"])))
-        timeout_ms = rng.choice((200, 700, 2_000))
+        timeout_ms = rng.choice((100, 200, 700, 2_000))
         await self._sleep(rng.uniform(0.0, _START_MS))
         for status in ("pending", "paid"):
             for _ in range(_ATTEMPTS_MAX):
-                node = rng.choice([*self._others, self._victim])
+                node = rng.choice([*self._others, *self._victims])
                 if await self._call(node, [*write, status], timeout_ms) not in (UNKNOWN, NOT_DONE):
                     break
                 self.retries += 1
@@ -102,7 +106,7 @@ class SilentHost:
             waited_ms = (loop.now_us - began_us) / 1000
             if waited_ms > REPLY_MS_MAX or (words[0] != "INCR" and reply != expected):
                 problem = f"{' '.join(words)} at n{node} → {reply!r} after {waited_ms:.0f} ms"
-                self.violations.append(Violation(Check.AVAILABILITY, f"{problem}, while n{self._victim} was silent"))
+                self.violations.append(Violation(Check.AVAILABILITY, f"{problem}, while {self._victims} were silent"))
 
     async def _call(self, node: int, words: Words, timeout_ms: float = 0) -> object:
         replies = await Wait[list[Any]](partial(self._clients.call, node, [words], timeout_ms=timeout_ms))

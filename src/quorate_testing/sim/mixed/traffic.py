@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from quorate_testing.sim.base.random_streams import SeededRng
+from quorate_testing.sim.base.value_sizes import ValueSizes
 from quorate_testing.sim.mixed.features import VALUE_TYPES
 from quorate_testing.sim.model.commands import Command
 
@@ -49,6 +50,7 @@ class Traffic:
         numbers: Iterator[int],
         decided: bool,
         now_ms: int,
+        sizes: ValueSizes,
     ) -> None:
         """`type` is the data type of most commands. `decided` is true if the key is in a `conflicts=none` bucket."""
         self._rng = rng
@@ -58,6 +60,7 @@ class Traffic:
         self._unique_numbers = numbers
         self._uses_consensus = decided
         self._now_ms = now_ms
+        self._sizes = sizes
 
     def read(self) -> Request:
         rng = self._rng
@@ -165,7 +168,7 @@ class Traffic:
             ),
             "counter": (("INCRBY", amount),),
             "hash": (("HSET", name, amount), ("HINCRBY", name, amount), ("HINCRBY", name, amount)),
-            "set": (("SADD", name), ("SADD", self._unique_value())),
+            "set": (("SADD", name), ("SADD", self._unique_name())),
             "zset": (("ZADD", amount, name), ("ZINCRBY", amount, name), ("ZINCRBY", amount, name)),
             "hyperloglog": (("PFADD", name),),
             "list": (("RPUSH", self._unique_value()), ("RPUSH", self._unique_value()), ("LPOP",)),
@@ -196,6 +199,9 @@ class Traffic:
         return rng.choice(choices)
 
     def _unique_value(self) -> str:
+        return self._sizes.pad(self._unique_name())
+
+    def _unique_name(self) -> str:
         return f"v{next(self._unique_numbers)}"
 
     def _draw_increment(self) -> str:

@@ -121,6 +121,8 @@ class Keyspace(msgspec.Struct, frozen=True, kw_only=True):
     """Buckets whose r and w change. Requests to them use the bucket's settings."""
     every_region: tuple[bytes, ...]
     """Buckets with w=each."""
+    databases: tuple[bytes, ...] = ()
+    """The buckets of numbered databases that clients also use."""
 
 
 class Dispatcher:
@@ -132,7 +134,8 @@ class Dispatcher:
         self.cluster = cluster
         self.bursts = cluster.options.batch_requests_min == 1
         """True if clients act at the same moments, and mostly use the same node."""
-        self.buckets = (*BUCKETS, BUCKET_CHANGING) if keyspace.changing else BUCKETS
+        self.buckets: tuple[bytes, ...] = (*BUCKETS, BUCKET_CHANGING) if keyspace.changing else BUCKETS
+        self.buckets += keyspace.databases
         self.changing = keyspace.changing
         self.strict_buckets = keyspace.strict_buckets
         self.every_region = keyspace.every_region

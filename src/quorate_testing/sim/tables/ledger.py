@@ -149,7 +149,11 @@ class Ledger:
         if rng.chance(0.3):
             await self._sdk.call(rng, "DeleteItem", {"TableName": NAME, "Key": key})
         else:
-            more = {"g": {"S": rng.choice(INDEX_GROUPS)}, "n": {"N": str(rng.below(9))}}
+            more = {
+                "g": {"S": rng.choice(INDEX_GROUPS)},
+                "n": {"N": str(rng.below(9))},
+                "note": {"S": self._table.pad("x")},
+            }
             item = key | {name: value for name, value in more.items() if rng.chance(0.8)}
             await self._sdk.call(rng, "PutItem", {"TableName": NAME, "Item": item})
 

@@ -16,10 +16,12 @@ from quorate.data.tables.table import DESCRIPTION_KEY
 from quorate.interface.store import Admin
 from quorate.node.node import Node
 from quorate.values.indexes.declarations import IndexChange, feed_change
+from quorate_testing.sim.base.databases import draw_buckets
 from quorate_testing.sim.base.fault_kinds import DAYS
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.base.random_streams import SeededRng, Streams
 from quorate_testing.sim.base.trace import Trace
+from quorate_testing.sim.base.value_sizes import ValueSizes
 from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.faults.context import WorkloadData
 from quorate_testing.sim.mixed.operator import Reply, Stuck
@@ -60,7 +62,9 @@ class TableLoad(Bursts):
         super().__init__(cluster, streams, trace, clients, Table(lambda: cluster.loop.now_us), rng)
         self.ports = TablePorts(cluster, trace, streams.stream("servers"), self._on_transaction)
         self.ledger = ledger.Ledger(self.ports, self.table, shards=rng.choice((0, 1, 1, 3)))
-        self.profiles = profiles.Profiles(self.ports, self.table)
+        self.table.pad = ValueSizes(streams).pad
+        (bucket,) = draw_buckets(streams, ["profiles"])
+        self.profiles = profiles.Profiles(self.ports, self.table, bucket.encode())
         self.offers: Offers | None = None
         if streams.stream("offers").chance(OFFER_SHARE):
             self.offers = Offers(self.ports, self.table, self._slowest_wall_ms)
@@ -77,7 +81,7 @@ class TableLoad(Bursts):
         self.on_transaction(number)
 
     def names(self) -> list[tuple[bytes, bytes]]:
-        return [(ledger.BUCKET, DESCRIPTION_KEY), *[(profiles.BUCKET, key) for key in profiles.KEYS]]
+        return [(ledger.BUCKET, DESCRIPTION_KEY), *[(self.profiles.bucket, key) for key in profiles.KEYS]]
 
     def workload_data(self) -> WorkloadData:
         return super().workload_data()._replace(register_names=_StoredNames(self._cluster))
@@ -142,7 +146,7 @@ class TableSimulation(Phases[TableLoad]):
         if self.load.local_reads:
             self._operator.set_bucket(ledger.BUCKET.decode(), local_reads="true")
             self._await_operator_requests()
-        for change in (feed_change(ledger.BUCKET, True), profiles.INDEX_DECLARATIONS):
+        for change in (feed_change(ledger.BUCKET, True), self.load.profiles.index_declarations):
             self._declare_indexes(change)
 
     def _declare_indexes(self, change: IndexChange) -> None:

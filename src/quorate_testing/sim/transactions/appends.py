@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from quorate_testing.sim.base.history import FAILED, OK, UNKNOWN
 from quorate_testing.sim.base.random_streams import SeededRng
-from quorate_testing.sim.transactions.dialogue import BUCKETS, Answer, Dialogue, Table, Words
+from quorate_testing.sim.transactions.dialogue import Answer, Dialogue, Table, Words
 from quorate_testing.sim.transactions.serializability import Append, Read, Transaction, find_anomalies
 
 CHECK_NAME: Final = "serial"
@@ -33,7 +33,7 @@ class AppendScenario:
         self._active_key_count = keys_at_once
         self._turns_per_key = turns_per_key
         self._turn_count = 0
-        self.keys = [_key_name(number) for number in range(keys_at_once)]
+        self.keys = [_key_name(table, number) for number in range(keys_at_once)]
         self.history: list[Transaction] = []
 
     def set_up(self) -> Dialogue[bool]:
@@ -43,7 +43,7 @@ class AppendScenario:
     def take_turn(self, rng: SeededRng) -> Dialogue[object]:
         self._turn_count += 1
         if self._turn_count % self._turns_per_key == 0:
-            self.keys.append(_key_name(len(self.keys)))
+            self.keys.append(_key_name(self._table, len(self.keys)))
         keys = self.keys[-self._active_key_count * (3 if rng.chance(0.1) else 1) :]
         form = rng.choice(("single", "single", "mget", "watch", "watch", "reads", "mixed", "mixed", "mixed", "writes"))
         writes = {"mget": 0.0, "reads": 0.0, "writes": 1.0}.get(form, 0.55)
@@ -155,8 +155,8 @@ def _count_keys_written(transaction: Transaction) -> int:
     return len({step.key for step in transaction.steps if isinstance(step, Append)})
 
 
-def _key_name(number: int) -> str:
-    return f"{BUCKETS[number % 2]}:{'list' if number % 3 == 2 else 'text'}{number}"
+def _key_name(table: Table, number: int) -> str:
+    return f"{table.buckets[number % 2]}:{'list' if number % 3 == 2 else 'text'}{number}"
 
 
 def _is_list(key: str) -> bool:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorate_testing.sim.base.random_streams import SeededRng
-from quorate_testing.sim.transactions.dialogue import YEAR_S, Answer, Dialogue, Table, Words, spread_keys
+from quorate_testing.sim.transactions.dialogue import YEAR_S, Answer, Dialogue, Table, Words
 
 CHECK_NAME: Final = "bank"
 TOTAL_BALANCE: Final = 1_000
@@ -24,7 +24,7 @@ class Bank:
 
     def __init__(self, table: Table, accounts: int) -> None:
         self._table = table
-        self.keys = spread_keys("account", accounts)
+        self.keys = table.spread_keys("account", accounts)
 
     def set_up(self) -> Dialogue[bool]:
         words = [word for key in self.keys for word in (key, str(TOTAL_BALANCE))]

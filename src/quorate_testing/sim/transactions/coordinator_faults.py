@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from quorate_testing.sim.base.fault_lengths import fault_length_ms
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.faults.context import FaultInstance
@@ -20,7 +21,6 @@ from quorate_testing.sim.transactions.intents import AFTER_COMMIT, BEFORE_COMMIT
 
 CALLBACKS_BEFORE_FAULT_MAX: Final = 30
 POLL_INTERVAL_MS_MAX: Final = 20.0
-ABSENCES_MS: Final = (50.0, 600.0, 600.0, 1_500.0, 4_000.0)
 FAULT_KINDS: Final = ("kill", "kill", "power", "pause", "pause", "isolate", "one way")
 """The possible faults. Each occurs only if the options allow its kind."""
 
@@ -82,7 +82,7 @@ class CoordinatorFaults:
         if not scene.running or self._faults.skipping or process is None or not process.alive:
             return
         self._next_fault_us = cluster.loop.now_us + int(1000 * self._rng.exponential(self._mean_interval_ms))
-        for_ms = fault.rng.choice(ABSENCES_MS) * fault.rng.uniform(0.5, 1.5)
+        for_ms = fault_length_ms(fault.rng)
         others = [other for other in cluster.present_machines() if other != number]
         reached = describe_progress(cluster, number)
         step = f"coordinator struck {reached}"

@@ -73,6 +73,9 @@ class Table:
         """If `backup_began_us` is set, the keys come from a restored backup that began at that time."""
         self.now_us = now_us
         self.backup_began_us = backup_began_us
+        self.buckets: Sequence[str] = BUCKETS
+        self.pad: Callable[[str], str] = lambda value: value
+        """Gives a value its size."""
         self.blackout_us = -1
         """The time of the last blackout that may have lost acknowledged writes of single keys."""
         self.commits_unsynced: Callable[[Sequence[str]], bool] = lambda keys: False
@@ -80,6 +83,10 @@ class Table:
         self.numbers = itertools.count(1)
         self.counts: dict[str, int] = {}
         self.violations: list[Violation] = []
+
+    def spread_keys(self, name: str, count: int) -> list[str]:
+        """Return keys in different slots of both buckets."""
+        return [f"{self.buckets[number % 2]}:{name}{number}" for number in range(count)]
 
     def must_be_present(self, began_us: int, ended_us: int) -> bool:
         """True if an acknowledged write of one key must be present now. The write may be missing if it came after a
@@ -138,16 +145,11 @@ class Table:
         return answer
 
 
-def spread_keys(name: str, count: int) -> list[str]:
-    """Return keys in different slots of both buckets."""
-    return [f"{BUCKETS[number % 2]}:{name}{number}" for number in range(count)]
-
-
-def in_buckets(pipeline: Sequence[Words], suffix: str) -> Sequence[Words]:
+def in_buckets(pipeline: Sequence[Words], buckets: Sequence[str], suffix: str) -> Sequence[Words]:
     """Rewrite the commands for the buckets whose names end in `suffix`, into which a backup was restored."""
     if not suffix:
         return pipeline
-    prefixes = tuple(f"{bucket}:" for bucket in BUCKETS)
+    prefixes = tuple(f"{bucket}:" for bucket in buckets)
     return [
         [word.replace(":", f"{suffix}:") if word.startswith(prefixes) else word for word in one] for one in pipeline
     ]

@@ -6,7 +6,7 @@ from typing import Final
 
 from quorate_testing.sim.base.history import FAILED
 from quorate_testing.sim.base.random_streams import SeededRng
-from quorate_testing.sim.transactions.dialogue import Dialogue, Table, Words, spread_keys
+from quorate_testing.sim.transactions.dialogue import Dialogue, Table, Words
 
 CHECK_NAME: Final = "atomic"
 TOKENS: Final = ("a", "b", "c")
@@ -19,7 +19,7 @@ class Tokens:
     def __init__(self, table: Table, in_sets: bool) -> None:
         self._table = table
         self._in_sets = in_sets
-        self.keys = spread_keys("set" if in_sets else "queue", 3)
+        self.keys = table.spread_keys("set" if in_sets else "queue", 3)
 
     def set_up(self) -> Dialogue[bool]:
         return (yield from self._table.command("SADD" if self._in_sets else "RPUSH", self.keys[0], *TOKENS)).ok
@@ -63,7 +63,7 @@ class Triplets:
     def __init__(self, table: Table) -> None:
         self._table = table
         self._refused_values: set[str] = set()
-        self.keys = spread_keys("triplet", 3)
+        self.keys = table.spread_keys("triplet", 3)
 
     def set_up(self) -> Dialogue[bool]:
         return (yield from self._table.multi([("SET", self.keys[0], "0"), ("DEL", self.keys[0])])).ok
@@ -76,7 +76,7 @@ class Triplets:
         return self._check_all_or_none(form, keys) if form in ("DEL", "EXISTS") else self._write(form, keys)
 
     def _write(self, form: str, keys: list[str]) -> Dialogue[None]:
-        value = str(next(self._table.numbers))
+        value = self._table.pad(str(next(self._table.numbers)))
         if form == "COPY":
             copies = [("COPY", keys[0], key, "REPLACE") for key in keys[1:]]
             answer = yield from self._table.multi([("SET", keys[0], value), *copies])
@@ -104,7 +104,7 @@ class Leases:
 
     def __init__(self, table: Table) -> None:
         self._table = table
-        self.keys = spread_keys("lease", 2)
+        self.keys = table.spread_keys("lease", 2)
 
     def set_up(self) -> Dialogue[bool]:
         return (yield from self._table.command("SET", self.keys[0], "0", "PX", "1")).ok
@@ -120,7 +120,7 @@ class Leases:
         if not (holder.ok and rival.ok) or (rival.value and not holder.value):
             return
         yield rng.choice((0.0, 5.0, *LEASE_DURATIONS_MS)) * rng.random()
-        lease = ("SET", own, str(next(table.numbers)), "PX", str(rng.choice(LEASE_DURATIONS_MS)))
+        lease = ("SET", own, table.pad(str(next(table.numbers))), "PX", str(rng.choice(LEASE_DURATIONS_MS)))
         answer = yield from table.multi([("GET", own), lease])
         if answer.ok and answer.value[0] != holder.value:
             table.report_violation(

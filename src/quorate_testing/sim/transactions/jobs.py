@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from quorate_testing.sim.base.history import FAILED, OK, UNKNOWN, Outcome
 from quorate_testing.sim.base.random_streams import SeededRng
-from quorate_testing.sim.transactions.dialogue import BUCKETS, Dialogue, Table, Words
+from quorate_testing.sim.transactions.dialogue import Dialogue, Table, Words
 
 CHECK_NAME: Final = "pipeline"
 JOBS_PER_PIPELINE: Final = 2
@@ -27,13 +27,13 @@ class Job(NamedTuple):
 class JobQueueScenario:
     """A scenario in which producers queue jobs and workers take them."""
 
-    def __init__(self, table: Table, bucket: str = BUCKETS[1]) -> None:
+    def __init__(self, table: Table, bucket: str = "") -> None:
         self._table = table
         self._jobs: dict[str, Job] = {}
         self._taken_without_data: list[str] = []
         """The jobs that a worker took before their data was stored."""
         self.keys = self._todo_key, self._taken_key, self._data_key = [
-            f"{bucket}:{name}" for name in ("todo", "taken", "data")
+            f"{bucket or table.buckets[1]}:{name}" for name in ("todo", "taken", "data")
         ]
 
     def set_up(self) -> Dialogue[bool]:
@@ -48,7 +48,7 @@ class JobQueueScenario:
         commands: list[Words] = []
         for name in names:
             self._jobs[name] = Job(began_us)
-            commands += [("HSET", self._data_key, name, "1"), ("RPUSH", self._todo_key, name)]
+            commands += [("HSET", self._data_key, name, table.pad("1")), ("RPUSH", self._todo_key, name)]
         answers = yield from table.pipeline(commands)
         for name, stored, pushed in zip(names, answers[::2], answers[1::2], strict=True):
             self._jobs[name] = Job(began_us, table.now_us(), stored.outcome, pushed.outcome)

@@ -6,12 +6,23 @@ from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 from quorate.base.keyspace import split_name
+from quorate_testing.sim.base.databases import draw_buckets
 from quorate_testing.sim.base.random_streams import SeededRng, Streams
 from quorate_testing.sim.base.trace import KIND_INVOKE, KIND_RESULT, Trace
+from quorate_testing.sim.base.value_sizes import ValueSizes
 from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.mixed.redis_port import UNKNOWN, RedisPorts
+from quorate_testing.sim.mixed.selecting import SelectingClient
 from quorate_testing.sim.transactions.bursts import Bursts
-from quorate_testing.sim.transactions.dialogue import CONNECTION_LOST, YEAR_S, Dialogue, Table, Words, in_buckets
+from quorate_testing.sim.transactions.dialogue import (
+    BUCKETS,
+    CONNECTION_LOST,
+    YEAR_S,
+    Dialogue,
+    Table,
+    Words,
+    in_buckets,
+)
 from quorate_testing.sim.transactions.features import CONTENTION
 from quorate_testing.sim.transactions.pipelines import PipelineScenario
 from quorate_testing.sim.transactions.scenarios import choose_scenarios
@@ -27,6 +38,8 @@ class Load(Bursts):
         self, cluster: Cluster, streams: Streams, trace: Trace, clients: int, features: tuple[str, ...]
     ) -> None:
         rng, table = streams.stream("transactions"), Table(lambda: cluster.loop.now_us)
+        table.buckets = [BUCKETS[0], *draw_buckets(streams, BUCKETS[1:])]
+        table.pad = ValueSizes(streams).pad
         self._weighted_scenarios = choose_scenarios(table, rng, features)
         if not features and streams.stream("sessions").chance(0.4):
             self._weighted_scenarios += [Sessions(table)] * 3
@@ -59,6 +72,7 @@ class Load(Bursts):
     def run_dialogue(self, number: int, dialogue: Dialogue[T], done: Callable[[T], None], suffix: str = "") -> None:
         """Run `dialogue` on a new connection to a node that is ready. `suffix` is added to the names of buckets."""
         connection, loop = self._ports.connect(number), self._cluster.loop
+        selecting = SelectingClient(connection)
         self.turns_in_flight += 1
         self._dialogue_count += 1
         client = self._dialogue_count
@@ -77,7 +91,7 @@ class Load(Bursts):
             self._trace_client(client, KIND_INVOKE, f"c{client} → n{number}  {_describe_pipeline(step)}")
             if _has_several_keys(step) and connection.open:
                 self.on_transaction(number)
-            connection.send(in_buckets(step, suffix), answered)
+            selecting.send(in_buckets(step, self.table.buckets, suffix), answered)
 
         def answered(replies: list[Any]) -> None:
             self._trace_client(client, KIND_RESULT, f"n{number} → c{client}  {replies[-1]!r}")

@@ -46,8 +46,10 @@ class Phases(ABC, Generic[L]):
         load: Callable[[Cluster, Streams, Trace, int], L],
         metadata: ClusterMetadata | None = None,
         changes: type[MembershipChanges] = MembershipChanges,
+        as_redis_share: float = 0.0,
     ) -> None:
-        """`metadata` replaces the first ring that the seed would choose."""
+        """`metadata` replaces the first ring that the seed would choose. `as_redis_share` of the seeds found
+        their cluster with `--as-redis`."""
         self.seed, self.options = seed, options
         streams = Streams(seed)
         self._rng = streams.stream("run")
@@ -64,6 +66,7 @@ class Phases(ABC, Generic[L]):
             layout=choices.layout,
             grows=choices.grows,
             may_be_old=True,
+            as_redis=streams.stream("as redis").chance(as_redis_share),
             metadata=metadata,
             level=options.level,
             slow_reads=has_slow_reads(streams, options),

@@ -11,7 +11,7 @@ from typing import Final
 
 from quorate_testing.sim.base.history import FAILED, OK, UNKNOWN, Outcome
 from quorate_testing.sim.base.random_streams import SeededRng
-from quorate_testing.sim.transactions.dialogue import Dialogue, Table, Words, spread_keys
+from quorate_testing.sim.transactions.dialogue import Dialogue, Table, Words
 
 CHECK_NAME: Final = "pipeline"
 CHAIN_LENGTH: Final = 4
@@ -39,7 +39,7 @@ class PipelineScenario:
     def __init__(self, table: Table) -> None:
         self._table = table
         self._chains: list[Chain] = []
-        self.keys = spread_keys("chain0-", CHAIN_LENGTH)
+        self.keys = table.spread_keys("chain0-", CHAIN_LENGTH)
 
     def set_up(self) -> Dialogue[bool]:
         return (yield from self._table.multi([("SET", self.keys[0], "0"), ("DEL", self.keys[0])])).ok
@@ -47,7 +47,7 @@ class PipelineScenario:
     def take_turn(self, rng: SeededRng) -> Dialogue[object]:
         if self._chains and rng.chance(0.6):
             return self._read_chain(self._chains[-1])
-        chain = Chain(spread_keys(f"chain{len(self._chains)}-", CHAIN_LENGTH), self._table.now_us())
+        chain = Chain(self._table.spread_keys(f"chain{len(self._chains)}-", CHAIN_LENGTH), self._table.now_us())
         self._chains.append(chain)
         self.keys = chain.keys
         return self._write_chain(chain, rng)

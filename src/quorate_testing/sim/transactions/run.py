@@ -19,7 +19,7 @@ from quorate_testing.sim.cluster.cluster import read_lease_setting
 from quorate_testing.sim.mixed.operator import Stuck
 from quorate_testing.sim.transactions.backups import Backup, BackupRun
 from quorate_testing.sim.transactions.blackouts import Blackouts
-from quorate_testing.sim.transactions.dialogue import BUCKETS, Dialogue, Table, spread_keys
+from quorate_testing.sim.transactions.dialogue import Dialogue, Table
 from quorate_testing.sim.transactions.features import BACKUP, CONVERSION, FORCE
 from quorate_testing.sim.transactions.load import Load
 from quorate_testing.sim.transactions.phases import WAIT_LIMIT_MS, Phases
@@ -35,7 +35,7 @@ class TransactionSimulation(Phases[Load]):
     """One run of the transactions workload, built from its seed."""
 
     def __init__(self, seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None) -> None:
-        super().__init__(seed, options, transcript, partial(Load, features=options.features))
+        super().__init__(seed, options, transcript, partial(Load, features=options.features), as_redis_share=0.2)
         self._has_blackouts = BLACKOUT in options.faults
         # No backups with blackouts: a backup may hold writes that a later blackout destroys.
         self._backs_up = self._has_feature(BACKUP) and not self._has_blackouts
@@ -61,7 +61,7 @@ class TransactionSimulation(Phases[Load]):
             self.cluster.pass_days(2 * self.cluster.options.grace_ms)
 
     def _create_buckets(self, suffix: str) -> None:
-        for bucket in BUCKETS:
+        for bucket in self.load.table.buckets:
             settings = self.cluster.placement_of(bucket) | read_lease_setting(self.cluster)
             self._operator.set_bucket(bucket + suffix, conflicts="none", **settings)
             self._await_operator_requests()
@@ -110,7 +110,7 @@ class TransactionSimulation(Phases[Load]):
 
     def _heal(self) -> None:
         self.wait(lambda: not self.load.turns_in_flight, "a request was never answered")
-        converted = self._rng.choice(BUCKETS)
+        converted = self._rng.choice(self.load.table.buckets)
         if self._has_feature(CONVERSION):  # Convert now, while the faults' unfinished transactions remain.
             for conflicts in ("lww", "none"):
                 self._faults.scene.trace_action(None, "conversion", f"{converted} gets conflicts={conflicts}")
@@ -135,7 +135,7 @@ class TransactionSimulation(Phases[Load]):
     def _lose_all_but_one_member(self) -> None:
         """Cut off one member during the first transaction in new buckets, and reconnect it briefly, so that it may have
         only part of the writes. Then destroy all other members."""
-        cluster, rng, keys = self.cluster, self._rng, spread_keys("late", 6)
+        cluster, rng, keys = self.cluster, self._rng, self.load.table.spread_keys("late", 6)
         self._create_buckets(FORCE_BUCKET_SUFFIX)
         survivor, *lost = rng.sample(cluster.awaited_members(), len(cluster.awaited_members()))
         if not lost:
@@ -180,10 +180,11 @@ class TransactionSimulation(Phases[Load]):
         """Load the backup into new buckets, and check those."""
         self._create_buckets(RESTORED_BUCKET_SUFFIX)
         self._operator.begin_restore(
-            BUCKETS[0] + RESTORED_BUCKET_SUFFIX, [(key, body) for (_, key), body in backup.bodies.items()]
+            self.load.table.buckets[0] + RESTORED_BUCKET_SUFFIX,
+            [(key, body) for (_, key), body in backup.bodies.items()],
         )
         self._await_operator_requests()
-        for bucket in BUCKETS:
+        for bucket in self.load.table.buckets:
             self._operator.restore(bucket + RESTORED_BUCKET_SUFFIX, backup.restored_records(bucket), backup.pages)
         self._await_operator_requests()
         table = Table(self.load.table.now_us, backup.began_us)

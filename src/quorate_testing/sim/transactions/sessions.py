@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorate_testing.sim.base.random_streams import SeededRng
-from quorate_testing.sim.transactions.dialogue import YEAR_S, Dialogue, Table, spread_keys
+from quorate_testing.sim.transactions.dialogue import YEAR_S, Dialogue, Table
 
 CHECK_NAME: Final = "sessions"
 SESSIONS: Final = 4
@@ -24,7 +24,7 @@ class Sessions:
 
     def __init__(self, table: Table) -> None:
         self._table = table
-        self.keys = spread_keys("session", 2 * SESSIONS)
+        self.keys = table.spread_keys("session", 2 * SESSIONS)
 
     def set_up(self) -> Dialogue[bool]:
         return (yield from self._table.multi([("SET", key, "expired") for key in self.keys[1::2]])).ok

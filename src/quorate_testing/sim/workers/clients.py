@@ -17,6 +17,7 @@ from quorate.metadata.redis_settings import SENTINEL_NAME
 from quorate_testing.sim.base.history import FAILED, OK, UNKNOWN
 from quorate_testing.sim.base.random_streams import SeededRng, Streams
 from quorate_testing.sim.base.trace import KIND_INVOKE, KIND_RESULT, Trace
+from quorate_testing.sim.base.value_sizes import ValueSizes
 from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.faults.context import WorkloadData
 from quorate_testing.sim.mixed.redis_port import NOT_DONE, Connection, RedisPorts, Words, final_reply, to_model_reply
@@ -53,6 +54,7 @@ class DatabaseClients(Bursts):
             cluster, streams, trace, clients, Table(lambda: cluster.loop.now_us), streams.stream("workers")
         )
         self._ports = RedisPorts(cluster)
+        self._sizes = ValueSizes(streams)
         self._histories: dict[Key, list[Operation]] = {key: [] for key in REGISTERS}
 
     def names(self) -> list[tuple[bytes, bytes]]:
@@ -95,7 +97,7 @@ class DatabaseClients(Bursts):
         self._send("read", number, _command("GET", key), partial(self._record, key, None, self.table.now_us(), done))
 
     def write(self, key: Key, number: int, done: Done) -> None:
-        value = f"v{next(self.table.numbers)}"
+        value = self._sizes.pad(f"v{next(self.table.numbers)}")
         record = partial(self._record, key, value, self.table.now_us(), done)
         self._send("write", number, _command("SET", key, value), record)
 

@@ -7,19 +7,17 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, LEVEL_0_13
 from quorate.base.members import Member
-from quorate.dynamo.ring.buckets import BucketSettings, BucketTable, Durability
+from quorate.dynamo.ring.buckets import BucketSettings, Durability
 from quorate.dynamo.ring.claim import claim
-from quorate.dynamo.ring.transition import side_of, staged
 from quorate.interface.membership import Join, Leave, Replace, SetWeight
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.messages import Candidacy
-from quorate.metadata.placement.create import create_ring
 from quorate.metadata.placement.lanes import hosts_of
-from quorate.metadata.placement.pinning import with_first_pins
-from quorate.metadata.redis_settings import RedisSettings
 from quorate.metadata.workers import nodes_named, worker_name
 from quorate.node.node import Node
+from quorate_testing.sim.base.founding import new_metadata, with_defaults
 from quorate_testing.sim.base.layout import CLUSTER_ID, make_member
 from quorate_testing.sim.base.random_streams import SeededRng, Streams
 from quorate_testing.sim.cluster.candidates import Candidates
@@ -47,19 +45,16 @@ def draw_metadata(rng: SeededRng, durability: Durability, is_from_0_13: bool) ->
     zones = rng.choice((1, 1, 3))
     hosts = [host for host, count in enumerate(rng.choice(SHAPES), 1) for _ in range(count)]
     members = [_make_worker(number, f"h{host}", f"zone{host % zones}") for number, host in enumerate(hosts, 1)]
-    ring = create_ring(CLUSTER_ID, members, PARTITIONS, N)
+    level = LEVEL_0_13 if is_from_0_13 else FEATURE_LEVEL_MAX
+    metadata = new_metadata(CLUSTER_ID, tuple(members), PARTITIONS, as_redis=True, founding_level=level)
     buckets = {
         SPREAD_BUCKET.encode(): BucketSettings(placement="spread"),
         PINNED_BUCKET.encode(): BucketSettings(placement="together"),
     }
-    defaults = BucketSettings(conflicts="none", placement="together", durability=durability)
     if is_from_0_13:
-        ring = replace(ring, owners=claim(None, members, PARTITIONS, N))
-        table = BucketTable(N, defaults, buckets)
-    else:
-        table = BucketTable(N, replace(defaults, read_lease=True), buckets)
-        table = with_first_pins(table, side_of(ring), as_redis=True)
-    return ClusterMetadata(staged(ring), table, used_redis=RedisSettings(as_redis=True))
+        metadata = replace(metadata, ring=replace(metadata.ring, owners=claim(None, members, PARTITIONS, N)))
+    metadata = with_defaults(metadata, durability=durability)
+    return replace(metadata, buckets=replace(metadata.buckets, buckets=buckets))
 
 
 class _WaitingWorkers(Candidates):
