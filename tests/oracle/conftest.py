@@ -21,7 +21,7 @@ def redis(tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureReque
 @pytest.fixture
 def connect(redis: RedisProcess, request: pytest.FixtureRequest) -> Iterator[Connect]:
     """Yield a function that connects to both servers, and closes the previous Redis connection. The parameter "none"
-    selects `conflicts=none` buckets, and "as_redis" also runs pipelines in batches at the leader."""
+    selects `conflicts=none` buckets, and "as_redis" a cluster that was created with `--as-redis`."""
     opened: list[RedisSide] = []
     kind = getattr(request, "param", "")
 

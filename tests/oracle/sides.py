@@ -89,12 +89,11 @@ class QuorateSide:
 
     def __init__(self, protocol: int, serialised: bool = False, as_redis: bool = False) -> None:
         """With `serialised`, the node's buckets have `conflicts=none`."""
-        defaults = BucketProperties(1, 1, 1, "none", strict=True) if serialised else None
-        self._cluster = SmallCluster(size=1, partitions=PARTITIONS, defaults=defaults)
+        defaults = BucketProperties(1, 1, 1, "none", strict=True) if serialised and not as_redis else None
+        self._cluster = SmallCluster(size=1, partitions=PARTITIONS, defaults=defaults, as_redis=as_redis)
         ports = self._cluster.ports[1]
         ports.skew_ms += int(1000 * time.time()) - ports.wall_ms()
         server = RespServer(self._cluster.nodes[1], ports, ports)
-        server.configured_as_redis = as_redis
         self._session = Session(server=server)
         self._replies = ReplyParser()
         self.send([[b"HELLO", b"%d" % protocol]])

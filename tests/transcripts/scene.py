@@ -29,7 +29,7 @@ class Scene:
         self._with_replies = True
         self._requests: set[tuple[int, int, int | None]] = set()
         self.loses: Rule = no_messages
-        self.cluster = MembershipCluster(size, interceptor=self._on_message, **settings)
+        self.cluster = MembershipCluster(size, interceptor=self._on_message, read_lease=False, **settings)
         self.run = self.cluster.world.run
         self.run(3_000)
 

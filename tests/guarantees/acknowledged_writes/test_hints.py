@@ -12,10 +12,12 @@ from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.transition import staged
 from quorate.interface.membership import Leave, Replace
+from quorate.metadata.contents import encode_metadata
 from quorate.metadata.current_ring import LEDGER_KEY
 from quorate.metadata.placement.create import create_ring
+from quorate_testing.sim.base.founding import new_metadata
 from tests.support.clusters.membership_cluster import KEYS, MembershipCluster
-from tests.support.clusters.small_cluster import SmallCluster, founding, member
+from tests.support.clusters.small_cluster import SmallCluster, member
 from tests.support.scenarios.collecting import GRACE_HOURS
 
 # --- Hints are delivered without traffic. Compare riak_core#154, riak_kv#847.
@@ -164,7 +166,8 @@ def restart_with_ring(cluster: SmallCluster, ring: Ring, gone: int) -> None:
     for number in cluster.nodes:
         if cluster.ports[number].alive:
             cluster.kill(number)
-    cluster.founding = founding(staged(ring), None)
+    metadata = new_metadata(ring.cluster_id, tuple(ring.members), ring.partitions)
+    cluster.founding = encode_metadata(msgspec.structs.replace(metadata, ring=staged(ring)), 0)
     del cluster.nodes[gone]
     for number in cluster.nodes:
         cluster.engines[number].data.pop((Space.META, LEDGER_KEY), None)

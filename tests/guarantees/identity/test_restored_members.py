@@ -27,8 +27,9 @@ from quorate.server.cluster.identity import determine_identity, write_identity
 from quorate.server.cluster.ring_followers import ClusterFileUpdater
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import DataDirectory, Identity
+from quorate_testing.sim.base.founding import SECRET
 from tests.support.clusters.membership_cluster import MembershipCluster
-from tests.support.clusters.small_cluster import SECRET, SmallCluster, member
+from tests.support.clusters.small_cluster import SmallCluster, member
 from tests.support.scenarios.planted_bugs import caught
 from tests.support.scenarios.steps import add_members
 

@@ -220,7 +220,7 @@ def test_a_write_during_a_flush_can_have_an_unknown_outcome_if_leaders_cannot_pa
 @pytest.mark.parametrize("command", ["FLUSHDB", "FLUSHALL"])
 @pytest.mark.parametrize("node", [1, 2, 3])
 def test_a_small_idle_database_is_flushed_without_a_ring_change(command, node):
-    cluster = TransactionCluster()
+    cluster = TransactionCluster(undo=False)
     writer, flusher, version = cluster.client(1), cluster.client(node), cluster.nodes[1].view.version
     for _ in range(2):
         writer.multi([["SET", "k", 1], ["RPUSH", "b:l", 1], ["SET", "redis-db-1:k", 1]])
@@ -234,7 +234,7 @@ def test_a_small_idle_database_is_flushed_without_a_ring_change(command, node):
 @pytest.mark.parametrize("node", [1, 2, 3])
 @pytest.mark.parametrize("write", ["COPY b:k c:k", "RENAME b:k c:k", "MSET b:k 2 c:k 2"])
 def test_a_flush_also_deletes_a_write_that_arrives_after_it_has_listed_the_keys(node, write, monkeypatch):
-    cluster = TransactionCluster()
+    cluster = TransactionCluster(undo=False)
     writer, flusher, transactions = cluster.client(1), cluster.client(node), cluster.nodes[node].transactions()
     writer.call("SET", "b:k", 1)
     cluster.world.run(100)

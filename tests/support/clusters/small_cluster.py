@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Container, Mapping, Sequence
-from functools import cache
 from itertools import combinations
 from typing import Any
 
@@ -13,28 +12,26 @@ import msgspec
 from quorate.base import node_ports
 from quorate.base.admission.limit import CLIENT, PEER, Limit
 from quorate.base.failure import Failure
-from quorate.base.feature_level import FEATURE_LEVEL_MAX
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, LEVEL_0_12, LEVEL_0_14
 from quorate.base.members import Departed, Member
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
-from quorate.dynamo.ring.buckets import BucketProperties, BucketSettings, BucketTable, copies_for
-from quorate.dynamo.ring.transition import StagedRing, staged
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.dynamo.ring.transition import StagedRing
 from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.versions.record import Context
 from quorate.metadata.contents import ClusterMetadata, encode_metadata
 from quorate.metadata.paxos.protocol import RingValue
-from quorate.metadata.placement.create import create_ring
-from quorate.metadata.plans.succession import count_hosts
-from quorate.metadata.secrets import ClusterSecret
 from quorate.net.messages import PeerMessage
 from quorate.node.common.parts.pressure import may_outlast_limit
 from quorate.node.messages import CODEC
 from quorate.node.node import Node
 from quorate.storage.envelope import unpack
+from quorate.values.registers.read_leases import GRANT_MS
 from quorate.values.requests import PutRequest
 from quorate.values.versions.write_rules import EXPIRED_KEPT_MS
-from quorate_testing.sim.base.founding import settings_of
+from quorate_testing.sim.base.founding import new_metadata, settings_of, with_defaults
 from tests.support.clusters.small_machine import DictEngine, Ports, World
 
 _wire = msgspec.msgpack.Encoder()
@@ -44,7 +41,7 @@ _unwire = msgspec.msgpack.Decoder(CODEC.union)
 RECONNECT_MS = 500
 ONE_WAY_MS = {"eu-us": 40.0, "ap-us": 75.0, "ap-eu": 150.0}
 """The one-way latencies between members in different `SmallCluster.places`."""
-SECRET = ClusterSecret("the secret of a small cluster", "5c" * 32)
+CLUSTER_ID = "ab" * 16
 
 
 Envelope = tuple[int, int, PeerMessage]
@@ -151,6 +148,9 @@ class SmallCluster:
         places: Mapping[int, str] | None = None,
         level: int = FEATURE_LEVEL_MAX,
         is_upgraded: bool = False,
+        as_redis: bool = False,
+        undo: bool = True,
+        read_lease: bool = True,
         drops: Rule = no_messages,
         postpones: Rule = no_messages,
         interceptor: Interceptor = pass_on,
@@ -158,12 +158,16 @@ class SmallCluster:
         after_boot: BootHook = lambda cluster, number: None,
     ) -> None:
         """Without `anti_entropy`, nodes compare replicas only when a test or a plan asks. `regions` are assigned to the
-        members in turn. `places` gives members different locations (see `ONE_WAY_MS`)."""
+        members in turn. `places` gives members different locations (see `ONE_WAY_MS`).
+
+        The cluster has the defaults of a new one, and its `conflicts=none` buckets have read leases, as with
+        `--as-redis`. One that `is_upgraded` has the defaults of release 0.12: neither `undo` nor leases."""
         self.world = World()
-        members = [member(number, regions[(number - 1) % len(regions)]) for number in range(1, size + 1)]
-        self.ring: StagedRing = _first_ring(tuple(members), partitions)
+        members = tuple(member(number, regions[(number - 1) % len(regions)]) for number in range(1, size + 1))
+        metadata = new_metadata(CLUSTER_ID, members, partitions, as_redis, LEVEL_0_12 if is_upgraded else level)
+        self.ring: StagedRing = metadata.ring
         """The ring that the cluster was founded with."""
-        self.founding = founding(self.ring, defaults, level, is_upgraded)
+        self.founding = encode_metadata(_adapted(metadata, defaults, undo, read_lease).at_level(level), 0)
         self.founding_of: dict[int, RingValue] = {}
         """For each member that joined later, the first ring that includes it."""
         self.own: dict[int, Member] = {found.number: found for found in self.ring.members}
@@ -221,6 +225,9 @@ class SmallCluster:
             self.connect(one, other)
         self.world.run(1_000 if self.places else 10)
         assert all(node.view.serves for node in self.nodes.values()), "new nodes tell each other that they are new"
+        bucket = self.bucket_view()
+        if bucket.serialised and bucket.properties.read_lease:
+            self.world.run(GRANT_MS)  # After any start, a voter waits for the leases that it may have granted.
         self.sent.clear()
 
     def boot(self, number: int, newborn: bool = False) -> None:
@@ -541,22 +548,15 @@ class SmallCluster:
         return found
 
 
-@cache
-def _first_ring(members: tuple[Member, ...], partitions: int) -> StagedRing:
-    return staged(create_ring("ab" * 16, list(members), partitions))
-
-
-def founding(
-    ring: StagedRing, defaults: BucketProperties | None, level: int = FEATURE_LEVEL_MAX, is_upgraded: bool = False
-) -> RingValue:
-    """Return the first metadata of a cluster, with `defaults` or those that follow from its size."""
-    table = (
-        BucketTable(defaults=BucketSettings(**settings_of(defaults)))
-        if defaults is not None
-        else BucketTable(copies_for(count_hosts(ring.members)))
-    )
-    metadata = ClusterMetadata(ring, table, secrets=[SECRET])
-    return encode_metadata(metadata.at_level(level) if is_upgraded else metadata.founded_at(level), 0)
+def _adapted(
+    metadata: ClusterMetadata, defaults: BucketProperties | None, undo: bool, read_lease: bool
+) -> ClusterMetadata:
+    settings: dict[str, Any] = {"read_lease": True if read_lease and metadata.level >= LEVEL_0_14 else None}
+    if not undo:
+        settings["undo"] = None
+    if defaults is not None:
+        settings |= settings_of(defaults)
+    return with_defaults(metadata, **settings)
 
 
 def member(number: int, region: str = "") -> Member:

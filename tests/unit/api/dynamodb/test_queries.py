@@ -15,6 +15,7 @@ from quorate.data.indexes import IndexWalk
 from quorate.node.queries.listing.messages import Scan
 from quorate.values.indexes.declarations import IndexChange
 from tests.support.clusters.table_cluster import TABLE, Refused, TableCluster, index, item, values
+from tests.support.scenarios.steps import configure_bucket
 
 SORT_KEYS = {
     "N": ["-1000", "-10.5", "-10", "-1", "-0.01", "0", "0.01", "1", "1.5", "10", "100"],
@@ -96,6 +97,7 @@ def test_queries_use_an_index_once_background_maintenance_has_declared_it(cluste
         found = cluster.items("Query", IndexName=name, KeyConditionExpression=f"{partition} = :p", **values(p=key))
         assert "".join(one["sk"]["N"] for one in found) == expected
     assert not any(isinstance(message, Scan) for _, _, message in cluster.sent)
+    configure_bucket(cluster, b"", undo="0")  # Otherwise the indexes stay for a rollback.
     cluster.ask("DeleteTable")
     assert cluster.nodes[2].indexes.declared(b"dynamodb.things") == ()
 

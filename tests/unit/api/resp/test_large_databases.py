@@ -189,7 +189,7 @@ def test_a_flush_is_refused_while_a_restore_holds_writes() -> None:
 
 
 def test_a_flush_waits_for_overload_to_pass(monkeypatch: pytest.MonkeyPatch) -> None:
-    clients = Clients(3, ALWAYS_WRITABLE)
+    clients = Clients(3, ALWAYS_WRITABLE, undo=False)
     client, node = clients.client(), clients.cluster.nodes[1]
     client.together(*[("SET", f"small:{number}", 1) for number in range(9)])  # Few enough to be deleted one by one.
     put, refusals = node.put, [Failure("overloaded", "too many requests in flight", [], 100)] * 25

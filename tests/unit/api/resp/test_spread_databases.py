@@ -3,7 +3,6 @@
 from unittest import mock
 
 import pytest
-from msgspec.structs import replace
 
 from quorate.api.resp.peers.topology import Topology
 from quorate.base.databases import BUCKETS, PREFIXES
@@ -11,11 +10,7 @@ from quorate.base.keyspace import DEFAULT_BUCKET, slot_of_name
 from quorate.client.policy.routing import Node, Router
 from quorate.client.wire.commands import get_command, ring_of_reply
 from quorate.client.wire.ring_reply import databases_of_reply, groups_of_reply
-from quorate.dynamo.ring.transition import side_of
 from quorate.interface.membership import Join
-from quorate.metadata.contents import decode_ring_value, encode_metadata
-from quorate.metadata.placement.pinning import with_first_pins
-from quorate.metadata.redis_settings import RedisSettings
 from quorate.node.upkeep.repair.bootstrap import PlanBootstrap
 from tests.support.protocols.cluster_client import ClusterClient, server_of
 from tests.unit.api.resp.three_servers import RedisServers
@@ -23,16 +18,9 @@ from tests.unit.api.resp.three_servers import RedisServers
 NAMES = [f"{prefix.decode()}k" for prefix in PREFIXES]
 
 
-def found_as_redis(cluster, number):
-    metadata = decode_ring_value(cluster.founding)
-    table = metadata.buckets.changed(b"", {"placement": "together"})
-    table = with_first_pins(table, side_of(metadata.ring), as_redis=True)
-    cluster.founding = encode_metadata(replace(metadata, buckets=table, used_redis=RedisSettings(as_redis=True)), 0)
-
-
 @pytest.fixture
 def cluster():
-    servers = RedisServers(size=4, anti_entropy=True, before_boot=found_as_redis)
+    servers = RedisServers(size=4, anti_entropy=True, as_redis=True)
     servers.run_until(lambda: not any(node.lacking() for node in servers.nodes.values()), "all nodes are ready")
     return servers
 
@@ -69,7 +57,7 @@ def test_clients_learn_the_pins_of_databases_although_those_count_as_buckets_wit
 
 
 def test_a_join_chooses_sources_for_whole_databases_and_not_for_each_partition():
-    cluster = RedisServers(anti_entropy=True, before_boot=found_as_redis, partitions=128)
+    cluster = RedisServers(anti_entropy=True, as_redis=True, partitions=128)
     cluster.run_until(lambda: not any(node.lacking() for node in cluster.nodes.values()), "all nodes are ready")
     client = cluster.client(1, *[f"SET {name} v" for name in NAMES])
     cluster.wait_to_join(4)
@@ -99,10 +87,13 @@ def test_the_masters_follow_the_balance_after_a_join(cluster):
     assert masters() == preferred
 
 
-def test_a_small_database_is_flushed_without_a_ring_change(cluster):
-    client = cluster.client(master_of(cluster, "mymaster-db1"), "SET k v", "SELECT 1", "SET k v", "FLUSHDB", "SELECT 0")
+def test_a_small_database_is_flushed_again_without_a_ring_change(cluster):
+    client = cluster.client(master_of(cluster, "mymaster-db1"), "SET k v", "SELECT 1", *["SET k v", "FLUSHDB"] * 2)
+    client.wait(500)
+    version = cluster.nodes[1].view.version
+    assert [client.call(line) for line in ("SET k v", "FLUSHDB", "SELECT 0")] == [b"OK"] * 3
     assert [client.call(f"EXISTS {name}") for name in NAMES[:2]] == [1, 0]
-    assert cluster.nodes[1].view.version == 1
+    assert cluster.nodes[1].view.version == version
 
 
 def test_a_failure_switches_only_the_used_names_of_that_master_and_never_back(cluster):

@@ -15,7 +15,7 @@ from quorate.metadata.contents import (
 )
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.node.admin.forks import settings_only_in_fork
-from tests.support.clusters.small_cluster import SmallCluster, founding
+from tests.support.clusters.small_cluster import SmallCluster
 
 
 def make_bucket_table(*changes: tuple[bytes, dict[str, str]]) -> BucketTable:
@@ -54,7 +54,7 @@ def ring_after_bucket_change(base: RingValue, bucket: bytes) -> RingValue:
 
 
 def test_a_ring_lists_the_earlier_rings_that_it_descends_from() -> None:
-    first = founding(SmallCluster().ring, None)
+    first = SmallCluster().founding
     second = ring_after_bucket_change(first, b"a")
     third, other = ring_after_bucket_change(second, b"b"), ring_after_bucket_change(first, b"c")
 
@@ -70,7 +70,7 @@ def test_a_ring_lists_the_earlier_rings_that_it_descends_from() -> None:
 
 
 def test_the_length_of_a_rings_ancestor_list_is_limited() -> None:
-    ring = founding(SmallCluster().ring, None)
+    ring = SmallCluster().founding
     rings = [ring := ring_after_bucket_change(ring, b"a") for _ in range(PAST_DIGESTS_MAX + 2)]
     assert decode_ring_value(ring).past == [older.id.digest for older in rings[-PAST_DIGESTS_MAX - 1 : -1]]
 

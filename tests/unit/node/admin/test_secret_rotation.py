@@ -13,8 +13,8 @@ from quorate.interface.store import Admin, RotationStep
 from quorate.metadata.contents import decode_ring_value
 from quorate.metadata.paxos.protocol import Announcement, RingAsk
 from quorate.metadata.secrets import ClusterSecret, node_id_of_key
+from quorate_testing.sim.base.founding import SECRET
 from tests.support.clusters.membership_cluster import MembershipCluster, ask, candidacy
-from tests.support.clusters.small_cluster import SECRET
 
 
 def run_rotation_step(cluster: MembershipCluster, step: RotationStep, node: int = 1) -> Admin | Failure:

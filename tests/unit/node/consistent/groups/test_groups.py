@@ -20,6 +20,7 @@ from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.dynamo.ring.transition import Stage
 from quorate.interface.membership import Join, Leave
 from quorate.replica.registers.messages import Accept, Accepted, LoadAsk, Prepare, Promise
+from quorate.values.registers.read_leases import GRANT_MS
 from quorate.values.requests import PutRequest
 from tests.support.clusters.small_cluster import Interceptor
 from tests.support.clusters.transaction_cluster import TRANSFER
@@ -107,14 +108,15 @@ def test_a_read_fails_promptly_at_a_voter_that_reaches_no_other_voter():
 
 @pytest.mark.parametrize("after_ms", range(9))
 @pytest.mark.parametrize("commands", [TRANSFER, [("INCRBY", "c:y", 3)]], ids=["two keys", "one key"])
-def test_the_death_of_the_leader_causes_no_error(after_ms, commands):
-    cluster = group_cluster()
+@pytest.mark.parametrize("read_lease", [False, True])
+def test_the_death_of_the_leader_causes_no_error(after_ms, commands, read_lease):
+    cluster = group_cluster(read_lease=read_lease)
     client, began_ms = cluster.client(2), cluster.world.now_ms
     client.send_multi(commands)
     cluster.world.run(after_ms)
     cluster.kill(1)
     assert client.reply()[-1] == 3
-    assert cluster.world.now_ms - began_ms < 100
+    assert cluster.world.now_ms - began_ms < 100 + (GRANT_MS if read_lease else 0)
     assert cluster.client(3).call("GET", "c:y") == b"3"
 
 

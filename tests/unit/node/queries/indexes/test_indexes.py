@@ -286,6 +286,8 @@ def test_dropping_an_index_or_its_bucket_removes_all_index_rows(command: tuple[s
     fill_bucket(cluster)
     assert len(index_rows(cluster)) == 2 * 3 * len(KEYS)
     call(cluster, *command)
+    if command[0] == "KV.DROP":
+        cluster.wait(hours=1)  # Until the deletion can no longer be undone.
     cluster.run_until(lambda: not index_rows(cluster), "the rows are removed")
     assert bool(index_rows(cluster, STATE_KEY_PREFIX)) == (command[0] == "KV.DROP")
 
