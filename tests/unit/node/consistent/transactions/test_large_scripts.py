@@ -39,8 +39,8 @@ def small_bounds(monkeypatch):
     monkeypatch.setattr(steps, "_ITEMS_PER_STEP", 64)
 
 
-def cluster_with_tagged_keys(size=3, value="old", **options):
-    cluster = TransactionCluster(size, **options)
+def cluster_with_tagged_keys(size=3, value="old"):
+    cluster = TransactionCluster(size)
     client = cluster.client(1)
     client.send(*[("SET", key, value) for key in KEYS], ("SADD", "b:tag", *KEYS))
     client.reply()
