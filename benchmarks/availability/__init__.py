@@ -1,1 +1,1 @@
-"""What do clients notice during failures, overload and membership changes?"""
+"""What do clients notice during failures and overload?"""

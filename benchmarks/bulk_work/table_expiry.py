@@ -12,14 +12,23 @@ import json
 import subprocess
 import tempfile
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 import boto3
 
-from benchmarks.bulk_work.cost_per_key import wait_until
 from benchmarks.shared.local_nodes import QUORATE_COMMAND, Nodes, cpu_s, running_cluster, say
 
+WAIT_S_MAX = 3_600
 TABLE = "offers"
+
+
+def wait_until(holds: Callable[[], bool], pause_s: float) -> None:
+    for _ in range(int(WAIT_S_MAX / pause_s)):
+        if holds():
+            return
+        time.sleep(pause_s)
+    raise SystemExit("the work did not end within an hour")
 
 
 def expired_by_node(nodes: Nodes) -> list[int]:
