@@ -28,6 +28,7 @@ from quorate.dynamo.versions.kinds import (
 from quorate.dynamo.versions.record_types import TOMBSTONE, Record, RecordHead, Sibling, VersionVector
 from quorate.dynamo.versions.version_vectors import covers, writes_after
 from quorate.replica.retries.messages import DeduplicationEntry
+from quorate.replica.sizes.meter import may_have_siblings
 from quorate.values.versions.algebra import resolve_last_write_wins
 from quorate.values.versions.attempts import has_ended, is_later_attempt, name_of_put, representatives
 from quorate.values.versions.ended_entries import LOSER, hash_of_operation, is_derived, is_time_entry
@@ -49,10 +50,8 @@ def has_replaced_list(siblings: list[Sibling]) -> bool:
 
 def siblings_in(body: bytes) -> list[Sibling]:
     """The siblings of an encoded record, without decoding its elements. Empty if it is unreadable."""
-    if _has_no_siblings(body):
-        return []
-    try:
-        return _decode_head(body).siblings
+    try:  # Even the head's decoder must skip all elements of a collection, which has no siblings.
+        return _decode_head(body).siblings if may_have_siblings(body) else []
     except msgspec.DecodeError:
         return []
 
@@ -160,18 +159,3 @@ def _with_replaced_ids_restored(sibling: Sibling, ended_at: dict[int, int]) -> S
     if names and is_time_entry(ended[-1]):
         names.append(ended[-1])  # The entry with the last retry's time must stay last (`values.versions.retention`).
     return replace(sibling, ended=(*ended, *names))
-
-
-def _has_no_siblings(body: bytes) -> bool:
-    """True if the encoded record has no siblings. Faster than decoding, which must skip all elements of a collection.
-
-    In msgpack, 0x80 to 0x8F begin a small map, 0xCC to 0xCF an integer of 1 to 8 bytes, and 0x90 is an empty list.
-    """
-    if len(body) < 3 or not 0x80 <= body[1] <= 0x8F:
-        return False
-    at = 2
-    for _ in range(2 * (body[1] - 0x80)):
-        if at >= len(body) or not (body[at] < 0x80 or 0xCC <= body[at] <= 0xCF):
-            return False
-        at += 1 if body[at] < 0x80 else 1 + (1 << (body[at] - 0xCC))
-    return at < len(body) and body[at] == 0x90

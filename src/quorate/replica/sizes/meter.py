@@ -88,8 +88,12 @@ def has_ballot(body: bytes) -> bool:
     return body[0] != _RECORD
 
 
-def has_siblings(body: bytes) -> bool:
-    return body[_siblings_at(body)] != FIXARRAY
+def may_have_siblings(body: bytes) -> bool:
+    """False if the record certainly has none. A record with a very long clock must be decoded to tell."""
+    try:
+        return body[_siblings_at(body)] != FIXARRAY
+    except IndexError:
+        return True
 
 
 def is_plain_string(body: bytes) -> bool:

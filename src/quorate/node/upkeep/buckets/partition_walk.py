@@ -9,7 +9,7 @@ from quorate.dynamo.store.merkle import leaf_of
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.upkeep.buckets.converted_partitions import Comparison
-from quorate.replica.sizes.meter import Meter, has_ballot, has_siblings
+from quorate.replica.sizes.meter import Meter, has_ballot, may_have_siblings
 from quorate.replica.streamer import (
     Chunk,
     Copy,
@@ -70,4 +70,4 @@ def _is_always_final(meter: Meter, body: bytes, serialised: bool) -> bool:
     transaction, nor a ballot from an earlier mode."""
     if has_ballot(body) and (not serialised or may_have_pending(body)):
         return False
-    return meter.read_encoded(b"", body) and (meter.is_string or not has_siblings(body))
+    return meter.read_encoded(b"", body) and (meter.is_string or not may_have_siblings(body))
