@@ -5,11 +5,13 @@
 #   make test      run the main tests (ARGS=tests/oracle: all tests of a folder or file, whatever their tier)
 #   make test-extended  run the other tests on real processes, the browser, and further cases of tables
 #   make test-slow  run the slow tests: long simulations, planted bugs, long trials on real processes
+#   make test-slow-virtual  only those that need no real nodes (`make test-slow-processes`: the others)
 #   make test-compiled  run a selection of tests on the compiled build
 #   make releases  test upgrades from the real releases, which it installs from the git history
 #   make foreign   test software that expects Redis, such as Django's cache, from the packages of the registries
 #   make lowest    test the client, the CLI and a cluster with the oldest dependencies that pyproject.toml allows
 #   make check     what a change must pass, as in CI: format, lint, types, site, test, test-extended, releases, test-compiled
+#   make release-check  run every tier, resume after an interruption, and print a table (ARGS=--help)
 #   make format    format the code
 #   make docs      generate docs/reference/ and parts of deploy/ from the code
 #   make site      build the manual as a searchable site in build/site/html, and fail on a broken link
@@ -40,7 +42,7 @@ TOOLS     := $(VENV)/.tools
 # processes. Six at most, which the ports of tests/support/processes/free_ports.py are enough for.
 JOBS   ?= $(shell n=$$(($(JOBS_PER_CORE) * $$(getconf _NPROCESSORS_ONLN 2>/dev/null || echo 2))); echo $$((n > 6 ? 6 : n)))
 JOBS_PER_CORE = 1
-test-extended test-slow releases: JOBS_PER_CORE = 2
+test-extended test-slow-processes releases: JOBS_PER_CORE = 2
 ARGS   ?=
 # Compiled code checks types at run time, and handles signals, forks and recursion differently. These tests send bad or
 # deeply nested input, interrupt and fork clients, and use each protocol on real nodes.
@@ -60,7 +62,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help setup compile run quick test test-extended test-slow test-compiled releases foreign lowest check static format docs site wheel release-wheels bench instructions sim sim-quick trials vm fuzz lock sbom clean
+.PHONY: help setup compile run quick test test-extended test-slow test-slow-virtual test-slow-processes test-compiled releases foreign lowest check release-check static format docs site wheel release-wheels bench instructions sim sim-quick trials vm fuzz lock sbom clean
 
 help:
 	@sed -n 's/^#   make/make/p' Makefile
@@ -127,10 +129,20 @@ test: $(TOOLS)
 test-extended: $(TOOLS)
 	@QUORATE_PURE=1 $(PYTEST) $(call chosen,-m "extended and not slow" $(OFFLINE))
 
-# Compiled if there is a C compiler, except for the tests that patch modules. Nearly all of those are in one file.
-test-slow: $(TOOLS) compile
-	@QUORATE_PURE=1 $(PYTEST) --dist worksteal -m "slow and sources" --ignore=tests/foreign
-	@$(PYTEST) -m "slow and not sources" --ignore=tests/foreign
+test-slow: test-slow-virtual test-slow-processes
+
+# Compiled if there is a C compiler, except for the tests that patch modules. Exit code 5 means that there are none.
+define slow_tests
+	@QUORATE_PURE=1 $(PYTEST) $(2) -m "slow and $(1) and sources" --ignore=tests/foreign $(ARGS); code=$$?; \
+	$(PYTEST) $(2) -m "slow and $(1) and not sources" --ignore=tests/foreign $(ARGS) && [ $$code = 0 -o $$code = 5 ]
+endef
+
+# These cases share no cluster, and some files have hundreds of seeds, so workers take single cases.
+test-slow-virtual: $(TOOLS) compile
+	$(call slow_tests,not integration,--dist worksteal)
+
+test-slow-processes: $(TOOLS) compile
+	$(call slow_tests,integration)
 
 test-compiled: $(TOOLS) compile
 	@$(if $(COMPILED),$(PYTEST) $(call chosen,-m "not slow and not sources" $(COMPILED_TESTS)), \
@@ -153,6 +165,10 @@ static: $(TOOLS)
 	$(BIN)/mypy
 
 check: static site test test-extended releases test-compiled
+
+# The results are kept in build/release-check.
+release-check: $(TOOLS)
+	@exec $(BIN)/python -m tests.release_check $(ARGS)
 
 format: $(TOOLS)
 	$(BIN)/ruff format .
@@ -241,7 +257,7 @@ lowest: $(RELEASE_TOOLS)
 	$(LOWEST_INSTALL) --resolution lowest-direct --only-binary :all: -r pyproject.toml
 	$(LOWEST_INSTALL) --constraints requirements/dev.txt hypothesis pytest pytest-timeout pyyaml redis
 	$(LOWEST_INSTALL) --no-deps -e .
-	QUORATE_PURE=1 build/lowest/bin/python -m pytest -q $(or $(ARGS),-m "not slow" $(LOWEST_TESTS))
+	QUORATE_PURE=1 build/lowest/bin/python -m pytest -q $(call chosen,-m "not slow" $(LOWEST_TESTS))
 
 # Of an environment that has what a node needs and nothing else.
 sbom: $(RELEASE_TOOLS)

@@ -35,6 +35,8 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 EXTENDED_FOLDERS = {Path(__file__).with_name(name) for name in ("integration", "browser")}
 """Tests in these folders get the marker `extended` automatically. The real-process tests that `make test` runs are in
 tests/smoke."""
+PROCESS_FOLDERS = EXTENDED_FOLDERS | {Path(__file__).with_name("releases")}
+"""Tests in these folders get the marker `integration`, which divides the slow tier, as do those that use a cluster."""
 
 
 def pytest_configure() -> None:
@@ -51,9 +53,11 @@ def pytest_sessionstart() -> None:
     settle_garbage_collector()
 
 
-def pytest_itemcollected(item: pytest.Item) -> None:
+def pytest_itemcollected(item: pytest.Function) -> None:
     if item.path.parent in EXTENDED_FOLDERS:
         item.add_marker("extended")
+    if item.path.parent in PROCESS_FOLDERS or {"make_cluster", "shared_cluster"}.intersection(item.fixturenames):
+        item.add_marker("integration")
 
 
 @pytest.hookimpl(tryfirst=True)  # Add the markers before `-m` selects tests by them.

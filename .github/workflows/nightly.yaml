@@ -13,7 +13,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [test-slow, foreign, lowest]
+        target: [test-slow-virtual, test-slow-processes, foreign, lowest]
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     steps:

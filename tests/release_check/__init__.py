@@ -1,0 +1,1 @@
+"""`make release-check`: runs every tier of tests, and resumes after an interruption. Read `__main__` first."""
