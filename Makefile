@@ -101,7 +101,8 @@ define install
 	@{ ! $(BIN)/python -m pip config list | grep -q '^[^=]*index' \
 	  && $(BIN)/$(PIP) --only-binary :all: --require-hashes -r requirements/installer.txt \
 	  && $(BIN)/uv pip install --quiet --python $(VENV) --require-hashes -r requirements/$(1).txt; } \
-	  || { echo "Using pip, which is slower than uv"; $(BIN)/$(PIP) --no-compile --require-hashes -r requirements/$(1).txt; }
+	  || { echo "Using pip, which is slower than uv"; $(BIN)/$(PIP) --no-compile --require-hashes -r requirements/$(1).txt; } \
+	  || { $(BIN)/python tools/supported_platform.py; exit 1; }
 	$(BIN)/$(PIP) --no-deps --no-build-isolation -e .
 	@touch $@
 endef
