@@ -1,4 +1,4 @@
-"""The bounds of every queue, buffer, retry and wait, in one place.
+"""The limits that users can meet, and shared bounds. Most other bounds are beside the code that they limit.
 
 The unit comes last in each name. Limits on keys and values apply only to clients' requests, never to repair or
 transfers: a record that was once accepted must always be able to travel.
