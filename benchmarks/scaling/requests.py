@@ -33,7 +33,16 @@ CLIENTS_PER_NODE = 16
 REQUESTS_PER_CLIENT = 12
 NODES_MIN = 48
 DEFERRED_WORK_MS = 100
-PLOTTED = ("SET", "GET", "none SET", "none GET", "SET at a host", "PutItem", "16 databases")
+PLOT_LABELS = {
+    "SET": "SET",
+    "GET": "GET",
+    "none SET": "SET, conflicts=none",
+    "none GET": "GET, conflicts=none",
+    "SET at a host": "SET at a host's address",
+    "PutItem": "PutItem",
+    "16 databases": "SET in 16 databases",
+    "Celery job": "Celery job in one database",
+}
 
 
 class Cost(NamedTuple):
@@ -127,9 +136,9 @@ def plot(shapes: list[Shape], costs: dict[str, list[Cost]], path: Path) -> None:
     axes = figure.subplots()
     members = [shape.members for shape in shapes]
     axes.plot(members, [count / members[0] for count in members], color="grey", linestyle="--", label="ideal")
-    for name, marker in zip(PLOTTED, "osD^vPX", strict=True):
+    for name, marker in zip(PLOT_LABELS, "osD^vPX*", strict=True):
         if name in costs:
-            axes.plot(members, speed_ups(costs[name]), marker=marker, markersize=4, label=name)
+            axes.plot(members, speed_ups(costs[name]), marker=marker, markersize=4, label=PLOT_LABELS[name])
     axes.set(xlabel="hosts x workers", ylabel="simulated speed-up", ylim=0)
     axes.set_xticks(members, list(map(str, shapes)))
     axes.grid(color="#d8dee4", linewidth=0.6)

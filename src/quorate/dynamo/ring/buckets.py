@@ -247,7 +247,7 @@ _DECLARED: Final = (
         label="Local reads",
         help="If `true`, Redis after `READONLY` and DynamoDB without `ConsistentRead` "
         "[read their own region](../operate/regions.md#local-reads).",
-        default="`true`; `false` in clusters from before 0.14",
+        default="`true`",
         restore_group="behaviour",
     ),
     Property(
@@ -255,7 +255,7 @@ _DECLARED: Final = (
         "seconds",
         label="Undo in s (0: never)",
         help="Seconds in which a flush or deletion [can be undone](../build/buckets.md#undo-a-flush-or-deletion).",
-        default="an hour; 0 with `evict` or an allkeys `maxmemory`, or in clusters from before 0.14",
+        default="an hour; 0 with `evict` or an allkeys `maxmemory`",
         restore_group="space",
         lowest=0,
         highest=UNDO_S_MAX,
