@@ -28,7 +28,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, NamedTuple
 
 MEMORY_FOLDER: Final = Path("/dev/shm")
 MEMORY_FILE_BYTES_MAX: Final = 8_192
@@ -484,23 +484,31 @@ def peer_reset(descriptor: int) -> bool:
     return False
 
 
-def quiet_before_close_ms(descriptor: int) -> int:
-    """How long after its last data a peer has closed the connection, however late that is read. 0 except on Linux.
+class TrafficAges(NamedTuple):
+    """How long ago the kernel last saw each kind of traffic on a connection, whether or not the process has read it."""
 
-    Ask before replying, because an acknowledgement of the reply would count as the close. A reset leaves no time, so it
-    counts as just received.
-    """
-    if sys.platform != "linux" or not peer_closed(descriptor):
-        return 0
+    sent_ms: float
+    data_ms: float
+    """The age of the peer's last data."""
+    packet_ms: float
+    """The age of the peer's last packet: data, an acknowledgement or its close, but not a reset."""
+    round_trip_ms: float
+
+
+def traffic_ages(descriptor: int) -> TrafficAges | None:
+    """Ask the kernel about a TCP connection. Returns None except on Linux."""
+    if sys.platform != "linux":
+        return None
     borrowed = socket.socket(fileno=descriptor)
     try:
-        info = borrowed.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 60)
+        info = borrowed.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 72)
     except OSError:
-        return 0
+        return None
     finally:
         borrowed.detach()
-    data_ms_ago, ack_ms_ago = struct.unpack_from("II", info, 52)  # tcpi_last_data_recv and tcpi_last_ack_recv
-    return int(data_ms_ago if peer_reset(descriptor) else data_ms_ago - ack_ms_ago)
+    # tcpi_last_data_sent, tcpi_last_data_recv, tcpi_last_ack_recv and tcpi_rtt
+    sent_ms, data_ms, packet_ms, round_trip_us = struct.unpack_from("I4xII8xI", info, 44)
+    return TrafficAges(float(sent_ms), float(data_ms), float(packet_ms), round_trip_us / 1000)
 
 
 def _at_end_of_stream(descriptor: int) -> bool:

@@ -26,11 +26,12 @@ from quorate.api.http.connection import DynamoDbEndpoint, HttpConnection, Server
 from quorate.api.http.guard import login_problem, parse_credentials
 from quorate.api.http.handlers.conditions import refuse_ignored_fields
 from quorate.api.http.parameters import Parameter, parse_query, unescape
-from quorate.api.http.problems import Problem
+from quorate.api.http.problems import Problem, problem_of_failure
 from quorate.api.http.routes import ROUTES
 from quorate.api.http.routing import Route, Router
 from quorate.api.logins import ANONYMOUS, Login, Outcome, Refusal
 from quorate.base import limits
+from quorate.base.admission.limit import ABANDONED
 from quorate.base.errors import CallerError
 from quorate.base.ports import Clock, Scheduler
 from quorate.base.tasks import Tasks
@@ -203,6 +204,8 @@ class HttpServer(ServerState, web.Server):
             _parse_header_option(call, parameter)
         if route.changes:
             refuse_ignored_fields(call)
+            if connection.presence.gave_up():
+                raise problem_of_failure(ABANDONED)
         uses_data = need in (Need.READ, Need.WRITE)
         try:
             response = await (self._run_audited_action(route, call) if need is Need.ACTION else route.handler(call))

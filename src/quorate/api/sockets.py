@@ -12,18 +12,22 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
-from typing import Final, cast
+from collections.abc import Callable
+from typing import Any, Final, cast
 
 import msgspec
 
 from quorate import _platform
-from quorate._platform import set_socket_option
+from quorate._platform import TrafficAges, set_socket_option
 from quorate.base import limits
 from quorate.base.limits import TLS_RECEIVE_BYTES
 
-_TIMEOUT_MS_MIN: Final = 50
 _KEEPALIVE_S: Final = 60
 _KEEPALIVE_PROBES: Final = 3
+
+
+def is_encrypted(transport: asyncio.BaseTransport) -> bool:
+    return transport.get_extra_info("sslcontext") is not None
 
 
 def lacks_certificate(transport: asyncio.BaseTransport) -> bool:
@@ -36,13 +40,16 @@ def has_sent_all(transport: asyncio.BaseTransport | None) -> bool:
     """True if a closing TLS connection has sent all its data, and only waits for the client to confirm the close."""
     if transport is None:
         return True
-    encrypted = transport.get_extra_info("sslcontext") is not None
-    return encrypted and transport.is_closing() and not cast(asyncio.Transport, transport).get_write_buffer_size()
+    return (
+        is_encrypted(transport)
+        and transport.is_closing()
+        and not cast(asyncio.Transport, transport).get_write_buffer_size()
+    )
 
 
 def enlarge_receive_buffer(transport: asyncio.BaseTransport | None) -> None:
     """Give an authenticated TLS client a receive buffer of the normal size."""
-    if transport is not None and transport.get_extra_info("sslcontext") is not None:
+    if transport is not None and is_encrypted(transport):
         set_socket_option(transport.get_extra_info("socket"), socket.SOL_SOCKET, socket.SO_RCVBUF, TLS_RECEIVE_BYTES)
 
 
@@ -73,12 +80,21 @@ def has_peer_closed(transport: asyncio.Transport) -> bool:
     return transport.is_closing() or handle.fileno() < 0 or _platform.peer_closed(handle.fileno())
 
 
-def has_peer_timed_out(transport: asyncio.Transport | None) -> bool:
-    """True if a client that has no reply yet has waited for one, and then closed the connection."""
-    handle = None if transport is None else transport.get_extra_info("socket")
-    if handle is None or handle.fileno() < 0:
-        return False
-    return _platform.quiet_before_close_ms(handle.fileno()) >= _TIMEOUT_MS_MIN
+def traffic_ages(transport: asyncio.Transport) -> TrafficAges | None:
+    handle = transport.get_extra_info("socket")
+    if handle is None:
+        return cast(TrafficAges | None, transport.get_extra_info("traffic_ages"))
+    return None if handle.fileno() < 0 else _platform.traffic_ages(handle.fileno())
+
+
+def has_closing_alert(transport: asyncio.Transport) -> bool:
+    """True if TLS's closing alert follows the input. Call this only from `data_received`: the event loop has then
+    decrypted all that has arrived, so the read takes no data."""
+    session = transport.get_extra_info("ssl_object")
+    try:
+        return session is not None and not session.read(1)
+    except ssl.SSLError as error:
+        return isinstance(error, ssl.SSLZeroReturnError)
 
 
 def has_peer_reset(transport: asyncio.Transport) -> bool:
@@ -87,3 +103,32 @@ def has_peer_reset(transport: asyncio.Transport) -> bool:
     if handle is None:
         return False
     return transport.is_closing() or handle.fileno() < 0 or _platform.peer_reset(handle.fileno())
+
+
+class SocketlessTransport(asyncio.Transport):
+    """A transport that discards its output. It replaces a lost socket while the client's last requests run."""
+
+    def __init__(self, on_close: Callable[[], object], peer: object = None) -> None:
+        super().__init__({"peername": peer})
+        self._on_close: Callable[[], object] | None = on_close
+
+    def close(self) -> None:
+        on_close = self._on_close
+        self._on_close = None
+        if on_close is not None:
+            on_close()
+
+    def is_closing(self) -> bool:
+        return self._on_close is None
+
+    def get_write_buffer_size(self) -> int:
+        return 0
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        """Discard `data`."""
+
+    def _ignore(self, *arguments: Any, **options: Any) -> None:
+        """Do nothing. Flow control is not needed, because all input has arrived and no output waits."""
+
+    abort = close
+    pause_reading = resume_reading = set_write_buffer_limits = _ignore

@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from quorate.base import steps
 from quorate.base.admission.limit import ABANDONED, GaveUp, never_gives_up
+from quorate.base.admission.presence import ALWAYS_PRESENT, Presence
 from quorate.base.errors import CallerError, WrongType
 from quorate.base.failure import Code, Failure, error_code
 from quorate.base.keyspace import ALL_BUCKETS
@@ -134,7 +135,7 @@ _NO_MOVE: Final = Move()
 
 
 class Session:
-    """The context of one command. A front end overrides `hold`, `reserve`, `back_off`, `renew_rights` and `connected`.
+    """The context of one command. A front end overrides `hold`, `reserve`, `back_off` and `renew_rights`.
 
     If you add an attribute, copy it in `fork` or `twin`. A compiled object has no `__dict__` that they could copy as a
     whole.
@@ -159,10 +160,11 @@ class Session:
         """True while Lua is waiting for this command, which therefore cannot pause."""
         self.script_is_late: Callable[[], bool] = _ALWAYS_FALSE
         """Returns True once the running script has used up its time."""
-        self.has_reader_left: Callable[[], bool] = _ALWAYS_FALSE
-        """A front end sets this if the command only reads, or it overrides `is_abandoned`."""
+        self.presence: Presence = ALWAYS_PRESENT
+        self.only_reads = False
+        """True if the command may stop once no reply can reach its client."""
         self.gave_up: GaveUp = never_gives_up
-        """A front end sets this. The command then begins no write once its client has given up."""
+        """While this returns True, no write begins. It is `presence.gave_up`, except in a step that must finish."""
         self.may_use_lease = True
         """False if gets decide a transaction's outcome, and so must not rely on a leader's read lease."""
         self.has_written = False
@@ -181,6 +183,12 @@ class Session:
         self._deadline_ms = database.clock.monotonic_ms() + options.timeout_ms if options.timeout_ms else 0.0
 
     # Methods for front ends.
+
+    def serve(self, presence: Presence, only_reads: bool) -> None:
+        """Tie the command to its client."""
+        self.presence = presence
+        self.only_reads = only_reads
+        self.gave_up = presence.gave_up
 
     def run(self, operation: Operation[T], reply: Callable[[T | Failure], None]) -> None:
         """Start an operation. `reply` is called once, possibly before this returns."""
@@ -237,12 +245,12 @@ class Session:
 
     @property
     def connected(self) -> bool:
-        """False if the client no longer waits for the result."""
-        return True
+        """False if the client has left, and no longer needs the command to go on."""
+        return self.presence.may_read if self.only_reads else self.presence.is_served
 
     def is_abandoned(self) -> bool:
         """True if the command only reads, and its client has left."""
-        return self.has_reader_left()
+        return self.only_reads and not self.presence.may_read
 
     def fork(self, workspace: Workspace | None = None) -> Self:
         """Copy this session for a step with a separate outcome, optionally inside a transaction's `workspace`."""
@@ -255,7 +263,8 @@ class Session:
         session.local_reader = self.local_reader
         session.in_script = self.in_script
         session.script_is_late = self.script_is_late
-        session.has_reader_left = self.has_reader_left
+        session.presence = self.presence
+        session.only_reads = self.only_reads
         # A transaction is abandoned as a whole, and never between its commands.
         session.gave_up = self._gave_up_before_writing() if workspace is None else never_gives_up
         session.patience.copy_from(self.patience)
@@ -519,7 +528,7 @@ class Session:
 
 def send_write(send: Callable[[Any, Any, GaveUp], None], gave_up: GaveUp, request: Any, reply: Any) -> None:
     """Pass a write to the store's method `send`, unless its client has given up while it waited."""
-    if gave_up(0.0):
+    if gave_up():
         reply(ABANDONED)
     else:
         send(request, reply, gave_up)

@@ -63,6 +63,34 @@ def test_a_client_that_closes_without_waiting_has_all_its_commands_run(conflicts
     assert client.reply() == 200
 
 
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
+@pytest.mark.parametrize("leave", [ClusterClient.close_its_side, ClusterClient.hang_up])
+def test_a_long_wait_drops_no_command_of_a_client_that_sent_and_closed(conflicts, leave):
+    cluster, servers = start(conflicts)
+    client = ClusterClient(cluster, servers[1])
+    with overload(cluster.nodes[2]):
+        client.send("GET b:k", "SELECT 0", "INCR b:k", "MULTI", "INCR b:k", "EXEC")
+        leave(client)
+        cluster.world.run(2_000)
+    cluster.world.run(500)
+    assert ClusterClient(cluster, servers[0]).call("GET", "b:k") == b"2"
+    assert client.transport.closed or not servers[1].connections
+
+
+def test_the_write_that_follows_an_expires_read_does_not_begin_after_its_client_has_timed_out():
+    cluster, servers = start("siblings")
+    client = ClusterClient(cluster, servers[0])
+    client.call("HSET", "b:k", "f", "kept")
+    cluster.holds = lambda sender, target, message: target == 1
+    client.send("EXPIRE b:k 100")
+    cluster.world.run(100)
+    client.close_its_side()
+    cluster.holds = no_messages
+    cluster.release_held()
+    cluster.world.run(2_000)
+    assert ClusterClient(cluster, servers[1]).call("TTL", "b:k") == -1
+
+
 def test_a_write_leaves_its_keys_queue_when_its_client_times_out():
     cluster, servers = start("siblings")
     server = servers[cluster.preference_list(b"k")[0][0] - 1]

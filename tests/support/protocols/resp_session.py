@@ -101,6 +101,11 @@ class Session:
     def hang_up(self) -> None:
         self.connection.connection_lost(ConnectionResetError())
 
+    def time_out(self) -> None:
+        """Wait in vain for 100 ms on the fake clock, and then disconnect."""
+        self.clock.monotonic += 100
+        self.hang_up()
+
     def close_its_side(self) -> None:
         self.connection.eof_received()
 

@@ -184,8 +184,8 @@ class Endpoint:
         server, (login, signature, _) = self._server, caller
         server.mark_authenticated(connection, login)
         reservation = Reservation(connection)
-        session = ClientSession(server, connection, login, reservation.add)
-        session.gave_up = connection.watch_client()
+        session = ClientSession(server, login, reservation.add)
+        session.serve(connection.presence, headers["X-Amz-Target"].endswith(_READ_OPERATION_SUFFIXES))
         counts = connection.user_counts
         counts.received_bytes += len(body)
         weight = counts.count_command()

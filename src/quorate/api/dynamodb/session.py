@@ -4,26 +4,23 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from quorate.api.http.connection import HttpConnection, ServerState
+from quorate.api.http.connection import ServerState
 from quorate.api.logins import Login
 from quorate.data.session import Session
 
 
 class ClientSession(Session):
-    """The session of one DynamoDB request, tied to its HTTP connection and its user."""
+    """The session of one DynamoDB request, tied to its user."""
 
-    def __init__(
-        self, server: ServerState, connection: HttpConnection, login: Login, reserve: Callable[[int], None]
-    ) -> None:
+    def __init__(self, server: ServerState, login: Login, reserve: Callable[[int], None]) -> None:
         super().__init__(server.database, login.account)
         self._server = server
-        self._connection = connection
         self._login = login
         self._reserve = reserve
 
     def twin(self) -> Session:
         """Return a new session for the same request and user."""
-        return ClientSession(self._server, self._connection, self._login, self._reserve)
+        return ClientSession(self._server, self._login, self._reserve)
 
     def renew_rights(self) -> None:
         self.account = self._server.logins.rights_of(self._login)
@@ -31,7 +28,3 @@ class ClientSession(Session):
     def reserve(self, size: int) -> None:
         """Reserve `size` more bytes of memory for this request."""
         self._reserve(size)
-
-    @property
-    def connected(self) -> bool:
-        return self._connection.transport is not None

@@ -72,7 +72,7 @@ class Call:
         return self.path["bucket"], self.path["key"]
 
     def has_client_left(self) -> bool:
-        return self.connection.transport is None
+        return not self.connection.presence.may_read
 
     def check_right(self, need: Need, bucket: bytes, action: str = "") -> None:
         """Raise `Problem` if the user lacks a right to a bucket. The denial is logged under `action`, or by default
@@ -100,10 +100,7 @@ class Call:
         session = Session(self.server.database, self.account, options)
         if given.get("local"):
             session.local_reader = self.store.local_reader
-        if self.request.method in ("GET", "HEAD"):
-            session.has_reader_left = self.has_client_left
-        else:
-            session.gave_up = self.connection.watch_client()
+        session.serve(self.connection.presence, self.request.method in ("GET", "HEAD"))
         result: Result | Failure = await await_callback(lambda reply: session.run(operation(session), reply))
         if isinstance(result, Failure):
             raise problem_of_failure(result)

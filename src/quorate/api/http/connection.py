@@ -26,20 +26,20 @@ from functools import partial
 from types import MappingProxyType
 from typing import Any, Protocol, cast
 
-from aiohttp import web
+from aiohttp import StreamReader, web
 from aiohttp.http_exceptions import LineTooLong
 from multidict import MultiMapping
 
 from quorate.api.audit import Audit
+from quorate.api.client_presence import ClientPresence, LoopLag
 from quorate.api.http import direct
 from quorate.api.http.guard import HostGuard
 from quorate.api.http.problems import PROBLEM_TYPE, Problem, encode_raw_response
 from quorate.api.logins import Login, Logins
 from quorate.api.resp.server import RespServer
-from quorate.api.sockets import Timeouts, enlarge_receive_buffer, has_peer_closed, has_peer_timed_out, lacks_certificate
+from quorate.api.sockets import SocketlessTransport, Timeouts, enlarge_receive_buffer, is_encrypted, lacks_certificate
 from quorate.base import limits
 from quorate.base.admission.client_memory import ClientMemory
-from quorate.base.admission.limit import GaveUp
 from quorate.base.ports import Clock, Scheduler
 from quorate.data.database import Database
 from quorate.interface.host import Host
@@ -51,7 +51,6 @@ from quorate.interface.reports.user_counts import UserCounts
 from quorate.interface.store import Store
 from quorate.net.address import unmapped
 
-_PROMPT_MS = 100
 _END_OF_HEAD = b"\r\n\r\n"
 _CONTINUE_RESPONSE = b"HTTP/1.1 100 Continue\r\n\r\n"
 log = logging.getLogger("quorate.http")
@@ -76,7 +75,9 @@ class HttpConnection(web.RequestHandler):
         self.login: Login | None = None
         """The user of the latest request that was authenticated."""
         self.address = ""
-        self._has_timed_out = False
+        self.presence = ClientPresence(server.lag)
+        self._last_body: StreamReader | None = None
+        """The body of the latest request that aiohttp has parsed, until that request is answered."""
         self.host: Host | None = None
         """Set if the client has connected to the shared address of a host with workers."""
         self.user_counts = UserCounts()
@@ -107,6 +108,7 @@ class HttpConnection(web.RequestHandler):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         assert self.transport is not None
+        self.presence.on_connected(self.transport)
         peer = transport.get_extra_info("peername")
         self.address = f"{unmapped(peer[0])}:{peer[1]}" if isinstance(peer, tuple) else ""
         self.transport.set_write_buffer_limits(limits.HTTP_PIECE_BYTES // 2)
@@ -120,15 +122,34 @@ class HttpConnection(web.RequestHandler):
             )
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        self._has_timed_out = self._has_timed_out or exc is not None
+        self.presence.on_lost(not self.between_requests())
+        if not self._outlive_socket():
+            self._discard(exc)
+
+    def _outlive_socket(self) -> bool:
+        """Go on without the socket if the client has sent whole requests and closed, because aiohttp would drop them.
+        Returns False if there is nothing to finish."""
+        is_whole = self._is_answering or (self._last_body is not None and self._last_body.is_eof())
+        if self.transport is None or not is_whole or self._writing_since_ms is not None or self.presence.gave_up():
+            return False
+        if not isinstance(self.transport, SocketlessTransport):
+            self.transport = SocketlessTransport(partial(self._loop.call_soon, self._discard, None))
+        return True
+
+    def _discard(self, exc: BaseException | None) -> None:
+        self.presence.dismiss(not self.between_requests())
+        self._last_body = None
         self._server.forget(self)
         self._set_held_bytes(self._request_bytes, 0)
         super().connection_lost(exc)
 
     def eof_received(self) -> None:
-        self._has_timed_out = has_peer_timed_out(self.transport)
+        self.presence.on_end_of_input(not self.between_requests())
+        self._outlive_socket()
 
     def data_received(self, data: bytes) -> None:
+        if data:  # aiohttp passes nothing to continue a long pipeline.
+            self.presence.on_input(self._server.clock.monotonic_ms())
         self._received_ms = self._server.now_ms
         self._recently_received_bytes += len(data)
         if self._unhandled_bytes is None:
@@ -161,6 +182,8 @@ class HttpConnection(web.RequestHandler):
             self.release()
             return
         closes = closes or self._is_closing or server.closing
+        closes = closes or (isinstance(transport, SocketlessTransport) and not self._unhandled_bytes)
+        self.presence.on_reply(server.clock.monotonic_ms(), not self._unhandled_bytes)
         transport.write(direct.encode_response(status, fields, body, server.clock.wall_ms(), closes))
         if self._request_bytes:
             self._set_held_bytes(0, 0 if self._writing_since_ms is None else self._request_bytes)
@@ -172,25 +195,13 @@ class HttpConnection(web.RequestHandler):
             transport.resume_reading()
             self._hand_to_aiohttp(data)
 
-    def watch_client(self) -> GaveUp:
-        """Return a function that tells whether the client of the request that begins now has given up. One that hangs
-        up without waiting is still served, unless the request is delayed, or has lain in the socket during a stall."""
-        now_ms = self._server.clock.monotonic_ms()
-        is_late = self._server.store.pressure.has_just_stalled()
-        return partial(self._gave_up, now_ms if is_late else now_ms + _PROMPT_MS)
-
-    def _gave_up(self, late_ms: float, waited_ms: float) -> bool:
-        if self.transport is not None and not has_peer_closed(self.transport):
-            return False
-        return self._has_timed_out or has_peer_timed_out(self.transport) or self._server.clock.monotonic_ms() >= late_ms
-
     def close(self) -> None:
         self._is_closing = True
         super().close()
 
     def _hand_to_aiohttp(self, data: bytes) -> None:
         if not self.between_requests():
-            super().data_received(data)
+            self._parse(data)
             return
         if not self.head_bytes:
             self._head_since_ms = self._received_ms
@@ -202,11 +213,16 @@ class HttpConnection(web.RequestHandler):
             self._close_with_problem(head_too_large_problem())
             return
         self._last_head_bytes = (self._last_head_bytes + data[-3:])[-3:]
-        super().data_received(data)
+        self._parse(data)
         if self._messages:
             self._has_had_request = True
             self.head_bytes = 0
             self._last_head_bytes = b""
+
+    def _parse(self, data: bytes) -> None:
+        super().data_received(data)
+        if self._messages:
+            self._last_body = self._messages[-1][1]
 
     def pause_writing(self) -> None:
         super().pause_writing()
@@ -219,6 +235,17 @@ class HttpConnection(web.RequestHandler):
             self._set_held_bytes(self._request_bytes, 0)
 
     # Called by aiohttp.
+
+    async def finish_response(
+        self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
+    ) -> tuple[web.StreamResponse, bool]:
+        self.presence.on_reply(self._server.clock.monotonic_ms(), not self._messages)
+        result = await super().finish_response(request, resp, start_time)
+        if not self._messages:
+            self._last_body = None
+            if isinstance(self.transport, SocketlessTransport):
+                self.force_close()
+        return result
 
     def handle_error(
         self,
@@ -275,7 +302,7 @@ class HttpConnection(web.RequestHandler):
     @property
     def encrypted(self) -> bool:
         """True if the connection uses TLS."""
-        return self.transport is not None and self.transport.get_extra_info("sslcontext") is not None
+        return self.transport is not None and is_encrypted(self.transport)
 
     def write_continue(self) -> None:
         """Send `100 Continue` to a client that waits for it before sending its body."""
@@ -379,6 +406,7 @@ class ServerState:
     ) -> None:
         self.store = store
         self.clock = clock
+        self.lag = LoopLag(clock, scheduler, store.pressure.has_just_stalled)
         self.logins = logins or Logins(clock, scheduler, password, Audit(scheduler, store.count))
         self.guard = HostGuard(addresses, names, protected=self.logins.initial is None)
         self.value_bytes_max = value_bytes_max

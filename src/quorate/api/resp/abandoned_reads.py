@@ -1,4 +1,4 @@
-"""Decides whether the client of a long read has left. A command that may write is never stopped here.
+"""Stops a long read whose client has left. A command that may write is never stopped here.
 
 The end of a client's input does not show that: a client that times out sends the same FIN as `nc -N`, which still reads
 its replies. But a closed socket answers data with a reset. So there are three signs:
@@ -14,10 +14,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from quorate.api.client_presence import SLOW_REPLY_MS
 from quorate.api.resp.connection import RespConnection
-from quorate.api.resp.traffic.flow_control import HALF_CLOSED_MS
 from quorate.api.resp.traffic.pipeline import PendingReply
-from quorate.api.sockets import has_peer_reset
 
 _LONG_READ_MS: Final = 100
 """Shorter reads cause no system call."""
@@ -34,18 +33,15 @@ def is_abandoned_read(connection: RespConnection, pending: PendingReply) -> bool
         return False
     if connection.writer.is_discarding:
         return True
-    flow = connection.flow
-    if not flow.hung_up():
-        flow.seen_open_ms = now_ms
+    presence = connection.presence
+    if not presence.has_closed():
         return False
-    has_waited = flow.seen_open_ms >= pending.started_ms + _LONG_READ_MS
-    flow.has_given_up = flow.has_given_up or has_waited
-    is_late = now_ms >= pending.started_ms + HALF_CLOSED_MS
-    if is_late and command.name == "keys" and flow.transport is not None and not has_peer_reset(flow.transport):
+    is_late = now_ms >= pending.started_ms + SLOW_REPLY_MS
+    if is_late and command.name == "keys" and not presence.is_unreachable():
         connection.writer.begin_array(pending)  # A nearby client's reset is in time for the check below.
-    if flow.transport is None or has_peer_reset(flow.transport):
+    if presence.is_unreachable():
         connection.writer.is_discarding = True
-        flow.has_timed_out(HALF_CLOSED_MS, False)  # Record it, so that later commands pop nothing.
         return True
-    flow.keep_alive()
-    return is_late and has_waited and command.name != "keys" and flow.is_at_last_command()
+    connection.flow.keep_alive()
+    has_waited = presence.gave_up() and presence.closed_ms >= pending.started_ms + _LONG_READ_MS
+    return is_late and has_waited and command.name != "keys" and connection.flow.is_at_last_command()

@@ -213,7 +213,7 @@ class BlockedClient:
         if not self._refusal:
             account = self._server.logins.rights_of(self._login)
             self._refusal = connection.state.denial(self._command, self._arguments, account)
-        if not self._refusal and connection.flow.hung_up():
+        if not self._refusal and connection.presence.has_closed():
             self._refusal = self._null_reply
         if not self._refusal and self._has_waited and connection.flow.backlogged:
             # End the wait: with the input buffer full, the node would not notice a disconnect.
@@ -454,7 +454,7 @@ class BlockedClient:
             if timer is not None:
                 timer.cancel()
         del connection.pipeline.blocked[self._call.pending]
-        if reply is _INPUT_FULL_ERROR or (self._has_waited and self._refusal and connection.flow.hung_up()):
+        if reply is _INPUT_FULL_ERROR or (self._has_waited and self._refusal and connection.presence.has_closed()):
             connection.flow.close_after_replies()
         self._call.pending.fill(reply)
         following = next(iter(connection.pipeline.blocked.values()), None)

@@ -102,6 +102,7 @@ class ClientCall(Call):
     def __init__(self, connection: RespConnection, pending: PendingReply | None = None) -> None:
         super().__init__(connection.state)
         self.client = connection.number
+        self.presence = connection.presence
         self.gave_up = connection.gave_up
         self._connection = connection
         self._pending = connection.pending_reply() if pending is None else pending
@@ -130,10 +131,6 @@ class ClientCall(Call):
 
     def renew_rights(self) -> None:
         self.account = self.server.logins.rights_of(self._login)
-
-    @property
-    def connected(self) -> bool:
-        return self._connection.open
 
     def is_abandoned(self) -> bool:
         return is_abandoned_read(self._connection, self._pending)

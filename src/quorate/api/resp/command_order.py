@@ -208,7 +208,7 @@ def start(connection: RespConnection, command: Command, arguments: list[bytes]) 
                 usage.rejected += 1
                 connection.reply(denied)
                 return
-        is_abandoned = connection.flow.has_given_up and "write" in command.flags
+        is_abandoned = connection.presence.gave_up_by(started_ms) and "write" in command.flags
         handler = _refuse_abandoned if is_abandoned else command.handler
         handler(connection, arguments)
         if memory.reading_bytes > read_before:

@@ -1,10 +1,11 @@
 """One client's connection: it reads commands, starts them, and writes their replies in order.
 
-It joins four parts. None refers back to it, so a closed connection is freed without the garbage collector.
+It joins five parts. None refers back to it, so a closed connection is freed without the garbage collector.
 
     state      who the client is, and how it names keys (`client_state`)
     pipeline   its unanswered commands (`pipeline`)
     flow       when to read, pause and close (`flow_control`)
+    presence   whether the client has left (`api.client_presence`)
     writer     which replies may leave (`reply_writer`)
 
 Each parsed command goes to `dispatch`. There is no task per connection or command. On a busy node, the connection first
@@ -16,8 +17,10 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import Final, cast
 
+from quorate.api.client_presence import SLOW_REPLY_MS, ClientPresence, LoopLag
 from quorate.api.logins import Login
 from quorate.api.resp import replies
 from quorate.api.resp.client_state import ClientState
@@ -27,12 +30,11 @@ from quorate.api.resp.parser import CommandDropped, DroppedForMemory, ProtocolEr
 from quorate.api.resp.subscriptions import Subscriber
 from quorate.api.resp.tracking import Tracker
 from quorate.api.resp.traffic.client import Client
-from quorate.api.resp.traffic.flow_control import HALF_CLOSED_MS, FlowControl
+from quorate.api.resp.traffic.flow_control import FlowControl
 from quorate.api.resp.traffic.pipeline import NO_KEYS, PendingReply, Pipeline
 from quorate.api.resp.traffic.reply_writer import ReplyWriter
-from quorate.api.resp.traffic.ticks import Ticks
 from quorate.api.resp.traits import Pops
-from quorate.api.sockets import enlarge_receive_buffer, has_peer_timed_out, lacks_certificate
+from quorate.api.sockets import SocketlessTransport, enlarge_receive_buffer, lacks_certificate
 from quorate.base import limits
 from quorate.base.admission.fair_queue import Seat
 from quorate.base.admission.limit import GaveUp
@@ -50,7 +52,6 @@ from quorate.net.address import unmapped
 OUT_OF_MEMORY_MESSAGE: Final = "other clients are using all of this node's memory for large values; retry later"
 _BUSY_MESSAGE: Final = "this node was too busy to start the command in time; retry later"
 _BEHIND_REFUSED: Final = Failure("unavailable", "not done: this node was too busy for another command of this pipeline")
-_TEMPORARY_ERRORS: Final = (b"-UNKNOWN ", b"-UNAVAILABLE ", b"-OVERLOADED ")
 _ERROR_PREFIX: Final = 45  # "-"
 
 
@@ -58,11 +59,12 @@ class RespConnection(Client):
     """The `asyncio.Protocol` of one client. It does not inherit from that class, because a compiled class cannot."""
 
     def __init__(
-        self, server: RespListener, outbox: Outbox, ticks: Ticks, number: int, commands: dict[bytes, Command]
+        self, server: RespListener, outbox: Outbox, lag: LoopLag, number: int, commands: dict[bytes, Command]
     ) -> None:
         pipeline = Pipeline(outbox)
         parser = RequestParser(value_bytes_max=server.value_bytes_max)
-        flow = FlowControl(pipeline, parser, server.memory, server.clock, server.now_ms)
+        presence = ClientPresence(lag)
+        flow = FlowControl(pipeline, parser, presence, server.memory, server.clock, server.now_ms)
         super().__init__(pipeline, flow, number)
         self.server = server
         self.state = ClientState(server)
@@ -77,10 +79,8 @@ class RespConnection(Client):
         self.prepared: deque[bytes | Callable[[RespConnection], None]] = deque()
         """The replies of a finished transaction, which `batches` sends in order among the other replies of its MULTI.
         An entry can also be a function that starts the transaction."""
-        self.gave_up: GaveUp = flow.gave_up  # Bound once, to save an allocation for each write.
-        self._ticks = ticks
-        self._active_tick = 0  # When the connection last read a command or finished one.
-        self._has_replied = False  # True if a reply has been sent since the last input.
+        self.presence = presence
+        self.gave_up: GaveUp = presence.gave_up  # Bound once, to save an allocation for each write.
         self._seat = Seat()
         self._user_counts = UserCounts()
         self._abort_timer: Cancellable | None = None  # Set by `kill`.
@@ -90,12 +90,12 @@ class RespConnection(Client):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # No isinstance check, because uvloop's transports do not inherit from asyncio's.
         self.flow.transport = cast(asyncio.Transport, transport)
+        self.presence.on_connected(self.flow.transport)
         peer = transport.get_extra_info("peername")
         self.state.address = f"{unmapped(peer[0])}:{peer[1]}" if isinstance(peer, tuple) else ""
         if lacks_certificate(transport):
             self.flow.transport.write(replies.error("ERR", "this cluster needs a client certificate"))
         elif self.server.limit.admit(self):
-            self.flow.has_given_up = has_peer_timed_out(self.flow.transport)  # It may have waited to be accepted.
             self.announces = self.server.announces
             self.state.expects_replica = self.server.sentinel.roles.is_expected(self.state.address)
             self.log_in(self.server.logins.initial)
@@ -107,7 +107,18 @@ class RespConnection(Client):
     def connection_lost(self, exc: Exception | None) -> None:
         if self._abort_timer is not None:
             self._abort_timer.cancel()
-        self._on_hang_up()
+        flow = self.flow
+        presence = self.presence
+        presence.on_lost(flow.is_unanswered)
+        if presence.is_served and flow.is_unanswered and not (presence.gave_up() or flow.writing_paused):
+            flow.transport = SocketlessTransport(partial(self.server.scheduler.call_soon, self._discard))
+            self.writer.is_discarding = True
+            flow.end_input()
+        else:
+            self._discard()
+
+    def _discard(self) -> None:
+        """Drop the unfinished commands, and free all that the connection holds."""
         self.flow.on_lost()
         self.server.queue.leave(self._seat)
         self.pipeline.pending.clear()
@@ -127,7 +138,8 @@ class RespConnection(Client):
         if not pipeline.pending and self.flow.waiting_command is None:
             pipeline.is_ordered = not pipeline.unordered and self.server.as_redis
             pipeline.sequence.refusal = None
-        self._has_replied = False
+        self.read_clock()
+        self.presence.on_input(self.clock_ms)
         self._user_counts.received_bytes += len(data)
         self.flow.receive(data, self.server.now_ms)
         if self.flow.reading_paused:
@@ -136,19 +148,14 @@ class RespConnection(Client):
             self._process_input()
 
     def eof_received(self) -> bool:
-        self._on_hang_up()
-        return self.flow.eof_received()
-
-    def _on_hang_up(self) -> None:
-        """Note that a client has given up if it has first waited in vain."""
-        is_unanswered = bool(self.pipeline.pending) or self.flow.waiting_command is not None
-        is_reading = not (self.flow.closing or self.flow.writing_paused)
-        if not (is_unanswered and is_reading) or self.flow.is_served_after_close:
-            return
-        # The kernel's times also cover a slow event loop, but mean nothing once a reply has been sent.
-        has_timed_out = not self._has_replied and has_peer_timed_out(self.flow.transport)
-        if self._ticks.has_waited_since(self._active_tick) or has_timed_out:
-            self.flow.has_given_up = True
+        """Handle a half close: the client still gets its outstanding replies. With TLS, both directions are closed."""
+        flow = self.flow
+        self.presence.on_end_of_input(flow.is_unanswered and not flow.writing_paused)
+        if flow.encrypted:
+            self.presence.on_lost(False)
+            self.writer.is_discarding = True
+        flow.end_input()
+        return not flow.encrypted
 
     def pause_writing(self) -> None:
         self.flow.pause_writing(self.server.now_ms)
@@ -158,6 +165,7 @@ class RespConnection(Client):
         if self.writer.deferred:
             self.flush_soon()
         if self.flow.on_drained():
+            self.read_clock()
             self._process_input()
 
     # Replies.
@@ -212,7 +220,6 @@ class RespConnection(Client):
     def on_first_reply(self) -> None:
         """Handle the first reply since the last flush: schedule a flush, and refresh the cached time for statistics."""
         self.flush_due = True
-        self._active_tick = self._ticks.mark()
         self.clock_ms = self.server.clock.monotonic_ms()
         self.server.flush_soon(self)
 
@@ -230,7 +237,7 @@ class RespConnection(Client):
         self._count_requests()
         counts = flow.counted_bytes > 0 or self.pipeline.held_bytes > limits.CLIENT_UNCOUNTED_BYTES
         if bodies:
-            self._has_replied = True
+            self.presence.on_reply(self.clock_ms, not (self.pipeline.pending or flow.reading_paused))
             sent_bytes = writer.write(bodies, self.subscriber is not None and not self.state.resp3)
             self._user_counts.sent_bytes += sent_bytes
         if counts:
@@ -238,6 +245,7 @@ class RespConnection(Client):
         if writer.deferred:
             writer.resume_deferred()
         if flow.reading_paused and flow.on_drained():
+            self.read_clock()
             self._process_input()
 
     def read_clock(self) -> None:
@@ -250,11 +258,8 @@ class RespConnection(Client):
             self.read_clock()
         duration_ms = self.clock_ms - started_ms
         usage.total_ms += duration_ms
-        if duration_ms >= HALF_CLOSED_MS:
-            self.flow.has_timed_out(duration_ms, False)  # Record a timeout, so that later pipelined pops see it.
-            has_failed = body.startswith(_TEMPORARY_ERRORS) and not self.writer.is_discarding
-            if has_failed or self.store.pressure.has_just_stalled():
-                self.flow.gave_up(duration_ms)
+        if duration_ms >= SLOW_REPLY_MS:
+            self.presence.may_miss_reply(duration_ms, False)  # Record the answer for later pops of the pipeline.
         if len(body) > 0 and body[0] == _ERROR_PREFIX:
             usage.failed += 1
         log = self.server.command_log
@@ -363,7 +368,7 @@ class RespConnection(Client):
         self.flush()
         transport = self.flow.transport
         # Call this now, or waiting commands could start before the event loop reports the close.
-        self.connection_lost(None)
+        self._discard()
         if transport is not None:
             self._abort_timer = self.server.scheduler.call_later(self.server.timeouts.request_ms, transport.abort)
             transport.close()
@@ -371,11 +376,8 @@ class RespConnection(Client):
     # Input.
 
     def _process_input(self, admitted: list[bytes] | None = None) -> None:
-        """Run the commands that have arrived, as far as the limits allow. `admitted` has waited, and runs first."""
-        self.read_clock()
-        self._active_tick = self._ticks.mark()
-        if self.store.pressure.has_just_stalled():
-            self.flow.gave_up(HALF_CLOSED_MS)  # The commands may have lain in the socket.
+        """Run the commands that have arrived, as far as the limits allow. `admitted` has waited, and runs first.
+        Call `read_clock` before."""
         pipeline = self.pipeline
         load = pipeline.load()
         unanswered = len(pipeline.pending)
@@ -491,9 +493,8 @@ class RespConnection(Client):
         flow = self.flow
         arguments = flow.waiting_command
         assert arguments is not None
-        waited_ms = self.server.clock.monotonic_ms() - self._seat.waiting_since_ms
-        self._user_counts.waited_ms += waited_ms
-        flow.gave_up(waited_ms)
+        self.read_clock()
+        self._user_counts.waited_ms += self.clock_ms - self._seat.waiting_since_ms
         if not is_admitted:
             self._refuse_waiting_command(_BUSY_MESSAGE)
             return

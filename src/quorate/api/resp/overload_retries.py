@@ -39,8 +39,7 @@ async def back_off(
     server.queue.note_busy()
     connection.pipeline.slow_down()
     await session.pause(delay_ms)
-    waited_ms = server.clock.monotonic_ms() - (pending.started_ms or began_ms)
-    return connection.open and (not connection.gave_up(waited_ms) or session.has_written)
+    return connection.open and (not connection.gave_up() or session.has_written)
 
 
 class FastPathSession(Session):

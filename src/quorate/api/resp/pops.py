@@ -219,10 +219,10 @@ def _may_continue_without_client(call: Call, began_ms: float) -> bool:
     return not is_full and server.clock.monotonic_ms() - began_ms < limits.ABANDONED_POP_MS_MAX
 
 
-def _has_client_given_up(connection: RespConnection, began_ms: float) -> bool:
+def _may_miss_reply(connection: RespConnection, began_ms: float) -> bool:
     server = connection.server
     duration_ms = server.clock.monotonic_ms() - began_ms
-    return not connection.open or connection.flow.has_timed_out(duration_ms, server.has_stalled())
+    return connection.presence.may_miss_reply(duration_ms, server.has_stalled())
 
 
 def _report_loss(call: Call, keys: Sequence[Key], failure: Failure) -> None:
@@ -238,7 +238,7 @@ async def _wait_until_reply_is_next(call: Call) -> None:
     """Wait until this command's reply is the next to be sent."""
     if call.workspace is not None or call.in_script:
         return
-    call.patience.has_left = partial(_has_client_given_up, call.connection, call.database.clock.monotonic_ms())
+    call.patience.has_left = partial(_may_miss_reply, call.connection, call.database.clock.monotonic_ms())
     await steps.Wait[None](partial(call.connection.when_reply_is_next, call.pending))
     if call.patience.has_left():
         raise Failed(ABANDONED)
@@ -294,7 +294,7 @@ async def pop_in_sequence(call: Call, keys: Sequence[Key], arguments: list[bytes
             return ran.taken()
         return None
 
-    call.patience.has_left = partial(_has_client_given_up, call.connection, call.database.clock.monotonic_ms())
+    call.patience.has_left = partial(_may_miss_reply, call.connection, call.database.clock.monotonic_ms())
     keys = () if call.connection.flow.writing_paused else keys
     result: object = await steps.Wait(
         lambda resume: _NonBlockingPop[Requeueable](call, keys, resume).start(there, there)
@@ -362,7 +362,9 @@ def resolving_outcome(call: Call) -> Iterator[Call]:
 
     def keeps_resolving() -> bool:
         age_ms = server.clock.monotonic_ms() - began_ms
-        return not connection.flow.hung_up() and (age_ms < wait_ms or server.store.pressure.may_keep_waiting(age_ms))
+        return not connection.presence.has_closed() and (
+            age_ms < wait_ms or server.store.pressure.may_keep_waiting(age_ms)
+        )
 
     call.patience.resolve_ms = _LOCKED_IN_DOUBT_MS
     call.on_pop = on_pop

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final, cast
 
+from quorate.api.client_presence import LoopLag
 from quorate.api.resp import replies
 from quorate.api.resp.command import Command, CommandTable
 from quorate.api.resp.commands import ALL_COMMANDS, COMMANDS_BEFORE_AUTHENTICATION, clients, pubsub
@@ -18,7 +19,6 @@ from quorate.api.resp.scripting import host_cache
 from quorate.api.resp.tracking import IDS_PER_NODE
 from quorate.api.resp.traffic.client import Client
 from quorate.api.resp.traffic.pipeline import NO_KEYS, Ticket
-from quorate.api.resp.traffic.ticks import Ticks
 from quorate.base.errors import CallerError
 from quorate.data.rights import Need
 from quorate.data.transactions.outbox import Outbox
@@ -77,7 +77,7 @@ class RespServer(RespListener):
     def attach(self) -> None:
         """Start receiving messages from other nodes, and running their commands as a leader."""
         super().attach()
-        self._ticks = Ticks(self.scheduler)
+        self._lag = LoopLag(self.clock, self.scheduler, self.store.pressure.has_just_stalled)
         self._outbox = Outbox(self.database, self.store.pressure)
         self.store.transactions().batches.serve_programs(ProgramRunner(self).run)
 
@@ -105,5 +105,5 @@ class RespServer(RespListener):
         self.statistics.connections_made += 1
         first_id = max(0, self.store.self_number() - 1) * IDS_PER_NODE
         return RespConnection(
-            self, self._outbox, self._ticks, first_id + self.statistics.connections_made, self.commands.before_login
+            self, self._outbox, self._lag, first_id + self.statistics.connections_made, self.commands.before_login
         )

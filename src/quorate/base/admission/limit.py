@@ -34,11 +34,11 @@ EXTENSION_MS: Final = 500
 EXPIRED: Final = Failure("overloaded", "the write reached its coordinator too late; try again", [], 10)
 ABANDONED: Final = Failure("unavailable", "not done: the client has closed its side of the connection")
 
-GaveUp = Callable[[float], bool]
-"""Returns True if the client of a request that has waited for so many milliseconds has given up."""
+GaveUp = Callable[[], bool]
+"""`Presence.gave_up` of a request's client, or a combination of those for a batch."""
 
 
-def never_gives_up(waited_ms: float) -> bool:
+def never_gives_up() -> bool:
     return False
 
 
@@ -77,11 +77,7 @@ class Limit:
         return self._clock.monotonic_ms() - self.began_ms
 
     def is_abandoned(self) -> bool:
-        if self.gave_up is None:
-            return False
-        waited_ms = self.waited_ms()
-        # A large write has a long limit, and its own work is no wait.
-        return self.gave_up(waited_ms if waited_ms > self.left_ms() else 0.0)
+        return self.gave_up is not None and self.gave_up()
 
     def may_wait(self, pressure: Pressure) -> bool:
         """True if the request may outlast its end: its client waits, and the cluster is slow but not down."""

@@ -246,7 +246,7 @@ class Attempts:
 
     async def write_all(self, writes: Sequence[PutRequest], reads: Mapping[Key, Context]) -> CommitResult:
         """Commit a transaction that has used several keys (`values.transactions.protocol`)."""
-        if self._session.gave_up(0.0):
+        if self._session.gave_up():
             raise Failed(ABANDONED)
         is_labelled = self._session.patience.resolve_ms and not self._session.patience.commit_record_suffices
         result = await (self._commit_labelled if is_labelled else self._commit)(writes, reads)

@@ -153,7 +153,7 @@ async def write_all(session: Session, writes: Sequence[PutRequest]) -> int:
         return sum([(await session.put(write)).outcomes == (1,) for write in writes])
 
     async def write_alone(write: PutRequest) -> bool:
-        if session.gave_up(0.0):
+        if session.gave_up():
             raise Failed(ABANDONED)
         session.hold(-len(write.value))  # The put accounts for the value's memory from here on.
         return (await session.put(write)).outcomes == (1,)

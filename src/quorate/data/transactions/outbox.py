@@ -157,9 +157,9 @@ class _Batch:
         self.count = self.size_bytes = 0
         self.sent_ms = 0.0
 
-    def gave_up(self, waited_ms: float) -> bool:
+    def gave_up(self) -> bool:
         """True if any client has given up. The batch then fails, and the other clients' programs are sent again."""
-        return any(one.gave_up(waited_ms) for _, taken in self.parts for one in taken)
+        return any(one.gave_up() for _, taken in self.parts for one in taken)
 
 
 class Outbox:
@@ -221,7 +221,7 @@ class Outbox:
         taken: list[Submission] = []
         while waiting and waiting[0].is_complete and len(taken) < limits.BATCH_PROGRAMS_MAX and refusal is None:
             one = waiting[0]
-            if one.gave_up(0.0) or (one.session is not None and one.session.patience.has_left()):
+            if one.gave_up() or (one.session is not None and one.session.patience.has_left()):
                 refusal = ABANDONED
                 break
             group: Group = one.group or group_for(one.keys)
@@ -252,7 +252,6 @@ class Outbox:
 
     def _release_held(self, _: None) -> None:
         for sequence in self._held_sequences:
-            _note_wait(sequence, sequence.waiting[0])
             sequence.advanced_ms = self.clock.monotonic_ms()
             sequence.resume([], [])
         self._held_sequences.clear()
@@ -343,13 +342,7 @@ class Outbox:
         return retry_delay_ms(self._pressure, failure, waited_ms, now_ms - batch.sent_ms)
 
 
-def _note_wait(sequence: Sequence, first: Submission) -> None:
-    """Let the front end find out whether the client of a delayed sequence has given up."""
-    first.gave_up(sequence.outbox.clock.monotonic_ms() - sequence.advanced_ms)
-
-
 def _resend(sequence: Sequence, taken: list[Submission]) -> None:
-    _note_wait(sequence, taken[0])
     sequence.resume(taken, [] if taken[0].is_patient() else [None])
 
 

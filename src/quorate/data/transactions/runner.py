@@ -118,8 +118,8 @@ class _Transaction(NamedTuple):
     reply: Callable[[Any], None]
 
 
-def _have_all_given_up(transactions: list[_Transaction], waited_ms: float) -> bool:
-    return all(one.session.gave_up(waited_ms) and not one.session.has_written for one in transactions)
+def _have_all_given_up(transactions: list[_Transaction]) -> bool:
+    return all(one.session.gave_up() and not one.session.has_written for one in transactions)
 
 
 class _Batch:
@@ -417,7 +417,7 @@ class _Batch:
                 self._move_to_new_batch(self._transactions[len(outcomes) :])
                 del self._transactions[len(outcomes) :]
                 break
-            if self._was_shared and transaction.session.gave_up(0.0) and not transaction.session.has_written:
+            if self._was_shared and transaction.session.gave_up() and not transaction.session.has_written:
                 outcomes.append(ABANDONED)
                 continue
             inside = transaction.session.fork(workspace)

@@ -28,11 +28,17 @@ CONNECTIONS_MAX: Final = 64
 """The limit of HTTP connections. It is low, because only health probes connect to a waiting node."""
 
 
+class _NoPressure:
+    def has_just_stalled(self) -> bool:
+        return False
+
+
 class _NoStore:
     """Takes the place of the node in the HTTP server, until the node exists."""
 
     def __init__(self, lacking: Callable[[], str]) -> None:
         self.lacking = lacking
+        self.pressure = _NoPressure()
 
     def count(self, event: str) -> None:
         """Ignore the event, because a waiting node has no metrics."""

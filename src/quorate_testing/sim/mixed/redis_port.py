@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import hiredis
 
+from quorate._platform import TrafficAges
 from quorate.api.resp.server import RespServer
 from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.model.commands import Error
@@ -44,6 +45,9 @@ class Connection(asyncio.Transport):
         self._on_replies: Callable[[list[Any]], None] | None = None
         self.open = True
         self.has_timed_out = False
+        self._replied_us = 0
+        self._sent_us = 0
+        self._closed_us = 0
         self._protocol = server.connect()
         self._protocol.connection_made(self)
 
@@ -53,6 +57,7 @@ class Connection(asyncio.Transport):
         assert self._process is not None and self._on_replies is None
         self._on_replies, self._expected_reply_count, self._replies = answer, len(pipeline), []
         data = b"".join(hiredis.pack_command(tuple(words)) for words in pipeline)  # type: ignore[arg-type]
+        self._sent_us = self._cluster.loop.now_us
         self._process.call_soon(lambda: self._protocol.data_received(data))
         if not self.open:
             self.close()
@@ -64,6 +69,7 @@ class Connection(asyncio.Transport):
         if self._on_replies is answer and self._process is not None:
             self.close()
             self.has_timed_out = True
+            self._closed_us = self._cluster.loop.now_us
             self._process.call_soon(self._end_input)
 
     def _end_input(self) -> None:
@@ -79,6 +85,7 @@ class Connection(asyncio.Transport):
             self._process.call_soon(lambda: self._protocol.connection_lost(None))
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
+        self._replied_us = self._cluster.loop.now_us
         self._reader.feed(bytes(data))
         while (reply := self._reader.gets()) is not Ellipsis:
             self._replies.append(reply)
@@ -101,6 +108,10 @@ class Connection(asyncio.Transport):
         self.close()
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
+        if name == "traffic_ages" and self.has_timed_out:
+            times_us = (self._replied_us, self._sent_us, self._closed_us)
+            reply_ms, data_ms, close_ms = [(self._cluster.loop.now_us - one) / 1000 for one in times_us]
+            return TrafficAges(reply_ms, data_ms, close_ms, 0.0)
         return {"peername": ("127.0.0.1", 50_000), "peer_closed": self.has_timed_out}.get(name, default)
 
     def get_write_buffer_size(self) -> int:

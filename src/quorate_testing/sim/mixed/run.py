@@ -46,6 +46,7 @@ from quorate_testing.sim.mixed import carts, silent_host
 from quorate_testing.sim.mixed.clients import TWIN_BUCKET, Bucket, Clients, KeyUnderTest
 from quorate_testing.sim.mixed.features import KINDS_OF_BUCKET, VALUE_TYPES, choose_features, count_pairs
 from quorate_testing.sim.mixed.last_moves import Move, draw_moves
+from quorate_testing.sim.mixed.leaving_clients import LeavingClients
 from quorate_testing.sim.mixed.operator import OPERATOR_REQUEST_LIMIT_MS, Backup, Operator, Stuck
 from quorate_testing.sim.mixed.redis_port import Words, to_model_reply
 from quorate_testing.sim.mixed.traffic import FULL_READ, KEY, Request, Traffic
@@ -429,6 +430,14 @@ class MixedSimulation:
         self._settle()
         self._violations += silence.violations
         self._reached_counts[SILENCE_COUNTER] = silence.retries
+        self._check_leaving_clients(act.rng)
+
+    def _check_leaving_clients(self, rng: SeededRng) -> None:
+        leaving = LeavingClients(self.cluster, self._clients, (silent_host.BUCKET, TWIN_BUCKET), rng)
+        run_steps(leaving.check())
+        self._wait_until(lambda: leaving.is_done, "a request was never answered")
+        self._settle()
+        self._violations += leaving.violations
 
     def _usable_peers(self, number: int) -> set[int]:
         node = self.cluster.machines[number].node

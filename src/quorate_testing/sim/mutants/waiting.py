@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from quorate.api.resp.connection import RespConnection
-from quorate.api.resp.traffic.flow_control import FlowControl
+from quorate.api.client_presence import ClientPresence
 from quorate.node.common.parts.pressure import NodePressure
 from quorate.node.common.requests.forward import RepeatById
 from quorate_testing.sim.base.check_names import Check
@@ -19,8 +18,29 @@ _WHY = "only the mixed workload has Redis clients that time out"
 
 @mutant("A write is started or retried after its client has timed out.", (Check.WRITE_ORDER,), _WITH_SILENT_HOST, _WHY)
 def an_abandoned_write_runs(patches: Patches) -> None:
-    patches.replace(FlowControl, "gave_up", lambda self, waited_ms: False)
-    patches.replace(RespConnection, "_on_hang_up", lambda self: None)
+    patches.replace(ClientPresence, "gave_up_by", lambda self, now_ms: False)
+
+
+@mutant("Every client that closes during a stall counts as timed out.", (Check.LOST_WRITE,), _WITH_SILENT_HOST, _WHY)
+def a_stall_drops_sent_commands(patches: Patches) -> None:
+    has_waited = ClientPresence._has_waited
+
+    def has_waited_or_stalled(self: ClientPresence, is_reset: bool) -> bool:
+        return self._lag.has_just_stalled() or has_waited(self, is_reset)
+
+    patches.replace(ClientPresence, "_has_waited", has_waited_or_stalled)
+
+
+@mutant("A node looks for timed-out clients only after a long stall.", (Check.WRITE_ORDER,), _WITH_SILENT_HOST, _WHY)
+def a_short_stall_hides_a_timeout(patches: Patches) -> None:
+    on_input = ClientPresence.on_input
+
+    def trust_input(self: ClientPresence, now_ms: float) -> None:
+        if not self._lag.has_just_stalled():
+            self._active_ms = now_ms
+        on_input(self, now_ms)
+
+    patches.replace(ClientPresence, "on_input", trust_input)
 
 
 @mutant("A forwarded write waits for a silent host to return.", (Check.AVAILABILITY,), _WITH_SILENT_HOST, _WHY)

@@ -249,15 +249,18 @@ def test_a_stopping_server_finishes_running_requests_and_accepts_no_more() -> No
     run(story)
 
 
-def test_a_client_that_disconnects_leaves_no_state_behind(caplog: pytest.LogCaptureFixture) -> None:
+@pytest.mark.parametrize("waits", [True, False])
+def test_a_client_that_disconnects_leaves_no_state_behind(caplog: pytest.LogCaptureFixture, waits: bool) -> None:
     async def story(http: Session) -> None:
         http.store.mode = "held"
         _, writer = await http.raw(PUT_REQUEST_HEAD % (KEY.encode(), 4) + b"milk")
         await http.until(lambda: len(http.store.held) == 1)
+        (connection,) = http.server.clients
+        await asyncio.sleep(0.06 * waits)
         writer.transport.abort()
-        await http.until(lambda: not http.server.clients)
+        await http.until(lambda: not (http.server.clients if waits else connection.presence.may_read))
         http.store.release()
-        await http.until(lambda: http.server.held_bytes == 0)
+        await http.until(lambda: http.server.held_bytes == 0 and not http.server.clients)
         assert caplog.text == ""
 
     run(story)

@@ -8,7 +8,7 @@ import socket
 import pytest
 
 from quorate._platform import peer_closed, peer_reset
-from quorate.api.resp import abandoned_reads
+from quorate.api import client_presence
 from quorate.data import listing
 from quorate.dynamo.ring.buckets import BucketProperties
 from tests.support.protocols.user_examples import PASSWORD, user
@@ -37,7 +37,7 @@ class SlowListings(Clients):
 
         monkeypatch.setattr(self.cluster.nodes[1], "keys", slowly)
         monkeypatch.setattr(listing, "LIST_PAGE_KEYS_MAX", 1)
-        monkeypatch.setattr(abandoned_reads, "has_peer_reset", self._is_reset)
+        monkeypatch.setattr(client_presence, "has_peer_reset", self._is_reset)
 
     def _is_reset(self, transport):
         return transport in self._left and len(transport.written) > self._left[transport]

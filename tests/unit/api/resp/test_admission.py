@@ -83,8 +83,8 @@ def test_a_long_pipeline_takes_turns_with_others(busy):
     assert [client.replies() for client in clients] == [[b"OK"] * 30] * 2
 
 
-def test_a_waiting_command_survives_a_half_close_but_not_a_disconnect(busy):
-    connect(busy, "SET lost 1").hang_up()
+def test_a_waiting_command_survives_a_half_close_but_not_a_timeout(busy):
+    connect(busy, "SET lost 1").time_out()
     client = connect(busy, "SET kept 1")
     client.close_its_side()
     assert finish(busy) == [b"kept"]

@@ -85,13 +85,13 @@ def test_a_keys_reply_that_is_too_large_is_refused(monkeypatch: pytest.MonkeyPat
     assert "use SCAN" in session.error("KEYS", "*")
 
 
-def test_a_flush_stops_when_its_client_disconnects(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_flush_stops_when_its_client_times_out(caplog: pytest.LogCaptureFixture) -> None:
     """Otherwise the flush would delete what clients write after they have stopped waiting for it."""
     session = Session()
     session.call("MSET", *[part for index in range(LIST_PAGE_KEYS_MAX + 1) for part in (f"k{index}", "v")])
     session.store.mode = "held"
     session.receive(command("FLUSHALL"))
-    session.connection.connection_lost(None)
+    session.time_out()
     while session.store.held:
         session.store.release()
         session.scheduler.run()

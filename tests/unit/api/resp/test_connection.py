@@ -145,7 +145,7 @@ def test_no_reply_is_sent_to_a_disconnected_client() -> None:
     session = Session()
     session.store.mode = "held"
     session.receive(command("GET", "a") + command("GET", "b"))
-    session.connection.connection_lost(None)
+    session.time_out()
     assert not session.connection.pipeline.pending, "what waits for it is let go"
     session.store.release()
     session.store.release()

@@ -169,11 +169,11 @@ def test_a_long_chain_of_immediately_answered_commands_completes() -> None:
     assert len(replies) == 1000 and all(isinstance(reply, Exception) for reply in replies[600:])
 
 
-def test_waiting_commands_are_dropped_when_their_client_disconnects() -> None:
+def test_waiting_commands_are_dropped_when_their_client_times_out() -> None:
     session = Session()
     session.store.mode = "held"
     session.receive(command("GET", "k") + command("SET", "k", "late"))
-    session.connection.connection_lost(None)
+    session.time_out()
     session.store.release()
     assert [type(request) for request in session.store.requests] == [GetRequest]
 

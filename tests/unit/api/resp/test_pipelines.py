@@ -113,11 +113,11 @@ def test_only_an_ordered_connection_without_a_timeout_waits_for_an_overloaded_no
     assert str(session.replies()[0]).startswith("OVERLOADED")
 
 
-def test_waiting_commands_are_dropped_when_their_client_disconnects() -> None:
+def test_waiting_commands_are_dropped_when_their_client_times_out() -> None:
     session = Session()
     session.store.fail_next = [OVERLOADED_FAILURE]
     session.receive(command("SET", "a", 1) + command("PING"))
-    session.connection.connection_lost(None)
+    session.time_out()
     session.pass_time(100)
     assert session.store.data.records == {}
 

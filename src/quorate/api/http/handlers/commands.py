@@ -19,6 +19,7 @@ from quorate.api.http.documents import Name, bytes_of, name_of
 from quorate.api.http.problems import Problem
 from quorate.api.resp import replies
 from quorate.api.resp.command import BLOCKING, CommandTable
+from quorate.api.sockets import SocketlessTransport
 from quorate.base.errors import CallerError
 
 REPLY_BYTES_MAX: Final = 256 * 1024
@@ -48,31 +49,16 @@ class RepliesDocument(msgspec.Struct, frozen=True):
     truncated: bool
 
 
-class _ReplyCollector(asyncio.Transport):
+class _ReplyCollector(SocketlessTransport):
     """A fake transport that collects the Redis server's replies, up to a size limit."""
 
     def __init__(self, peer: Any) -> None:
-        super().__init__({"peername": peer})
         self.data = bytearray()
         self.closed = asyncio.Event()
+        super().__init__(self.closed.set, peer)
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         self.data += data[: REPLY_BYTES_MAX + 1 - len(self.data)]
-
-    def close(self) -> None:
-        self.closed.set()
-
-    def is_closing(self) -> bool:
-        return self.closed.is_set()
-
-    def get_write_buffer_size(self) -> int:
-        return 0
-
-    def _ignore(self, *arguments: Any, **options: Any) -> None:
-        """Do nothing. Flow control is not needed, because all input arrives in one piece and no output waits."""
-
-    abort = close
-    pause_reading = resume_reading = set_write_buffer_limits = _ignore
 
 
 async def run_commands(call: Call) -> web.StreamResponse:
@@ -91,6 +77,7 @@ async def run_commands(call: Call) -> web.StreamResponse:
                 "this node has reached its limit of Redis clients. Close unused connections, or use another node",
                 {"Retry-After": "1"},
             )
+        connection.gave_up = call.connection.presence.gave_up
         connection.log_in(call.login)
         # QUIT makes the server close the connection after the last reply.
         connection.data_received(b"".join(map(replies.bulks, [*commands, [b"QUIT"]])))

@@ -11,32 +11,35 @@ A connection has no timer. The listener calls `overdue` periodically.
 from __future__ import annotations
 
 import asyncio
-from typing import Final
 
+from quorate.api.client_presence import ClientPresence
 from quorate.api.resp.options import TimeLimit, time_left
 from quorate.api.resp.parser import RequestParser, held_bytes_of
 from quorate.api.resp.traffic.pipeline import Blocked, PendingReply, Pipeline
-from quorate.api.sockets import Timeouts, has_peer_closed, has_peer_reset, keep_alive
+from quorate.api.sockets import Timeouts, is_encrypted, keep_alive
 from quorate.base import limits
 from quorate.base.admission.client_memory import ClientMemory, MemoryHolder
 from quorate.base.ports import Clock
 from quorate.net.age import FrameAge
-
-HALF_CLOSED_MS: Final = 500.0
-"""A client that has half-closed its connection may still read. But if a reply has taken this long, the client is
-assumed to have timed out."""
 
 
 class FlowControl:
     """The socket and the input of one connection. It runs no command: the connection asks it whether to go on."""
 
     def __init__(
-        self, pipeline: Pipeline, parser: RequestParser, memory: ClientMemory, clock: Clock, now_ms: float
+        self,
+        pipeline: Pipeline,
+        parser: RequestParser,
+        presence: ClientPresence,
+        memory: ClientMemory,
+        clock: Clock,
+        now_ms: float,
     ) -> None:
         self._pipeline = pipeline
         self._memory = memory
         self._clock = clock
         self.parser = parser
+        self.presence = presence
         self.transport: asyncio.Transport | None = None  # None once the connection is lost.
         self.authenticated = False
         self.closing = False  # True if the connection accepts no more commands.
@@ -48,14 +51,9 @@ class FlowControl:
         self.counted_bytes = 0  # The bytes that this connection has registered in `memory`.
         self.connected_ms = now_ms
         self.received_ms = now_ms
-        self.seen_open_ms = 0.0  # When the client was last seen waiting for a slow command (`abandoned_reads`).
         self._has_keepalive = False
         self._command_age = FrameAge()  # Estimates the age of commands that carry the client's clock.
         self._input_ended = False  # The client has half-closed the connection, or this node has aborted it.
-        self._timed_out = False  # True once the client may have stopped reading, so that a pop could lose its element.
-        self.has_given_up = False  # True once the client may have sent its unanswered writes again elsewhere.
-        self.is_served_after_close = False
-        """True once a reply has followed the client's close. The rest of its pipeline then runs, however slowly."""
         self._socket_paused = False
         self._read_ahead = bytearray()  # Bytes that have arrived while reading was paused.
         self._partial_command_since_ms: float | None = None
@@ -155,6 +153,8 @@ class FlowControl:
             self._socket_paused = pause
             if pause:
                 self.transport.pause_reading()
+                if self.parser.has_more:
+                    self.presence.has_closed()  # The event loop will not report a close behind this pipeline.
             else:
                 self.transport.resume_reading()
 
@@ -240,8 +240,6 @@ class FlowControl:
         if not self.authenticated and now_ms - self.connected_ms > timeouts.authentication_ms:
             return True
         if self._pipeline.pending or self.waiting_command is not None:
-            if len(self._pipeline.pending) == 1 and not self._pipeline.blocked and not self.hung_up():
-                self.seen_open_ms = now_ms  # A read that is queued behind other clients' cannot look for itself.
             return False
         if self._partial_command_since_ms is not None and now_ms - self._partial_command_since_ms > timeouts.request_ms:
             if self._recently_received_bytes < limits.COMMAND_PROGRESS_BYTES_MIN:
@@ -257,43 +255,23 @@ class FlowControl:
         """Return the milliseconds left of the current command's TIMEOUT, or 0 if it has none."""
         return time_left(limit, self._pipeline.waited_ms, self._command_age, self._clock)
 
-    def has_timed_out(self, duration_ms: float, has_stalled: bool) -> bool:
-        """True if the client has half-closed its connection during a slow command, and so has probably timed out.
-
-        `duration_ms` is the current command's duration. After a stall of the event loop, every command counts as slow,
-        because it may have waited in the socket. Once True, the result stays True.
-        """
-        if (duration_ms >= HALF_CLOSED_MS or has_stalled) and self.hung_up():
-            self._timed_out = True
-        return self._timed_out or self.has_given_up
-
-    def gave_up(self, waited_ms: float) -> bool:
-        """Implement `base.admission.limit.GaveUp`. A client that hangs up without waiting, like `nc`, has given up
-        only if the node has held up one of its requests. Unlike in `has_timed_out`, a long command does not count."""
-        if waited_ms >= HALF_CLOSED_MS and not (self.has_given_up or self.is_served_after_close):
-            self.has_given_up = self.hung_up()
-        return self.has_given_up
-
     # Closing.
 
     @property
     def encrypted(self) -> bool:
         """True if the connection uses TLS."""
-        return self.transport is not None and self.transport.get_extra_info("sslcontext") is not None
+        return self.transport is not None and is_encrypted(self.transport)
 
-    def hung_up(self) -> bool:
-        """True if the client has closed at least its side of the connection. Costs a system call."""
-        return self.transport is None or self._input_ended or has_peer_closed(self.transport)
+    @property
+    def is_unanswered(self) -> bool:
+        """True if a command has arrived, and its reply has not been sent."""
+        has_input = self.reading_paused and not self.closing and (self.parser.has_more or bool(self._read_ahead))
+        return has_input or bool(self._pipeline.pending) or self.waiting_command is not None
 
     def notice_reset(self) -> bool:
-        """True if the client has closed its socket without reading its replies. Nothing is popped for it from then on.
-        While the socket is being read, the event loop reports that, and this makes no system call."""
-        if self.transport is None or not (self._input_ended or (self._socket_paused and self.hung_up())):
-            return False
-        self.is_served_after_close = True
-        is_reset = has_peer_reset(self.transport)
-        self._timed_out = self._timed_out or is_reset
-        return is_reset
+        """True if the client has closed its socket without reading its replies. While the socket is being read, the
+        event loop reports that, and this makes no system call."""
+        return (self._input_ended or self._socket_paused) and self.presence.is_unreachable()
 
     def keep_alive(self) -> None:
         if not self._has_keepalive:
@@ -305,14 +283,13 @@ class FlowControl:
         has_input = self.parser.has_more or self.parser.repeats or bool(self._read_ahead)
         return self._input_ended and not has_input and len(self._pipeline.pending) == 1
 
-    def eof_received(self) -> bool:
-        """Handle a half close: the client still gets its outstanding replies. With TLS, both directions are closed."""
+    def end_input(self) -> None:
+        """Run the commands that have arrived, and then close the connection."""
         self._input_ended = True
-        if self.reading_paused and not self.encrypted:
+        if self.reading_paused:
             self._adjust_socket()  # `end_pause` closes the connection after the last command.
         else:
             self.close_after_replies()
-        return not self.encrypted
 
     def close_after_replies(self) -> None:
         """Stop reading, and close the connection once all commands so far have been answered."""
@@ -329,10 +306,12 @@ class FlowControl:
     def abort(self) -> None:
         """Close the connection immediately, and discard unsent replies."""
         self._input_ended = True
+        self.presence.dismiss(self.is_unanswered)
         if self.transport is not None:
             self.transport.abort()
 
     def on_lost(self) -> None:
+        self.presence.dismiss(self.is_unanswered)
         self.transport = None
         self.closing = True
         self.waiting_command = None

@@ -1,0 +1,22 @@
+"""What a command may ask about its client. `api.client_presence` has the answers for a client with a connection."""
+
+from __future__ import annotations
+
+from typing import Final
+
+
+class Presence:
+    """A client that never leaves, such as a background task."""
+
+    def __init__(self) -> None:
+        self.is_served = True
+        """False once the node has discarded the client's connection, and the commands that were queued there."""
+        self.may_read = True
+        """False once it is certain that no reply can reach the client."""
+
+    def gave_up(self) -> bool:
+        """True if the client may have sent its unanswered writes again elsewhere, so that none of them may begin."""
+        return False
+
+
+ALWAYS_PRESENT: Final = Presence()
