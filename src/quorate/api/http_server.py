@@ -178,6 +178,10 @@ class HttpServer(ServerState, web.Server):
         connection = request.protocol
         assert isinstance(connection, HttpConnection)
         _check_head_size(request)
+        if self.store.pressure.is_time_in_doubt():
+            is_known = asyncio.Event()
+            self.store.pressure.after_time_doubt(is_known.set)
+            await is_known.wait()
         headers = request.headers
         if request.method == "POST" and "X-Amz-Target" in headers and (endpoint := self.dynamodb()):
             # The dashboard cannot sign its requests, so it logs in as it does for every other route.

@@ -576,6 +576,8 @@ GRACE_MAX_S: Final = 366 * 86_400
 GRACE_AS_REDIS_MS: Final = 20 * 60_000
 """The `grace` of a new `--as-redis` cluster. With a shorter one, DynamoDB's retries cannot rely on tombstones."""
 GRACE_DEFAULT_MS: Final = 24 * 3_600_000
+CLOCK_DOUBT_MS_MAX: Final = 1_500
+"""How long requests wait for other hosts to confirm or refute a jump of the node's clock."""
 CLOCK_CHECK_INTERVAL_MS: Final = 250
 """How often a node checks whether its wall clock has jumped."""
 CLOCK_SKEW_MAX_MS: Final = 60_000

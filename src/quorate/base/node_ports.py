@@ -19,6 +19,9 @@ class SteadyClock:
 
     Any request can destroy data with a wrong time. Two hours ahead, a read deletes a live key, and INCR restarts a
     counter. Two hours behind, EXPIRE deletes its key. A periodic check comes too late, so every reading is checked.
+
+    The jump may also be right, as when a laptop wakes, and a TTL that counts from the old time would then end early. So
+    new requests wait while the time is *in doubt*: from the jump until the other hosts have answered.
     """
 
     def __init__(self, system: Clock) -> None:
@@ -31,6 +34,8 @@ class SteadyClock:
         self._checked_wall_ms = 0
         self._checked_monotonic_ms = 0.0
         self._hidden_ms = 0
+        self._is_in_doubt = False
+        self._waiters: list[Callable[[], None]] = []
         self.on_jump: Callable[[], None] = lambda: None
 
     def wall_ms(self) -> int:
@@ -43,6 +48,20 @@ class SteadyClock:
         """How far the system's clock is ahead of this one."""
         return self._measure_jump(self._system_wall_ms()) if self._is_confirmed else 0
 
+    def is_in_doubt(self) -> bool:
+        self.wall_ms()  # Notices a jump.
+        return self._is_in_doubt
+
+    def after_doubt(self, resume: Callable[[], None]) -> None:
+        self._waiters.append(resume)
+
+    def end_doubt(self) -> None:
+        self._is_in_doubt = False
+        waiters = self._waiters
+        self._waiters = []
+        for resume in waiters:
+            resume()
+
     def follow_system(self, is_confirmed: bool) -> None:
         """Use the system's time from now on. If it `is_confirmed`, hide its next jump."""
         self._is_confirmed = is_confirmed
@@ -53,12 +72,13 @@ class SteadyClock:
     def _measure_jump(self, wall_ms: int) -> int:
         monotonic_ms = self.monotonic_ms()
         jump_ms = wall_ms - self._checked_wall_ms - int(monotonic_ms - self._checked_monotonic_ms)
-        was_hiding = self._hidden_ms != 0
+        is_new = not self._hidden_ms or abs(jump_ms - self._hidden_ms) >= JUMP_MS_MIN
         self._hidden_ms = jump_ms if abs(jump_ms) >= JUMP_MS_MIN else 0
         if not self._hidden_ms:
             self._checked_wall_ms = wall_ms
             self._checked_monotonic_ms = monotonic_ms
-        elif not was_hiding:
+        elif is_new:
+            self._is_in_doubt = True
             self.on_jump()
         return self._hidden_ms
 

@@ -116,6 +116,9 @@ class Router(NodeContext):
             self._choose_path(request, reply, limit, False)
 
     def route_put(self, request: PutRequest, reply: PutReply, limit: Limit, caught_up: bool = False) -> None:
+        if self.ports.clock.is_in_doubt():
+            self.ports.clock.after_doubt(partial(self.route_put, request, reply, limit, caught_up))
+            return
         may_be_cold = self._cold_reads.is_on and limit.origin == CLIENT and not caught_up
         if may_be_cold and self.cold_requests.parks(request, reply, partial(self.route_put, limit=limit)):
             return
@@ -147,6 +150,9 @@ class Router(NodeContext):
         self.route_expiry(request, reply, limit)
 
     def route_expiry(self, request: ExpiryRequest, reply: ExpiryReply, limit: Limit) -> None:
+        if self.ports.clock.is_in_doubt():
+            self.ports.clock.after_doubt(partial(self.route_expiry, request, reply, limit))
+            return
         if self._cold_reads.is_on and self.cold_requests.parks(request, reply, partial(self.route_expiry, limit=limit)):
             return
         if self.view.has_bucket_epochs:

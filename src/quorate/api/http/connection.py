@@ -165,7 +165,8 @@ class HttpConnection(web.RequestHandler):
         """Answer the request in `data` directly, or wait for its body, or hand the connection over to aiohttp."""
         head = self._direct_head or direct.parse_head(data)
         endpoint = head and self._server.dynamodb()
-        if head is None or endpoint is None or len(data) > head.total_size or self._writing_since_ms is not None:
+        must_wait = self._writing_since_ms is not None or self._server.store.pressure.is_time_in_doubt()
+        if head is None or endpoint is None or len(data) > head.total_size or must_wait:
             self._unhandled_bytes = self._direct_head = self._body_since_ms = None
             self._hand_to_aiohttp(data)
         elif len(data) < head.total_size:

@@ -81,6 +81,7 @@ class RespConnection(Client):
         An entry can also be a function that starts the transaction."""
         self.presence = presence
         self.gave_up: GaveUp = presence.gave_up  # Bound once, to save an allocation for each write.
+        self._pressure = server.store.pressure
         self._seat = Seat()
         self._user_counts = UserCounts()
         self._abort_timer: Cancellable | None = None  # Set by `kill`.
@@ -385,8 +386,12 @@ class RespConnection(Client):
         try:
             if admitted is not None:
                 self.server.dispatch(self, admitted)
-            while self._run_commands():
-                pass
+            if self._pressure.is_time_in_doubt():
+                self.flow.pause_reading()
+                self._pressure.after_time_doubt(self.flush_soon)  # The flush resumes the connection.
+            else:
+                while self._run_commands():
+                    pass
         except ProtocolError as error:
             self.reply(replies.caller_error(error))
             self.flow.close_after_replies()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final, Protocol
 
 from quorate.base.failure import Failure
@@ -22,6 +23,12 @@ class Pressure(Protocol):
 
     def has_just_stalled(self) -> bool:
         """True while the node may be reading requests that arrived during a stall."""
+
+    def is_time_in_doubt(self) -> bool:
+        """True while no request may start, because the node's clock has jumped (`base.node_ports.SteadyClock`)."""
+
+    def after_time_doubt(self, resume: Callable[[], None]) -> None:
+        """Call `resume` once the current doubt about the time has ended."""
 
     def is_transient(self, failure: Failure, duration_ms: float) -> bool:
         """True if an attempt that took `duration_ms` has done nothing, and failed only because of load or a stall."""

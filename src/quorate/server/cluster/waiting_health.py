@@ -29,6 +29,9 @@ CONNECTIONS_MAX: Final = 64
 
 
 class _NoPressure:
+    def is_time_in_doubt(self) -> bool:
+        return False
+
     def has_just_stalled(self) -> bool:
         return False
 

@@ -5,10 +5,11 @@ and with each round of gossip. Each peer's time is stored relative to this node'
 detects a jump of this node's wall clock.
 
 A clock is wrong if a majority of the hosts agree with each other and not with it. Where no majority agrees, as between
-two hosts, the nodes only report the difference. If all clocks jump together, as when a laptop wakes, each node stops
-serving until the next round of gossip.
+two hosts, the nodes only report the difference.
 
-A node follows a jump of its clock only when other hosts confirm the new time (`base.node_ports.SteadyClock`).
+A node follows a jump of its clock only when other hosts confirm the new time (`base.node_ports.SteadyClock`). Their
+earlier times prove nothing, because all clocks jump together when a laptop wakes. So the node asks them again, and
+requests wait for that round trip. If most hosts are unreachable, the others confirm a jump by all agreeing with it.
 """
 
 from __future__ import annotations
@@ -16,9 +17,13 @@ from __future__ import annotations
 import logging
 from typing import Final
 
+from quorate.base.feature_level import LEVEL_0_15
+from quorate.base.limits import CLOCK_DOUBT_MS_MAX
 from quorate.base.node_ports import Ports
+from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.ring.buckets import majority
 from quorate.metadata.view import NodeView
+from quorate.node.common.parts.messages import ClockJumped, ClockReading
 
 _CLOCK_ADVICE: Final = "Correct the clock, and run chrony or systemd-timesyncd on all hosts"
 
@@ -28,25 +33,33 @@ log = logging.getLogger(__name__)
 class Clocks:
     """Collects the peers' wall clocks, and sets `NodeView.wrong_clock`."""
 
-    def __init__(self, ports: Ports, view: NodeView) -> None:
+    def __init__(self, ports: Ports, view: NodeView, peers: Peers) -> None:
         self._ports = ports
         self._view = view
+        self._peers = peers
         self._clock_offsets_ms: dict[int, float] = {}
         """For each connected peer, its wall clock minus this node's monotonic clock."""
         self.notice = ""
         """A warning for `quorate status` if clocks differ, and no majority shows which is right."""
-        task = ports.tasks.add("clock-check", self._check_own_clock, ports.options.clock_check_interval_ms or None)
-        ports.clock.on_jump = task.hurry
+        self._doubt_ends_ms: float | None = None
+        self._awaited_members: set[int] = set()
+        """The members that have yet to answer about the latest jump."""
+        self._task = ports.tasks.add(
+            "clock-check", self._check_own_clock, ports.options.clock_check_interval_ms or None
+        )
+        ports.clock.on_jump = self._on_jump
+        peers.dispatch.register({ClockJumped: self._on_peer_jumped, ClockReading: self._on_reading})
 
     def on_time(self, member: int, wall_ms: int) -> None:
         """Record the wall clock that `member` has sent. 0 means that it has sent none."""
-        if not wall_ms:
+        is_in_doubt = self._ports.clock.is_in_doubt()
+        if not wall_ms or member in self._awaited_members:  # Its gossip may be from before the jump.
             return
         is_first = member not in self._clock_offsets_ms
         self._clock_offsets_ms[member] = wall_ms - self._ports.clock.monotonic_ms()
         # Check immediately, so that a node that starts with a wrong clock stops serving before its peers send it
         # requests.
-        if is_first and self._ports.options.clock_check_interval_ms:
+        if (is_first or is_in_doubt) and self._ports.options.clock_check_interval_ms:
             self._check_own_clock()
 
     def slowest_wall_ms(self) -> int:
@@ -56,13 +69,41 @@ class Clocks:
 
     def on_disconnected(self, member: int) -> None:
         self._clock_offsets_ms.pop(member, None)
+        self._awaited_members.discard(member)
+
+    def _on_jump(self) -> None:
+        self._clock_offsets_ms = {}
+        if self._doubt_ends_ms is None:
+            self._doubt_ends_ms = self._ports.clock.monotonic_ms() + CLOCK_DOUBT_MS_MAX
+        if self._view.level >= LEVEL_0_15:
+            message = ClockJumped(self._ports.clock.system.wall_ms())
+            connected = filter(self._peers.connected, self._view.other_numbers)
+            self._awaited_members = {member for member in connected if self._peers.send(member, message)}
+        self._task.hurry()
+
+    def _on_peer_jumped(self, member: int, message: ClockJumped, age_ms: float) -> None:
+        self._peers.send(member, ClockReading(self._ports.clock.system.wall_ms()))
+        self._on_reading(member, message, age_ms)
+
+    def _on_reading(self, member: int, message: ClockJumped | ClockReading, age_ms: float) -> None:
+        self._ports.clock.jump_ms()  # Notice a jump of this node's clock first, because that discards the peers' times.
+        self._awaited_members.discard(member)
+        self.on_time(member, message.wall_ms)
 
     def _check_own_clock(self) -> float:
+        clock = self._ports.clock
+        jump_ms = clock.jump_ms()
         offsets_ms, hosts = self._offsets_ms()
         wrong, self.notice = self._clock_problems(offsets_ms, hosts)
-        jump_ms = self._ports.clock.jump_ms()
-        if hosts == 1 or self._is_confirmed(offsets_ms, hosts, jump_ms):
-            self._ports.clock.follow_system(is_confirmed=hosts > 1)
+        agreeing = self._count_agreeing(offsets_ms, jump_ms)
+        has_all_times = bool(offsets_ms) and all(
+            member in self._clock_offsets_ms for member in self._view.other_numbers if self._peers.connected(member)
+        )
+        has_timed_out = self._doubt_ends_ms is not None and clock.monotonic_ms() >= self._doubt_ends_ms
+        is_unopposed = bool(jump_ms) and (has_all_times or has_timed_out) and 0 < agreeing == len(offsets_ms)
+        is_confirmed = 1 + agreeing >= majority(hosts) or is_unopposed
+        if is_confirmed:
+            clock.follow_system(is_confirmed=hosts > 1)
         elif jump_ms and not wrong:
             self.notice = f"its clock has jumped {_describe_offset(jump_ms)} the time that it uses. {_CLOCK_ADVICE}"
         if wrong and not self._view.wrong_clock:
@@ -70,12 +111,17 @@ class Clocks:
         elif self._view.wrong_clock and not wrong:
             log.info("the clock agrees with those of the other hosts again")
         self._view.set_wrong_clock(wrong)
+        is_decided = is_confirmed or not jump_ms or len(offsets_ms) - agreeing >= majority(hosts)
+        if self._doubt_ends_ms is not None and (is_decided or has_all_times or has_timed_out):
+            self._doubt_ends_ms = None
+            self._awaited_members = set()
+            clock.end_doubt()
         return self._ports.options.clock_check_interval_ms
 
-    def _is_confirmed(self, offsets_ms: list[float], hosts: int, jump_ms: int) -> bool:
-        """True if most hosts agree with the system's clock, and no better with the time before its jump."""
+    def _count_agreeing(self, offsets_ms: list[float], jump_ms: int) -> int:
+        """Count the other hosts that agree with the system's clock, and no better with the time before its jump."""
         skew_ms = self._ports.options.clock_skew_max_ms
-        return 1 + sum(abs(one) <= min(skew_ms, abs(one - jump_ms)) for one in offsets_ms) >= majority(hosts)
+        return sum(abs(one) <= min(skew_ms, abs(one - jump_ms)) for one in offsets_ms)
 
     def _clock_problems(self, offsets_ms: list[float], hosts: int) -> tuple[str, str]:
         """Return (error, warning), each of which may be empty.

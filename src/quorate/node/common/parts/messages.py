@@ -1,4 +1,4 @@
-"""The messages of cross-region replication, and those that collect sizes or ask about a forwarded write."""
+"""The messages of cross-region replication, and those that collect sizes, compare clocks or ask about a forwarded write."""
 
 from __future__ import annotations
 
@@ -128,3 +128,15 @@ class UsesAsk(PeerMessage, frozen=True, tag=166):
     keys: Annotated[list[StorageKey], Meta(max_length=USES_KEYS_MAX)]
 
     replies = (UsesReply,)
+
+
+class ClockJumped(PeerMessage, frozen=True, tag=63):
+    """Reports the sender's wall clock after a jump, and asks for a `ClockReading`."""
+
+    wall_ms: Count
+
+
+class ClockReading(PeerMessage, frozen=True, tag=64):
+    """The sender's wall clock when it received a `ClockJumped`."""
+
+    wall_ms: Count

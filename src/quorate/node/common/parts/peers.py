@@ -20,7 +20,7 @@ class NodePeers(Peers):
 
     def __init__(self, ports: Ports, read_only_mode: ReadOnlyMode, view: NodeView) -> None:
         super().__init__(ports, read_only_mode, view)
-        self.clocks = Clocks(ports, view)
+        self.clocks = Clocks(ports, view, self)
         self.latencies = OneWayLatencies(ports.clock.monotonic_ms())
         self._became_unusable_ms = 0.0
         self._apart_since_ms = 0

@@ -97,6 +97,12 @@ class NodePressure:
     def has_just_stalled(self) -> bool:
         return self._parts.load.has_just_stalled()
 
+    def is_time_in_doubt(self) -> bool:
+        return self._parts.ports.clock.is_in_doubt()
+
+    def after_time_doubt(self, resume: Callable[[], None]) -> None:
+        self._parts.ports.clock.after_doubt(resume)
+
     def is_reconnecting(self) -> bool:
         """True shortly after a stall so long that peers may have closed their connections to this node."""
         return self._parts.load.ms_since_long_stall() < _RECONNECTING_MS
