@@ -58,7 +58,7 @@ def measure_lags(cluster: RegionalCluster, verdicts: Verdicts, count: int) -> No
     cluster.run("bucket", "set", "ordered", "conflicts=none")
     here = connect(cluster, "eu")
     there = connect(cluster, "us")
-    there.execute_command("READONLY")
+    there.execute_command("READONLY", "LOCAL")
     for kind, (write, read) in COUNTED_WRITES.items():
         key = ("ordered:" if kind in ("list", "stream") else "lag:") + kind.replace(" ", "-")
         written_s: list[float] = []

@@ -90,10 +90,10 @@ def test_both_regions_read_locally_in_every_stage():
     readers = [session_of(cluster, node) for node in (1, 2)]
     cluster.begin(1, TO_US)
     while not cluster.steady():
-        assert [reader.pipeline("READONLY", "GET b:k")[1] for reader in readers] == [b"v", b"v"]
+        assert [reader.pipeline("READONLY LOCAL", "GET b:k")[1] for reader in readers] == [b"v", b"v"]
         cluster.world.run(20)
     cluster.cut_link()
-    assert [reader.pipeline("READONLY", "GET b:k")[1] for reader in readers] == [b"v", b"v"]
+    assert [reader.pipeline("READONLY LOCAL", "GET b:k")[1] for reader in readers] == [b"v", b"v"]
 
 
 def test_an_aborted_switch_keeps_the_deciding_region():

@@ -29,6 +29,7 @@ class LocalCopies:
         self._view = view
         self._ring_version = view.version
         self._views: dict[Scheme, BucketView | None] = {}
+        self._voters: dict[Scheme, frozenset[int]] = {}
 
     def view_of(self, bucket: BucketView) -> BucketView | None:
         """Return the replicas for local reads of `bucket`, or None if they are ordinary reads at this node.
@@ -38,9 +39,7 @@ class LocalCopies:
         view = self._view
         if not (view.has_regions and bucket.serialised and view.is_member):
             return None
-        if not view.is_placed_as_in(self._ring_version):
-            self._ring_version = view.version
-            self._views = {}
+        self._forget_if_moved()
         if bucket.scheme not in self._views:
             self._views[bucket.scheme] = self._build_view(bucket)
         return self._views[bucket.scheme]
@@ -58,6 +57,22 @@ class LocalCopies:
         is_default = (self._view.metadata.founding_level or 0) >= LEVEL_0_14
         settings = [bucket.properties.local_reads for bucket in self._consensus_buckets(name)]
         return all(is_default if setting is UNSET else setting for setting in settings)
+
+    def voters_of(self, name: bytes) -> set[frozenset[int]]:
+        """Return the members that vote on the bucket's writes. `ALL_BUCKETS` may have several such sets."""
+        self._forget_if_moved()
+        buckets = self._consensus_buckets(name)
+        for bucket in buckets:
+            if bucket.scheme not in self._voters:
+                voters = [member for placement in bucket.placements for member in placement.read_replicas]
+                self._voters[bucket.scheme] = frozenset(voters)
+        return {self._voters[bucket.scheme] for bucket in buckets}
+
+    def _forget_if_moved(self) -> None:
+        if not self._view.is_placed_as_in(self._ring_version):
+            self._ring_version = self._view.version
+            self._views = {}
+            self._voters = {}
 
     def _consensus_buckets(self, name: bytes) -> list[BucketView]:
         view = self._view

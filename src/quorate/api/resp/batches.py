@@ -20,6 +20,7 @@ from typing import Final, NamedTuple
 
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, encode_result, execute, handler_of
+from quorate.api.resp.client_state import CONSISTENT_READS
 from quorate.api.resp.command import BLOCKING, WRITE, Command
 from quorate.api.resp.command_order import run_in_order
 from quorate.api.resp.connection import RespConnection
@@ -152,7 +153,7 @@ def _plan_exec(
     if uses is None:
         return None
     # After READONLY, a lone read would run outside a transaction, and so could be old.
-    may_be_old = connection.state.accepts_old_values and any(use.can_join_transaction for use in uses.values())
+    may_be_old = connection.state.reads != CONSISTENT_READS and any(use.can_join_transaction for use in uses.values())
     transaction = yield from _transaction_of(
         uses, bool(watched) or may_be_old, connection.server.database.transaction_keys_max
     )

@@ -19,6 +19,11 @@ from quorate.data.keys import Key
 from quorate.interface.reports.user_counts import UserCounts
 from quorate.metadata.users import NOTHING, Account
 
+CONSISTENT_READS: Final = 0
+REPLICA_READS: Final = 1
+"""After READONLY, reads are local at a replica, and during a cut (`commands.local_reads`)."""
+LOCAL_READS: Final = 2
+"""After READONLY LOCAL, reads are always local."""
 _MEASURED_ARGUMENTS_MAX: Final = 1_024
 
 
@@ -38,7 +43,7 @@ class ClientState:
         self.client_release = server.presumed_release
         self.has_former_names = server.first_release_names
         self.expects_replica = False  # True if a Sentinel has sent the client here to read (`peers.replica_roles`).
-        self.accepts_old_values = False  # True after READONLY (`commands.local_reads`).
+        self.reads = CONSISTENT_READS
         self.has_listed_masters = False
         self.has_read_config = False
 

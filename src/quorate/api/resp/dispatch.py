@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from quorate.api.resp import replies
 from quorate.api.resp.bucket_refusals import check_queued
+from quorate.api.resp.client_state import CONSISTENT_READS
 from quorate.api.resp.command import Command
 from quorate.api.resp.command_order import run
 from quorate.api.resp.commands.local_reads import local_form
@@ -25,7 +26,7 @@ def dispatch(connection: RespConnection, arguments: list[bytes]) -> None:
         if connection.pipeline.transaction is not None:
             connection.pipeline.transaction.refuse()
         connection.reply(command.wrong_arity_error(len(arguments)))
-    elif connection.state.accepts_old_values:
+    elif connection.state.reads != CONSISTENT_READS:
         run(connection, local_form(connection, command, arguments), arguments)
     else:
         run(connection, command, arguments)

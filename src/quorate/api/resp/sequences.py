@@ -10,19 +10,19 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from quorate.api.resp import pops
-from quorate.api.resp.call import Call, DataCommand, handler_of, until_served
+from quorate.api.resp.call import Call, DataCommand, until_served
 from quorate.api.resp.command import Command
 from quorate.api.resp.leader import programs
 from quorate.api.resp.leader.programs import Declined
 from quorate.api.resp.scripting.sandbox import digest_of
 from quorate.api.resp.scripting.scripts import Script
-from quorate.api.resp.traits import Handler, Pops, Route
+from quorate.api.resp.traits import Pops, Route
 from quorate.base.limits import ISOLATED_MS_MAX
 from quorate.data.keys import Key
 
 
-def handler_in_sequence(command: Command) -> Handler:
-    """Return a handler that runs a data command in pipeline order: at the leader if possible, or else on this node."""
+def route_in_sequence(command: Command) -> DataCommand:
+    """Return a function that runs a data command in pipeline order: at the leader if possible, or else on this node."""
     run: DataCommand | None = command.run
     assert run is not None
     only_reads = "write" not in command.flags
@@ -43,7 +43,7 @@ def handler_in_sequence(command: Command) -> Handler:
             call.patience.resolve_ms = 0
         return await until_served(call, run, arguments)
 
-    return handler_of(run_in_turn)
+    return run_in_turn
 
 
 def _keys_to_send(call: Call, command: Command, arguments: list[bytes]) -> Sequence[Key]:

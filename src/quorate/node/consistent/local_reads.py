@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from quorate.base.admission.limit import CLIENT, Limit
 from quorate.base.keyspace import key_hash
+from quorate.base.limits import PEER_SILENCE_TIMEOUT_MS
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.jobs import Get
 from quorate.dynamo.quorum.replica import Replica
@@ -35,8 +36,25 @@ class LocalReads:
         self._node = node
         self._live_buckets = live_buckets
         self._waits_for_disk = waits_for_disk
+        self._started_ms = node.ports.clock.monotonic_ms()
         # The paper's replica answers from storage alone. Ours would first wait for the group's log.
         node.peers.dispatch.register({LocalRead: Replica(node.parts).on_read})
+
+    def covers(self, bucket: bytes) -> bool:
+        return self._node.local_copies.covers(bucket)
+
+    def is_cut_off(self, bucket: bytes) -> bool:
+        node = self._node
+        is_starting = node.ports.clock.monotonic_ms() - self._started_ms < PEER_SILENCE_TIMEOUT_MS
+        if is_starting or node.pressure.is_reconnecting():
+            return False  # Missing connections are this node's own fault.
+        return not all(map(self._reaches_most_hosts, node.local_copies.voters_of(bucket)))
+
+    def _reaches_most_hosts(self, members: frozenset[int]) -> bool:
+        node = self._node
+        hosts = node.view.hosts
+        reached = {hosts.get(one) for one in members if one == node.ports.number or not node.pressure.is_quiet(one)}
+        return 2 * len(reached) > len({hosts.get(one) for one in members})
 
     def is_enabled(self, bucket: bytes) -> bool:
         return self._node.view.has_regions and self._node.local_copies.is_enabled(bucket)

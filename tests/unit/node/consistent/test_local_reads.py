@@ -116,7 +116,7 @@ def test_an_upgraded_cluster_reads_tables_consistently_until_it_opts_in():
     check_table_reads(cluster, 2)
 
 
-def test_redis_reads_give_the_same_replies_after_readonly_during_a_cut():
+def test_redis_reads_give_the_same_replies_after_readonly_local_during_a_cut():
     cluster = TwoRegions(8)
     cluster.configure(DEFAULTS, conflicts="none")
     writer = session_of(cluster, 1)
@@ -127,21 +127,21 @@ def test_redis_reads_give_the_same_replies_after_readonly_during_a_cut():
     cluster.cut_link(is_noticed=False)
     for node in 2, 4, 6, 8:
         reader = session_of(cluster, node)
-        run(reader, "READONLY")
+        run(reader, "READONLY LOCAL")
         for line in READS:
             began_ms = cluster.now_ms()
             assert run(reader, line) == expected[line], line
             assert cluster.now_ms() - began_ms < ROUND_TRIP_MS, line
 
 
-def test_only_plain_reads_after_readonly_may_be_old():
+def test_only_plain_reads_after_readonly_local_may_be_old():
     cluster = with_value()
 
     def last_reply(*lines):
         cluster.put(1, b"k", b"old")
         cluster.replicate()
         cluster.put(1, b"k", b"new")
-        replies = session_of(cluster, 2).pipeline("READONLY", *lines)
+        replies = session_of(cluster, 2).pipeline("READONLY LOCAL", *lines)
         return replies[-1]
 
     assert last_reply("GET b:k") == b"old"
@@ -151,7 +151,63 @@ def test_only_plain_reads_after_readonly_may_be_old():
     assert last_reply("MULTI", "GET b:k", "EXEC") == [b"new"]
     assert last_reply("GETDEL b:k") == b"new"
     cluster.configure(b"b", local_reads="false")
-    assert last_reply("GET b:k") == b"new"
+    assert last_reply("GET b:k") == b"old"
+
+
+@pytest.mark.parametrize("as_redis", [False, True])
+@pytest.mark.parametrize("dead", [None, 1, 3])
+def test_readonly_at_a_master_reads_the_latest_value(as_redis, dead):
+    cluster = with_value()
+    cluster.talking = set(cluster.nodes)
+    if dead:
+        cluster.kill(dead)
+        cluster.world.run(5_000)
+    reader = session_of(cluster, 2)
+    reader.server.configured_as_redis = as_redis
+    run(reader, "READONLY")
+    cluster.put(5, b"k", b"new")
+    began_ms = cluster.now_ms()
+    assert reader.pipeline(*["GET b:k"] * 10) == [b"new"] * 10
+    assert cluster.now_ms() - began_ms < 3 * ROUND_TRIP_MS
+    cluster.put(5, b"k", b"newer")
+    assert run(reader, "MGET b:k b:j") == [b"newer", None]
+
+
+def test_readonly_at_a_replica_reads_locally():
+    cluster = with_value()
+    cluster.talking = set(cluster.nodes)
+    readers = [session_of(cluster, node) for node in (2, 4, 6)]
+    cluster.world.run(3_000)
+    for reader in readers:
+        reader.connection.state.expects_replica = True
+    replica = next(reader for reader in readers if run(reader, "ROLE")[0] == b"slave")
+    cluster.put(1, b"k", b"new")
+    assert replica.pipeline("READONLY", "GET b:k")[1] == b"old"
+
+
+@pytest.mark.parametrize("as_redis", [False, True])
+@pytest.mark.parametrize("is_noticed", [False, True])
+@pytest.mark.parametrize(("line", "reply"), [("GET b:k", b"old"), ("EXISTS b:k b:j", 1), ("KEYS b:*", [b"b:k"])])
+def test_no_read_after_readonly_fails_when_a_cut_begins(as_redis, is_noticed, line, reply):
+    cluster = with_value()
+    cluster.world.run(2_000)
+    reader = session_of(cluster, 2)
+    reader.server.configured_as_redis = as_redis
+    run(reader, "READONLY")
+    cluster.talking = {2, 4, 6}
+    cluster.heard_ms.update({(2, voter): cluster.world.now_ms for voter in (1, 3, 5)})
+    cluster.cut_link(is_noticed)
+    for limit_ms in 3_000, ROUND_TRIP_MS:
+        began_ms = cluster.now_ms()
+        assert reader.pipeline(line, line, line) == [reply] * 3
+        assert cluster.now_ms() - began_ms < limit_ms
+
+
+def test_readonly_needs_local_reads_to_outlast_a_cut():
+    cluster = with_value(local_reads="false")
+    cluster.cut_link()
+    cluster.world.run(2_000)
+    assert str(session_of(cluster, 2).pipeline("READONLY", "GET b:k")[1]).startswith("UNAVAILABLE")
 
 
 def test_native_commands_read_locally_on_request():

@@ -6,6 +6,7 @@ commands in `COMMANDS`. Errors begin with Redis's wording, which client librarie
 
 from __future__ import annotations
 
+from quorate.api.resp.call import handler_of
 from quorate.api.resp.command import BLOCKING, Command
 from quorate.api.resp.commands import (
     all_keys,
@@ -32,7 +33,7 @@ from quorate.api.resp.commands import (
 )
 from quorate.api.resp.commands.discovery import cluster, sentinel
 from quorate.api.resp.leader.programs import handler_alone
-from quorate.api.resp.sequences import handler_in_sequence
+from quorate.api.resp.sequences import route_in_sequence
 
 _TYPE_MODULES = (strings, bitmaps, hashes, sets, sorted_sets, geo, lists, blocking, streams, hyperloglogs)
 _KEY_MODULES = (expiry, generic, all_keys)
@@ -55,7 +56,7 @@ def _routed(declared: Command) -> Command:
     if declared.run is None or not declared.first_key or BLOCKING in declared.flags:
         return declared
     alone = handler_alone(declared)
-    in_sequence = handler_in_sequence(declared)
+    in_sequence = handler_of(route_in_sequence(declared))
     if fast_path := declared.traits.get("fast_path"):
         alone = fast_path(alone, False)
         in_sequence = fast_path(in_sequence, True)

@@ -12,6 +12,7 @@ from typing import Any
 from quorate.api.logins import FAILURES_WITHOUT_DELAY, Login, Outcome
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call
+from quorate.api.resp.client_state import CONSISTENT_READS, LOCAL_READS, REPLICA_READS
 from quorate.api.resp.command import CONNECTION, USUAL_ARGUMENTS_MAX, Command
 from quorate.api.resp.commands.clients import validate_client_name
 from quorate.api.resp.connection import RespConnection
@@ -133,8 +134,13 @@ def reply_ok(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def choose_reads(connection: RespConnection, arguments: list[bytes]) -> None:
-    """READONLY allows local reads (`local_reads`), and READWRITE ends them. Writes work after both."""
-    connection.state.accepts_old_values = arguments[0].upper() == b"READONLY"
+    """READONLY [LOCAL] allows local reads (`local_reads`), and READWRITE ends them. Writes work after both."""
+    if len(arguments) == 1:
+        connection.state.reads = REPLICA_READS if arguments[0].upper() == b"READONLY" else CONSISTENT_READS
+    elif arguments[1].upper() == b"LOCAL":
+        connection.state.reads = LOCAL_READS
+    else:
+        raise CallerError("syntax error: expected READONLY or READONLY LOCAL")
     connection.reply(replies.OK)
 
 
@@ -164,7 +170,7 @@ def _reply_in_database(connection: RespConnection, number: int, reply: bytes) ->
 def reset(connection: RespConnection, arguments: list[bytes]) -> None:
     connection.state.resp3 = False
     connection.state.name = b""
-    connection.state.accepts_old_values = False
+    connection.state.reads = CONSISTENT_READS
     connection.watched = {}
     connection.set_unordered(False)
     connection.end_subscriptions()
@@ -269,7 +275,7 @@ COMMANDS = [
         need=Need.NOTHING,
     ),
     _SELECT,
-    Command("readonly", choose_reads, 1, 1, "Allow local reads", CONNECTION, group="cluster", need=Need.NOTHING),
+    Command("readonly", choose_reads, 1, 2, "Allow local reads", CONNECTION, group="cluster", need=Need.NOTHING),
     Command("readwrite", choose_reads, 1, 1, "End local reads", CONNECTION, group="cluster", need=Need.NOTHING),
     Command("asking", reply_ok, 1, 1, "Accepted; changes nothing", CONNECTION, group="cluster", need=Need.NOTHING),
 ]

@@ -1,4 +1,7 @@
-"""After READONLY, a connection reads `conflicts=none` keys from its own region, as it would from a Redis replica.
+"""Lets a connection read `conflicts=none` keys from its own region, as it would from a Redis replica.
+
+READONLY LOCAL always does that. Plain READONLY changes nothing at a Redis master, so some clients send it on every
+connection. It therefore reads locally only if this node has named itself a replica, or is cut off from the voters.
 
 These reads stay consistent:
 - Transactions, scripts and reads after WATCH. A write that is based on an old value would lose an update.
@@ -8,14 +11,17 @@ These reads stay consistent:
 
 from __future__ import annotations
 
-from functools import cache
+from functools import cache, partial
 
-from quorate.api.resp.call import Call, handler_of
+from quorate.api.resp.call import Call, DataCommand, handler_of
+from quorate.api.resp.client_state import LOCAL_READS
 from quorate.api.resp.command import BLOCKING, Command
 from quorate.api.resp.connection import RespConnection
+from quorate.api.resp.leader.programs import route_alone
+from quorate.api.resp.sequences import route_in_sequence
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import ALL_BUCKETS
-from quorate.data.session import Operation
+from quorate.data.session import Failed, Operation
 
 _CHECKED_ARGUMENTS_MAX = 1_024
 """A longer command is local only if all buckets allow that, because checking its keys would stall the node."""
@@ -29,28 +35,62 @@ def local_form(connection: RespConnection, command: Command, arguments: list[byt
         return command
     if BLOCKING in command.flags and b"BLOCK" in [one.upper() for one in arguments[1:4]]:
         return command
-    return _local_variant(command) if _buckets_allow_it(connection, command, arguments) else command
+    state = connection.state
+    buckets = _consensus_buckets(connection, command, arguments)
+    reader = connection.store.local_reader
+    if not buckets or not all(map(reader.covers if state.reads == LOCAL_READS else reader.is_enabled, buckets)):
+        return command
+    if state.reads == LOCAL_READS or state.reported_master() is not None or any(map(reader.is_cut_off, buckets)):
+        return _local_variant(command)
+    return _variant_that_outlasts_a_cut(command)
 
 
-def _buckets_allow_it(connection: RespConnection, command: Command, arguments: list[bytes]) -> bool:
-    store = connection.store
+def _consensus_buckets(connection: RespConnection, command: Command, arguments: list[bytes]) -> list[bytes]:
     if command.lists or len(arguments) > _CHECKED_ARGUMENTS_MAX:
-        return store.local_reader.is_enabled(ALL_BUCKETS)
+        return [ALL_BUCKETS]
     try:
         buckets = {connection.state.key(name)[0] for name in command.keys(arguments)}
     except CallerError:
-        return False
-    decided = [bucket for bucket in buckets if store.bucket_properties(bucket).serialised]
-    return bool(decided) and all(map(store.local_reader.is_enabled, decided))
+        return []
+    return [bucket for bucket in buckets if connection.store.bucket_properties(bucket).serialised]
 
 
 @cache
 def _local_variant(command: Command) -> Command:
-    def run(call: Call, arguments: list[bytes]) -> Operation[bytes]:
-        assert command.run is not None
-        # Check this only now, because an earlier WATCH of the same pipeline may just have finished.
-        if not call.connection.watched and call.connection.tracker is None:
-            call.local_reader = call.server.store.local_reader
-        return command.run(call, arguments)
+    return command.handled_by(handler_of(partial(_read_locally, command), retries=True))
 
-    return command.handled_by(handler_of(run, retries=True))
+
+@cache
+def _variant_that_outlasts_a_cut(command: Command) -> Command:
+    """Return a variant that takes the usual routes, and reads locally if a cut that has just begun makes them fail."""
+    assert command.run is not None
+    is_routed = command.in_sequence is not None
+    alone = (route_alone(command) if is_routed else None) or command.run
+    variant = command.handled_by(handler_of(partial(_read_despite_cut, command, alone), retries=True))
+    if is_routed:
+        in_sequence = partial(_read_despite_cut, command, route_in_sequence(command))
+        variant.in_sequence = command.handled_by(handler_of(in_sequence))
+    return variant
+
+
+async def _read_despite_cut(command: Command, route: DataCommand, call: Call, arguments: list[bytes]) -> bytes:
+    try:
+        return await route(call, arguments)
+    except Failed as error:
+        buckets = _consensus_buckets(call.connection, command, arguments)
+        is_cut_off = any(map(call.server.store.local_reader.is_cut_off, buckets))
+        if error.failure.kind not in ("unavailable", "unknown") or not (is_cut_off and _may_be_old(call)):
+            raise
+    return await _read_locally(command, call, arguments)
+
+
+def _read_locally(command: Command, call: Call, arguments: list[bytes]) -> Operation[bytes]:
+    assert command.run is not None
+    if _may_be_old(call):
+        call.local_reader = call.server.store.local_reader
+    return command.run(call, arguments)
+
+
+def _may_be_old(call: Call) -> bool:
+    """Ask this only when the command runs, because an earlier WATCH of the same pipeline may just have finished."""
+    return not call.connection.watched and call.connection.tracker is None

@@ -90,13 +90,19 @@ async def run_in_sequence(call: Call, keys: Sequence[Key], arguments: list[bytes
 
 def handler_alone(command: Command) -> Handler:
     """Return the handler for a data command that is not part of an ordered pipeline (see `Route`)."""
+    route = route_alone(command)
+    return command.handler if route is None else handler_of(route, retries=not command.name.startswith("kv."))
+
+
+def route_alone(command: Command) -> DataCommand | None:
+    """Return a function that runs a command at its leader where that pays, or None if it never does."""
     run: DataCommand | None = command.run
     assert run is not None
     always = command.traits.get("route") is Route.LEADER
     leader_if = command.traits.get("leader_if")
     sends_itself = command.script is not None or command.traits.get("pops") is Pops.REQUEUED
     if sends_itself or (command.on_one_key and not always and leader_if is None):
-        return command.handler
+        return None
     only_reads = "write" not in command.flags
 
     async def run_there(call: Call, arguments: list[bytes], keys: Sequence[Key]) -> bytes:
@@ -115,7 +121,7 @@ def handler_alone(command: Command) -> Handler:
                 return run_there(call, arguments, keys)
         return run(call, arguments)
 
-    return handler_of(route, retries=not command.name.startswith("kv."))
+    return route
 
 
 def routing_keys(call: Call, command: Command, arguments: list[bytes]) -> Sequence[Key]:

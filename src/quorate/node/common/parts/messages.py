@@ -1,4 +1,4 @@
-"""The messages of cross-region replication, and those that collect sizes, compare clocks or ask about a forwarded write."""
+"""The messages of cross-region replication, and those about sizes, clocks and forwarded writes."""
 
 from __future__ import annotations
 
