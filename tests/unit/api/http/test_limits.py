@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 
+from quorate.api.sockets import traffic_ages
 from quorate.base import limits
 from quorate.base.admission.client_memory import ClientMemory
 from tests.support.protocols.fake_store import FakeClock
@@ -256,11 +257,28 @@ def test_a_client_that_disconnects_leaves_no_state_behind(caplog: pytest.LogCapt
         _, writer = await http.raw(PUT_REQUEST_HEAD % (KEY.encode(), 4) + b"milk")
         await http.until(lambda: len(http.store.held) == 1)
         (connection,) = http.server.clients
-        await asyncio.sleep(0.06 * waits)
+        if waits:
+            http.clock.monotonic += 60
+            await http.until(lambda: (ages := traffic_ages(connection.transport)) is None or ages.data_ms >= 60)
         writer.transport.abort()
         await http.until(lambda: not (http.server.clients if waits else connection.presence.may_read))
         http.store.release()
         await http.until(lambda: http.server.held_bytes == 0 and not http.server.clients)
         assert caplog.text == ""
+
+    run(story)
+
+
+def test_a_request_waits_while_the_time_is_in_doubt(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(http: Session) -> None:
+        waiters = []
+        pressure = type(http.store.pressure)
+        monkeypatch.setattr(pressure, "is_time_in_doubt", lambda self: not waiters)
+        monkeypatch.setattr(pressure, "after_time_doubt", lambda self, resume: waiters.append(resume), raising=False)
+        reader, _ = await http.raw(PUT_REQUEST_HEAD % (KEY.encode(), 4) + b"milk")
+        await http.until(lambda: bool(waiters))
+        assert not http.store.requests
+        waiters[0]()
+        assert (await reader.readline()).startswith(b"HTTP/1.1 20")
 
     run(story)

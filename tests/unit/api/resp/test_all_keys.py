@@ -91,6 +91,8 @@ def test_a_flush_stops_when_its_client_times_out(caplog: pytest.LogCaptureFixtur
     session.call("MSET", *[part for index in range(LIST_PAGE_KEYS_MAX + 1) for part in (f"k{index}", "v")])
     session.store.mode = "held"
     session.receive(command("FLUSHALL"))
+    session.store.release()  # The first page is listed, and its deletes begin.
+    session.scheduler.run()
     session.time_out()
     while session.store.held:
         session.store.release()

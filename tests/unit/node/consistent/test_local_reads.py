@@ -164,11 +164,14 @@ def test_readonly_at_a_master_reads_the_latest_value(as_redis, dead):
         cluster.world.run(5_000)
     reader = session_of(cluster, 2)
     reader.server.configured_as_redis = as_redis
-    run(reader, "READONLY")
-    cluster.put(5, b"k", b"new")
-    began_ms = cluster.now_ms()
-    assert reader.pipeline(*["GET b:k"] * 10) == [b"new"] * 10
-    assert cluster.now_ms() - began_ms < 3 * ROUND_TRIP_MS
+    durations_ms = []
+    for mode in "READWRITE", "READONLY":
+        run(reader, mode)
+        cluster.put(5, b"k", mode.encode())
+        began_ms = cluster.now_ms()
+        assert reader.pipeline(*["GET b:k"] * 10) == [mode.encode()] * 10
+        durations_ms.append(cluster.now_ms() - began_ms)
+    assert durations_ms[1] < durations_ms[0] + ROUND_TRIP_MS
     cluster.put(5, b"k", b"newer")
     assert run(reader, "MGET b:k b:j") == [b"newer", None]
 
@@ -179,6 +182,7 @@ def test_readonly_at_a_replica_reads_locally():
     readers = [session_of(cluster, node) for node in (2, 4, 6)]
     cluster.world.run(3_000)
     for reader in readers:
+        run(reader, "SENTINEL get-master-addr-by-name mymaster")
         reader.connection.state.expects_replica = True
     replica = next(reader for reader in readers if run(reader, "ROLE")[0] == b"slave")
     cluster.put(1, b"k", b"new")
