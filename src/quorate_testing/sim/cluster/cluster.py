@@ -171,7 +171,10 @@ class Cluster:
         """True if the cluster stands for one that was created before 0.13, which syncs every transaction."""
         founding_level = LEVEL_0_12 if self.syncs_commits else self.level
         if metadata is None:
-            metadata = self._first_metadata(nodes, founding_level, as_redis, grows)
+            members = make_members(nodes, self.layout)
+            metadata = new_metadata(CLUSTER_ID, members, self.layout.partitions, as_redis, founding_level)
+            settings = {"durability": defaults.durability} if as_redis or grows else settings_of(defaults)
+            metadata = with_defaults(metadata, **settings)
         self.founding = encode_metadata(metadata.founded_at(founding_level).at_level(self.level), 0)
         """The cluster's first ring."""
         self.rings = Rings(self.founding, lambda: loop.now_us)
@@ -205,13 +208,6 @@ class Cluster:
         self.on_departed: Callable[[int, bool], None] = lambda number, has_failed: None
         """Called with (number, has_failed) when a node has left the cluster and exited. `has_failed` is true if its
         store refused writes."""
-
-    def _first_metadata(self, nodes: int, founding_level: int, as_redis: bool, grows: bool) -> ClusterMetadata:
-        members = make_members(nodes, self.layout)
-        metadata = new_metadata(CLUSTER_ID, members, self.layout.partitions, as_redis, founding_level)
-        if as_redis or grows:
-            return with_defaults(metadata, durability=self.defaults.durability)
-        return with_defaults(metadata, **settings_of(self.defaults))
 
     @cached_property
     def pins(self) -> bool:

@@ -36,6 +36,7 @@ def test_only_deleted_tables_with_unchanged_properties_lose_them():
         cluster.ask("DeleteTable", TableName=name)
     set_bucket(cluster, b"dynamodb.tuned", durability="fsync")
     cluster.create(TableName="again")
+    cluster.wait(hours=1)  # Until the deletions can no longer be undone.
     until_ring_has(cluster, "again", "tuned")
     assert not cluster.nodes[1].view.bucket_epochs.freed, "earlier backups can still be merged"
     set_bucket(cluster, b"dynamodb.imported", conflicts="none")
@@ -64,6 +65,7 @@ def test_a_table_can_be_created_while_its_name_is_being_freed(defaults, delay_ms
     set_bucket(cluster, b"", **defaults)
     cluster.create()
     cluster.ask("DeleteTable")
+    cluster.wait(hours=1)  # Until the deletion can no longer be undone.
     cluster.until(lambda: cluster.nodes[1].view.bucket_epochs.closed)
     cluster.world.run(delay_ms)
     cluster.create()
@@ -77,6 +79,7 @@ def test_properties_are_removed_while_other_tables_are_being_created():
     set_bucket(cluster, b"", r="1", w="1")
     cluster.create()
     cluster.ask("DeleteTable")
+    cluster.wait(hours=1)  # Until the deletion can no longer be undone.
     cluster.until(lambda: cluster.nodes[1].view.bucket_epochs.closed)
     for number in range(5):
         cluster.create(TableName=f"other-{number}")
@@ -100,5 +103,6 @@ def test_deleting_a_table_makes_room_for_another(monkeypatch):
     cluster.create(**STREAM)
     monkeypatch.setattr(contents, "BUCKETS_MAX", len(cluster.nodes[1].buckets()))
     cluster.ask("DeleteTable")
+    cluster.wait(hours=1)  # Until the deletion can no longer be undone.
     until_ring_has(cluster)
     assert cluster.create(TableName="more")["TableName"] == "more"

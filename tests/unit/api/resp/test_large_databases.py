@@ -41,7 +41,7 @@ def call_and_wait(client: Client, *command: str) -> object:
 
 @pytest.mark.extended
 def test_flushdb_drops_only_the_large_buckets_of_its_database_that_its_user_may_write() -> None:
-    clients = Clients(3, ALWAYS_WRITABLE)
+    clients = Clients(3, ALWAYS_WRITABLE, undo=False)
     admin, store = client_with_large_buckets(clients), clients.servers[1].store
     clients.servers[2].logins.renew({"shop": user(write=("carts", "sm*"), read=("stock",))})
     shop = clients.client(2)

@@ -16,6 +16,7 @@ from tests.support.clusters.conversion_cluster import begin_conversion, convert_
 from tests.support.clusters.exchange_cluster import numbered_keys, plant_record, record_of, stored_bodies
 from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.protocols.cluster_client import session_of
+from tests.support.scenarios.steps import configure_bucket
 
 pytestmark = pytest.mark.extended
 
@@ -122,6 +123,7 @@ def test_a_change_of_conflicts_reports_its_progress(conflicts):
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
 def test_a_deleted_bucket_is_a_job_until_its_records_are_gone(conflicts):
     cluster = with_slow_scans(conflicts, 16)
+    configure_bucket(cluster, undo="0")
     session_of(cluster, 1).call("KV.DROP", "b")
     assert jobs_of(cluster, 1, "deleted-buckets")
     check_progress(cluster, 1, "deleted-buckets")
