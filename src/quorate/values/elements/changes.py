@@ -246,7 +246,7 @@ def only_if_unchanged(name: bytes, read: VersionVector) -> Change:
 
 def clear_if_unchanged(read: VersionVector) -> tuple[Change, ...]:
     """Build the changes that clear a key of any type, unless it has a write or delete that the clock `read` does not
-    cover. The caller may append the new value. This needs feature level 13."""
+    cover. The caller may append the new value."""
     return only_if_unchanged(b"", read), DELETE[0]
 
 

@@ -65,7 +65,7 @@ class CensusAsk(PeerMessage, frozen=True, tag=112):
     """The stored name of the bucket after which to begin, in the order of storage keys; empty for the first page."""
     limit: Annotated[int, Meta(ge=1, le=BUCKETS_PER_PAGE_MAX)]
     previous_as_of: Count | None = None
-    """If set, count the buckets' previous epochs instead, which needs feature level 13. It is the sender's
+    """If set, count the buckets' previous epochs instead. It is the sender's
     `BucketEpochs.changed`: a member with an older ring would count the wrong epochs."""
 
     replies = (CensusReply,)

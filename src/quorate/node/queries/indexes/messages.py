@@ -70,7 +70,7 @@ class FeedReply(PeerReply, frozen=True, tag=135):
     more: bool = False
     building: bool = False
     has_all_deletes: bool = False
-    """True if the feed still lists every delete since `FeedAsk.complete_ms`. Quorate 0.13 does not send it."""
+    """True if the feed still lists every delete since `FeedAsk.complete_ms`."""
 
 
 class FeedAsk(PeerMessage, frozen=True, tag=134):
@@ -83,7 +83,7 @@ class FeedAsk(PeerMessage, frozen=True, tag=134):
     limit: Annotated[int, Meta(ge=0, le=LIST_PAGE_KEYS_MAX)]
     """The most entries to return. With 0, the reply has only `end`, the feed's current position."""
     complete_ms: Count = 0
-    """The reader's `Cursor.complete_ms`. Quorate 0.13 ignores it."""
+    """The reader's `Cursor.complete_ms`."""
 
     replies = (FeedReply,)
 
