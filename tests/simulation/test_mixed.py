@@ -44,8 +44,8 @@ SEEDS_BY_MUTANT = {
     "an-old-repeat-is-applied-again": 7,
     "a-repeat-resets-later-increments": 1,
     "an-abandoned-write-runs": 1,
-    "a-stall-drops-sent-commands": 1,
-    "a-short-stall-hides-a-timeout": 1,
+    "a-stall-drops-sent-commands": 2,
+    "a-short-stall-hides-a-timeout": 9,
     "a-write-waits-for-a-silent-host": 1,
 }
 """A seed that finds each bug. If a change of the code shifts the schedule, the search goes on from there."""

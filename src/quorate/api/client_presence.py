@@ -145,6 +145,10 @@ class ClientPresence(Presence):
                 self._seen_open_ms = now_ms
         return self._has_closed
 
+    def has_sent_and_closed(self) -> bool:
+        """True if the client is known to have closed without waiting. It will not retry a request that fails."""
+        return self._has_closed and not self._has_given_up
+
     def is_unreachable(self) -> bool:
         """True if no reply can reach the client. A closed socket shows that by answering a reply with a reset."""
         if self.may_read and self._transport is not None and self.has_closed():

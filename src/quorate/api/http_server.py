@@ -49,6 +49,7 @@ _HEADER_FIELD_OVERHEAD = len(":\r\n")
 _VALID_REQUEST_ID = re.compile(r"[0-9A-Za-z._:@+-]{1,64}")
 LINGERING_S = 2.0
 """How long the rest of a refused body is read and discarded, so that its sender receives the error."""
+_RECHECK_MS = 20
 _KEEPALIVE_DISABLED_S = 10 * 365 * 86_400
 """Disables aiohttp's idle timer, which does not see the requests that bypass aiohttp. `HttpConnection.overdue` closes
 idle connections."""
@@ -178,10 +179,10 @@ class HttpServer(ServerState, web.Server):
         connection = request.protocol
         assert isinstance(connection, HttpConnection)
         _check_head_size(request)
-        if self.store.pressure.is_time_in_doubt():
-            is_known = asyncio.Event()
-            self.store.pressure.after_time_doubt(is_known.set)
-            await is_known.wait()
+        waited_ms = 0
+        while connection.must_wait() and waited_ms < limits.COMMAND_WAIT_MS_MAX:
+            await asyncio.sleep(_RECHECK_MS / 1000)
+            waited_ms += _RECHECK_MS
         headers = request.headers
         if request.method == "POST" and "X-Amz-Target" in headers and (endpoint := self.dynamodb()):
             # The dashboard cannot sign its requests, so it logs in as it does for every other route.

@@ -334,6 +334,9 @@ class FakePressure:
     def may_keep_waiting(self, waited_ms):
         return False
 
+    def is_rejoining(self):
+        return False
+
     def is_time_in_doubt(self):
         return False
 

@@ -165,7 +165,7 @@ class HttpConnection(web.RequestHandler):
         """Answer the request in `data` directly, or wait for its body, or hand the connection over to aiohttp."""
         head = self._direct_head or direct.parse_head(data)
         endpoint = head and self._server.dynamodb()
-        must_wait = self._writing_since_ms is not None or self._server.store.pressure.is_time_in_doubt()
+        must_wait = self._writing_since_ms is not None or self.must_wait()
         if head is None or endpoint is None or len(data) > head.total_size or must_wait:
             self._unhandled_bytes = self._direct_head = self._body_since_ms = None
             self._hand_to_aiohttp(data)
@@ -279,6 +279,11 @@ class HttpConnection(web.RequestHandler):
         """True if the connection is waiting for a request, or for the rest of a request's head."""
         waits = self._waiter is not None or not self._has_had_request
         return waits and not (self._messages or self._is_answering or self._direct_head)
+
+    def must_wait(self) -> bool:
+        """True while a request could use the wrong time, or fail for a client that cannot retry. Both are brief."""
+        pressure = self._server.store.pressure
+        return pressure.is_time_in_doubt() or (self.presence.has_sent_and_closed() and pressure.is_rejoining())
 
     def hold(self, size: int) -> bool:
         """Charge `size` more bytes (fewer, if negative) to the clients' memory budget for the running request. Returns

@@ -24,6 +24,9 @@ class Pressure(Protocol):
     def has_just_stalled(self) -> bool:
         """True while the node may be reading requests that arrived during a stall."""
 
+    def is_rejoining(self) -> bool:
+        """True for a few seconds after a long stall, until the node has its peers back."""
+
     def is_time_in_doubt(self) -> bool:
         """True while no request may start, because the node's clock has jumped (`base.node_ports.SteadyClock`)."""
 

@@ -245,7 +245,7 @@ _DECLARED: Final = (
         "local_reads",
         "flag",
         label="Local reads",
-        help="If `true`, Redis after `READONLY` and DynamoDB without `ConsistentRead` "
+        help="If `true`, Redis after plain `READONLY` and DynamoDB without `ConsistentRead` may "
         "[read their own region](../operate/regions.md#local-reads).",
         default="`true`",
         restore_group="behaviour",

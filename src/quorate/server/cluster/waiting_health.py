@@ -29,6 +29,9 @@ CONNECTIONS_MAX: Final = 64
 
 
 class _NoPressure:
+    def is_rejoining(self) -> bool:
+        return False
+
     def is_time_in_doubt(self) -> bool:
         return False
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import socket
+from unittest.mock import Mock
 
 import pytest
 
@@ -269,16 +271,20 @@ def test_a_client_that_disconnects_leaves_no_state_behind(caplog: pytest.LogCapt
     run(story)
 
 
-def test_a_request_waits_while_the_time_is_in_doubt(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(("state", "closes"), [("is_time_in_doubt", False), ("is_rejoining", True)])
+def test_a_request_waits_for_the_time_and_also_for_peers_if_its_client_cannot_retry(state, closes, monkeypatch) -> None:
     async def story(http: Session) -> None:
-        waiters = []
-        pressure = type(http.store.pressure)
-        monkeypatch.setattr(pressure, "is_time_in_doubt", lambda self: not waiters)
-        monkeypatch.setattr(pressure, "after_time_doubt", lambda self, resume: waiters.append(resume), raising=False)
-        reader, _ = await http.raw(PUT_REQUEST_HEAD % (KEY.encode(), 4) + b"milk")
-        await http.until(lambda: bool(waiters))
-        assert not http.store.requests
-        waiters[0]()
-        assert (await reader.readline()).startswith(b"HTTP/1.1 20")
+        is_waiting = Mock(return_value=True)
+        monkeypatch.setattr(type(http.store.pressure), state, is_waiting)
+        with socket.create_connection(("127.0.0.1", http.port)) as client:
+            # MSG_MORE keeps the request back until the close, so that busy cores cannot separate the two.
+            flags = getattr(socket, "MSG_MORE", 0) if closes else 0
+            client.sendall(PUT_REQUEST_HEAD % (KEY.encode(), 4) + b"milk", flags)
+            if closes:
+                client.close()
+            await http.until(lambda: is_waiting.call_count > 3)
+            assert not http.store.requests
+            is_waiting.return_value = False
+            await http.until(lambda: bool(http.store.data.records))
 
     run(story)

@@ -97,6 +97,10 @@ class NodePressure:
     def has_just_stalled(self) -> bool:
         return self._parts.load.has_just_stalled()
 
+    def is_rejoining(self) -> bool:
+        # Just after the stall, the node has not yet noticed which connections its peers have closed.
+        return self.is_reconnecting() and (self.has_just_stalled() or bool(self._parts.peers.unusable()))
+
     def is_time_in_doubt(self) -> bool:
         return self._parts.ports.clock.is_in_doubt()
 
