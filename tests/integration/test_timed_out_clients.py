@@ -198,9 +198,11 @@ def shared_ports(request, tmp_path_factory):
     process.start()
 
     def create_table():
-        with host.connect("dynamodb") as client:
+        # The shared ports open only once the supervisor has its workers' heartbeats.
+        with suppress(ConnectionRefusedError), host.connect("redis"), host.connect("dynamodb") as client:
             host.exchange(client, table_request("CreateTable", **definition(TableName="orders")))
             return host.exchange(client, write_request("dynamodb", "first"))[0] == 200
+        return False
 
     try:
         process.wait_ready()

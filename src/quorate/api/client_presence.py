@@ -73,7 +73,8 @@ class ClientPresence(Presence):
         self._has_replied = False
         self._has_replied_since_input = False
         self._has_closed = False
-        self._has_given_up = False
+        self.has_given_up = False
+        """The verdict so far. After a wait, ask `gave_up` instead."""
         self._may_miss_replies = False
         self._seen_open_ms = _NEVER
         self.closed_ms = _NEVER
@@ -120,7 +121,7 @@ class ClientPresence(Presence):
     def dismiss(self, is_unanswered: bool) -> None:
         """The node ends the connection. A client that was waiting will retry."""
         self.on_lost(False)
-        self._has_given_up = self._has_given_up or is_unanswered
+        self.has_given_up = self.has_given_up or is_unanswered
         self.is_served = False
 
     # Questions.
@@ -132,7 +133,7 @@ class ClientPresence(Presence):
         """Like `gave_up`, for a caller that has read the clock."""
         if now_ms - self._active_ms >= WAIT_MS and now_ms - self._seen_open_ms >= _LOOK_INTERVAL_MS:
             self.has_closed()
-        return self._has_given_up
+        return self.has_given_up
 
     def has_closed(self) -> bool:
         """True if the client has closed at least its side of the connection. Costs a system call."""
@@ -147,7 +148,7 @@ class ClientPresence(Presence):
 
     def has_sent_and_closed(self) -> bool:
         """True if the client is known to have closed without waiting. It will not retry a request that fails."""
-        return self._has_closed and not self._has_given_up
+        return self._has_closed and not self.has_given_up
 
     def is_unreachable(self) -> bool:
         """True if no reply can reach the client. A closed socket shows that by answering a reply with a reset."""
@@ -184,7 +185,7 @@ class ClientPresence(Presence):
 
     def _record_close(self, has_given_up: bool) -> None:
         self._has_closed = True
-        self._has_given_up = has_given_up
+        self.has_given_up = has_given_up
         self.closed_ms = self._clock.monotonic_ms()
 
     def _has_waited(self, is_reset: bool) -> bool:

@@ -162,6 +162,7 @@ def _hold_back(connection: RespConnection, ticket: Ticket, command: Command, arg
 
     def start_late() -> None:
         now_ms = clock.monotonic_ms()
+        connection.presence.gave_up_by(now_ms)  # Refresh the verdict for `start`.
         pipeline.waited_ms = int(now_ms - arrived_ms)
         resp3 = state.resp3
         login = state.login
@@ -208,7 +209,7 @@ def start(connection: RespConnection, command: Command, arguments: list[bytes]) 
                 usage.rejected += 1
                 connection.reply(denied)
                 return
-        is_abandoned = connection.presence.gave_up_by(started_ms) and "write" in command.flags
+        is_abandoned = connection.presence.has_given_up and "write" in command.flags
         handler = _refuse_abandoned if is_abandoned else command.handler
         handler(connection, arguments)
         if memory.reading_bytes > read_before:

@@ -146,7 +146,7 @@ class RespConnection(Client):
         if self.flow.reading_paused:
             self.flow.count_memory(self)
         else:
-            self._process_input()
+            self._process_input(has_waited=False)
 
     def eof_received(self) -> bool:
         """Handle a half close: the client still gets its outstanding replies. With TLS, both directions are closed."""
@@ -166,7 +166,6 @@ class RespConnection(Client):
         if self.writer.deferred:
             self.flush_soon()
         if self.flow.on_drained():
-            self.read_clock()
             self._process_input()
 
     # Replies.
@@ -246,7 +245,6 @@ class RespConnection(Client):
         if writer.deferred:
             writer.resume_deferred()
         if flow.reading_paused and flow.on_drained():
-            self.read_clock()
             self._process_input()
 
     def read_clock(self) -> None:
@@ -376,9 +374,11 @@ class RespConnection(Client):
 
     # Input.
 
-    def _process_input(self, admitted: list[bytes] | None = None) -> None:
-        """Run the commands that have arrived, as far as the limits allow. `admitted` has waited, and runs first.
-        Call `read_clock` before."""
+    def _process_input(self, admitted: list[bytes] | None = None, has_waited: bool = True) -> None:
+        """Run the commands that have arrived, as far as the limits allow. `admitted` has waited, and runs first."""
+        if has_waited:
+            self.read_clock()
+            self.presence.gave_up_by(self.clock_ms)  # Refresh the verdict for `command_order.start`.
         pipeline = self.pipeline
         load = pipeline.load()
         unanswered = len(pipeline.pending)
@@ -498,8 +498,7 @@ class RespConnection(Client):
         flow = self.flow
         arguments = flow.waiting_command
         assert arguments is not None
-        self.read_clock()
-        self._user_counts.waited_ms += self.clock_ms - self._seat.waiting_since_ms
+        self._user_counts.waited_ms += self.server.clock.monotonic_ms() - self._seat.waiting_since_ms
         if not is_admitted:
             self._refuse_waiting_command(_BUSY_MESSAGE)
             return

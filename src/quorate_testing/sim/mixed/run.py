@@ -430,10 +430,7 @@ class MixedSimulation:
         self._settle()
         self._violations += silence.violations
         self._reached_counts[SILENCE_COUNTER] = silence.retries
-        self._check_leaving_clients(act.rng)
-
-    def _check_leaving_clients(self, rng: SeededRng) -> None:
-        leaving = LeavingClients(self.cluster, self._clients, (silent_host.BUCKET, TWIN_BUCKET), rng)
+        leaving = LeavingClients(self.cluster, self._clients, (silent_host.BUCKET, TWIN_BUCKET), act.rng)
         run_steps(leaving.check())
         self._wait_until(lambda: leaving.is_done, "a request was never answered")
         self._settle()

@@ -18,7 +18,7 @@ _WHY = "only the mixed workload has Redis clients that time out"
 
 @mutant("A write is started or retried after its client has timed out.", (Check.WRITE_ORDER,), _WITH_SILENT_HOST, _WHY)
 def an_abandoned_write_runs(patches: Patches) -> None:
-    patches.replace(ClientPresence, "gave_up_by", lambda self, now_ms: False)
+    patches.replace(ClientPresence, "_has_waited", lambda self, is_reset: False)
 
 
 @mutant("Every client that closes during a stall counts as timed out.", (Check.LOST_WRITE,), _WITH_SILENT_HOST, _WHY)
