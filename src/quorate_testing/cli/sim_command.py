@@ -88,7 +88,18 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
 @click.option(
     "--workload",
     type=click.Choice(
-        ["storage", "mixed", "transactions", "buckets", "tables", "limits", "leases", "channels", "workers"]
+        [
+            "storage",
+            "mixed",
+            "transactions",
+            "buckets",
+            "tables",
+            "limits",
+            "leases",
+            "channels",
+            "workers",
+            "one-fault",
+        ]
     ),
     default="storage",
     show_default=True,
@@ -96,7 +107,8 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
     "transactions: several keys at once, under every fault. buckets: deletes, loads and rollbacks. "
     "tables: DynamoDB's API, indexes and change feeds. limits: quotas and eviction. "
     "leases: reads at a leader that is cut off or paused. channels: pub/sub while members change. "
-    "workers: databases on hosts whose workers join and leave.",
+    "workers: databases on hosts whose workers join and leave. "
+    "one-fault: every reply equals a single Redis's, while one host at a time is faulty.",
 )
 @click.option(
     "--features",

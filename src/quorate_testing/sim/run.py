@@ -57,6 +57,7 @@ from quorate_testing.sim.machine.slow_reads import has_slow_reads
 from quorate_testing.sim.mixed.run import MixedSimulation
 from quorate_testing.sim.mutants.registry import planted
 from quorate_testing.sim.observers.observer import Observer
+from quorate_testing.sim.one_fault.run import OneFaultSimulation
 from quorate_testing.sim.storage.dispatcher import Keyspace
 from quorate_testing.sim.storage.verdict import RunChecker
 from quorate_testing.sim.storage.workload import Workload
@@ -496,7 +497,15 @@ class Simulation:
         return failures
 
 
-AnySimulation = Simulation | MixedSimulation | Phases[Any] | BucketSimulation | ChannelSimulation | WorkerSimulation
+AnySimulation = (
+    Simulation
+    | MixedSimulation
+    | Phases[Any]
+    | BucketSimulation
+    | ChannelSimulation
+    | WorkerSimulation
+    | OneFaultSimulation
+)
 SIMULATIONS: dict[str, Callable[[int, SimOptions, Callable[[str], None] | None], AnySimulation]] = {
     "storage": Simulation,
     "mixed": MixedSimulation,
@@ -507,4 +516,5 @@ SIMULATIONS: dict[str, Callable[[int, SimOptions, Callable[[str], None] | None],
     "leases": LeaseSimulation,
     "channels": ChannelSimulation,
     "workers": WorkerSimulation,
+    "one-fault": OneFaultSimulation,
 }

@@ -93,6 +93,7 @@ _DATABASE_COUNTERS = ("read", "write", "transfer")
 ACKNOWLEDGED_COUNTERS = (
     *(f"{name} ok" for name in ("get", "put", "list", *_REDIS_COUNTERS, *_TABLE_COUNTERS, *_DATABASE_COUNTERS)),
     "deliveries checked",
+    "right",
 )
 
 

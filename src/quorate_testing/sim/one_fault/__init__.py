@@ -1,0 +1,5 @@
+"""The one-fault workload: while one host at a time is faulty, every reply must equal a single Redis's.
+
+Read `clients` first: it is the whole check, and the trial on real processes shares it. `commands` draws its commands,
+`single_redis` gives the right replies in the simulator, and `run` injects the faults.
+"""
