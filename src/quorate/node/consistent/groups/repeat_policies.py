@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -20,6 +20,10 @@ from quorate.node.consistent.groups.follower import UNCONFIRMED_GET, UNCONFIRMED
 from quorate.node.consistent.groups.service import Groups
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import is_repeatable, may_wait
+
+_ATTEMPTS_PER_FORWARD: Final = 16
+"""A node that relays a write numbers its own attempts. The sender's next attempt must have a higher number than all of
+them. Otherwise a late one could apply a write whose client was told that its condition had failed."""
 
 
 def _is_leaders_fault(failure: Failure) -> bool:
@@ -105,6 +109,7 @@ class WriteRepeatPolicy(RepeatById):
         # Never resend a transaction's commit. Another transaction could block the second attempt, which would then not
         # learn that the first had succeeded.
         self._is_numbered = request.delivery is not None and is_repeatable(step) and not is_relayed
+        self._attempt_step = 1 if is_relayed else _ATTEMPTS_PER_FORWARD
         self._leads_for_sender = may_lead and is_relayed
         """True if this node takes over from a silent leader, and leaves it to the sender to repeat the write."""
         self.is_repeatable = self.is_repeatable or self._is_numbered
@@ -122,7 +127,7 @@ class WriteRepeatPolicy(RepeatById):
         delivery = request.delivery
         if delivery is None:
             return super().as_repeat(request)
-        return replace(request, delivery=replace(delivery, attempt=delivery.attempt + 1))
+        return replace(request, delivery=replace(delivery, attempt=delivery.attempt + self._attempt_step))
 
     def to_restart(self, request: Any) -> Any:
         is_unsent = request.delivery is not None and not request.delivery.attempt
