@@ -11,8 +11,8 @@ coordinator then sends one of these (`node.available.plain.replacing`):
   their other attempts (`values.versions.attempts`).
 - *Only the larger clock*, if a later write has replaced the put since. If that write is earlier than the reported
   values, or the put has merely lost by timestamp, the put is written again.
-- *Nothing*, if a write has ended another attempt at the put, or a node held the put beside collection elements that may
-  be newer. The put's outcome is then unknown, as it is if the second round fails.
+- *Nothing*, if a retry has overtaken the put, a write has ended another attempt at it, or a node held the put beside
+  collection elements that may be newer. The put's outcome is then unknown, as it is if the second round fails.
 
 A new write keeps the put's id (`name_of_put`). A command that reads or removes the put's value ends that id. So the
 command hides the new write, whichever of the two arrives first. A second round never rewrites another put, because that
@@ -47,7 +47,7 @@ from quorate.storage.element_types import CONTEXT_MARKS_MAX
 from quorate.values.crdt.sums import observed_resets_for, observed_resets_in
 from quorate.values.elements.elements import has_data_elements, latest_time
 from quorate.values.elements.merge import clock_excluding
-from quorate.values.versions.attempts import has_operation, latest_of, lists_as_ended
+from quorate.values.versions.attempts import has_operation, is_retry_of, latest_of, lists_as_ended
 from quorate.values.versions.contexts import context_of
 from quorate.values.versions.ended_entries import is_forward_id
 
@@ -66,13 +66,22 @@ def context_to_replace(own: Sibling, record: Record, last_write_wins: bool, elem
     if not (others or has_elements) or (is_replaced and (elements_follow or not has_elements)):
         return None
     ended = [operation for sibling in others for operation in sibling.ended if operation != own.operation]
-    if lists_as_ended(record, own.operation):
+    if lists_as_ended(record, own.operation) or any(_has_overtaken(one, own) for one in others):
         ended.append(own.operation)
     time = max([latest_time(record.elements), *[sibling.time for sibling in others]])
     resets = [observed for observed in observed_resets_in(record.elements) if observed.reset] + observed_resets_for(
         record.elements
     )
     return Context(record.clock, time, 0, latest_of(tuple(ended)), tuple(resets[:CONTEXT_MARKS_MAX]))
+
+
+def _has_overtaken(other: Sibling, own: Sibling) -> bool:
+    """True if `other` is another attempt at the put `own`, which may have been acknowledged. `own` must not replace it:
+    a later EXPIRE or PERSIST changes that attempt in place, and would be undone."""
+    if not own.operation or other.operation != own.operation:
+        return False
+    is_first_attempt = own.operation not in own.ended
+    return (is_first_attempt and is_retry_of(other, own)) or ttl_changes(other.kind) > ttl_changes(own.kind)
 
 
 ConflictReport = tuple[Context, bytes]

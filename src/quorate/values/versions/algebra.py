@@ -35,9 +35,16 @@ from quorate.dynamo.versions.record import (
     VersionVector,
 )
 from quorate.values.elements.merge import sync_elements, unseen_elements
-from quorate.values.versions.attempts import expiry_rank, ids_replaced_by, is_later_attempt, latest_of, representatives
+from quorate.values.versions.attempts import (
+    expiry_rank,
+    ids_replaced_by,
+    is_later_attempt,
+    is_retry_of,
+    latest_of,
+    representatives,
+)
 from quorate.values.versions.delete_causes import OVERWRITES
-from quorate.values.versions.ended_entries import is_derived, is_forward_id, is_operation_hash
+from quorate.values.versions.ended_entries import is_derived, is_forward_id, is_operation_hash, nothing_deleted_entry
 from quorate.values.versions.expiry_origins import with_latest_expiries
 from quorate.values.versions.losers import as_loser, has_loser, is_loser, without_loser_flag
 from quorate.values.versions.retention import may_have_dropped
@@ -258,6 +265,8 @@ def _winners(siblings: list[Sibling]) -> list[Sibling]:
 
     If the latest is a late retry of a write that another sibling has replaced, both stay, and readers see that other
     sibling. Dropping the retry could let three writes remove each other in a cycle.
+
+    If the latest is a late first attempt, its retries stay too. A client may have changed their TTL.
     """
     latest = winner(siblings)
     shown = representatives(siblings)[siblings.index(latest)] if latest.operation else latest
@@ -266,6 +275,8 @@ def _winners(siblings: list[Sibling]) -> list[Sibling]:
         attempts = [one for one in siblings if one is shown or 0 < one.operation == shown.operation]
         if ender := [one for one in attempts if latest.operation in ids_replaced_by(one, [latest])]:
             return [latest, winner(ender)]
+    elif latest.operation and latest.operation not in latest.ended:
+        return [latest, *[one for one in siblings if is_retry_of(one, latest)]]
     return [latest]
 
 
@@ -299,6 +310,16 @@ def _needed_losers(siblings: list[Sibling], winners: list[Sibling], with_names: 
 def with_forward_id(record: Record, time: int, forward_id: int) -> Record:
     """Store a `PutRequest.forward_id` in the string or tombstone that was just written at the HLC `time`."""
     siblings = [replace(one, operation=forward_id) if one.time == time else one for one in record.siblings]
+    return Record(record.clock, siblings, record.elements)
+
+
+def with_nothing_deleted(record: Record, forward_id: int) -> Record:
+    """Note in the new tombstone of this DEL that the key did not exist, so that a repeat gives the same reply."""
+    entry = nothing_deleted_entry(forward_id)
+    siblings = [
+        replace(one, ended=latest_of((*one.ended, entry))) if one.operation == forward_id else one
+        for one in record.siblings
+    ]
     return Record(record.clock, siblings, record.elements)
 
 

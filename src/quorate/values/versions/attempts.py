@@ -151,6 +151,11 @@ def is_later_attempt(sibling: Sibling) -> bool:
     )
 
 
+def is_retry_of(sibling: Sibling, attempt: Sibling) -> bool:
+    """True if `sibling` was written by a retry of the write that made `attempt`."""
+    return sibling.operation == attempt.operation and sibling.operation in sibling.ended
+
+
 def representatives(siblings: list[Sibling]) -> list[Sibling]:
     """For each sibling, its *representative*: the one that readers see in its place. Usually that is the sibling
     itself.

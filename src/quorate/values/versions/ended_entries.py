@@ -64,6 +64,11 @@ def is_forward_id(operation: int) -> bool:
     return operation >> _HASH_BITS == _FORWARD_ID_PREFIX
 
 
+def nothing_deleted_entry(forward_id: int) -> int:
+    """The list entry that records that a DEL has found no key. It has the form of a name that no write has."""
+    return hash_of_dot(0, forward_id)
+
+
 def retry_time_entry(now_ms: int) -> int:
     """The list entry that records the time of a retry."""
     return _TIME_PREFIX << _MINUTE_BITS | now_ms // 60_000

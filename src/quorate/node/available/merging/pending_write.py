@@ -39,7 +39,7 @@ from quorate.values.leased_writes import is_part_of_move
 from quorate.values.pages.incremental_write import IncrementalWrite
 from quorate.values.pages.layout import is_paged
 from quorate.values.plain.conditional_writes import is_conditional
-from quorate.values.versions.algebra import resolve_last_write_wins, was_repeated, with_forward_id
+from quorate.values.versions.algebra import resolve_last_write_wins, was_repeated, with_forward_id, with_nothing_deleted
 from quorate.values.versions.write_rules import WriteRules
 
 MISSED_WRITES_TEXT: Final = (
@@ -148,7 +148,7 @@ class PendingWrite:
             return None, marker
         record = self._with_stored_pages(whole.result())
         if forward_id := self._first_forward_id():
-            record = with_forward_id(record, write.event.time, forward_id)
+            record = self._as_attempt(record, write.event.time, forward_id)
         if is_correctable and not any_refused:
             self._uncorrected_write = UncorrectedWrite(write, found.record or Record({}, []), record, replies)
         return record, marker
@@ -158,6 +158,13 @@ class PendingWrite:
             if one.request.forward_id:
                 return int(one.request.forward_id)
         return 0
+
+    def _as_attempt(self, record: Record, time: int, forward_id: int) -> Record:
+        """Add to the new `record` what a repeat of this SET or DEL needs to know."""
+        record = with_forward_id(record, time, forward_id)
+        one = next(one for one in self._requests if one.request.forward_id == forward_id)
+        deletes_nothing = one.request.changes == DELETE and one.outcome == (0,)
+        return with_nothing_deleted(record, forward_id) if deletes_nothing else record
 
     def _repeated_requests(self, record: Record | None) -> list[WaitingRequest]:
         """The requests to fail because another replica has served a SET or DEL in the meantime, which must not replace

@@ -31,7 +31,7 @@ from quorate.node.available.plain.replacing import PlainPut, ReplacingPut, begin
 from quorate.node.available.plain.rewrites import as_element_changes, convert_record, hiding_older
 from quorate.node.available.quorum_put import NodeQuorumPut
 from quorate.node.available.retries import repeat_reads, repeats
-from quorate.node.available.retries.forwarded import as_attempt, may_repeat, policy_for, with_id
+from quorate.node.available.retries.forwarded import as_attempt, may_repeat, policy_for, with_delete_count, with_id
 from quorate.node.common.pages.incremental_writes import select_in_background
 from quorate.node.common.requests.admission import Admission, request_of
 from quorate.node.common.requests.path import Path
@@ -182,6 +182,8 @@ class PlainPath(Path):
         )
         if first is None:
             limit_size(record, made.body)
+        if request.forward_id and request.delete and request.repeated and earlier is None:
+            made = made.with_body(with_delete_count(node, key, request, record, made.body))
         if bucket.converting and not made.replaces_all and not bucket.reads_latest_only:
             return made.with_body(convert_record(made.body, node.ports.clock.wall_ms()))
         if (request.ttl_ms > 0 or request.expiry_ms) and earlier is None and self._must_hide_older(put):

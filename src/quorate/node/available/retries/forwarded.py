@@ -23,7 +23,7 @@ from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.repeat_policy import HANDLE_AS_USUAL, REPORT
 from quorate.dynamo.requests import PutReply, PutResult
-from quorate.dynamo.versions.record import Record
+from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.node.common.context import NodeContext
 from quorate.node.common.requests.admission import request_of
 from quorate.node.common.requests.forward import RepeatById
@@ -31,7 +31,8 @@ from quorate.node.common.requests.get import result_of
 from quorate.values.elements.changes import DELETE
 from quorate.values.plain.operations import has_seen_operation
 from quorate.values.requests import PutRequest
-from quorate.values.versions.ended_entries import new_forward_id
+from quorate.values.versions.algebra import with_nothing_deleted
+from quorate.values.versions.ended_entries import new_forward_id, nothing_deleted_entry
 
 SILENCE_MS: Final = 150
 """A live target answers a probe within this time, even while it waits for its own replicas."""
@@ -148,11 +149,27 @@ def _as_plain_put(request: PutRequest) -> PutRequest:
 
 def as_attempt(node: NodeContext, put: Put, request: PutRequest, record: Record | None) -> PutRequest:
     """Return a write that its client's node may repeat, with its id. A repeated DEL reports whether its key has
-    existed, as the merging path does. There, a DEL stores its id only if it has."""
+    existed, as the merging path does."""
     if request.delete and request.repeated:
-        existed = result_of(record, put.key, node.ports.clock.wall_ms(), False).found
-        put.reply = partial(_reply_with_count, put.reply, existed or has_seen_operation(record, request.forward_id))
+        put.reply = partial(_reply_with_count, put.reply, _has_existed(node, put.key, request, record))
     return replace(request, operation=request.forward_id)
+
+
+def with_delete_count(node: NodeContext, key: bytes, request: PutRequest, old: Record | None, body: bytes) -> bytes:
+    """Return the new record `body` of a repeated DEL, from which a further repeat can tell its reply."""
+    if has_seen_operation(old, request.forward_id) or _has_existed(node, key, request, old):
+        return body
+    return encode_record(with_nothing_deleted(decode_record(body), request.forward_id))
+
+
+def _has_existed(node: NodeContext, key: bytes, request: PutRequest, record: Record | None) -> bool:
+    """True if a repeated DEL, or an earlier attempt at it, has found its key."""
+    if record is None:
+        return False
+    if result_of(record, key, node.ports.clock.wall_ms(), False).found:
+        return True
+    entry = nothing_deleted_entry(request.forward_id)
+    return has_seen_operation(record, request.forward_id) and not any(entry in one.ended for one in record.siblings)
 
 
 def _reply_with_count(reply: PutReply, existed: bool, result: PutResult | Failure) -> None:
