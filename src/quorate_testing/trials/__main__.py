@@ -23,6 +23,7 @@ from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
 from quorate_testing.sim.base.check_names import check_name
+from quorate_testing.sim.one_fault.clients import SHAPES
 from quorate_testing.trials.run import CYCLES_DEFAULT, CYCLES_MAX, TRIALS, OnProgress, Options, Report, run_trial
 from quorate_testing.trials.workload import CLIENTS_DEFAULT
 
@@ -39,7 +40,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
     reports = []
     for trial in TRIALS if options.trial == ALL_TRIALS else [options.trial]:
         with _progress_bar(trial, options.cycles) as say:
-            wanted = Options(trial, seed, options.cycles, options.clients)
+            wanted = Options(
+                trial,
+                seed,
+                options.cycles,
+                options.clients,
+                shape=tuple(options.workers),
+                as_redis=options.as_redis,
+                minutes=options.minutes,
+            )
             report = asyncio.run(run_trial(wanted, say))
         _show_report(out, report)
         reports.append(report)
@@ -60,7 +69,7 @@ def report_as_json(report: Report) -> dict[str, object]:
 def _parse_arguments(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="python -m quorate_testing.trials",
-        description="Break a cluster of five real processes under load, and check the replies to its clients.",
+        description="Break a cluster of real processes under load, and check the replies to its clients.",
         epilog="example: python -m quorate_testing.trials kill --cycles 200 --json kill.json",
     )
     parser.add_argument("trial", choices=[*TRIALS, ALL_TRIALS])
@@ -70,7 +79,13 @@ def _parse_arguments(arguments: Sequence[str] | None) -> argparse.Namespace:
     )
     parser.add_argument("--clients", type=int, default=CLIENTS_DEFAULT, help=f"[{CLIENTS_DEFAULT}]")
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write the report to this file")
+    group = parser.add_argument_group("one-fault")
+    group.add_argument("--workers", type=int, nargs="+", default=SHAPES[0], help="the workers of each host [2 2 2]")
+    group.add_argument("--as-redis", action="store_true", help="start the hosts with --as-redis")
+    group.add_argument("--minutes", type=float, default=0.0, help="inject faults for this long, instead of --cycles")
     options = parser.parse_args(arguments)
+    if len(options.workers) < 3 or min(options.workers) < 1:
+        parser.error("--workers needs three hosts or more, each with a worker")
     for name, maximum in (("cycles", CYCLES_MAX), ("clients", CLIENTS_MAX)):
         if not 1 <= getattr(options, name) <= maximum:
             parser.error(f"--{name} must be from 1 to {maximum}")

@@ -34,7 +34,7 @@ async def run_dialogue(address: str, password: str, dialogue: Dialogue[T], suffi
     except (OSError, TimeoutError) as error:
         raise Unavailable(f"cannot connect to {address}: {error}") from None
     try:
-        if await _exchange(reader, writer, [("AUTH", password)], CONNECT_TIMEOUT_S) != ["OK"]:
+        if await exchange(reader, writer, [("AUTH", password)], CONNECT_TIMEOUT_S) != ["OK"]:
             raise Unavailable(f"{address} does not answer")
         replies: Any = None
         while True:
@@ -46,12 +46,12 @@ async def run_dialogue(address: str, password: str, dialogue: Dialogue[T], suffi
             if isinstance(step, int | float):
                 await asyncio.sleep(step / 1000)
             else:
-                replies = await _exchange(reader, writer, in_buckets(step, BUCKETS, suffix), REPLY_TIMEOUT_S)
+                replies = await exchange(reader, writer, in_buckets(step, BUCKETS, suffix), REPLY_TIMEOUT_S)
     finally:
         writer.close()
 
 
-async def _exchange(
+async def exchange(
     reader: asyncio.StreamReader, writer: asyncio.StreamWriter, pipeline: Sequence[Words], timeout_s: float
 ) -> list[Any]:
     parser, replies = hiredis.Reader(notEnoughData=Ellipsis, encoding="utf-8"), list[Any]()

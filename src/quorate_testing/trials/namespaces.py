@@ -44,6 +44,18 @@ table inet quorate {
     }
 }
 """
+_ISOLATION_TABLE: Final = """
+table inet isolation {
+    chain incoming {
+        type filter hook input priority 0;
+        ip saddr { OTHERS } drop
+    }
+    chain outgoing {
+        type filter hook output priority 0;
+        ip daddr { OTHERS } drop
+    }
+}
+"""
 
 
 @contextmanager
@@ -120,6 +132,14 @@ class Namespaces:
         for number in self._node_numbers:
             hosts = ", ".join(map(self._ip_address, others if number in side else side))
             await self._add_nft_rule(number, f"ip saddr {{ {hosts} }} counter drop")
+
+    async def isolate(self, number: int) -> None:
+        """Cut one node off from all others in a single step, so that a cut can be very short. `rejoin` ends it."""
+        others = ", ".join([self._ip_address(one) for one in self._node_numbers if one != number])
+        await self._run_in_namespace(number, "nft", _ISOLATION_TABLE.replace("OTHERS", others))
+
+    async def rejoin(self, number: int) -> None:
+        await self._run_in_namespace(number, "nft", "delete table inet isolation")
 
     async def lose(self, target: int, percent: int) -> None:
         """Drop `percent` of the packets from other nodes to `target`, at random."""

@@ -25,19 +25,22 @@ import msgspec
 from quorate.base.errors import QuorateError
 from quorate_testing.sim.base.history import Violation
 from quorate_testing.sim.base.random_streams import Streams
+from quorate_testing.sim.one_fault.clients import SHAPES
 from quorate_testing.sim.storage.register_client import check_registers
 from quorate_testing.trials import healing
 from quorate_testing.trials.cluster import NODE_COMMAND, NODES, RealCluster
 from quorate_testing.trials.ground import Skipped, SmallDisk, small_disk
 from quorate_testing.trials.namespaces import Namespaces, namespaces
 from quorate_testing.trials.nemesis import LOST_HOST, NEMESES, FaultTarget
+from quorate_testing.trials.one_fault import OneFaultTrial, real_redis
 from quorate_testing.trials.registers import RegisterLoad
 from quorate_testing.trials.transactions import TransactionTrial
 from quorate_testing.trials.verdict import check_trial
 from quorate_testing.trials.workload import CLIENTS_DEFAULT, Workload
 
 TRANSACTIONS: Final = "transactions"
-TRIALS: Final = (*NEMESES, TRANSACTIONS)
+ONE_FAULT: Final = "one-fault"
+TRIALS: Final = (*NEMESES, TRANSACTIONS, ONE_FAULT)
 CYCLES_DEFAULT: Final = 20
 CYCLES_MAX: Final = 10_000
 
@@ -52,6 +55,11 @@ class Options(msgspec.Struct, frozen=True):
     node_command: tuple[str, ...] = NODE_COMMAND
     tamper: Callable[[RealCluster], None] = lambda cluster: None
     """Called after all nodes have exited, before the checks."""
+    shape: tuple[int, ...] = SHAPES[0]
+    """The workers of each host. This and the following options apply only to `ONE_FAULT`."""
+    as_redis: bool = False
+    minutes: float = 0.0
+    """If set, it replaces `cycles`."""
 
 
 class Report(msgspec.Struct):
@@ -116,9 +124,8 @@ async def run_trial(options: Options, say: OnProgress = lambda what, cycles: Non
     began = time.monotonic()
     try:
         with environment_for(options.trial, folder) as ground:
-            await (_run_transaction_trial if options.trial == TRANSACTIONS else _run_in_environment)(
-                ground, folder, options, report, say
-            )
+            special = {TRANSACTIONS: _run_transaction_trial, ONE_FAULT: _run_one_fault_trial}
+            await special.get(options.trial, _run_in_environment)(ground, folder, options, report, say)
     except Skipped as reason:
         report.skipped.append(f"{options.trial}: {reason}")
     except QuorateError as error:
@@ -203,6 +210,25 @@ async def _run_transaction_trial(
         report.operations = dict(sorted(trial.table.counts.items()))
         report.faults = dict(sorted(trial.faults.items()))
         report.violations += trial.table.violations
+
+
+async def _run_one_fault_trial(
+    ground: Environment, folder: Path, options: Options, report: Report, say: OnProgress
+) -> None:
+    def goes_on(cycles: int, minutes: float) -> bool:
+        report.cycles = cycles
+        say("under faults", cycles)
+        return minutes < options.minutes if options.minutes else cycles < options.cycles
+
+    with namespaces(len(options.shape), delays=False) as network:
+        async with real_redis(folder) as redis:
+            trial = OneFaultTrial(folder, network, redis, options.shape, options.as_redis)
+            try:
+                await trial.run(options.seed, options.clients, goes_on)
+            finally:
+                report.operations = dict(sorted(trial.clients.counts.items()))
+                report.faults = dict(sorted(trial.faults.items()))
+                report.violations += trial.clients.violations
 
 
 def _no_launcher(_number: int) -> Sequence[str]:

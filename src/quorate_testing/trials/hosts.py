@@ -1,0 +1,109 @@
+"""Real hosts with workers, started by the manual's command, and the faults of one whole host.
+
+Each host has a network namespace, and uses the standard ports there.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import secrets
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from quorate_testing.processes import LaunchError
+from quorate_testing.trials.namespaces import Namespaces
+
+RECOVERY_S: Final = 300.0
+_POLL_S: Final = 0.2
+
+
+class Host:
+    """One `quorate start`, with its workers."""
+
+    def __init__(
+        self, name: str, ip: str, workers: int, command: Sequence[str], folder: Path, environment: dict[str, str]
+    ) -> None:
+        self.name = name
+        self.ip = ip
+        self.workers = workers
+        self._data = folder / name
+        self._command = [*command, "--data", str(self._data)]
+        self._environment = environment
+        self._process: subprocess.Popen[bytes] | None = None
+
+    def client_ports(self) -> range:
+        """The shared port, and each worker's own."""
+        return range(7400, 7401 + self.workers)
+
+    def start(self) -> None:
+        with self._data.with_suffix(".log").open("ab") as log:
+            self._process = subprocess.Popen(
+                self._command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=self._environment, process_group=0
+            )
+
+    def signal_all(self, number: int) -> None:
+        """Send a signal to the supervisor and its workers."""
+        if self._process is None or self._process.poll() is not None:
+            return
+        pid = self._process.pid
+        for one in (pid, *map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split())):
+            with suppress(ProcessLookupError):
+                os.kill(one, number)
+
+    def kill(self) -> None:
+        self.signal_all(signal.SIGKILL)
+        if self._process is not None:
+            self._process.wait(RECOVERY_S)
+
+    def stop(self) -> None:
+        assert self._process is not None
+        self._process.terminate()
+        if code := self._process.wait(RECOVERY_S):
+            raise LaunchError(f"a clean stop of {self.name} ended with the code {code}")
+
+    def wipe(self) -> None:
+        self.kill()
+        shutil.rmtree(self._data)
+
+    async def wait_ready(self) -> None:
+        """Wait until each worker passes its health check."""
+        assert self._process is not None
+        ends_s = time.monotonic() + RECOVERY_S
+        for port in range(7501, 7501 + self.workers):
+            while not await self._is_ready(port):
+                if self._process.poll() is not None or time.monotonic() > ends_s:
+                    raise LaunchError(f"{self.name} did not become ready; see its log")
+                await asyncio.sleep(_POLL_S)
+
+    async def _is_ready(self, port: int) -> bool:
+        with suppress(OSError):
+            async with asyncio.timeout(5):
+                reader, writer = await asyncio.open_connection(self.ip, port)
+                try:
+                    writer.write(f"GET /readyz HTTP/1.1\r\nHost: {self.ip}\r\n\r\n".encode())
+                    return b" 200 " in await reader.readline()
+                finally:
+                    writer.close()
+        return False
+
+
+def new_hosts(folder: Path, network: Namespaces, shape: Sequence[int], as_redis: bool, password: str) -> list[Host]:
+    """Prepare a host for each number of workers in `shape`."""
+    ips = [network.address(number)[0] for number in range(1, len(shape) + 1)]
+    environment = {**os.environ, "QUORATE_SECRET": secrets.token_hex(32), "QUORATE_PASSWORD": password}
+    hosts = []
+    for number, (ip, workers) in enumerate(zip(ips, shape, strict=True), 1):
+        name = f"h{number}"
+        command = [*network.launcher(number), sys.executable, "-m", "quorate.cli.main", "start"]
+        command += ["--name", name, "--host", name, "--workers", str(workers), "--http-listen", f"{ip}:7501"]
+        command += ["--peers", ",".join([f"{one}:7601" for one in ips]), *(["--as-redis"] if as_redis else [])]
+        hosts.append(Host(name, ip, workers, command, folder, environment))
+    return hosts
