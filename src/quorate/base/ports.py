@@ -118,6 +118,9 @@ class Transport(Protocol):
     def heard_ms(self, member: int) -> float:
         """The monotonic time at which bytes last arrived from `member`, or minus infinity if it is not connected."""
 
+    def is_overdue(self, member: int) -> bool:
+        """True if `member` is connected, but its ping is overdue. Unlike `heard_ms`, asking causes no traffic."""
+
     def exchanged(self, member: int) -> tuple[int, int]:
         """Return the numbers of frames sent to and received from `member` since this process started."""
 

@@ -95,7 +95,7 @@ class HealthMonitor:
         self._next_tick_ms = now_ms + TICK_INTERVAL_MS
         if self.tick_lag_ms > STALL_MS:
             self._peers.on_stall(now_ms)
-        self._peers.detector.tick(now_ms)
+        self._peers.tick(now_ms)
         self._load.tick()
         for member in self._peers.detector.due_probes(now_ms):
             if self._ports.transport.connected(member):

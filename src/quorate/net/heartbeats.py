@@ -43,6 +43,7 @@ WATCHED_MS: Final = PEER_PING_INTERVAL_MS - TICK_MS
 IDLE_MS: Final = 20_000
 _LATE_MS: Final = 1.5 * TICK_MS
 """A reaction is late after this time plus the connection's round trip."""
+OVERDUE_MS: Final = PEER_PING_INTERVAL_MS + _LATE_MS
 _WATCH_MS: Final = 2_000
 _BUSY_FRAMES: Final = 8
 
@@ -127,6 +128,14 @@ class Heartbeats:
         pulse.watched_until_ms = now_ms + _WATCH_MS
         self._query_if_idle(link, now_ms)
         return max(link.received_ms, pulse.queried_ms - WATCHED_MS)
+
+    def is_overdue(self, link: Link) -> bool:
+        """Implement `Transport.is_overdue`."""
+        if not self.is_on:
+            return self._clock.monotonic_ms() - link.received_ms > OVERDUE_MS
+        pulse = link.pulse
+        has_reacted = link.received_ms != pulse.received_ms
+        return not has_reacted and pulse.waited_ms > _LATE_MS + (pulse.round_trip_ms or 0)
 
     def on_signal(self, link: Link, body: bytes) -> None:
         pulse = link.pulse

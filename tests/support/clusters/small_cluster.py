@@ -100,6 +100,9 @@ class Wire:
         cluster = self._cluster
         return cluster.world.now_ms if member in cluster.talking else cluster.heard_ms.get((self._number, member), 0.0)
 
+    def is_overdue(self, member: int) -> bool:
+        return False  # These connections carry no pings.
+
     def exchanged(self, member: int) -> tuple[int, int]:
         """Return how many messages were sent to this member, and how many were received from it."""
         frames = self._cluster.frames

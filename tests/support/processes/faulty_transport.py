@@ -58,6 +58,9 @@ class FaultyTransport:
     def heard_ms(self, member: int) -> float:
         return self._inner.heard_ms(member)
 
+    def is_overdue(self, member: int) -> bool:
+        return self._inner.is_overdue(member)
+
     def exchanged(self, member: int) -> tuple[int, int]:
         return self._inner.exchanged(member)
 

@@ -210,6 +210,10 @@ class TcpTransport:
             return -inf
         return self._heartbeats.heard_ms(connection) if self._heartbeats.is_on else connection.received_ms
 
+    def is_overdue(self, member: int) -> bool:
+        connection = self._ready.get(member)
+        return connection is not None and self._heartbeats.is_overdue(connection)
+
     def exchanged(self, member: int) -> tuple[int, int]:
         counters = self._counters_by_member.get(member)
         return (0, 0) if counters is None else (counters.frames_out, counters.frames_in)

@@ -88,8 +88,8 @@ class Peers:
     def in_order(self, members: tuple[int, ...]) -> list[int]:
         """Return the connected `members`, healthy ones first. Distance is ignored, so that nodes agree on the order.
 
-        A member that has just returned counts as slow. If it cannot reach the other replicas yet, it would give a write
-        to fallbacks, and reads would miss that.
+        A member that has just returned counts as slow. If it cannot reach the other replicas yet, a write would wait
+        there, or fail.
         """
         if not self._returning_until_ms:
             return self._sort_by_health(members, self.detector.slow)
@@ -193,6 +193,9 @@ class Peers:
     def on_round_trip(self, member: int, is_read: bool, waited_ms: float, weight: int, now_ms: float) -> None:
         """Record the latency of a replica's answer. Only some answers are timed, so each counts `weight` times."""
         self.detector.on_answer(member, waited_ms, weight)
+
+    def tick(self, now_ms: float) -> None:
+        self.detector.tick(now_ms)
 
     def on_stall(self, now_ms: float) -> None:
         """Note that this node itself was stalled until now, so that missing answers do not count against its peers."""

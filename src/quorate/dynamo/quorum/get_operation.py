@@ -410,19 +410,9 @@ class GetOperation:
         parts = self.parts
         if self.id:
             parts.peers.requests.close(self.id)
-        answered = [member for member in self.tally.answers if member not in self.tally.incomplete]
         left_ms = int(self._remaining_ms())
-        replicas = self.placement.read_replicas
-        pending = self.tally.awaited + self.tally.unasked if left_ms > 0 else self.tally.unasked
-        blameless = answered + [one for one in pending if parts.peers.usable(one) and one not in self.tally.incomplete]
-        missing = [member for member in replicas if member not in blameless]
-        message = f"only {len(answered)} of the {self.tally.needed} required replicas answered the read"
-        if len(answered) >= self.tally.needed:
-            message = "the replicas hold different versions, and none sent its version in time; try again"
         self._release_and_record_latency()
-        failure = parts.peers.too_few_replicas_failure(
-            message, missing, self.tally.incomplete, len(replicas) - self.tally.needed_for_absence
-        )
+        failure = self._build_failure(left_ms)
         if self.may_wait and failure.is_worth_retrying_within(left_ms):
             _, bucket, key = split_storage_key(self.key)
             limit = Limit(parts.ports.clock, CLIENT, left_ms)
@@ -430,6 +420,20 @@ class GetOperation:
             parts.ports.scheduler.call_later(failure.retry_after_ms, again)
         else:
             self.reply(parts.load.count_failed_get(failure))
+
+    def _build_failure(self, left_ms: int) -> Failure:
+        parts = self.parts
+        answered = [member for member in self.tally.answers if member not in self.tally.incomplete]
+        replicas = self.placement.read_replicas
+        pending = self.tally.awaited + self.tally.unasked if left_ms > 0 else self.tally.unasked
+        blameless = answered + [one for one in pending if parts.peers.usable(one) and one not in self.tally.incomplete]
+        missing = [member for member in replicas if member not in blameless]
+        message = f"only {len(answered)} of the {self.tally.needed} required replicas answered the read"
+        if len(answered) >= self.tally.needed:
+            message = "the replicas hold different versions, and none sent its version in time; try again"
+        return parts.peers.too_few_replicas_failure(
+            message, missing, self.tally.incomplete, len(replicas) - self.tally.needed_for_absence
+        )
 
     def _reject_as_overloaded(self) -> None:
         self.large_record_bytes = 0

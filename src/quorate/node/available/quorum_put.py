@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, cast
 
 from quorate.base.failure import Failure
 from quorate.dynamo.quorum.operations import Operations
 from quorate.dynamo.quorum.put_plan import PutPlan
 from quorate.dynamo.quorum.quorum_put import QuorumPut
+from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.store.records import PreviousRecord
 from quorate.metadata.placement.regions import format_region
 from quorate.metadata.view import NodeView
+from quorate.node.common.parts.peers import NodePeers
 
 
 class NodeQuorumPut(QuorumPut):
-    """Adds two rules to the paper's steps: one for regions, and one for a node that is cut off."""
+    """Adds rules to the paper's steps: for regions, and for a node that is cut off or reconnecting."""
 
     def __init__(self, operations: Operations, view: NodeView) -> None:
         super().__init__(operations)
@@ -24,6 +26,9 @@ class NodeQuorumPut(QuorumPut):
     def plan(self, bucket: BucketView, placement: Placement, w: int, strict: bool) -> PutPlan | Failure:
         """Choose the nodes that store a put. Fails if the bucket requires a region that is unreachable."""
         plan = super().plan(bucket, placement, w, strict)
+        is_sloppy = isinstance(plan, PutPlan) and len(plan.unusable) > 1
+        if is_sloppy and (failure := self._reconnecting_failure(placement, w)):
+            return self.load.count_failed_put(failure)
         if bucket.every_region and isinstance(plan, PutPlan):
             for replicas in placement.far:
                 if not self.peers.first_usable(replicas):
@@ -31,6 +36,15 @@ class NodeQuorumPut(QuorumPut):
                     message = f"this bucket has w=each, and {region} cannot be reached"
                     return self.load.count_failed_put(self.peers.failure("unavailable", message, list(replicas)))
         return plan
+
+    def _reconnecting_failure(self, placement: Placement, w: int) -> Failure | None:
+        """Refuse a put that would have to wait for replicas to reconnect, while its outcome is still "not done"."""
+        peers = cast(NodePeers, self.peers)
+        replicas = placement.read_replicas
+        away = [one for one in replicas if not peers.connected(one)]
+        lacking = min(w, majority(len(replicas))) - (len(replicas) - len(away))
+        doubted = [one for one in away if peers.outages.doubts(one)]
+        return peers.reconnecting_failure(doubted) if w > 1 and 0 < lacking <= len(doubted) else None
 
     def local_record(self, key: bytes, placement: Placement, plan: PutPlan) -> PreviousRecord:
         """Read the local record. The result includes the version-vector actor to reuse, or 0 for a new one.

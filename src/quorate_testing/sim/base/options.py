@@ -54,8 +54,8 @@ class SimOptions(msgspec.Struct, frozen=True):
     `transactions`: several keys at once, under every fault (`transactions`). `buckets`: deletes, loads and rollbacks
     (`bucket_generations`). `tables`: DynamoDB's API, indexes and change feeds (`tables`). `limits`: quotas and eviction
     (`limits`). `leases`: reads at a leader that is cut off or paused (`leases`). `channels`: pub/sub while members
-    change (`channels`). `workers`: databases on hosts whose workers join and leave (`workers`). `one-fault`: every reply
-    equals a single Redis's, while one host at a time is faulty (`one_fault`)."""
+    change (`channels`). `workers`: databases on hosts whose workers join and leave (`workers`). `one-fault`: every
+    reply equals a single Redis's, while one host at a time is faulty (`one_fault`)."""
     features: tuple[str, ...] = ()
     """The parts of the mixed or transactions workload to run; empty: the seed chooses."""
     level: int = 0

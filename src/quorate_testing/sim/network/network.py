@@ -157,6 +157,11 @@ class Network:
 
     # Frames.
 
+    def carries_pings(self, connection: Connection, source: int, target: int) -> bool:
+        is_paused = connection.transports[source].process.paused_until_us > self._loop.now_us
+        is_blocked = self.links[source, target].blocked or self.links[target, source].blocked
+        return connection.state[source] != CLOSED and not (is_paused or is_blocked)
+
     def transmit(self, connection: Connection, source: int, target: int, frame: bytes) -> None:
         link = self.links[source, target]
         sent_ms = self._transports[source].clock.monotonic_ms()

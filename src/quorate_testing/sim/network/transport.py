@@ -14,6 +14,7 @@ from quorate.base.members import Departed, Member
 from quorate.base.ports import PeerHandler
 from quorate.net.age import FrameAge
 from quorate.net.codec import encode_messages
+from quorate.net.heartbeats import OVERDUE_MS
 from quorate.net.messages import PeerMessage
 from quorate_testing.sim.base.loop import Process
 from quorate_testing.sim.machine.clocks import MachineClock
@@ -60,6 +61,8 @@ class Carrier(Protocol):
 
     def drop(self, member: int, peer: int) -> None: ...
 
+    def carries_pings(self, connection: Connection, source: int, target: int) -> bool: ...
+
     def transmit(self, connection: Connection, source: int, target: int, frame: bytes) -> None: ...
 
 
@@ -81,6 +84,7 @@ class SimTransport:
         self.listening = False
         """True once the node has called `set_members`."""
         self._outbox: dict[int, list[PeerMessage]] = {}
+        self._pinged_ms: dict[int, float] = {}
         self.sent: dict[int, int] = {}
         self.received: dict[int, int] = {}
         """The number of frames received from each member."""
@@ -112,6 +116,13 @@ class SimTransport:
     def heard_ms(self, member: int) -> float:
         connection = self.connections.get(member)
         return -inf if connection is None else connection.heard_ms[self._member]
+
+    def is_overdue(self, member: int) -> bool:
+        now_ms = self.clock.monotonic_ms()
+        connection = self.connections.get(member)
+        if connection is None or self._network.carries_pings(connection, member, self._member):
+            self._pinged_ms[member] = now_ms
+        return now_ms - max(self._pinged_ms.get(member, -inf), self.heard_ms(member)) > OVERDUE_MS
 
     def exchanged(self, member: int) -> tuple[int, int]:
         return self.sent.get(member, 0), self.received.get(member, 0)

@@ -81,7 +81,7 @@ class Clients:
         self.violations: list[Violation] = []
 
     async def run_client(self, rng: SeededRng) -> None:
-        """Use a few keys until `is_stopping`. Then read all keys once more, because a late write can come at any time."""
+        """Use a few keys until `is_stopping`. Read each once more long after its last use, to notice late writes."""
         world = self._world
         database = rng.choice((0, 0, 0, 1, 14))
         keys = [self._new_key(rng, database) for _ in range(_KEYS_PER_CLIENT)]

@@ -17,8 +17,8 @@ from msgspec.structs import replace
 from quorate.base import steps
 from quorate.base.limits import COMMAND_WAIT_MS_MAX, PEER_PING_INTERVAL_MS, PEER_SILENCE_TIMEOUT_MS
 from quorate.dynamo.ring.buckets import DEFAULTS
-from quorate_testing.sim.base.founding import new_metadata, with_defaults
 from quorate_testing.sim.base.fault_lengths import fault_length_ms
+from quorate_testing.sim.base.founding import new_metadata, with_defaults
 from quorate_testing.sim.base.history import Violation
 from quorate_testing.sim.base.layout import CLUSTER_ID, make_member
 from quorate_testing.sim.base.loop import VirtualLoop

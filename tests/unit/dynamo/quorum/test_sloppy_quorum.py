@@ -6,7 +6,6 @@ import pytest
 
 from quorate.base.admission.limit import PEER, Limit
 from quorate.base.failure import Failure
-from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.base.read_only import Cause
 from quorate.dynamo.quorum.messages import HintedRead, HintedWrite, Write, WriteReply
@@ -16,6 +15,7 @@ from quorate.dynamo.versions.actor import member_of
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.messages import Status
 from quorate.node.available.plain.replacing import PlainPut
+from quorate.node.common.parts.outages import QUIET_MS
 from quorate.values.requests import PutRequest
 from quorate_testing.sim.observers.record_invariants import check
 from tests.support.clusters.small_cluster import SmallCluster
@@ -206,7 +206,7 @@ def test_a_fallback_replaces_a_slow_replica_within_the_retry_budget() -> None:
     begin = cluster.world.now_ms
     assert isinstance(cluster.put(write_replicas[0], KEY, b"v"), PutResult)
     took_ms = cluster.world.now_ms - begin
-    assert NodeOptions().retry_ms <= took_ms < NodeOptions().retry_ms + 50
+    assert QUIET_MS <= took_ms < QUIET_MS + 50, "until then, a replica may still answer"
     node.load.retries.tokens = 0.0
     node.peers.detector.on_answer(write_replicas[1], 1.0)
     node.peers.detector.on_answer(write_replicas[2], 1.0)
@@ -330,6 +330,7 @@ def test_a_sloppy_put_bypasses_suspected_replicas_and_a_strict_put_fails_without
     for home in write_replicas:
         for _ in range(3):
             detector.on_timeout(home, 1.0, cluster.world.now_ms + 100)
+    cluster.world.run(QUIET_MS)
     begin = cluster.world.now_ms
     assert isinstance(cluster.put(outsider, KEY, b"v", w=2), PutResult)
     assert cluster.world.now_ms - begin < 20

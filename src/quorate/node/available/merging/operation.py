@@ -27,7 +27,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from quorate.base.errors import CallerError, Overloaded, PeerError, StorageError
 from quorate.base.failure import NOW_CONFLICTS_NONE_ERROR, Code, Failure, error_code
@@ -67,6 +67,7 @@ from quorate.node.available.plain.put import (
 from quorate.node.common.buckets.live_buckets import BUCKET_REPLACED
 from quorate.node.common.pages.incremental_writes import precompute_write, select_in_background
 from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.node.common.requests.get import ExtendedGet
 from quorate.node.common.requests.rules import rules_of
 from quorate.storage.commit_queue import no_waiter
 from quorate.values.crdt.missed_writes import can_skip_read, put_writers
@@ -451,6 +452,8 @@ class ElementOperation(PendingWrite):
             # In a strict bucket, fail now if replicas are catching up. The client can retry a refusal, whereas going on
             # would end in an unknown outcome.
             must_wait = get.bucket.strict and result.code is Code.CATCHING_UP
+            # A read that this node's own stall has cut short is no sign of a partition either.
+            must_wait = must_wait or (self._write_quorum() > 1 and bool(cast(ExtendedGet, get).expected_replicas()))
             if result.kind != "unavailable" or self._left_ms() <= 1 or must_wait:
                 self._fail_requests(result)
             elif self._full_read_quorum():

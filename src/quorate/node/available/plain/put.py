@@ -2,6 +2,7 @@
 
 Replicas may report *conflicts*: older versions that the put missed, and must replace in a `values.plain.second_round`.
 A put may also wait for other regions, or for the replicas that must store a removal (`node.available.witnesses`).
+Fallbacks make up its quorum only if too few replicas are still expected (`node.common.parts.outages`).
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from quorate.dynamo.quorum.put_plan import PutPlan
 from quorate.dynamo.quorum.put_tally import FAIL, WAIT
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
 from quorate.dynamo.requests import PutReply, PutResult
+from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.write_flags import FLAG_CHANGES_ELEMENTS, FLAG_KEEPS_ELEMENTS, FLAG_REPLACES_ALL
 from quorate.net.messages import PeerReply, Status
@@ -102,6 +104,12 @@ class ExtendedPut(PutOperation):
         """The limits of the requests that this put serves. While they allow it, the record is sent again after a
         timeout. It keeps its version, so the write takes effect once."""
         self._is_resend_due = False
+        self._statuses: dict[int, int] = {}
+        """The answer of each member that has given one."""
+
+    def take_over(self, version: int, acknowledged: list[int]) -> None:
+        super().take_over(version, acknowledged)
+        self._statuses = dict.fromkeys(acknowledged, _OK)
 
     def on_time(self) -> None:
         if not self._is_resend_due:
@@ -152,6 +160,7 @@ class ExtendedPut(PutOperation):
     def _on_status(self, member: int, status: int, message: PeerReply) -> None:
         if status != _OK and isinstance(message, Conflict) and message.held and self._defer_for_pages(member, message):
             return
+        self._statuses[member] = status
         if self.witnesses is not None and status in (_OK, _CONFLICT, _UNCERTAIN):
             self.witnesses.on_stored(member, status != _UNCERTAIN)
         if status in (_CONFLICT, _UNCERTAIN):
@@ -180,6 +189,46 @@ class ExtendedPut(PutOperation):
     def _on_quorum(self, is_deadline: bool) -> None:
         if self._is_paused and not is_deadline:
             return
+        is_sloppy = self.hinted or self.uncertain_copies or not self.placement.coordinates
+        if is_sloppy and (expected := self._expected_replicas()):
+            self._await_replicas(expected, is_deadline)
+        else:
+            self._conclude(is_deadline)
+
+    def _expected_replicas(self) -> list[int]:
+        """The replicas to wait for, because they can still make up a quorum without fallbacks (`outages`)."""
+        placement = self.placement
+        others = placement.other_read_replicas
+        needed = min(self.tally.needed, majority(len(placement.read_replicas)))
+        is_complete_here = placement.coordinates and self.uncertain_copies == self._uncertain_peers
+        lacking = (
+            needed - is_complete_here - len([one for one in others if self._statuses.get(one) in (_OK, _CONFLICT)])
+        )
+        if needed < 2 or lacking <= 0 or self.plan.strict:
+            return []
+        outages = self.node.peers.outages
+        waited_ms = self.timeout_ms - self._left_ms()
+        expected = [one for one in others if one not in self._statuses and outages.expects(one, waited_ms)]
+        return expected if len(expected) >= lacking else []
+
+    def _await_replicas(self, expected: list[int], is_deadline: bool) -> None:
+        if is_deadline:
+            self.waits = not self._is_paused and self._will_resend(is_deadline)
+            if not self.waits:
+                self._answer(self._unknown_outcome_failure(), expected)
+            return
+        self.waits = True
+        for member in expected:
+            if member not in self.tally.awaited:
+                self._ask_replica(member)
+        self.node.ports.scheduler.call_later(CATCH_UP_PAUSE_MS, self._check_again)
+
+    def _check_again(self) -> None:
+        if self.waits and self.body:
+            self._apply_verdict(WAIT)
+
+    def _conclude(self, is_deadline: bool) -> None:
+        """Reply or begin a second round, unless the put still waits for witnesses or regions."""
         lacks_witnesses = self.witnesses is not None and not self.witnesses.suffice()
         if lacks_witnesses and self._left_ms() > 0 and not self._awaits_replica(even_suspected=True):
             self._ask_suspected_replicas()
@@ -213,15 +262,19 @@ class ExtendedPut(PutOperation):
         """Send the record to the connected replicas that the plan has replaced by fallbacks. They may be merely slow,
         and a fallback is no witness."""
         assert self.witnesses is not None
-        peers = self.node.peers
         for member in self.plan.unusable:
-            is_unasked = self.witnesses.lacks(member) and member not in self.tally.failed
-            if is_unasked and peers.connected(member):
-                if self.push is not None:
-                    peers.send(member, self.push)
-                if peers.send(member, self._build_write(max(1, self._left_ms()))):
-                    self.outcomes.note_asked_late(member)
-                    self.tally.await_also(member, member)
+            if self.witnesses.lacks(member) and member not in self.tally.failed:
+                self._ask_replica(member)
+
+    def _ask_replica(self, member: int) -> None:
+        peers = self.node.peers
+        if not peers.connected(member):
+            return
+        if self.push is not None:
+            peers.send(member, self.push)
+        if peers.send(member, self._build_write(max(1, self._left_ms()))):
+            self.outcomes.note_asked_late(member)
+            self.tally.await_also(member, member)
 
     def _may_repeat(self) -> bool:
         """True if the put may be written again (a *second round*), to replace versions that it has missed."""

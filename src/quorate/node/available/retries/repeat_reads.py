@@ -27,6 +27,7 @@ from quorate.net.waits import Wait, run, together
 from quorate.node.available.retries.repeats import is_repeat, is_within_call, needs_version
 from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.late_attempts import ReplacementQuestion
+from quorate.node.common.requests.admission import request_of
 from quorate.replica.new_versions import FirstRound
 from quorate.replica.retries.deduplication import covered_entries, may_have_dropped_since
 from quorate.storage.commit_queue import no_waiter
@@ -72,9 +73,14 @@ async def catch_up(node: NodeContext, put: Put, request: PutRequest) -> Failure 
     except (StorageError, PeerError) as error:
         return Failure("unknown", f"{_LOOKUP_FAILED_TEXT}: this node cannot store the other replicas' version: {error}")
     silent = [member for _, members in found for member in members]
-    if silent and not optional:
+    if (silent and not optional) or any(_needs_answer(node, request, member) for member in silent):
         return node.peers.failure("unknown", _LOOKUP_FAILED_TEXT, silent)
     return None
+
+
+def _needs_answer(node: NodeContext, request: PutRequest, member: int) -> bool:
+    """A repeated DEL reports whether its key has existed, so it cannot go on without a replica that is expected."""
+    return request.delete and request.forward_id != 0 and node.peers.outages.expects(member, 0.0)
 
 
 def _lacks_version(node: NodeContext, key: bytes, request: PutRequest) -> bool:
@@ -91,15 +97,20 @@ def _lacks_version(node: NodeContext, key: bytes, request: PutRequest) -> bool:
 
 async def _read_own_region(node: NodeContext, put: Put, timeout_ms: int) -> _ReadOutcome:
     """Read the reachable replicas in this region. `repeats.earlier_outcome` accounts for the unreachable ones."""
-    usable = node.peers.usable
-    r = min(put.bucket.properties.r_before_write, 1 + sum(map(usable, put.placement.other_read_replicas)))
+    others = put.placement.other_read_replicas
+    needed = [one for one in others if _needs_answer(node, request_of(put), one)]
+    reachable = [one for one in others if node.peers.usable(one) or one in needed]
+    r = min(put.bucket.properties.r_before_write, 1 + len(reachable))
     if r == 1:
         return [], []
     get = node.new_get(put.bucket, put.placement, put.key, r, timeout_ms)
     result: GetResult | Failure = await Wait(get.start)
     # The get can fail although enough replicas answered (for example, bootstrapping ones), so count the answers.
     too_few = isinstance(result, Failure) and len(get.tally.answers) < r
-    return [get.merged] if get.merged else [], list(filter(usable, get.tally.awaited)) if too_few else []
+    silent = list(filter(node.peers.usable, get.tally.awaited)) if too_few else []
+    if isinstance(result, Failure):
+        silent += [one for one in needed if one not in get.tally.answers and one not in silent]
+    return [get.merged] if get.merged else [], silent
 
 
 async def _read_other_region(node: NodeContext, put: Put, replicas: tuple[int, ...]) -> _ReadOutcome:

@@ -5,12 +5,15 @@ Collection types (such as sets) and TTLs use the history to decide whether unsee
 
 from __future__ import annotations
 
+from quorate.base.failure import Code, Failure
+from quorate.base.limits import CATCH_UP_PAUSE_MS
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.peers import Peers
 from quorate.metadata.view import NodeView
 from quorate.node.common.parts.clocks import Clocks
 from quorate.node.common.parts.one_way_latencies import OneWayLatencies
+from quorate.node.common.parts.outages import Outages
 from quorate.values.versions.lost_contacts import LostContacts
 from quorate.values.versions.write_rules import EXPIRED_KEPT_MS
 
@@ -21,7 +24,9 @@ class NodePeers(Peers):
     def __init__(self, ports: Ports, read_only_mode: ReadOnlyMode, view: NodeView) -> None:
         super().__init__(ports, read_only_mode, view)
         self.clocks = Clocks(ports, view, self)
+        self.outages = Outages(ports, view, self)
         self.latencies = OneWayLatencies(ports.clock.monotonic_ms())
+        self._connected_ms: dict[int, float] = {}
         self._became_unusable_ms = 0.0
         self._apart_since_ms = 0
         self._disconnected_members: set[int] = set()
@@ -78,8 +83,15 @@ class NodePeers(Peers):
     def has_restarted_since(self, member: int, since_ms: float) -> bool:
         return member not in self._incarnations or self._incarnations[member][1] > since_ms
 
+    def has_connected_since(self, member: int, since_ms: float) -> bool:
+        return self._connected_ms.get(member, since_ms) > since_ms
+
     def on_connected(self, member: int) -> None:
+        is_new = not self.connected(member)
         super().on_connected(member)
+        if is_new:
+            self._connected_ms[member] = self._ports.clock.monotonic_ms()
+            self.outages.on_reconnected(member)
         if member in self._disconnected_members:
             self._disconnected_members.remove(member)
             self.note_return(member)
@@ -89,6 +101,7 @@ class NodePeers(Peers):
 
     def on_disconnected(self, member: int, now_ms: float) -> None:
         self.clocks.on_disconnected(member)
+        self._connected_ms.pop(member, None)
         if member in self._view.names and self.connected(member):
             super().on_disconnected(member, now_ms)
             self._on_contact_changed()
@@ -99,6 +112,15 @@ class NodePeers(Peers):
     def on_round_trip(self, member: int, is_read: bool, waited_ms: float, weight: int, now_ms: float) -> None:
         super().on_round_trip(member, is_read, waited_ms, weight, now_ms)
         self.latencies.observe(member, is_read, waited_ms, self.dispatch.reply_age_ms, now_ms)
+
+    def tick(self, now_ms: float) -> None:
+        super().tick(now_ms)
+        self.outages.update()
+
+    def reconnecting_failure(self, replicas: list[int]) -> Failure:
+        """The failure of a request that needs `replicas`, which this node expects to reach in a moment."""
+        text = "this node is reconnecting to the key's replicas, and nothing was done; try again"
+        return Failure("unavailable", text, self.names(sorted(replicas)), CATCH_UP_PAUSE_MS, code=Code.CATCHING_UP)
 
     def on_stall(self, now_ms: float) -> None:
         super().on_stall(now_ms)

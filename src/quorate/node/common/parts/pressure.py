@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import Final, cast
 
 from quorate.base.admission.limit import EXTENSION_MS, Limit
 from quorate.base.failure import Code, Failure
@@ -12,12 +12,13 @@ from quorate.base.limits import (
     BYTES_PER_MS_MIN,
     COMMAND_WAIT_MS_MAX,
     KIB,
-    PEER_PING_INTERVAL_MS,
     REQUEST_TIMEOUT_DEFAULT_MS,
     REQUEST_TIMEOUT_MAX_MS,
 )
 from quorate.dynamo.load import ROUND_TRIPS_MAX
 from quorate.dynamo.parts import Parts
+from quorate.node.common.parts.outages import QUIET_MS
+from quorate.node.common.parts.peers import NodePeers
 from quorate.values.elements.changes import long_write_ms
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import is_ordinary
@@ -27,7 +28,6 @@ RECHECK_MS: Final = 100
 RESENT_BYTES_MAX: Final = 256 * KIB
 """A larger write is not resent, because its copies could keep a slow link congested."""
 _RECONNECTING_MS: Final = 3_000.0
-_QUIET_MS: Final = 3.0 * PEER_PING_INTERVAL_MS
 _TIMED_OUT_MS: Final = 0.3 * REQUEST_TIMEOUT_DEFAULT_MS
 """An attempt that fails after this long has probably timed out: some steps get only a third of the time limit."""
 
@@ -81,6 +81,8 @@ class NodePressure:
     def is_transient(self, failure: Failure, duration_ms: float) -> bool:
         if failure.kind != "unavailable" or failure.code not in (None, Code.CATCHING_UP):
             return failure.kind == "overloaded"
+        if failure.code is Code.CATCHING_UP and cast(NodePeers, self._parts.peers).outages.has_doubts():
+            return True
         is_slow = duration_ms >= _TIMED_OUT_MS or self.is_reconnecting() or self._suspects_live_peer()
         return is_slow and self.may_keep_waiting(0.0)
 
@@ -114,7 +116,7 @@ class NodePressure:
     def _suspects_live_peer(self) -> bool:
         return not all(map(self.is_quiet, self._parts.peers.detector.suspects))
 
-    def is_quiet(self, member: int, period_ms: float = _QUIET_MS) -> bool:
+    def is_quiet(self, member: int, period_ms: float = QUIET_MS) -> bool:
         """True if `member` is disconnected, or has sent nothing for `period_ms` while this node was running."""
         ports = self._parts.ports
         peers = self._parts.peers

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
 from quorate.base.keyspace import key_hash
 from quorate.dynamo.quorum.get_operation import GetOperation
-from quorate.dynamo.quorum.get_tally import WAIT
+from quorate.dynamo.quorum.get_tally import FAIL, WAIT
 from quorate.dynamo.quorum.messages import ReadReply
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
 from quorate.dynamo.requests import GetResult
+from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Record, encode_record
 from quorate.dynamo.versions.record_types import TOMBSTONE
@@ -56,7 +58,8 @@ def _may_hide_expired(record: Record, result: GetResult) -> bool:
 
 
 class ExtendedGet(GetOperation):
-    """Waits for the pages of large collections, and hides siblings that are late retries of replaced puts."""
+    """Waits for expected replicas and for the pages of large collections, and hides siblings that are late retries of
+    replaced puts."""
 
     def __init__(
         self,
@@ -73,6 +76,47 @@ class ExtendedGet(GetOperation):
         self._checked_digest = ABSENT_DIGEST
         """The digest of the last record that `_check_retries_if_needed` has asked the other members about."""
         self._is_checking = False
+        self._has_refused_fallbacks = False
+        """True once the get could have replied, but only with answers that may lack writes."""
+
+    def expected_replicas(self) -> list[int]:
+        """The replicas to wait for, because they can still make up a quorum without fallbacks (`outages`)."""
+        tally = self.tally
+        replicas = self.placement.read_replicas
+        needed = min(tally.needed_for_absence, majority(len(replicas)))
+        complete = [one for one in replicas if one not in tally.incomplete]
+        lacking = needed - len([one for one in complete if one in tally.answers])
+        if needed < 2 or lacking <= 0:
+            return []
+        expected = [one for one in complete if one not in tally.answers and self._expects(one)]
+        return expected if len(expected) >= lacking else []
+
+    def _expects(self, member: int) -> bool:
+        peers = self.node.peers
+        if member in self.tally.awaited or member in self.tally.unasked:
+            return peers.outages.expects(member, self.timeout_ms - self._remaining_ms())
+        # The replica has refused, or had no connection when the get needed one.
+        return peers.outages.doubts(member) or peers.has_connected_since(member, self.outcomes.started_ms)
+
+    def _await_replicas(self, expected: list[int]) -> int:
+        """Reopen the get to hear from the `expected` replicas, and return its next step."""
+        tally = self.tally
+        self._has_refused_fallbacks = True
+        tally.unasked.sort(key=lambda one: one not in expected)
+        if tally.unasked and tally.unasked[0] in expected:
+            return tally.await_more_answers()
+        tally.decided = not any(one in tally.awaited for one in expected)
+        return FAIL if tally.decided else WAIT
+
+    def _on_slow(self, waited_ms: float, hedge_ms: float, retry_ms: float) -> None:
+        super()._on_slow(waited_ms, hedge_ms, retry_ms)
+        if self._has_refused_fallbacks:
+            self._apply_verdict(self.tally.verdict())
+
+    def _build_failure(self, left_ms: int) -> Failure:
+        if self._has_refused_fallbacks and left_ms > 0 and (expected := self.expected_replicas()):
+            return self.node.peers.reconnecting_failure(expected)
+        return super()._build_failure(left_ms)
 
     def _is_usable(self, member: int, message: ReadReply) -> bool:
         if not super()._is_usable(member, message):
@@ -80,7 +124,9 @@ class ExtendedGet(GetOperation):
         return not self.node.storage.page_merges.defers(member, message, 0.0, self.key, message.body)
 
     def _conclude(self, record: Record | None) -> int:
-        """Reply with the merged `record`, unless other members must first be asked about retries in it."""
+        """Reply with the merged `record`, unless replicas are still expected, or must be asked about retries in it."""
+        if self.tally.incomplete and (expected := self.expected_replicas()):
+            return self._await_replicas(expected)
         if record is not None and len(record.siblings) > 1:
             record = self._without_late_retries(record)
             if self._check_retries_if_needed(record):
