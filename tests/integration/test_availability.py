@@ -54,8 +54,6 @@ def test_writes_succeed_with_a_paused_node(five: Cluster) -> None:
         five.node(4).stop()
         time.sleep(PAUSE_S)  # The length of this pause is what the test is about.
         users.wait_for(100)
-        # The node may reach fallbacks before its other replicas: see "Fallbacks" in docs/start/guarantees.md.
-        users.reads_may_miss = True
         five.node(4).cont()
 
     run_during_fault(five, "paused", trouble)

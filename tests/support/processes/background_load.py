@@ -42,7 +42,6 @@ class BackgroundClients:
         self.written: dict[str, int] = {}
         """Acknowledged writes: key → value."""
         self.failures: list[str] = []
-        self.reads_may_miss = False
 
     def __enter__(self) -> BackgroundClients:
         self._thread.start()
@@ -82,7 +81,7 @@ class BackgroundClients:
                 await bucket.put(key, number)
                 found = await bucket.get(key)
                 values = [sibling.value for sibling in found.siblings]
-                if values != [number] and (values or not self.reads_may_miss):
+                if values != [number]:
                     self._record_failure(f"{key} was written and reads as {found.siblings}")
             except QuorateError as error:
                 self._record_failure(f"{key}: {type(error).__name__}: {error}")
