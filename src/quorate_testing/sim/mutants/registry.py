@@ -45,6 +45,7 @@ MUTANT_MODULES: Final = (
     "tables",
     "limits",
     "leases",
+    "one_fault",
 )
 ALIASES: Final = {
     "a-replica-accepts-below-its-promise": "a-voter-follows-a-deposed-leader",

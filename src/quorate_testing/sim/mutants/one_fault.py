@@ -1,0 +1,25 @@
+"""Planted bugs that let one faulty host change an answer."""
+
+from __future__ import annotations
+
+from quorate.node.common.parts.outages import Outages
+from quorate.values.plain import second_round
+from quorate.values.versions import algebra
+from quorate_testing.sim.base.options import SimOptions
+from quorate_testing.sim.mutants.patches import Patches
+from quorate_testing.sim.mutants.registry import mutant
+from quorate_testing.sim.one_fault.clients import CHECK_NAME
+
+_PAUSES = SimOptions(workload="one-fault", seconds=20, faults=("pause",))
+_WHY = "the other workloads allow what several faults can cause"
+
+
+@mutant("A host that returns takes its own fault for a partition, and counts fallbacks.", (CHECK_NAME,), _PAUSES, _WHY)
+def a_returning_host_counts_fallbacks(patches: Patches) -> None:
+    patches.replace(Outages, "has_doubts", lambda self: False)
+
+
+@mutant("A late first attempt at a SET replaces its repeat, and so undoes an EXPIRE.", (CHECK_NAME,), _PAUSES, _WHY)
+def a_late_set_replaces_its_repeat(patches: Patches) -> None:
+    patches.replace(second_round, "_has_overtaken", lambda other, own: False)
+    patches.replace(algebra, "is_retry_of", lambda sibling, attempt: False)

@@ -1,0 +1,170 @@
+"""One faulty host changes no answer, and a side of a real partition still serves."""
+
+import pytest
+from msgspec.structs import replace
+
+from quorate.dynamo.quorum.messages import Read, Write
+from quorate.dynamo.requests import PutResult
+from quorate.values.requests import ForwardPut
+from tests.support.clusters.stalls import freeze, pause, start
+from tests.support.protocols.cluster_client import session_of
+from tests.support.scenarios.planted_bugs import caught
+
+ALWAYS_WRITABLE = ["siblings", "lww"]
+
+
+def five_nodes(conflicts="siblings"):
+    cluster, _ = start(conflicts, 5)
+    cluster.follow_key(b"k")
+    return cluster
+
+
+def run(cluster, node, command):
+    return session_of(cluster, node).pipeline(command)[0]
+
+
+def reply_of_a_returning_replica(fault, command):
+    """The replica misses a DEL. It then reaches a fallback that has no hint, 0.6 s before any other node."""
+    cluster = five_nodes()
+    returning, healthy, _ = cluster.replicas
+    fallback = cluster.others[1]
+    run(cluster, healthy, "SET b:k 7")
+    cluster.world.run(10)
+    if fault == "pause":
+        freeze(cluster, returning)
+    else:
+        cluster.isolate(returning)
+    if fault == "kill":
+        cluster.kill(returning)
+    assert run(cluster, healthy, "DEL b:k") == 1
+    cluster.world.run(3_000 if fault == "cut" else 10)
+    if fault == "kill":
+        cluster.boot(returning)
+    cluster.cut_links -= {(returning, fallback), (fallback, returning)}
+    cluster.connect(returning, fallback)
+    cluster.world.run(10)
+    client = session_of(cluster, returning)
+    client.send(command)
+    cluster.world.run(600)
+    cluster.heal()
+    return client.reply()
+
+
+@pytest.mark.parametrize("fault", ["pause", "kill", "cut"])
+@pytest.mark.parametrize(
+    ("command", "right"),
+    [("GET b:k", None), ("INCR b:k", 1), ("DEL b:k", 0), ("EXPIRE b:k 99", 0), ("APPEND b:k x", 1)],
+)
+def test_a_returning_replica_waits_for_the_other_replicas(fault, command, right):
+    assert reply_of_a_returning_replica(fault, command) == right
+
+
+@pytest.mark.parametrize("command", ["GET b:k", "SET b:k 8", "INCR b:k"])
+def test_no_fallback_answers_for_a_slow_replica_while_another_is_down(command):
+    cluster = five_nodes()
+    coordinator, slow, dead = cluster.replicas
+    run(cluster, coordinator, "SET b:k 7")
+    cluster.kill(dead)
+    cluster.holds = lambda sender, target, message: target == slow and isinstance(message, Read | Write)
+    client = session_of(cluster, coordinator)
+    client.send(command)
+    cluster.world.run(400)
+    assert not client.has_reply()
+    cluster.release_held()
+    assert not isinstance(client.reply(), Exception)
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+@pytest.mark.parametrize(("command", "right"), [("GET b:k", b"7"), ("INCR b:k", 8), ("DEL b:k", 1)])
+def test_a_side_with_one_replica_serves_within_two_seconds(is_restarted, command, right):
+    cluster = five_nodes()
+    replica = cluster.replicas[0]
+    run(cluster, replica, "SET b:k 7")
+    cluster.isolate(replica, cluster.others[0])
+    if is_restarted:
+        cluster.kill(replica)
+        cluster.come_back(replica)
+        cluster.world.run(2_000)
+    began_ms = cluster.world.now_ms
+    assert run(cluster, replica, command) == right
+    assert cluster.world.now_ms - began_ms < 100
+
+
+def ttl_after_a_repeated_set(conflicts, write, change):
+    cluster = five_nodes(conflicts)
+    target = cluster.replicas[0]
+    cluster.talking.remove(target)
+    pause(cluster, [target], 300)
+    run(cluster, cluster.others[0], write)
+    assert run(cluster, cluster.others[0], change) == 1
+    cluster.world.run(400)
+    if not cluster.counter("forwards_repeated"):
+        pytest.fail("the SET was not repeated")
+    return {round(run(cluster, node, "TTL b:k"), -1) for node in cluster.nodes}
+
+
+@pytest.mark.parametrize("conflicts", ALWAYS_WRITABLE)
+@pytest.mark.parametrize(
+    ("write", "change", "ttl_s"),
+    [
+        ("SET b:k v", "EXPIRE b:k 500", 500),
+        ("SET b:k v EX 50", "PERSIST b:k", 0),
+        ("SET b:k v EX 900", "EXPIRE b:k 50", 50),
+    ],
+)
+def test_a_repeated_set_undoes_no_change_of_its_ttl(conflicts, write, change, ttl_s):
+    assert ttl_after_a_repeated_set(conflicts, write, change) == {ttl_s}
+
+
+@pytest.mark.parametrize("conflicts", ALWAYS_WRITABLE)
+def test_a_put_that_its_client_has_retried_undoes_no_change_of_its_ttl(conflicts):
+    cluster = five_nodes(conflicts)
+    late, healthy, _ = cluster.replicas
+    cluster.holds = lambda sender, target, message: target == late and isinstance(message, Write)
+    assert isinstance(cluster.put(healthy, b"k", b"v", operation=7, repeated=True, age_ms=0), PutResult)
+    assert run(cluster, healthy, "EXPIRE b:k 500") == 1
+    cluster.put(late, b"k", b"v", operation=7)
+    cluster.release_held()
+    assert all(run(cluster, node, "TTL b:k") > 490 for node in cluster.nodes)
+
+
+@pytest.mark.parametrize("conflicts", ALWAYS_WRITABLE)
+@pytest.mark.parametrize(("ttl_ms", "deleted"), [(10, 0), (100_000, 1)])
+def test_a_repeated_del_reports_whether_its_key_had_expired(conflicts, ttl_ms, deleted):
+    cluster = five_nodes(conflicts)
+    target = cluster.replicas[0]
+    run(cluster, target, f"SET b:k v PX {ttl_ms}")
+    cluster.world.run(50)
+    cluster.drops = lambda sender, receiver, message: (sender, receiver) == (target, cluster.others[0])
+    client = session_of(cluster, cluster.others[0])
+    client.send("DEL b:k")
+    cluster.world.run(10)
+    cluster.kill(target)
+    assert client.reply() == deleted
+    assert cluster.counter("forwards_repeated")
+
+
+def test_a_resent_write_that_was_refused_stops_the_attempts_of_a_relay():
+    cluster = five_nodes("none")
+    sender = cluster.others[0]
+    run(cluster, sender, "SET b:k taken")
+    cluster.holds = lambda source, target, message: (
+        isinstance(message, ForwardPut) and not message.request.delivery.attempt
+    )
+    client = session_of(cluster, sender)
+    assert client.pipeline("SETNX b:k late") == [0]
+    ((_, _, first),) = cluster.held_back
+    cluster.holds = lambda *envelope: False
+    assert run(cluster, cluster.others[1], "DEL b:k") == 1
+    relayed = replace(first.request, delivery=replace(first.request.delivery, attempt=1))
+    cluster.call(lambda reply: cluster.coordinate(cluster.replicas[0], relayed, reply, 500))
+    assert run(cluster, sender, "GET b:k") is None
+
+
+@pytest.mark.sources
+def test_these_scenarios_catch_their_planted_bugs():
+    with caught("a-returning-host-counts-fallbacks"):
+        assert reply_of_a_returning_replica("pause", "GET b:k") != b"7"
+    for conflicts in ALWAYS_WRITABLE:
+        with caught("a-late-set-replaces-its-repeat"):
+            assert ttl_after_a_repeated_set(conflicts, "SET b:k v", "EXPIRE b:k 500") == {500}

@@ -1,0 +1,22 @@
+"""One faulty host at a time in the simulator: every reply equals a single Redis's."""
+
+import pytest
+
+from quorate_testing.sim.run import SimOptions, run
+from quorate_testing.sim.runner.coverage import idle_reason
+from tests.simulation.tiers import tiers
+
+OPTIONS = SimOptions(workload="one-fault", seconds=10)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("seed", tiers([9, 17, *range(100, 120)], default=2))
+def test_one_faulty_host_changes_no_reply(seed):
+    outcome = run(seed, OPTIONS)
+    assert outcome.violations == []
+    assert not idle_reason(outcome, OPTIONS)
+
+
+@pytest.mark.slow
+def test_the_one_fault_workload_is_deterministic():
+    assert run(1, OPTIONS) == run(1, OPTIONS)
