@@ -8,6 +8,7 @@ import pytest
 from quorate.base.options import NodeOptions
 from quorate.base.read_only import Cause
 from quorate.net.messages import PeerReply
+from quorate.node.upkeep.buckets import eviction, eviction_sampler
 from quorate.replica.streamer import Chunk
 from tests.support.clusters.redis_cluster import RedisCluster, Regions, drop
 from tests.support.protocols.cluster_client import ClusterClient, server_of, session_of
@@ -16,6 +17,7 @@ pytestmark = pytest.mark.extended
 
 VALUE = "x" * 2_000
 CACHE = "max_size=100KB when_full=evict"
+SESSIONS = [f"redis-db-{database}:session{number}" for database in (1, 2, 3) for number in range(8)]
 each_kind = pytest.mark.parametrize("conflicts", ["siblings", "lww", "none"])
 
 
@@ -230,3 +232,79 @@ def test_eviction_reads_dead_keys_only_once(name, monkeypatch):
     write(cluster, f"SET {name}-new {VALUE}", 150)
     assert sum(key.endswith(b"-dead") for key in scanned) < 900
     assert kept(cluster, f"{name}-new", 150) == list(range(131, 150))
+
+
+def cache_and_sessions(policy):
+    """Six nodes, on which each database has its own replicas. Database 0 has pages, and the next three sessions."""
+    cluster = RedisCluster(size=6)
+    cluster.call(1, "KV.DEFAULTS conflicts=none placement=together")
+    cluster.until_steady()
+    cluster.call(1, f"CONFIG SET maxmemory 200k maxmemory-policy {policy}")
+    session_of(cluster, 1).pipeline(*[f"SET {name} {'s' * 300} EX 9000" for name in SESSIONS])
+    return cluster
+
+
+def serve_pages_and_sessions(cluster, node, rounds):
+    client = session_of(cluster, node)
+    for turn in rounds:
+        client.pipeline(*[f"SET page{turn}.{at} {VALUE} EX 900" for at in range(8)])
+        found = client.pipeline(*[f"GET {name}" for name in SESSIONS])
+        assert None not in found, turn
+        cluster.world.run(500)
+    cluster.world.run(1_500)
+
+
+@pytest.mark.parametrize("policy", ["allkeys-lru", "volatile-lru", "volatile-ttl"])
+def test_a_policy_holds_across_databases_on_different_nodes(policy):
+    cluster = cache_and_sessions(policy)
+    serve_pages_and_sessions(cluster, 1, range(20))
+    assert 190_000 < used_memory(cluster) <= 200_000
+    assert cluster.call(1, "KEYS page[0-7].*") == []
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("fault", ["kill", "cut"])
+@pytest.mark.parametrize("bucket", [b"default", b"redis-db-1", b"redis-db-2"])
+def test_a_faulty_node_neither_stops_eviction_nor_turns_it_on_busy_keys(fault, bucket):
+    cluster = cache_and_sessions("allkeys-lru")
+    serve_pages_and_sessions(cluster, 1, range(14))
+    faulty, *others = cluster.nodes[1].view.bucket(bucket).placements[0].all_replicas
+    if fault == "kill":
+        cluster.kill(faulty)
+    else:
+        for outsider in sorted(set(cluster.nodes) - {faulty, *others}):
+            cluster.cut(faulty, outsider)
+    cluster.call(others[0], f"wait 1000; SET large {VALUE * 5}; wait 3000; PING")
+    serve_pages_and_sessions(cluster, others[0], range(14, 34))
+    assert 185_000 < used_memory(cluster, others[0]) <= 200_000
+
+
+def test_idle_keys_of_a_small_database_go_before_newer_pages():
+    cluster = cache_and_sessions("allkeys-lru")
+    cluster.world.run(2_000)
+    write(cluster, f"SET page# {VALUE}", 100)
+    assert cluster.call(1, "EXISTS " + " ".join(SESSIONS)) == 0
+
+
+@pytest.mark.parametrize("busy", ["a:#", "b:a#", "b:{tag}#"])
+def test_a_cache_that_is_larger_than_a_sample_spares_a_busy_majority(monkeypatch, busy):
+    monkeypatch.setattr(eviction_sampler, "SAMPLE_KEYS_MIN", 40)
+    monkeypatch.setattr(eviction_sampler, "_RECORDS_PER_STEP", 8)
+    monkeypatch.setattr(eviction, "CANDIDATES_MAX", 32)
+    cluster = RedisCluster(size=1, partitions=8)
+    write(cluster, f"SET b:idle# {VALUE}", 80, pause_ms=0)
+    cluster.world.run(5_000)
+    write(cluster, f"SET {busy} {VALUE}", 400, pause_ms=0)
+    cluster.call(1, "CONFIG SET maxmemory 900k maxmemory-policy allkeys-lru; wait 4000; PING")
+    assert used_memory(cluster) <= 900_000
+    assert len(kept(cluster, busy, 400)) == 400
+
+
+def test_a_cache_shrinks_although_all_its_keys_are_in_constant_use():
+    cluster = RedisCluster(size=3)
+    write(cluster, f"SET b:# {VALUE}", 12, pause_ms=0)
+    cluster.call(1, "CONFIG SET maxmemory 1m maxmemory-policy allkeys-lru")
+    for turn in range(120):
+        kept(cluster, "b:#", 12)
+        cluster.call(1, "CONFIG SET maxmemory 13k" if turn == 5 else "wait 100; PING")
+    assert 4 <= len(kept(cluster, "b:#", 12)) <= 6

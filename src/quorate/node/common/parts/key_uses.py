@@ -35,10 +35,18 @@ class KeyUses:
         self._old = {}
 
     def note(self, key: bytes) -> None:
-        if self._time_ms is None:
-            return
+        if self._time_ms is not None:
+            self._store(key, self._time_ms)
+
+    def merge(self, keys: list[bytes], times_ms: list[int]) -> None:
+        """Add the uses that another replica has seen."""
+        for key, time_ms in zip(keys, times_ms, strict=False):
+            if time_ms and self._time_ms is not None and time_ms > self.used_ms(key):
+                self._store(key, time_ms)
+
+    def _store(self, key: bytes, time_ms: object) -> None:
         count = len(self._young)
-        self._young[key] = self._time_ms
+        self._young[key] = time_ms
         if len(self._young) > count:
             self._young_bytes += len(key) + _ENTRY_OVERHEAD_BYTES
             if self._young_bytes > GENERATION_BYTES_MAX:

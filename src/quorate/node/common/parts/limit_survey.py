@@ -21,6 +21,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.base.feature_level import LEVEL_0_15
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.dynamo.gossip.answers import Answers, answers, serve_questions, with_request_id
 from quorate.dynamo.parts import Parts
@@ -29,7 +30,7 @@ from quorate.metadata.size_limits import ALL_DATABASES, SizeLimit
 from quorate.metadata.view import NodeView
 from quorate.net.messages import Status
 from quorate.net.waits import pause
-from quorate.node.common.parts.messages import HoldingsAsk, HoldingsReply
+from quorate.node.common.parts.messages import HoldingsAsk, HoldingsReply, RankHistogram
 from quorate.node.common.parts.sizes import TIMEOUT_MS, Sizes
 from quorate.replica.storage import NodeStorage
 
@@ -54,6 +55,9 @@ class Measure:
     """What all counting replicas confirm."""
     evictable_bytes: int = 0
     """The part of `certain_bytes` that the limit's policy may evict."""
+    evictable_by_replicas: dict[Replicas, int] = field(default_factory=dict)
+    """The parts of `evictable_bytes`, without zeros."""
+    histograms: list[RankHistogram] = field(default_factory=list)
     own_bytes: int = 0
     """The part of `evictable_bytes` in `own_replicas`."""
     own_replicas: set[Replicas] = field(default_factory=set)
@@ -76,6 +80,8 @@ def compare_replicas(counts: Counts, abstentions: dict[int, set[Replicas]], own:
         measure.unevictable_bytes += _majority_size([live - evictable for live, evictable in sizes])
         measure.certain_bytes += certain_bytes
         measure.evictable_bytes += evictable_bytes
+        if evictable_bytes:
+            measure.evictable_by_replicas[replicas] = evictable_bytes
         if counting[0] == own:
             measure.own_bytes += evictable_bytes
             measure.own_replicas.add(replicas)
@@ -104,6 +110,7 @@ class LimitSurvey:
         """How many more polls may reuse `_replies`."""
         self._wakes = 0
         self.on_rest_ended: Callable[[], None] = lambda: None
+        self.own_histograms: Callable[[], list[RankHistogram]] = list
         serve_questions(parts.peers, HoldingsAsk, self._answer_peer)
 
     def wake(self) -> None:
@@ -125,7 +132,9 @@ class LimitSurvey:
         self, limits: list[SizeLimit], roomy: set[SizeLimit], age_ms_max: int
     ) -> dict[SizeLimit, Measure]:
         compared = [one.name for one in limits if one not in roomy]
-        replies = await self._collect(HoldingsAsk(0, self._view.version, age_ms_max, compared))
+        unreached = sorted(self._peers.unusable()) if self._view.level >= LEVEL_0_15 else []
+        replies = await self._collect(HoldingsAsk(0, self._view.version, age_ms_max, compared, unreached=unreached))
+        histograms: dict[bytes, dict[int, RankHistogram]] = {}
         estimates: Counter[bytes] = Counter()
         counts: dict[bytes, Counts] = {}
         abstentions: dict[int, set[Replicas]] = {}
@@ -133,6 +142,8 @@ class LimitSurvey:
             if reply.status == Status.OK:
                 estimates.update(dict(reply.shares))
                 abstentions[member] = set(map(tuple, reply.abstentions))
+                for one in reply.histograms:
+                    histograms.setdefault(one.limit, {})[one.member] = one
                 for name, replicas, live_bytes, evictable_bytes in reply.holdings:
                     counts.setdefault(name, {}).setdefault(tuple(replicas), {})[member] = (live_bytes, evictable_bytes)
         found: dict[SizeLimit, Measure] = {}
@@ -141,6 +152,7 @@ class LimitSurvey:
                 found[limit] = Measure(estimates[limit.name])
             else:
                 found[limit] = compare_replicas(counts.get(limit.name, {}), abstentions, self._ports.number)
+                found[limit].histograms = list(histograms.get(limit.name, {}).values())
                 await pause(self._ports, 0)
         return found
 
@@ -192,6 +204,10 @@ class LimitSurvey:
                 )
             else:
                 reply.shares.append((name, sum([one.live_bytes // len(replicas) for replicas, one in held])))
+        if view.level >= LEVEL_0_15:
+            reply.histograms.extend(self.own_histograms())
+            for member in filter(self._replies.__contains__, ask.unreached):  # Only the asker's link may be cut.
+                reply.histograms.extend([one for one in self._replies[member].histograms if one.member == member])
         return reply
 
     def _abstentions(self, recounting: set[int]) -> list[list[int]]:

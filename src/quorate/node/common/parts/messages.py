@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from typing import Annotated, Final
 
-from msgspec import Meta
+from msgspec import Meta, Struct
 
 from quorate.base.ranges import (
     Body,
     Bucket,
     Count,
+    Number,
     Numbers,
     Small,
     StorageKey,
@@ -21,6 +22,7 @@ from quorate.replica.retries.messages import DeduplicationReply
 from quorate.values.crdt.messages import PartialWrite
 
 USES_KEYS_MAX: Final = 256
+RANK_BINS_MAX: Final = 256
 
 
 class FarWrite(PeerRequest, frozen=True, tag=61):
@@ -90,6 +92,24 @@ class SizesAsk(PeerMessage, frozen=True, tag=160):
     replies = (SizesReply,)
 
 
+class RankHistogram(Struct, array_like=True, frozen=True):
+    """Describes the keys that `member` may evict for a limit (`node.common.parts.eviction_shares`)."""
+
+    limit: Bucket
+    member: Number
+    progress: Count
+    """Changes while the member evicts by rank, or takes a long sample."""
+    replicas: Annotated[list[Numbers], Meta(max_length=1 << 16)] = []
+    """The lists of replicas whose keys are described. Empty until the member has a sample."""
+    bins: Annotated[list[tuple[Count, Count]], Meta(max_length=RANK_BINS_MAX)] = []
+    """The lowest rank and the estimated bytes of each group of keys."""
+    new_rank: Count = 0
+    """The rank to assume for keys that were written after the sample."""
+    blocked_bytes: Count = 0
+    """The size of the keys that cannot be deleted at present."""
+    unsampled_bytes: Count = 0
+
+
 class HoldingsReply(PeerReply, frozen=True, tag=165):
     """What a member stores under each limit on size."""
 
@@ -99,6 +119,8 @@ class HoldingsReply(PeerReply, frozen=True, tag=165):
     """A compared limit, a list of replicas, and the member's live and evictable bytes there. Zeros may be left out."""
     abstentions: Annotated[list[Numbers], Meta(max_length=1 << 16)] = []
     """The lists of replicas for which the member cannot count."""
+    histograms: Annotated[list[RankHistogram], Meta(max_length=1 << 16)] = []
+    """The member's own, and those that it has from `HoldingsAsk.unreached`. Since level 14."""
 
 
 class HoldingsAsk(PeerMessage, frozen=True, tag=164):
@@ -111,6 +133,8 @@ class HoldingsAsk(PeerMessage, frozen=True, tag=164):
     """The names of the limits for which the asker compares replicas."""
     has_changed: bool = False
     """True if the asker's own holdings have changed since its previous survey."""
+    unreached: Numbers = []
+    """The members that the asker cannot reach. Since level 14."""
 
     replies = (HoldingsReply,)
 
@@ -126,6 +150,8 @@ class UsesAsk(PeerMessage, frozen=True, tag=166):
 
     id: Count
     keys: Annotated[list[StorageKey], Meta(max_length=USES_KEYS_MAX)]
+    used_ms: Annotated[list[Count], Meta(max_length=USES_KEYS_MAX)] = []
+    """The uses that the asker knows. The replica keeps them, in case the asker fails. Since level 14."""
 
     replies = (UsesReply,)
 

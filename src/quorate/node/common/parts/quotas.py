@@ -16,14 +16,15 @@ from math import ceil
 from typing import Final, NamedTuple
 
 from quorate.base.failure import Code, Failure
+from quorate.base.feature_level import LEVEL_0_15
 from quorate.base.keyspace import bucket_name
 from quorate.dynamo.parts import Parts
-from quorate.dynamo.ring.preference import Replicas
 from quorate.metadata.redis_settings import NO_EVICTION
 from quorate.metadata.size_limits import ALL_DATABASES, SizeLimit, limit_names, size_limits
 from quorate.metadata.table_names import is_table_bookkeeping
 from quorate.metadata.view import NodeView
 from quorate.node.common.parts.cache_ceiling import CacheCeiling
+from quorate.node.common.parts.eviction_shares import Share, StallWatch, share_by_rank, share_by_size
 from quorate.node.common.parts.key_uses import KeyUses
 from quorate.node.common.parts.limit_survey import LimitSurvey, Measure
 from quorate.node.common.parts.sizes import Sizes
@@ -45,13 +46,12 @@ EVICTION_BEHIND: Final = Failure("overloaded", "the cache is full, and eviction 
 
 
 class Excess(NamedTuple):
-    """How much this node should evict, from the partitions that have these `replicas`."""
+    """How much this node should evict while the cluster is above a limit. That may be nothing."""
 
     limit: SizeLimit
     size_bytes: int
-    share: float
-    """This node's part of the cluster's excess."""
-    replicas: set[Replicas]
+    share: Share
+    measure: Measure
 
 
 class Quotas:
@@ -60,7 +60,7 @@ class Quotas:
     def __init__(self, parts: Parts, view: NodeView, storage: NodeStorage, sizes: Sizes) -> None:
         self._ports = parts.ports
         self._view = view
-        self._survey = LimitSurvey(parts, view, storage, sizes)
+        self.survey = LimitSurvey(parts, view, storage, sizes)
         self.uses = KeyUses()
         self.limits = size_limits(view.metadata)
         self.full: dict[bytes, Failure] = {}
@@ -77,6 +77,9 @@ class Quotas:
         """When a poll has last counted all keys."""
         self._ceilings: dict[tuple[SizeLimit, bool], CacheCeiling] = {}
         """By limit and `Measure.is_complete`: keys that count again after an outage are no reason to stop writers."""
+        self._stalls: dict[SizeLimit, StallWatch] = {}
+        self.interval_ms = _POLL_MS
+        """The present time between polls."""
         self._moves: Counter[tuple[bytes, bytes, bytes]] = Counter()
         """The limit, target bucket and target key of each running move within a limit."""
         self._evicted_bytes: Counter[bytes] = Counter()
@@ -84,7 +87,7 @@ class Quotas:
         self._waiting_writes: list[Callable[[], None]] = []
         self._awaiting_poll: list[Callable[[None], None]] = []
         self._task = parts.ports.tasks.add("quotas", self._poll, 0 if self.limits else None)
-        self._survey.on_rest_ended = self._task.hurry
+        self.survey.on_rest_ended = self._task.hurry
 
     def on_ring(self) -> None:
         """Forget what a new limit or a flush has outdated, so that the very next write finds room."""
@@ -140,6 +143,9 @@ class Quotas:
         self._awaiting_poll.append(done)
         self._task.hurry()
 
+    def poll_now(self) -> None:
+        self._task.hurry()
+
     def count_refusal(self, bucket: bytes) -> None:
         self.refusals[self._label(bucket_name(bucket))] += 1
 
@@ -176,12 +182,13 @@ class Quotas:
         # Eviction needs exact sizes. Older ones would make it remove the same excess twice.
         age_ms_max = 0 if awaiting or evicts else _FAST_POLL_MS
         if awaiting or self.excesses or began_ms >= self._valid_until_ms:
-            self._survey.wake()
-        measures = await self._survey.measure(self.limits, self.measures, age_ms_max) if self.limits else {}
+            self.survey.wake()
+        measures = await self.survey.measure(self.limits, self.measures, age_ms_max) if self.limits else {}
         if version != self._view.version:  # The limits may have changed, or a bucket may have been flushed.
             self._awaiting_poll += awaiting
             return 0
-        interval_ms = self._interval_ms(measures)
+        interval_ms = self._next_interval_ms(measures)
+        self.interval_ms = interval_ms
         if all(one.is_complete for one in measures.values()):
             self._complete_ms = began_ms
         # Members adopt a new ring at different moments. A brief gap in the counts must not open a full bucket.
@@ -196,7 +203,7 @@ class Quotas:
             self._ports.scheduler.call_soon(partial(done, None))
         return interval_ms if self.limits else None
 
-    def _interval_ms(self, measures: dict[SizeLimit, Measure]) -> int:
+    def _next_interval_ms(self, measures: dict[SizeLimit, Measure]) -> int:
         is_urgent = False
         for limit, measure in measures.items():
             change_bytes = abs(measure.live_bytes - self.measures.get(limit, Measure()).live_bytes)
@@ -210,16 +217,27 @@ class Quotas:
         self.database_bytes = next((measures[one].live_bytes for one in measures if one.name == ALL_DATABASES), None)
         full: dict[bytes, Failure] = {}
         self.excesses = {}
+        self._stalls = {
+            limit: self._stalls.get(limit) or StallWatch(self._ports.clock.monotonic_ms())
+            for limit, measure in measures.items()
+            if measure.own_bytes and _excess_bytes(limit, measure) > 0
+        }
         for limit, measure in measures.items():
-            share = measure.own_bytes / max(1, measure.evictable_bytes)
-            wanted = ceil(share * _excess_bytes(limit, measure)) - self._evicted_bytes[limit.name]
-            if wanted > 0:
-                self.excesses[limit.name] = Excess(limit, wanted, share, measure.own_replicas)
+            if limit in self._stalls:
+                share = self._own_share(limit, measure)
+                wanted = ceil(share.fraction * _excess_bytes(limit, measure)) - self._evicted_bytes[limit.name]
+                self.excesses[limit.name] = Excess(limit, wanted, share, measure)
             if (failure := self._failure_for_writes(limit, measure)) is not None:
                 full[limit.name] = failure
         self._set_full(full)
         if self.excesses:
             self.on_excess()
+
+    def _own_share(self, limit: SizeLimit, measure: Measure) -> Share:
+        clock = self._ports.clock
+        if self._view.level < LEVEL_0_15 or self._stalls[limit].is_stalled(measure, clock.monotonic_ms()):
+            return share_by_size(measure)
+        return share_by_rank(measure, _excess_bytes(limit, measure), self._ports.number, clock.wall_ms())
 
     def _failure_for_writes(self, limit: SizeLimit, measure: Measure) -> Failure | None:
         self._ceilings.pop((limit, not measure.is_complete), None)

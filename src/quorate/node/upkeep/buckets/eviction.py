@@ -1,8 +1,8 @@
 """Evicts keys from caches that are above their size (`node.common.parts.quotas`).
 
 The first replica that can count a partition evicts from it, so the next one takes over from a failed node. It takes a
-sample (`eviction_sampler`), asks the other replicas when they have last served those keys, and queues the least
-recently used quarter.
+sample (`eviction_sampler`), asks the other replicas when they have last served those keys, and ranks them
+(`eviction_ranking`). The members then compare their rankings (`node.common.parts.eviction_shares`).
 
 An eviction is a conditional delete (`node.common.conditional_delete`), so it spares every write after the sample.
 """
@@ -11,10 +11,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from operator import attrgetter
+from itertools import compress
+from math import inf
 from typing import Final
 
 from quorate.base.failure import Failure
+from quorate.base.feature_level import LEVEL_0_15
 from quorate.base.keyspace import bucket_name, split_storage_key
 from quorate.dynamo.gossip.answers import answer, serve_questions
 from quorate.dynamo.requests import GetRequest, GetResult
@@ -26,19 +28,25 @@ from quorate.net.waits import Wait, run, together
 from quorate.node.common.component import Component
 from quorate.node.common.conditional_delete import delete_if_unchanged
 from quorate.node.common.context import NodeContext
-from quorate.node.common.parts.messages import USES_KEYS_MAX, UsesAsk, UsesReply
+from quorate.node.common.parts.limit_survey import Measure
+from quorate.node.common.parts.messages import USES_KEYS_MAX, RankHistogram, UsesAsk, UsesReply
 from quorate.node.common.parts.quotas import Excess
-from quorate.node.upkeep.buckets.eviction_sampler import Candidate, Sampler
+from quorate.node.upkeep.buckets.eviction_ranking import CANDIDATES_MAX, Ranking, rank_candidates, ranks_by_expiry
+from quorate.node.upkeep.buckets.eviction_sampler import Candidate, Coverage, Sampler
 from quorate.replica.sizes.meter import NEVER
 from quorate.values.expiry.expired_records import is_blind_overwrite
 from quorate.values.key_summary import summary_of
 from quorate.values.versions.delete_causes import EVICTED, EVICTED_OVERWRITE
 
-_SAMPLED_PER_VICTIM: Final = 4
 _DELETES_IN_FLIGHT: Final = 64
-_USES_TIMEOUT_MS: Final = 200
+_USES_TIMEOUT_MS: Final = 1_000
+_SAMPLE_VALID_MS: Final = 1_000
+_SAMPLE_VALID_MS_PER_KEY: Final = 1
+"""A larger sample is renewed less often, which bounds the cost for a member that has nothing to evict."""
+_HISTOGRAM_POLLS: Final = 3
+"""For how many polls a histogram outlasts its sample, so that it reaches all members."""
 _CHOICE_VALID_MS: Final = 100
-"""Victims that have waited longer are checked for new uses. Fresh ones are not, or busy keys could stop eviction."""
+"""Without a cutoff, only victims that have waited longer are checked for new uses, or busy keys could stop eviction."""
 
 
 class _Queue:
@@ -46,9 +54,15 @@ class _Queue:
 
     def __init__(self, sampler: Sampler) -> None:
         self.sampler = sampler
-        self.victims: list[Candidate] = []
-        """The next one is last."""
-        self.chosen_ms = 0.0
+        self.coverage: Coverage | None = None
+        """Set while a sample is being taken."""
+        self.candidates: list[Candidate] = []
+        self.ranking: Ranking | None = None
+        self.ranked_ms = 0.0
+        self.valid_until_ms = 0.0
+        self.progress = 0
+        self.fruitless: Measure | None = None
+        """The poll during which the last sample ended, until that sample frees something."""
 
 
 class Eviction(Component):
@@ -60,6 +74,7 @@ class Eviction(Component):
         self._quotas = node.quotas
         self._queues: dict[SizeLimit, _Queue] = {}
         self._quotas.on_excess = node.ports.tasks.add("eviction", self._serve_each_limit).wake
+        self._quotas.survey.own_histograms = self._histograms
         serve_questions(node.peers, UsesAsk, self._answer)
 
     def on_ring(self) -> None:
@@ -68,74 +83,120 @@ class Eviction(Component):
             self._storage.sizes.live_keys.clear()
         self._queues = kept
 
+    def _histograms(self) -> list[RankHistogram]:
+        own = self._ports.number
+        oldest_ms = self._ports.clock.monotonic_ms() - _HISTOGRAM_POLLS * self._quotas.interval_ms
+        found = []
+        for limit, queue in self._queues.items():
+            if queue.ranking is not None and queue.valid_until_ms < oldest_ms and queue.coverage is None:
+                queue.ranking = None
+            if queue.ranking is not None:
+                found.append(queue.ranking.histogram(own, queue.progress))
+            elif queue.coverage is not None:
+                found.append(RankHistogram(limit.name, own, queue.progress))
+        return found
+
     async def _serve_each_limit(self) -> float | None:
-        for name in list(self._quotas.excesses):
-            if (excess := self._quotas.excesses.get(name)) is None:
-                continue
+        for excess in self._quotas.excesses.values():
             if excess.limit not in self._queues:
                 self._queues[excess.limit] = _Queue(Sampler(self._node, excess.limit))
-            queue = self._queues[excess.limit]
-            if not await (self._evict_some(excess, queue) if queue.victims else self._refill(excess, queue)):
-                self._quotas.excesses.pop(name, None)
-        return 0 if self._quotas.excesses else None
+        for limit, queue in list(self._queues.items()):
+            if queue.coverage is not None:
+                await self._extend_sample(limit, queue, queue.coverage)
+            elif (due := self._quotas.excesses.get(limit.name)) and due.limit == limit:
+                goes_on = await self._serve(due, queue)
+                if not goes_on and self._quotas.measures.get(limit) is due.measure:
+                    self._quotas.excesses.pop(limit.name, None)
+        return 0 if self._quotas.excesses or any(one.coverage for one in self._queues.values()) else None
 
-    async def _refill(self, excess: Excess, queue: _Queue) -> bool:
-        """Extend the sample, and choose the victims once it is complete. False if a whole lap has found none."""
-        sample = await queue.sampler.step(excess.replicas)
-        if sample is None:
-            return True
-        sample = await self._with_uses(sample)
-        # A key counts towards the limit for a while after it has expired. No live key must go in its place.
-        expired = list(filter(self._has_expired, sample))
-        queue.victims = expired or _choose_victims(sample, excess.limit.evicts_by_expiry)[::-1]
-        queue.chosen_ms = self._ports.clock.monotonic_ms()
-        return bool(queue.victims)
+    async def _serve(self, excess: Excess, queue: _Queue) -> bool:
+        """Evict some keys, or begin a sample. False if nothing more should be tried until the next poll."""
+        clock = self._ports.clock
+        measure = excess.measure
+        ranking = queue.ranking
+        if (
+            ranking
+            and ranking.coverage.replicas == measure.own_replicas
+            and clock.monotonic_ms() < queue.valid_until_ms
+        ):
+            if self._quotas.bytes_to_evict(excess.limit) <= 0:
+                return False
+            if ranking.has_victim(excess.share.rank_max):
+                return await self._evict_some(excess, queue, ranking)
+            if queue.fruitless is measure:
+                return False
+        queue.coverage = Coverage(measure.own_replicas, measure.own_bytes, clock.wall_ms())
+        return True
+
+    async def _extend_sample(self, limit: SizeLimit, queue: _Queue, coverage: Coverage) -> None:
+        clock = self._ports.clock
+        queue.candidates += await self._with_uses(limit, await queue.sampler.step(coverage))
+        if len(queue.candidates) > CANDIDATES_MAX:
+            ranked = rank_candidates(limit, queue.candidates, clock.wall_ms())
+            queue.candidates = [one for _, one in ranked[: CANDIDATES_MAX // 2]]
+        if not coverage.is_complete:
+            queue.progress += clock.wall_ms() - coverage.began_ms > _SAMPLE_VALID_MS
+            return
+        if queue.ranking is None:
+            self._quotas.poll_now()  # The shares may have waited for this sample.
+        queue.ranking = Ranking(limit, queue.candidates, coverage, clock.wall_ms())
+        queue.ranked_ms = clock.monotonic_ms()
+        queue.valid_until_ms = queue.ranked_ms + _SAMPLE_VALID_MS + _SAMPLE_VALID_MS_PER_KEY * coverage.keys
+        queue.fruitless = self._quotas.measures.get(limit)
+        queue.candidates = []
+        queue.coverage = None
 
     def _has_expired(self, candidate: Candidate) -> bool:
         return NEVER < candidate.expiry_ms <= self._ports.clock.wall_ms()
 
-    async def _with_uses(self, candidates: list[Candidate]) -> list[Candidate]:
+    async def _with_uses(self, limit: SizeLimit, candidates: list[Candidate]) -> list[Candidate]:
         """Add the uses that the replicas of this region remember. A replica that does not answer is left out."""
+        if ranks_by_expiry(limit):
+            return candidates
         peers = self._peers
-        asked = set(filter(peers.usable, self._view.other_numbers))
-        used_ms: dict[bytes, int] = {}
-        for first in range(0, len(candidates), USES_KEYS_MAX):
-            keys_by_member: dict[int, list[bytes]] = {}
-            for one in candidates[first : first + USES_KEYS_MAX]:
-                used_ms[one.key] = max(one.used_ms, self._node.key_uses.used_ms(one.key))
-                for member in self._view.placement_of(one.key).neighbours:
-                    if member in asked and member not in peers.detector.silent:
-                        keys_by_member.setdefault(member, []).append(one.key)
-            questions = keys_by_member.items()
-            waits = [answer(peers, one, partial(UsesAsk, keys=keys), _USES_TIMEOUT_MS) for one, keys in questions]
-            for (member, keys), reply in zip(questions, await together(waits), strict=True):
-                if reply is None:
-                    asked.remove(member)
-                    continue
-                for key, time_ms in zip(keys, reply.used_ms, strict=False):
-                    used_ms[key] = max(used_ms[key], time_ms)
-        return [one._replace(used_ms=used_ms[one.key]) for one in candidates]
+        asked = {one for one in self._view.other_numbers if peers.usable(one) and one not in peers.detector.silent}
+        keys_by_member: dict[int, list[bytes]] = {}
+        for one in candidates:
+            for member in self._view.placement_of(one.key).neighbours:
+                if member in asked:
+                    keys_by_member.setdefault(member, []).append(one.key)
+        await together(
+            Wait[None](partial(run, self._exchange_uses(member, keys[first : first + USES_KEYS_MAX])))
+            for member, keys in keys_by_member.items()
+            for first in range(0, len(keys), USES_KEYS_MAX)
+        )
+        used_ms = self._node.key_uses.used_ms
+        return [one._replace(used_ms=used_ms(one.key)) if used_ms(one.key) > one.used_ms else one for one in candidates]
+
+    async def _exchange_uses(self, member: int, keys: list[bytes]) -> None:
+        uses = self._node.key_uses
+        known = list(map(uses.used_ms, keys)) if self._view.level >= LEVEL_0_15 else []
+        if reply := await answer(self._peers, member, partial(UsesAsk, keys=keys, used_ms=known), _USES_TIMEOUT_MS):
+            uses.merge(keys, reply.used_ms)
 
     async def _answer(self, ask: UsesAsk) -> UsesReply:
+        self._node.key_uses.merge(ask.keys, ask.used_ms)
         return UsesReply(ask.id, Status.OK, list(map(self._node.key_uses.used_ms, ask.keys)))
 
-    async def _evict_some(self, excess: Excess, queue: _Queue) -> bool:
+    async def _evict_some(self, excess: Excess, queue: _Queue, ranking: Ranking) -> bool:
         """Evict the next victims. False if nothing more should be tried until the next poll."""
         wanted = self._quotas.bytes_to_evict(excess.limit)
         batch: list[Candidate] = []
-        while queue.victims and wanted > 0 and len(batch) < _DELETES_IN_FLIGHT:
-            size_bytes = queue.victims[-1].size_bytes
+        while ranking.has_victim(excess.share.rank_max) and wanted > 0 and len(batch) < _DELETES_IN_FLIGHT:
+            size_bytes = ranking.victims[-1][1].size_bytes
             # Round at random, so that the whole cluster evicts about one key for a small excess, and not one per node.
-            if self._ports.rng.random() < max(wanted / size_bytes, 0 if batch else excess.share):
-                batch.append(queue.victims.pop())
+            if self._ports.rng.random() < max(wanted / size_bytes, 0 if batch else excess.share.fraction):
+                batch.append(ranking.victims.pop()[1])
             wanted -= size_bytes
-        is_old = self._ports.clock.monotonic_ms() - queue.chosen_ms > _CHOICE_VALID_MS
-        latest = await self._with_uses(batch) if is_old else batch
+        is_by_rank = excess.share.rank_max < inf
+        is_old = self._ports.clock.monotonic_ms() - queue.ranked_ms > _CHOICE_VALID_MS
+        latest = await self._with_uses(excess.limit, batch) if is_old or is_by_rank else batch
         unused = [one for one, now in zip(batch, latest, strict=True) if one == now]
         outcomes = await together([Wait[bool](partial(run, self._evict(excess.limit, queue, one))) for one in unused])
-        if batch and not any(outcomes):
-            queue.victims = []  # The others are likely to be outdated too.
-            return is_old
+        if any(outcomes):
+            ranking.subtract(sum([one.size_bytes for one in compress(unused, outcomes)]))
+            queue.fruitless = None
+            queue.progress += is_by_rank
         return bool(batch) and (wanted > 0 or sum(outcomes) < len(batch))
 
     async def _evict(self, limit: SizeLimit, queue: _Queue, victim: Candidate) -> bool:
@@ -163,13 +224,3 @@ class Eviction(Component):
 
 def _cause_of(record: Record) -> str:
     return EVICTED_OVERWRITE if is_blind_overwrite(record) else EVICTED
-
-
-def _choose_victims(sample: list[Candidate], by_expiry: bool) -> list[Candidate]:
-    """The oldest quarter. With `by_expiry`, those with a TTL give their places to the keys that expire first. Always
-    preferring keys with a TTL would let the others take over the cache."""
-    oldest = sorted(sample)[: -(-len(sample) // _SAMPLED_PER_VICTIM)]
-    if not by_expiry:
-        return oldest
-    expiring = iter(sorted([one for one in sample if one.expiry_ms], key=attrgetter("expiry_ms")))
-    return [next(expiring) if one.expiry_ms else one for one in oldest]

@@ -1,15 +1,18 @@
 """Finds keys that a limit may evict, with a cursor that rotates over this node's partitions.
 
-That needs no stored index. A sample consists of whole partitions where they are small enough, because neighbouring
-names such as `page:1041` and `page:1042` often have the same age. Where most records cannot be evicted, such as
-tombstones, the first scan leaves a list of the others (`replica.sizes.live_keys`).
+That needs no stored index. A sample consists of whole partitions, because neighbouring names such as `page:1041` and
+`page:1042` often have the same age. Where most records cannot be evicted, such as tombstones, the first scan leaves a
+list of the others (`replica.sizes.live_keys`).
 """
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from quorate.base.keyspace import bucket_name, bucket_of_storage_key, is_storage_key
+from quorate.base.limits import SCAN_CHUNK_BYTES
+from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.preference import Replicas
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import decode_record
@@ -22,18 +25,19 @@ from quorate.replica.sizes.counters import is_shared
 from quorate.replica.sizes.live_keys import KeyList
 from quorate.replica.sizes.meter import DELETED, NEVER, Meter, first_sibling_ms
 from quorate.replica.sizes.tally import Tally
-from quorate.replica.streamer import Copy, Range, RangeStreamer, partition_range, range_of
+from quorate.replica.streamer import CHUNK_RECORDS, Chunk, Copy, Range, RangeStreamer, partition_range, range_of
 from quorate.values.versions.contexts import context_of
 
-SAMPLE_KEYS_MIN: Final = 256
-SAMPLE_KEYS_MAX: Final = 8_192
-_RECORDS_PER_STEP: Final = 4_096
+SAMPLE_KEYS_MIN: Final = 4_096
+_SKEWED_SAMPLE_KEYS_MAX: Final = 131_072
+"""A sample goes on up to this size while its partitions are untypically large or small, which hash tags can cause."""
+_RECORDS_PER_STEP: Final = 1_024
 _TOMBSTONE_BYTES: Final = 100
 """A typical size, from which the number of dead records is estimated."""
 
 
 class Candidate(NamedTuple):
-    """A key that may be evicted. The least recently used sorts first."""
+    """A key that may be evicted."""
 
     used_ms: int
     written_ms: int
@@ -41,6 +45,23 @@ class Candidate(NamedTuple):
     key: bytes
     digest: int
     size_bytes: int
+
+
+@dataclass
+class Coverage:
+    """What one sample has read, among the `total_bytes` in the partitions that have these `replicas`."""
+
+    replicas: set[Replicas]
+    total_bytes: int
+    began_ms: int
+    partitions: int = 0
+    keys: int = 0
+    size_bytes: int = 0
+    blocked_bytes: int = 0
+    """The size of the keys that were skipped, because they cannot be deleted at present."""
+    scale: float = 1.0
+    """How many bytes each sampled one stands for."""
+    is_complete: bool = False
 
 
 class _Scan(NamedTuple):
@@ -66,27 +87,54 @@ class Sampler(Component):
         self._partition = self._ports.rng.below(self._view.ring.partitions)
         self._reads: list[_Scan | _Lookup] = []
         """What is left to read in the partition."""
-        self._sample: dict[bytes, Candidate] = {}
-        self._sampled_partitions = 0
+        self._found: list[Candidate] = []
+        self._unpaused_records = 0
 
-    async def step(self, own: set[Replicas]) -> list[Candidate] | None:
-        """Read on in the partitions whose replicas are in `own`. Returns the sample once it is complete."""
-        partitions = self._view.ring.partitions
-        if not self._reads:
-            self._partition = (self._partition + 1) % partitions
-            self._sampled_partitions += 1
-            tallies = self._storage.sizes.partitions[self._partition].tallies.values()
-            self._reads = [read for one in tallies if self._is_own(one, own) for read in self._plan_reads(one)]
-        if self._reads:
-            read = self._reads.pop()
-            await (self._scan(read) if isinstance(read, _Scan) else self._look_up(read))
-        has_lapped = self._sampled_partitions >= partitions and not self._reads
-        if len(self._sample) < (SAMPLE_KEYS_MAX if self._reads else SAMPLE_KEYS_MIN) and not has_lapped:
-            return None
-        sample = list(self._sample.values())
-        self._sample = {}
-        self._sampled_partitions = 0
-        return sample
+    async def step(self, coverage: Coverage) -> list[Candidate]:
+        """Return the next candidates of a sample, and add them to its `coverage`."""
+        self._found = []
+        listed: dict[bytes, Tally] = {}
+        scanned = 0
+        while scanned + len(listed) < _RECORDS_PER_STEP and (self._reads or not self._suffices(coverage)):
+            if not self._reads:
+                self._enter_next_partition(coverage)
+                scanned += 1
+            elif isinstance(read := self._reads.pop(), _Scan):
+                scanned += await self._scan(read)
+            else:
+                listed |= dict.fromkeys(read.keys, read.tally)
+            if not self._reads and coverage.keys >= SAMPLE_KEYS_MIN and (self._found or listed):
+                break  # This partition may complete the sample.
+        await self._look_up(listed)
+        coverage.keys += len(self._found)
+        coverage.size_bytes += sum([one.size_bytes for one in self._found])
+        coverage.is_complete = not self._reads and self._suffices(coverage)
+        if coverage.is_complete and coverage.partitions < self._view.ring.partitions:
+            coverage.scale = max(1, coverage.total_bytes / (coverage.size_bytes + coverage.blocked_bytes))
+        return self._found
+
+    def _suffices(self, coverage: Coverage) -> bool:
+        share = coverage.partitions / self._view.ring.partitions
+        typical_bytes = share * coverage.total_bytes
+        is_typical = typical_bytes / 2 <= coverage.size_bytes + coverage.blocked_bytes <= 2 * typical_bytes
+        return share >= 1 or coverage.keys >= (SAMPLE_KEYS_MIN if is_typical else _SKEWED_SAMPLE_KEYS_MAX)
+
+    def _enter_next_partition(self, coverage: Coverage) -> None:
+        self._partition = (self._partition + 1) % self._view.ring.partitions
+        coverage.partitions += 1
+        for tally in self._storage.sizes.partitions[self._partition].tallies.values():
+            if not tally.keys or not self._is_own(tally, coverage.replicas):
+                continue
+            if self._can_delete_from(tally):
+                self._reads += self._plan_reads(tally)
+            else:
+                coverage.blocked_bytes += tally.expiring_bytes if self._limit.evicts_only_expiring else tally.live_bytes
+
+    def _can_delete_from(self, tally: Tally) -> bool:
+        bucket = self._view.bucket(tally.bucket)
+        replicas = bucket.placement_of(tally.prefix).read_replicas
+        needed = majority(len(replicas)) if bucket.serialised else 0
+        return not bucket.converting and sum(map(self._peers.usable, replicas)) >= needed
 
     def _is_own(self, tally: Tally, own: set[Replicas]) -> bool:
         replicas = self._view.bucket(tally.bucket).placement_of(tally.prefix).all_replicas
@@ -107,22 +155,31 @@ class Sampler(Component):
         if listed is not None and listed.is_complete and listed.only_expiring <= only_expiring:
             keys = list(listed.keys)
             steps = -(-len(keys) // _RECORDS_PER_STEP)
-            return [_Lookup(tally, keys[first::steps]) for first in range(steps)]  # Each step gets keys of all ages.
+            return [_Lookup(tally, keys[first::steps]) for first in range(steps)]
         is_sparse = tally.keys + tally.dead_bytes // _TOMBSTONE_BYTES > 2 * count
         filled = self._live_keys.begin(tally.prefix, only_expiring, count) if is_sparse else None
         whole = partition_range(self._partition, self._partition + 1)
         return [_Scan(tally, whole if is_shared(tally.bucket) else range_of(tally.prefix), filled)]
 
-    async def _scan(self, scan: _Scan) -> None:
+    async def _scan(self, scan: _Scan) -> int:
+        """Return the number of records read."""
         count = 0
-        async for chunk in self._streamer.records([scan.keys], lambda chunk: pause(self._ports, 0)):
+        async for chunk in self._streamer.records([scan.keys], self._pace):
             self._examine(scan.tally, [one for one in chunk.copies if self._is_in(scan.tally, one.key)])
             count += len(chunk.copies)
             if count >= _RECORDS_PER_STEP:
                 self._reads.append(scan._replace(keys=(chunk.copies[-1].key + b"\0", scan.keys[1])))
-                return
+                return count
         if scan.filled is not None:
             scan.filled.is_complete = True
+        return count
+
+    async def _pace(self, chunk: Chunk) -> None:
+        """Let several small reads share an iteration of the event loop. On a busy node, each takes milliseconds."""
+        self._unpaused_records += 1 + max(chunk.count, CHUNK_RECORDS * chunk.size_bytes // SCAN_CHUNK_BYTES)
+        if self._unpaused_records >= CHUNK_RECORDS:
+            self._unpaused_records = 0
+            await pause(self._ports, 0)
 
     def _is_in(self, tally: Tally, key: bytes) -> bool:
         """True if the key is of the tally's bucket, or of one that shares the tally."""
@@ -132,11 +189,12 @@ class Sampler(Component):
             and self._storage.sizes.partitions[self._partition].shared_prefix(bucket_prefix(key)) == tally.prefix
         )
 
-    async def _look_up(self, lookup: _Lookup) -> None:
-        async for chunk in self._streamer.read_keys(lookup.keys):
-            self._examine(lookup.tally, chunk.copies)
+    async def _look_up(self, listed: dict[bytes, Tally]) -> None:
+        async for chunk in self._streamer.read_keys(list(listed)):
+            for copy in chunk.copies:
+                self._examine(listed[copy.key], [copy])
             for key in chunk.absent:
-                self._live_keys.note(lookup.tally.prefix, key, DELETED)
+                self._live_keys.note(listed[key].prefix, key, DELETED)
 
     def _examine(self, tally: Tally, copies: list[Copy]) -> None:
         """Add the records that count as evictable to the sample, and bring the tally's list up to date."""
@@ -153,6 +211,6 @@ class Sampler(Component):
                 written_ms = first_sibling_ms(copy.body)
             else:
                 written_ms = context_of(decode_record(copy.body)).time >> LOGICAL_BITS
-            self._sample[copy.key] = Candidate(
-                written_ms, written_ms, meter.expiry_ms, copy.key, copy.digest, meter.size_bytes
+            self._found.append(
+                Candidate(written_ms, written_ms, meter.expiry_ms, copy.key, copy.digest, meter.size_bytes)
             )
