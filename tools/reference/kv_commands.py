@@ -41,7 +41,8 @@ SYNTAX: Final = {
                 "`COMMIT bucket id` or `CANCEL bucket id` ends it. Also `ROLLBACK bucket [id]` and `PRUNE bucket`."),
     "KV.UNDO": ("[bucket [id]]",
                 "Lists the flushes and deletions that can be undone, with their ids. With a bucket, or an empty name "
-                "for all, it counts the keys that a rollback would return and hide."),
+                "for all, it counts the keys that a rollback would return and hide. The id `LATEST` means the "
+                "latest flush or deletion."),
     "KV.GETPART": ("key [cursor [LIFETIMES]]",
                    "Returns `[value, content type, expiry, members, cursor]`: the next part of a large collection."),
     "KV.PUTPART": ("key earlier-members content-type value [CTX context] [TTL seconds] [PXAT unix-ms] [RETRY]",

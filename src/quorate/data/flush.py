@@ -37,6 +37,7 @@ from quorate.interface.notifications.protocol import TRACKS
 from quorate.interface.store import Admin, Store
 from quorate.metadata.bucket_epochs import Author, is_wildcard, names_matching, wildcard_name
 from quorate.metadata.table_names import BUCKET_PREFIX
+from quorate.metadata.undo import KeyCounts
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import CommitResult
 
@@ -54,6 +55,8 @@ _LISTED_BUCKETS_MAX: Final = 3
 _COMMIT_ATTEMPTS: Final = 2
 """The commit is retried once, because the first attempt fails if this node has not yet received the leader's last log
 entry."""
+_RECORD_OVERHEAD_BYTES: Final = 32
+"""What a record adds to its key and value, at least. An overestimate would make every flush change the ring."""
 _ABSENT_KEY: Final = BATCH_KEY_PREFIX + b"flush"
 """A dummy key, which a flush deletes if it has found no keys, so that the leader still confirms the listing."""
 
@@ -103,9 +106,9 @@ class Flush:
         has_undo = self._cluster.admin.undo.versions().keeps_any(*always_writable)
         if has_undo:
             everything = self._select_buckets(True, False)
-            keys = await self._list_keys_if_few(everything)
-            if keys is not None and self._may_delete_by_key(keys):
-                keys = [key for key in keys if not self._is_transactional(key[0])]
+            sizes = await self._list_keys_if_few(everything)
+            if sizes is not None and self._may_delete_by_key(sizes):
+                keys = [key for key in sizes if not self._is_transactional(key[0])]
                 deleted = await self._delete_transactional(is_partial=bool(keys))
                 await self._delete_each(keys)
                 return deleted + len(keys)
@@ -125,8 +128,12 @@ class Flush:
             raise Failed(failure)
         return deleted or 0
 
-    def _may_delete_by_key(self, keys: list[Key]) -> bool:
-        return self._cluster.admin.undo.versions().may_flush_by_key(Counter(bucket for bucket, _ in keys))
+    def _may_delete_by_key(self, sizes: dict[Key, int]) -> bool:
+        counts = KeyCounts(Counter(), Counter(), True)
+        for (bucket, _), size_bytes in sizes.items():
+            counts.by_bucket[bucket] += 1
+            counts.bytes_by_bucket[bucket] += size_bytes + _RECORD_OVERHEAD_BYTES
+        return self._cluster.admin.undo.versions().may_flush_by_key(counts, self._by)
 
     def _select_buckets(self, *kinds: bool) -> _BucketScope:
         """Select the buckets to empty, among those for which `_is_transactional` gives one of `kinds`."""
@@ -166,11 +173,11 @@ class Flush:
         for _ in range(_COMMIT_ATTEMPTS if has_wildcards or len(scope.buckets) <= _LISTED_BUCKETS_MAX else 0):
             only = [] if has_wildcards else scope.buckets
             position: int = await steps.Wait(partial(store.transactions().log_position, only=only, spared=scope.spared))
-            keys = await self._list_keys_if_few(scope) if position else None
-            if keys is None:
+            sizes = await self._list_keys_if_few(scope) if position else None
+            if sizes is None:
                 return None
-            keys = [key for key in keys if self._is_transactional(key[0])]
-            if not self._may_delete_by_key(keys):
+            keys = [key for key in sizes if self._is_transactional(key[0])]
+            if not self._may_delete_by_key({key: sizes[key] for key in keys}):
                 return None
             # Even an empty listing needs the leader's confirmation, because it can miss a key that is being renamed. So
             # if the listing is empty, delete a dummy key.
@@ -189,15 +196,16 @@ class Flush:
                 return len(keys)
         return None
 
-    async def _list_keys_if_few(self, scope: _BucketScope) -> list[Key] | None:
+    async def _list_keys_if_few(self, scope: _BucketScope) -> dict[Key, int] | None:
         """List the keys to delete, of both kinds if `scope` has wildcards. Returns None if the listing fails, or if the
-        keys are too many for one commit."""
+        keys are too many for one commit. If a bucket has `undo`, each key comes with its size."""
         only = [] if any(map(is_wildcard, scope.buckets)) else scope.buckets
         session = self._session.fork()
-        names = await session.outcome(list_writable_if_few(session, self._pattern, COMMITTED_KEYS_MAX, only))
-        if names is None or isinstance(names, Failure):
+        has_undo = self._cluster.admin.undo.versions().keeps_any(*scope)
+        sizes = await session.outcome(list_writable_if_few(session, self._pattern, COMMITTED_KEYS_MAX, only, has_undo))
+        if sizes is None or isinstance(sizes, Failure):
             return None
-        return [key for key in map(split_name, names) if self._should_flush(key[0])]
+        return {key: size_bytes for key, size_bytes in sizes.items() if self._should_flush(key[0])}
 
     async def _drop_buckets(
         self, scope: _BucketScope, by: Author | None = None, is_partial: bool = False

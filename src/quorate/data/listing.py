@@ -9,6 +9,8 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
+from msgspec.structs import replace
+
 from quorate.base import databases, steps
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
@@ -16,10 +18,12 @@ from quorate.base.keyspace import ALL_BUCKETS, split_name
 from quorate.base.limits import COMMAND_BYTES_MAX, LIST_PAGE_KEYS_MAX
 from quorate.data.fan_out import for_each
 from quorate.data.key_patterns import KeyPattern
+from quorate.data.keys import Key
 from quorate.data.session import Failed, Session
 from quorate.data.types import generic
 from quorate.interface.reports.bucket_sizes import ClusterSizes
 from quorate.interface.store import Store
+from quorate.values.key_summary import summary_of
 
 LISTED_KEYS_MAX: Final = 10_000
 """A database of up to this many keys is counted with quorum reads, which see every write and expiry at once."""
@@ -95,11 +99,26 @@ class NamePages:
 
 
 async def list_writable_if_few(
-    session: Session, pattern: KeyPattern, limit: int, only: Sequence[bytes]
-) -> list[bytes] | None:
-    """Return all matching names in the buckets that the user may write, or None if one page cannot hold them."""
-    found, cursor = await _list_page(session, pattern, "", limit, True, only)
-    return None if cursor else found
+    session: Session, pattern: KeyPattern, limit: int, only: Sequence[bytes], with_sizes: bool
+) -> dict[Key, int] | None:
+    """Return all keys in the pattern's buckets that the user may write, or None if one page cannot hold them.
+
+    Each has the size of its name and value if `with_sizes`, and otherwise 0.
+    """
+    rights = session.account.rights(True)
+    buckets = sorted(only) or pattern.buckets(rights)
+    found: dict[Key, int] = {}
+    for bucket in [ALL_BUCKETS] if buckets is None else buckets:
+        if len(found) >= limit:
+            return None
+        page = await session.keys(replace(pattern.request(bucket, limit - len(found), "", rights), values=with_sizes))
+        session.renew_rights()
+        if page.cursor:
+            return None
+        for place, name in enumerate(page.keys):
+            key = split_name(name) if bucket == ALL_BUCKETS else (bucket, name)
+            found[key] = summary_of(key[1], page.results[place]).size_bytes if with_sizes else 0
+    return found
 
 
 async def scan(

@@ -9,8 +9,9 @@ import msgspec
 
 from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS
-from quorate.metadata.bucket_epochs import Author, is_wildcard, names_matching
+from quorate.metadata.bucket_epochs import Author
 from quorate.metadata.undo import KeptVersions
+from quorate.metadata.undo_losses import shown_name, without_implied
 from quorate.metadata.users import Account
 
 NAMES_MAX: Final = 100
@@ -35,6 +36,8 @@ class UndoDocument(msgspec.Struct, frozen=True):
     """How many keys it has removed. Null if they were not all counted, or if the user may read only some."""
     flushed_again: bool
     """True if some of the buckets have had a later flush or deletion, which cannot be undone."""
+    size_bytes: int | None = None
+    """The size of one copy of the keys. Null if `keys` is, and below feature level 14."""
 
 
 class RollbackPreview(msgspec.Struct, frozen=True):
@@ -52,6 +55,8 @@ class RollbackPreview(msgspec.Struct, frozen=True):
     left_out: list[str]
     """Buckets of the same flush that stay as they are, because they keep other keys, or none."""
     flushed_again: bool
+    lost: list[str] = []
+    """Describes the deleted keys of these buckets that were dropped early, largest first."""
 
 
 class UndoAdmin(Protocol):
@@ -72,14 +77,9 @@ class UndoAdmin(Protocol):
         flush or deletion. Such a request is safe to repeat."""
 
 
-def shown_name(name: bytes) -> str:
-    return "*" if name == ALL_BUCKETS else name.removesuffix(b":").decode(errors="replace")
-
-
 def describe_undo(versions: KeptVersions, number: int, names: list[bytes]) -> UndoDocument:
     """Describe the `Undo` with this id, as far as it concerns the buckets and wildcards `names`."""
     undo = (versions.epochs.undos or {})[number]
-    implied = set(names_matching(names, [name for name in names if not is_wildcard(name)]))
     return UndoDocument(
         id=number,
         command=undo.by.command,
@@ -87,9 +87,10 @@ def describe_undo(versions: KeptVersions, number: int, names: list[bytes]) -> Un
         address=undo.by.address,
         at_ms=undo.at_ms,
         until_ms=min(versions.until_ms(name) or 0 for name in names),
-        buckets=sorted(shown_name(name) for name in names if name not in implied)[:NAMES_MAX],
+        buckets=sorted(map(shown_name, without_implied(names)))[:NAMES_MAX],
         keys=undo.keys,
         flushed_again=any(versions.epochs.entry(name).flushed_again for name in names),
+        size_bytes=undo.size_bytes,
     )
 
 
@@ -114,6 +115,7 @@ def list_undos(versions: KeptVersions, account: Account) -> list[UndoDocument]:
     for number, names in sorted(names_by_undo.items(), reverse=True):
         readable = [name for name in names if _may_read(account, name)]
         if readable and (document := describe_undo(versions, number, readable)).keys != 0:
-            keys = document.keys if readable == names else None
-            found.append(document if account.everything else msgspec.structs.replace(document, keys=keys, address=""))
+            if readable != names:
+                document = msgspec.structs.replace(document, keys=None, size_bytes=None)
+            found.append(document if account.everything else msgspec.structs.replace(document, address=""))
     return found

@@ -30,7 +30,7 @@ from quorate.base.errors import CallerError
 from quorate.base.failure import Code, CodedError
 from quorate.base.keyspace import ALL_BUCKETS, bucket_epoch_of, bucket_name, stored_bucket
 from quorate.base.limits import BUCKET_NAME_BYTES_MAX
-from quorate.base.ranges import Bucket, Count, Text
+from quorate.base.ranges import COUNT_MAX, Bucket, Count, Text
 
 T = TypeVar("T")
 
@@ -39,6 +39,8 @@ ENTRIES_MAX: Final = 20_000
 individually."""
 FREED_TOGETHER_MAX: Final = 128
 """The most empty buckets whose entries are removed in one ring change."""
+LOSSES_MAX: Final = 256
+LOSS_NAMES_MAX: Final = 8
 LOAD_CANCELLED_ERROR: Final = "the load was cancelled: the bucket was deleted, or another load of it has started"
 NOTHING_KEPT_ERROR: Final = "there is nothing to roll back to"
 _WILDCARD_SUFFIX: Final = b"*:"
@@ -90,6 +92,10 @@ class Author(msgspec.Struct, frozen=True, array_like=True):
     def is_deletion(self) -> bool:
         return self.command in ("bucket delete", "DeleteTable")
 
+    @property
+    def is_flush(self) -> bool:
+        return self.command in ("FLUSHALL", "FLUSHDB")
+
 
 class Undo(msgspec.Struct, frozen=True, array_like=True):
     """A change that a rollback can undo. Its id is the version of the ring that has made the change."""
@@ -100,6 +106,27 @@ class Undo(msgspec.Struct, frozen=True, array_like=True):
     """The number of keys that it has removed. None if they could not all be counted."""
     is_partial: bool = False
     """True if the same flush has deleted other keys one by one."""
+    size_bytes: Count | None = None
+    """The size of one copy of these keys. None if they were not counted, and below feature level 14."""
+
+    @property
+    def weight(self) -> tuple[int, int]:
+        """Orders changes by how much they have removed. An unknown size counts as the largest."""
+        size_bytes = COUNT_MAX if self.size_bytes is None and self.keys != 0 else self.size_bytes or 0
+        return size_bytes, COUNT_MAX if self.keys is None else self.keys
+
+
+LossReason = Literal["smaller", "replaced", "limit", "space", "outage", "pruned", "load"]
+
+
+class Loss(msgspec.Struct, frozen=True, array_like=True):
+    """Keys that the change `id` has removed, and that were dropped before `until_ms` (`undo_losses`)."""
+
+    id: Count
+    undo: Undo
+    buckets: Annotated[tuple[Bucket, ...], Meta(max_length=LOSS_NAMES_MAX)]
+    reason: LossReason
+    until_ms: Count
 
 
 class EpochEntry(msgspec.Struct, frozen=True, array_like=True):
@@ -154,6 +181,8 @@ class BucketEpochs(msgspec.Struct, frozen=True):
     """The latest `EpochEntry.changed` among the removed entries. Unset below feature level 12."""
     undos: Annotated[dict[Count, Undo], Meta(max_length=ENTRIES_MAX + 1)] | UnsetType = UNSET
     """The changes to which entries refer, by id. Unset if there are none."""
+    losses: Annotated[list[Loss], Meta(max_length=LOSSES_MAX)] | UnsetType = UNSET
+    """Unset if there are none, and below feature level 14."""
 
     @property
     def complete_after(self) -> int:

@@ -4,16 +4,15 @@ A flush gives its buckets a new live epoch (`bucket_epochs`). In a bucket with t
 the previous epoch, and the entry refers to an `Undo` that describes the flush. A rollback exchanges the two epochs, so
 it takes the same time for any number of keys. It is recorded like a flush, and can be undone in turn.
 
-A bucket has only one previous epoch, so a second flush must choose. For example, FLUSHALL deletes a million keys, the
-application writes fifty, and the same script runs again. The bucket is *nearly empty*, so the million stay, and the
-entry is marked `flushed_again`. Further small flushes would change nothing in the ring. They may therefore delete key
-by key, which keeps test suites fast.
+A bucket has only one previous epoch, so a second flush must choose, and keeps the version with more bytes. If that is
+the older one, the entry is marked `flushed_again`. Further small flushes would change nothing in the ring. They may
+therefore delete key by key, which keeps test suites fast. `undo_losses` records what is dropped early.
 """
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -21,34 +20,40 @@ from msgspec.structs import replace
 from quorate.base.databases import FUNCTIONS_BUCKET
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import ALL_BUCKETS
-from quorate.base.plain_text import printable
+from quorate.base.limits import KIB, MIB
 from quorate.base.ranges import COUNT_MAX
 from quorate.dynamo.ring.buckets import BucketSettings, BucketTable
 from quorate.metadata.bucket_epochs import (
-    NOTHING_KEPT_ERROR,
     Author,
     BucketEpochs,
     EpochEntry,
+    Loss,
+    LossReason,
     Undo,
-    is_wildcard,
     names_matching,
 )
 from quorate.metadata.size_limits import is_in_database
-from quorate.metadata.table_names import BUCKET_PREFIX
+from quorate.metadata.undo_losses import new_loss, with_losses
 
 FEW_KEYS: Final = 100
+FEW_BYTES: Final = 64 * KIB
+UNRECORDED_BYTES_MAX: Final = MIB
+"""The most that a repeated flush may delete key by key."""
 NEARLY_EMPTY_FACTOR: Final = 10
 UNDOS_MAX: Final = 1_000
 """The most flushes and deletions that can be undone. Beyond this, the smallest are pruned."""
 SMALL_UNDOS_MAX: Final = 32
-"""The most of those that have up to `FEW_KEYS` keys. Each table that a test suite deletes would otherwise stay in the
-ring, and slow down every change of it."""
-_AMBIGUOUS_ERROR: Final = "nothing was changed: name a bucket, or give an --id from `quorate bucket list`"
+"""The most of those that are within `FEW_KEYS` and `FEW_BYTES`, besides the latest. Each table that a test suite
+deletes would otherwise stay in the ring, and slow down every change of it."""
 
 
 class KeyCounts(NamedTuple):
     by_bucket: dict[bytes, int]
+    bytes_by_bucket: dict[bytes, int]
     is_complete: bool
+
+    def is_large(self, name: bytes) -> bool:
+        return self.by_bucket.get(name, 0) > FEW_KEYS or self.bytes_by_bucket.get(name, 0) > FEW_BYTES
 
 
 class EpochCounts(NamedTuple):
@@ -59,17 +64,17 @@ class EpochCounts(NamedTuple):
     previous: KeyCounts
 
 
-def is_nearly_empty(live_keys: int, kept_keys: int) -> bool:
-    return live_keys <= min(FEW_KEYS, kept_keys) or live_keys * NEARLY_EMPTY_FACTOR < kept_keys
-
-
 class KeptVersions:
     """The previous epochs in one ring. Methods with a `version` return the epochs for the ring of that version."""
 
-    def __init__(self, buckets: BucketTable, epochs: BucketEpochs, evicts_any_key: bool = False) -> None:
+    def __init__(
+        self, buckets: BucketTable, epochs: BucketEpochs, evicts_any_key: bool = False, records_losses: bool = False
+    ) -> None:
         self._buckets = buckets
         self._evicts_any_key = evicts_any_key
         self.epochs = epochs
+        self.records_losses = records_losses
+        """True from feature level 14, at which the ring holds sizes and losses."""
 
     def undo_s(self, name: bytes) -> int:
         """The property `undo` of a bucket or wildcard. One from which `maxmemory` may evict any key inherits none."""
@@ -102,16 +107,45 @@ class KeptVersions:
         names = (ALL_BUCKETS, *self.epochs.buckets, *self._buckets.buckets, *more)
         return {name: self.epochs.entry(name) for name in names}
 
-    def may_flush_by_key(self, keys_by_bucket: Mapping[bytes, int]) -> bool:
-        """True if a flush of these few keys would neither keep them, nor have anything to record."""
-        totals: Counter[Undo] = Counter()
-        for name, keys in keys_by_bucket.items():
-            if self.undo_s(name):
-                undo = self.epochs.undo_of(name)
-                if undo is None or not self.epochs.entry(name).flushed_again:
+    def undos(self) -> dict[int, Undo]:
+        """The flushes, deletions and rollbacks that can be undone, by id."""
+        return {number: one for number, one in (self.epochs.undos or {}).items() if one.by.command != "load"}
+
+    def names_of(self, number: int) -> list[bytes]:
+        return [name for name, entry in self.entries().items() if entry.undo == number]
+
+    def with_size(self, undo: Undo, counts: KeyCounts, is_counted: Callable[[bytes], bool]) -> Undo:
+        if not counts.is_complete:
+            return replace(undo, keys=None, size_bytes=None)
+        names = list(filter(is_counted, counts.by_bucket))
+        size_bytes = sum(counts.bytes_by_bucket[name] for name in names) if self.records_losses else None
+        return replace(undo, keys=sum(counts.by_bucket[name] for name in names), size_bytes=size_bytes)
+
+    def may_flush_by_key(self, counts: KeyCounts, by: Author) -> bool:
+        """True if a flush of these few keys would neither keep them, nor have anything new to record."""
+        names_by_undo: dict[Undo, list[bytes]] = defaultdict(list)
+        for name in filter(self.undo_s, counts.by_bucket):
+            undo = self.epochs.undo_of(name)
+            if undo is None or not self._has_recorded_repeat(name, by):
+                return False
+            names_by_undo[undo].append(name)
+        for undo, names in names_by_undo.items():
+            size_bytes = sum(counts.bytes_by_bucket[name] for name in names)
+            if undo.size_bytes is None:
+                keys = sum(counts.by_bucket[name] for name in names)
+                if size_bytes > FEW_BYTES or (undo.keys is not None and keys > undo.keys):
                     return False
-                totals[undo] += keys
-        return all(is_nearly_empty(keys, _keys_or_many(undo)) for undo, keys in totals.items())
+            elif size_bytes > min(undo.size_bytes, FEW_BYTES if undo.by.command == "load" else UNRECORDED_BYTES_MAX):
+                return False
+        return True
+
+    def _has_recorded_repeat(self, name: bytes, by: Author) -> bool:
+        entry = self.epochs.entry(name)
+        if not entry.flushed_again or not self.records_losses:
+            return entry.flushed_again
+        # A FLUSHDB after a FLUSHALL is no repeat, and may find the previous epoch of its own database empty.
+        commands = (by.command, "FLUSHDB")
+        return any(one.id == entry.live and one.undo.by.command in commands for one in self.epochs.losses or ())
 
     def keeping(self, emptied: BucketEpochs, counts: EpochCounts, undo: Undo, version: int) -> BucketEpochs:
         """Amend `emptied`, the result of a flush or deletion for good, so that it can be undone."""
@@ -120,6 +154,9 @@ class KeptVersions:
             return emptied.entry(name).live == version and self.undo_s(name) > 0
 
         choice = _Choice(self.epochs, counts, is_covered, undo.by)
+        load = self.with_size(
+            Undo(Author("load")), counts.previous, lambda name: is_covered(name) and not self.epochs.entry(name).undo
+        )
         entries = {}
         undos = {}
         for name, old in self.entries([*emptied.buckets, *choice.exceptions]).items():
@@ -127,18 +164,49 @@ class KeptVersions:
             if is_covered(name) and choice.keeps_older(name):
                 # A load has recorded nothing. Its epoch's id is a ring version too, so no flush has the same id.
                 number = old.undo or max(old.live, old.previous or 0)
-                undos[number] = self.epochs.undo_of(name) or Undo(Author("load"), 0, choice.kept_keys[0])
+                undos[number] = self.epochs.undo_of(name) or load
                 new = replace(new, previous=old.previous, undo=number, flushed_again=True)
             elif is_covered(name):
                 new = replace(new, previous=old.live, undo=version, flushed_again=False)
             entries[name] = new
-        live = counts.live.by_bucket
-        keys = sum(live[name] for name in live if is_covered(name) and not choice.keeps_older(name))
-        undos[version] = replace(undo, keys=keys if counts.live.is_complete else None)
+        undos[version] = self.with_size(
+            undo, counts.live, lambda name: is_covered(name) and not choice.keeps_older(name)
+        )
         epochs = self.epochs.with_undos(entries, undos, version)
-        return KeptVersions(self._buckets, epochs, self._evicts_any_key)._within_limits(version)
+        # With outdated counts, the keys belong to a concurrent flush, which has kept them.
+        unkept = [
+            name
+            for name in (counts.live.by_bucket if counts.live.is_complete else entries)
+            if is_covered(name) and choice.keeps_older(name) and not choice.is_outdated(name)
+        ]
+        if unkept and self.records_losses:
+            lost = self.with_size(undo, counts.live, set(unkept).__contains__)
+            epochs = with_losses(epochs, [self._loss(version, lost, unkept, "smaller")])
+        epochs = self.noting_losses(epochs, "replaced", counts.previous)
+        return KeptVersions(self._buckets, epochs, self._evicts_any_key, self.records_losses)._within_limits(version)
 
-    def noting_unkept(self, emptied: BucketEpochs, version: int) -> BucketEpochs:
+    def _loss(self, number: int, undo: Undo, names: list[bytes], reason: LossReason) -> Loss:
+        return new_loss(number, undo, names, reason, max(map(self.undo_s, names)))
+
+    def noting_losses(self, after: BucketEpochs, reason: LossReason, kept: KeyCounts | None = None) -> BucketEpochs:
+        """Record in `after` which of this ring's kept keys it drops. `kept` has their sizes, if they were counted."""
+        undos = self.undos()
+        if not self.records_losses or not undos:
+            return after
+        counts = kept if kept and kept.is_complete else KeyCounts({}, {}, False)
+        names_by_undo: dict[int, list[bytes]] = defaultdict(list)
+        for name in counts.by_bucket if counts.is_complete else self.entries(after.buckets):
+            entry = self.epochs.entry(name)
+            if entry.undo in undos and undos[entry.undo].keys != 0 and entry.previous not in after.entry(name).kept():
+                names_by_undo[entry.undo].append(name)
+        losses = []
+        for number, names in names_by_undo.items():
+            is_part = number in (after.undos or {})
+            undo = self.with_size(undos[number], counts, set(names).__contains__) if is_part else undos[number]
+            losses.append(self._loss(number, undo, names, reason))
+        return with_losses(after, losses)
+
+    def noting_unkept(self, emptied: BucketEpochs, undo: Undo, version: int) -> BucketEpochs:
         """Record a flush that must delete key by key, instead of resulting in `emptied`. Raises `CallerError` if there
         is nothing to record."""
         entries = self.entries(emptied.buckets)
@@ -147,16 +215,26 @@ class KeptVersions:
             for name, entry in entries.items()
             if entry.undo and not entry.flushed_again and emptied.entry(name).live == version
         }
-        if not marked:
+        epochs = self.epochs.with_undos(entries | marked, {}, version) if marked else self.epochs
+        names = [name for name in entries if emptied.entry(name).live == version and self.undo_s(name)]
+        losses = [self._loss(version, undo, names, "outage")] if names and self.records_losses else []
+        is_repeat = any(
+            (one.id, one.reason, one.buckets) == (version - 1, new.reason, new.buckets)
+            for one in epochs.losses or ()
+            for new in losses
+        )
+        if not marked and (is_repeat or not losses):
             raise CallerError("these buckets keep no earlier keys")
-        return self.epochs.with_undos(entries | marked, {}, version)
+        return with_losses(epochs, losses)
 
     def _within_limits(self, version: int) -> BucketEpochs:
-        undos = self.epochs.undos or {}
-        keys = {number: _keys_or_many(undos[number]) for number in sorted(undos) if undos[number].by.command != "load"}
-        small = [number for number in keys if keys[number] <= FEW_KEYS and undos[number].by.command != "rollback"]
-        surplus = {*small[:-SMALL_UNDOS_MAX], *sorted(keys, key=keys.__getitem__)[:-UNDOS_MAX]}
-        return self.pruned(lambda name: self.epochs.entry(name).undo in surplus, version) if surplus else self.epochs
+        undos = self.undos()
+        earlier = sorted(undos.keys() - {version}, key=lambda number: (undos[number].weight, number))
+        small = [number for number in earlier if _is_small(undos[number]) and undos[number].by.command != "rollback"]
+        surplus = {*small[:-SMALL_UNDOS_MAX], *earlier[:-UNDOS_MAX]}
+        if not surplus:
+            return self.epochs
+        return self.noting_losses(self.pruned(lambda name: self.epochs.entry(name).undo in surplus, version), "limit")
 
     def pruned(self, is_due: Callable[[bytes], bool], version: int) -> BucketEpochs:
         entries = {
@@ -165,77 +243,13 @@ class KeptVersions:
         }
         return self.epochs.with_undos(entries, {}, version)
 
-    def undo_to_roll_back(self, name: bytes, wanted: int = 0) -> int:
-        """The id of the `Undo` that a rollback of `name` reverts, or 0 for a load. Raises `CallerError`.
-
-        `ALL_BUCKETS` means the flush or restore that covered all buckets, or else the latest flush or rollback.
-        """
-        undos = {number: one for number, one in (self.epochs.undos or {}).items() if one.by.command != "load"}
-        entry = self.epochs.entry(name)
-        if wanted:
-            if wanted not in undos or (name != ALL_BUCKETS and entry.undo != wanted):
-                raise CallerError(
-                    f"nothing is kept under the id {wanted}: it was rolled back, replaced or pruned. "
-                    "`quorate bucket list` shows what can be undone"
-                )
-            return wanted
-        if entry.previous is not None and entry.undo not in undos:
-            return 0
-        number = entry.undo
-        if name == ALL_BUCKETS and (not number or undos[number].by.command == "rollback" or undos[number].keys == 0):
-            number = self._latest_flush(undos)
-        if not number:
-            raise CallerError(f"{NOTHING_KEPT_ERROR}. {self._why_nothing_is_kept(name)}")
-        if name == ALL_BUCKETS and undos[number].is_partial:
-            raise CallerError(
-                "nothing was changed: the flush cannot be undone, because it deleted the always-writable buckets key "
-                f"by key. To bring back only the others: quorate bucket rollback --id {number}"
-            )
-        return number
-
-    def _latest_flush(self, undos: Mapping[int, Undo]) -> int:
-        """The id of the latest flush, or of its rollback, or 0. Raises `CallerError` if that would be a guess."""
-        flushes = [number for number, undo in undos.items() if not undo.by.is_deletion]
-        latest = max(flushes, default=0)
-        if latest and self._has_deletion_or_load_after(latest):
-            raise CallerError(_AMBIGUOUS_ERROR)
-        if not latest or undos[latest].by.command != "rollback":
-            return latest
-        name, *others = [name for name, entry in self.entries().items() if entry.undo == latest]
-        if others or is_wildcard(name):
-            return latest
-        # One bucket was rolled back. If it was part of a flush, continue with that flush's other buckets.
-        flush = self.epochs.entry(name).previous or 0
-        if flush not in flushes:
-            raise CallerError(_AMBIGUOUS_ERROR)
-        return flush
-
-    def _has_deletion_or_load_after(self, version: int) -> bool:
-        undos = self.epochs.undos or {}
-        return self.epochs.swapped > version or any(
-            number > version and undos[number].by.is_deletion for number in undos
-        )
-
-    def _why_nothing_is_kept(self, name: bytes) -> str:
-        for meant in (BUCKET_PREFIX + name, b"redis-db-" + name):
-            if self.epochs.undo_of(meant) is not None:
-                return f"Did you mean the bucket '{printable(meant)}'?"
-        if name == ALL_BUCKETS and self.epochs.keeps_several(name):
-            return "--all undoes only a flush, or a restore of all buckets. Name a bucket from `quorate bucket list`"
-        if not self.undo_s(name):
-            return "With undo=0, as in a cache that evicts, a flush or deletion cannot be undone. Restore a backup"
-        return (
-            f"Deleted keys are kept for undo={self.undo_s(name)} seconds, unless they are pruned, a disk is short of "
-            "space, or several nodes are down during a flush. `quorate bucket list` shows what can be undone"
-        )
-
     def rolled_back(self, name: bytes, number: int, undo: Undo, version: int) -> BucketEpochs:
         """Revert the `Undo` with this id in the bucket `name`, or in all its buckets. `undo` describes the rollback."""
         if not number:
             return self.epochs.rolled_back(name, version)
         entries = self.entries([name])
         # Flushes spare functions. Those that were first loaded later share the flush's entry, but must stay too.
-        is_flush = (self.epochs.undos or {})[number].by.command.startswith("FLUSH")
+        is_flush = (self.epochs.undos or {})[number].by.is_flush
         for one in [one for one in entries if not (is_flush and one == FUNCTIONS_BUCKET)] if not name else [name]:
             old = entries[one]
             if old.undo == number and old.previous is not None:
@@ -248,8 +262,13 @@ def _may_be_evicted(settings: BucketSettings) -> bool:
     return not (settings.read_only or settings.max_size or settings.when_full == "refuse")
 
 
-def _keys_or_many(undo: Undo) -> int:
-    return COUNT_MAX if undo.keys is None else undo.keys
+def _is_small(undo: Undo) -> bool:
+    return undo.keys is not None and undo.keys <= FEW_KEYS and (undo.size_bytes or 0) <= FEW_BYTES
+
+
+def weights_of(counts: KeyCounts) -> Counter[bytes]:
+    """Weigh buckets by their bytes, since one key can hold a whole queue."""
+    return Counter(counts.bytes_by_bucket)
 
 
 class _Choice:
@@ -265,22 +284,26 @@ class _Choice:
         self._epochs = epochs
         self._counts = counts
         self._by = by
-        self._live_keys: dict[int, int] = defaultdict(int)
-        self.kept_keys: dict[int, int] = defaultdict(int)
+        self._live_bytes: dict[int, int] = defaultdict(int)
+        self._kept_bytes: dict[int, int] = defaultdict(int)
         """Both are totals by `EpochEntry.undo`."""
-        live = Counter(counts.live.by_bucket)
-        kept = Counter(counts.previous.by_bucket)
+        live = weights_of(counts.live)
+        kept = weights_of(counts.previous)
         self._deletes_keys = any(map(is_covered, +live))
         names = [name for name in live + kept if is_covered(name) and epochs.entry(name).previous is not None]
         for name in names:
-            self._live_keys[epochs.entry(name).undo] += live[name]
-            self.kept_keys[epochs.entry(name).undo] += kept[name]
+            self._live_bytes[epochs.entry(name).undo] += live[name]
+            self._kept_bytes[epochs.entry(name).undo] += kept[name]
         self.exceptions: dict[bytes, bool] = {}
         for name in names if counts.live.is_complete and counts.previous.is_complete else ():
-            if kept[name] > FEW_KEYS and is_nearly_empty(live[name], kept[name]):
+            if counts.previous.is_large(name) and NEARLY_EMPTY_FACTOR * live[name] < kept[name]:
                 self.exceptions[name] = True
-            elif live[name] > FEW_KEYS and not kept[name]:
+            elif counts.live.is_large(name) and not kept[name]:
                 self.exceptions[name] = False
+
+    def is_outdated(self, name: bytes) -> bool:
+        """True if the bucket was flushed after its count. A cluster client sends its flush to all nodes together."""
+        return self._epochs.entry(name).live != self._counts.epochs.entry(name).live
 
     def keeps_older(self, name: bytes) -> bool:
         entry = self._epochs.entry(name)
@@ -288,15 +311,19 @@ class _Choice:
         is_load = undo is None or undo.by.command == "load"
         if entry.previous is None or (is_load and self._by.is_deletion):
             return False
-        if entry.live != self._counts.epochs.entry(name).live:
-            # The counts are outdated. A cluster client causes this, by sending its flush to all nodes together.
+        if self.is_outdated(name):
             return not is_load and not entry.rolled_back
         if name in self.exceptions:
             return self.exceptions[name]
-        live = self._live_keys[entry.undo]
-        kept = self.kept_keys[entry.undo]
-        if not self._counts.previous.is_complete and not kept:
-            kept = COUNT_MAX if undo is None else _keys_or_many(undo)
+        live = self._live_bytes[entry.undo]
+        kept = self._kept_bytes[entry.undo]
+        if not self._counts.previous.is_complete:
+            recorded = COUNT_MAX if undo is None else undo.weight[0]
+            kept = kept if kept and recorded == COUNT_MAX else recorded
         if not kept and self._deletes_keys:
             return False  # Keeping an empty version would split this flush, and a rollback could pick the wrong part.
-        return is_nearly_empty(live, kept) and (self._counts.live.is_complete or kept > FEW_KEYS)
+        if not self._counts.live.is_complete and undo is not None and _is_small(undo):
+            return False
+        if is_load:  # Its version never expires, so it must not stand in the way of every later flush.
+            return live <= min(FEW_BYTES, kept) or NEARLY_EMPTY_FACTOR * live < kept
+        return live <= kept

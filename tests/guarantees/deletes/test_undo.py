@@ -7,6 +7,7 @@ from functools import partial
 
 import pytest
 
+from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.options import NodeOptions
 from quorate.base.read_only import Cause
 from quorate.data import flush
@@ -61,6 +62,12 @@ class UndoCluster(TableCluster):
 
     def refuses_rollback(self, bucket="", *more):
         return isinstance(self.redis("KV.SWAP", "ROLLBACK", bucket, *more), Exception)
+
+    def flush_database(self, number):
+        assert session_of(self, 1).pipeline(("SELECT", number), ("FLUSHDB",)) == [b"OK", b"OK"]
+
+    def undo_latest(self):
+        self.roll_back("", self.document("KV.UNDO", "", "LATEST")["undoes"]["id"])
 
     def undos(self):
         return self.document("KV.UNDO")["undo"]
@@ -117,6 +124,7 @@ def test_a_flush_that_is_sent_to_all_nodes_together_can_be_undone(conflicts):
     for client in clients:
         client.send(("FLUSHALL",))
     assert {client.reply() for client in clients} == {b"OK"}
+    assert cluster.document("KV.UNDO", "", "LATEST")["returned_keys"] == 20
     cluster.roll_back()
     assert cluster.names() == before
 
@@ -313,17 +321,75 @@ def test_a_node_that_is_short_of_space_prunes_the_kept_keys(caplog):
     cluster.flush()
     cluster.nodes[3].read_only_mode.enter(Cause.NEARLY_FULL, "the disk is full")
     cluster.run_until(lambda: not count_stored_records(cluster), step_ms=200)
-    assert cluster.refuses_rollback()
+    assert cluster.refuses_rollback() and "FLUSHALL" in str(cluster.redis("KV.UNDO", "a"))
     assert any(record.name.endswith(".undo") for record in caplog.records)
 
 
-def test_small_deletions_displace_only_each_other(monkeypatch):
+def test_the_smallest_deletions_are_dropped_first_and_named(monkeypatch, caplog):
     monkeypatch.setattr(undo, "SMALL_UNDOS_MAX", 2)
     cluster = UndoCluster()
-    for bucket, count in (("large", 10), ("a", 1), ("b", 1), ("c", 1)):
+    cluster.redis("SET", "heavy:k", "v" * 70_000)
+    cluster.document("KV.DROP", "heavy")
+    for bucket, count in (("large", 10), ("a", 4), ("tiny", 1), ("b", 3), ("c", 1)):
         cluster.fill(bucket, count)
         cluster.document("KV.DROP", bucket)
-    assert [one["buckets"] for one in cluster.undos()] == [["c"], ["b"], ["large"]]
+    assert [one["buckets"] for one in cluster.undos()] == [["c"], ["b"], ["a"], ["large"], ["heavy"]]
+    assert "bucket delete of tiny" in str(cluster.redis("KV.SWAP", "ROLLBACK", "tiny"))
+    assert any("bucket delete of tiny" in line for line in caplog.messages)
+    cluster.wait(hours=1.1)
+    cluster.run_until(lambda: not cluster.nodes[1].view.bucket_epochs.losses, step_ms=500)
+
+
+@BOTH_KINDS
+@pytest.mark.sample(4)
+@pytest.mark.parametrize("more", [{}, {"level": LEVEL_0_14}], ids=["newest level", "level 13"])
+@pytest.mark.parametrize("flushes_before", [0, 3])
+@pytest.mark.parametrize("write", [("SET", "v" * 90_000), ("SADD", *(f"{at:0100}" for at in range(900)))])
+def test_one_large_key_outweighs_several_small_ones(conflicts, more, flushes_before, write):
+    cluster = UndoCluster(conflicts, **more)
+    for turn in range(flushes_before + 3):
+        cluster.redis(write[0], "a:jobs", *write[1:]) if turn == flushes_before else cluster.fill("a", 3)
+        cluster.flush()
+    assert bool(cluster.document("KV.UNDO", "")["lost"]) == (not more)
+    cluster.roll_back()
+    assert cluster.names() == {b"a:jobs"}
+
+
+@BOTH_KINDS
+@pytest.mark.parametrize("repeats", [1, 3])
+def test_a_later_flushdb_is_undone_without_an_older_flushall(conflicts, repeats):
+    cluster = UndoCluster(conflicts)
+    for count in (20, 1, 1)[:repeats]:
+        cluster.fill("old", count)
+        cluster.flush()
+    live = cluster.fill("live", 8)
+    flushed = cluster.fill("redis-db-1", 2)
+    cluster.flush_database(1)
+    assert cluster.refuses_rollback()
+    cluster.undo_latest()
+    assert isinstance(cluster.redis("KV.UNDO", "", "LATEST"), Exception)
+    assert cluster.names() == live and cluster.redis("EXISTS", *flushed) == 2
+
+
+def test_an_older_flush_is_not_undone_in_place_of_one_that_was_not_kept():
+    cluster = UndoCluster()
+    cluster.fill("redis-db-1", 20)
+    cluster.flush()
+    cluster.fill("redis-db-1", 8)
+    cluster.flush_database(1)
+    for command in (("KV.UNDO", "", "LATEST"), ("KV.SWAP", "ROLLBACK", "")):
+        refusal = cluster.redis(*command)
+        assert isinstance(refusal, Exception) and "FLUSHDB of redis-db-1" in str(refusal)
+
+
+def test_a_rollback_does_not_hide_a_protected_table():
+    cluster = UndoCluster()
+    before = cluster.fill("a", 3)
+    cluster.flush()
+    cluster.create({"pk": "S"}, DeletionProtectionEnabled=True)
+    assert cluster.refuses_rollback() and cluster.refuses_rollback(f"dynamodb.{TABLE}")
+    cluster.roll_back("a")
+    assert cluster.ask("ListTables")["TableNames"] == [TABLE] and cluster.names() >= before
 
 
 @pytest.mark.sources

@@ -59,9 +59,12 @@ def undo_text(undo: Mapping[str, Any]) -> str:
 
 def print_undos(undos: Sequence[Mapping[str, Any]], count_max: int = UNDOS_SHOWN_MAX) -> None:
     """Print a line for each. If they are too many, prefer the largest, so that a test suite cannot hide a mistake."""
-    largest = sorted(undos, key=lambda undo: (undo["keys"] is None, undo["keys"]), reverse=True)[:count_max]
+    largest = sorted(
+        undos, key=lambda undo: (undo["keys"] is None, undo.get("size_bytes") or 0, undo["keys"]), reverse=True
+    )[:count_max]
     for undo in sorted(largest, key=lambda undo: -undo["id"]):
         keys = "" if undo["keys"] is None else f", {keys_text(undo['keys'])}"
+        keys += f", {undo['size_bytes']:,} bytes" if undo.get("size_bytes") else ""
         command = f"`quorate bucket rollback --id {undo['id']}`"
         show_line(f"can be undone until {time_text(undo['until_ms'])}: {undo_text(undo)}{keys}: {command}")
     if len(undos) > count_max:

@@ -24,6 +24,7 @@ from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.connections.running_jobs import watch_jobs
 from quorate.cli.connections.undos import (
+    UNDOS_SHOWN_MAX,
     ask_about_undo,
     fetch_kept,
     keys_text,
@@ -122,8 +123,9 @@ def _explain_kept_keys(bucket: bytes, cluster: Cluster) -> None:
             click.echo(f"Until {time_text(kept['undoes']['until_ms'])}, {command} brings back {which}.", err=True)
 
 
-@click.command("rollback", epilog="\b\nExamples:\n  quorate bucket rollback prices\n  quorate bucket rollback --all")
+@click.command("rollback", epilog="\b\nExamples:\n  quorate bucket rollback --latest\n  quorate bucket rollback prices")
 @click.argument("bucket", required=False)
+@click.option("--latest", is_flag=True, help="Undo the cluster's latest flush or deletion, and nothing else.")
 @all_option
 @click.option("--id", "undo_id", type=click.IntRange(1), metavar="ID", help="Undo this entry of `quorate bucket list`.")
 @click.option("--dry-run", is_flag=True, help="Only show what would return.")
@@ -132,6 +134,7 @@ def _explain_kept_keys(bucket: bytes, cluster: Cluster) -> None:
 @node_options
 def rollback_command(
     bucket: str | None,
+    latest: bool,
     every: bool,
     undo_id: int | None,
     dry_run: bool,
@@ -144,24 +147,26 @@ def rollback_command(
 
     It undoes FLUSHALL, FLUSHDB, `bucket delete` and DeleteTable for as long as the property `undo` says, and
     `bucket load` and `restore --replace` until `bucket prune`. A table's bucket is dynamodb.TABLE. --all undoes the
-    flush or restore that covered all buckets, or else the latest flush, if no deletion or load has followed it. Keys
-    return with their TTLs and indexes. A deleted table gets a new stream.
+    flush or restore that covered all buckets, or else the latest flush, if no deletion or load has followed it. It
+    refuses if another flush could be meant. Keys return with their TTLs and indexes. A deleted table gets a new stream.
 
-    The keys that are live now are hidden, and kept in the same way, so a second rollback undoes this. With --id, the
-    command is safe to repeat.
+    The keys that are live now are hidden, and kept in the same way, so a second rollback undoes this. With --latest or
+    --id, the command is safe to repeat. It refuses to hide a table with deletion protection.
 
-    A bucket keeps one earlier version. A later flush or deletion replaces it, unless the bucket is nearly empty: it has
-    under a tenth of the kept keys, or at most 100 and no more than are kept. A cluster keeps the 1,000 largest flushes
-    and deletions, but only the latest 32 of those with up to 100 keys.
+    A bucket keeps one earlier version: of two flushes or deletions, the one with more bytes. A cluster keeps the latest
+    and the 1,000 largest, but only the 32 largest of those with up to 100 keys and 64 KiB.
     """
-    name = _chosen_bucket(bucket, every or (undo_id is not None and bucket is None))
-    ids = [] if undo_id is None else [undo_id]
+    if latest == (every or bucket is not None or undo_id is not None):
+        raise click.UsageError("give --latest alone, or name a bucket, or give --all or --id")
+    name = _chosen_bucket(bucket, every or bucket is None)
+    ids: list[bytes | int] = [b"LATEST"] if latest else [] if undo_id is None else [undo_id]
     with cluster.link() as link:
-        preview = link.document("KV.UNDO", name, *ids) if dry_run else ask_about_undo(link, name, *ids)
+        preview = link.document("KV.UNDO", name, *ids) if dry_run or latest else ask_about_undo(link, name, *ids)
     if preview is not None:
         if undo_id is None and _is_pointless(preview):
+            lost = "".join(f": {text}" for text in preview.get("lost", ())[:1])
             raise CallerError(
-                f"nothing was changed: no keys would return to {printable(name) or 'any bucket'}. "
+                f"nothing was changed: no keys would return to {printable(name) or 'any bucket'}{lost}. "
                 "`quorate bucket list` shows what can be undone"
             )
         warn_and_confirm(_rollback_warnings(preview), yes or dry_run, as_json)
@@ -190,6 +195,7 @@ def _rollback_warnings(preview: dict[str, Any]) -> Iterator[str]:
     undo = preview["undoes"]
     if preview["flushed_again"]:
         yield f"the latest flush or deletion cannot be undone. The keys are from before {_undone_text(preview)}"
+    yield from preview.get("lost", ())[:UNDOS_SHOWN_MAX]
     if preview["left_out"]:
         yield f"these buckets keep no keys from that flush, and stay as they are: {names_text(preview['left_out'])}"
     if undo and (preview["hidden_keys"] or not preview["complete"]):

@@ -6,12 +6,19 @@ These checks prevent mistakes. They are not atomic with the command that follows
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from functools import partial
 
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
+from quorate.base.steps import Wait
 from quorate.data.fan_out import for_each
 from quorate.data.session import Session
 from quorate.data.tables.storage import TABLE_DECODER, privileged_session
 from quorate.data.tables.table import DESCRIPTION_KEY, Table
+from quorate.interface.store import Store
+from quorate.interface.undo import RollbackPreview
+from quorate.metadata.bucket_epochs import Author, Undo
+from quorate.metadata.rollback_choice import undo_to_roll_back
 from quorate.metadata.table_names import BUCKET_PREFIX
 
 
@@ -23,6 +30,26 @@ async def check_deletion(session: Session, buckets: Iterable[bytes]) -> None:
         if table is not None and table.protected:
             raise CallerError(
                 f"{_describe_table_bucket(bucket)} with deletion protection. Disable that with UpdateTable first"
+            )
+
+
+async def check_rollback(session: Session, node: Store, name: bytes, undo_id: int) -> None:
+    """Raise `CallerError` if a rollback would hide a protected table. It may undo a load that has replaced one."""
+    tables = [bucket for bucket in node.buckets() if bucket.startswith(BUCKET_PREFIX)]
+    if not tables or not node.serves:
+        return
+    versions = node.admin.undo.versions()
+    number = undo_to_roll_back(versions, name, undo_id)
+    after = versions.rolled_back(name, number, Undo(Author("rollback")), node.ring().version + 1)
+    for bucket in tables:
+        table = await _read_table_in(session, bucket) if after.live(bucket) != versions.epochs.live(bucket) else None
+        if table is None or not table.protected:
+            continue
+        earlier = None if number else await Wait[RollbackPreview | Failure](partial(node.admin.undo.preview, bucket, 0))
+        if not isinstance(earlier, RollbackPreview) or not earlier.returned_keys:
+            raise CallerError(
+                f"nothing was changed: {_describe_table_bucket(bucket)} with deletion protection, which the rollback "
+                "would hide. Roll back other buckets by name, or disable the protection with UpdateTable"
             )
 
 

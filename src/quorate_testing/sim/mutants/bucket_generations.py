@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -69,7 +70,14 @@ def the_previous_bucket_generation_is_removed(patches: Patches) -> None:
 
 @mutant("A repeated flush replaces the keys that the first has kept.", ("model",), WITHOUT_FAULTS, WHY_THESE_OPTIONS)
 def a_repeated_flush_replaces_the_kept_keys(patches: Patches) -> None:
-    patches.replace(undo, "is_nearly_empty", lambda live_keys, kept_keys: False)
+    patches.replace(undo._Choice, "keeps_older", lambda self, name: False)
+
+
+@mutant(
+    "A repeated flush keeps the version with more keys, however small.", ("model",), WITHOUT_FAULTS, WHY_THESE_OPTIONS
+)
+def undo_counts_keys(patches: Patches) -> None:
+    patches.replace(undo, "weights_of", lambda counts: Counter(counts.by_bucket))
 
 
 @mutant("The records of dropped bucket epochs stay on the disks.", ("heal",), WITHOUT_FAULTS, WHY_THESE_OPTIONS)

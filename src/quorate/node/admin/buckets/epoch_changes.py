@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from quorate.base.databases import FUNCTIONS_BUCKET
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
+from quorate.base.feature_level import LEVEL_0_15
 from quorate.base.keyspace import ALL_BUCKETS, check_bucket_name
 from quorate.base.limits import COMMAND_WAIT_MS_MAX
 from quorate.dynamo.gossip.answers import Answers, answers
@@ -29,6 +30,7 @@ from quorate.metadata.bucket_epochs import Author, BucketEpochs, Undo, is_wildca
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.messages import StandingAsk
 from quorate.metadata.placement.regions import format_region
+from quorate.metadata.rollback_choice import undo_to_roll_back
 from quorate.metadata.undo import KeptVersions
 from quorate.metadata.view import NodeView
 from quorate.net.waits import pause
@@ -60,7 +62,9 @@ Change = Callable[[ClusterMetadata, int], BucketEpochs]
 
 
 def kept_versions(metadata: ClusterMetadata) -> KeptVersions:
-    return KeptVersions(metadata.buckets, metadata.bucket_epochs, metadata.redis.evicts_any_key)
+    return KeptVersions(
+        metadata.buckets, metadata.bucket_epochs, metadata.redis.evicts_any_key, metadata.level >= LEVEL_0_15
+    )
 
 
 class BucketEpochChanges(Component):
@@ -109,9 +113,9 @@ class BucketEpochChanges(Component):
                 buckets, version, [*_read_only_buckets(present, buckets), *functions, *spared]
             )
 
-        def unkept(present: ClusterMetadata) -> ClusterMetadata:
+        def unkept(undo: Undo, present: ClusterMetadata) -> ClusterMetadata:
             version = present.ring.version + 1
-            table = kept_versions(present).noting_unkept(flushed(present, version), version)
+            table = kept_versions(present).noting_unkept(flushed(present, version), undo, version)
             return replace(present.next_version(), used_bucket_epochs=table)
 
         async def everywhere() -> Admin | Failure:
@@ -122,7 +126,7 @@ class BucketEpochChanges(Component):
             away = await self._unreachable_members(kinds)
             if away and (needs_all or could_acknowledge(away, _write_quorums(self._view, kinds))):
                 if may_delete_by_key and undo is not None:
-                    await self._decisions.apply(unkept)
+                    await self._decisions.apply(partial(unkept, undo))
                 return self._peers.failure("unavailable", "nothing was deleted: too many members are unreachable", away)
             if holds.holds_any([*buckets, *names_matching(buckets, holds.until_ms)]):
                 return Failure("unavailable", "a backup is being restored")
@@ -166,15 +170,13 @@ class BucketEpochChanges(Component):
     ) -> None:
         """Roll back, as described for `interface.undo.UndoAdmin.roll_back`."""
 
-        def rolled_back(
-            lost: LostDisks, hidden_keys: int | None, present: ClusterMetadata, version: int
-        ) -> BucketEpochs:
+        def rolled_back(lost: LostDisks, hidden: Undo, present: ClusterMetadata, version: int) -> BucketEpochs:
             _check_names([bucket])
             if if_changed and present.bucket_epochs.entry(bucket).changed != if_changed:
                 raise CallerError(BUCKET_CHANGED_TEXT)
             versions = kept_versions(present)
-            undo = Undo(by, self._ports.clock.wall_ms(), hidden_keys)
-            table = versions.rolled_back(bucket, versions.undo_to_roll_back(bucket, undo_id), undo, version)
+            undo = replace(hidden, at_ms=self._ports.clock.wall_ms())
+            table = versions.rolled_back(bucket, undo_to_roll_back(versions, bucket, undo_id), undo, version)
             return _require_whole_transactions(present, table, lost)
 
         async def decided() -> Admin | Failure:
@@ -184,7 +186,7 @@ class BucketEpochChanges(Component):
             versions = kept_versions(self._view.metadata)
             version = self._view.version + 1
             try:
-                after = change(None, self._view.metadata, version)
+                after = change(Undo(by), self._view.metadata, version)
             except CallerError as error:
                 return Failure("caller", str(error))
             # Only the reverted buckets need their members. A load's rollback records nothing, and needs no count.
@@ -192,10 +194,9 @@ class BucketEpochChanges(Component):
 
             async def counted(away: list[int]) -> Change:
                 live = (await self._census.count_epochs(names, away)).live
-                keys = sum(keys for name, keys in live.by_bucket.items() if after.entry(name).undo == version)
-                return partial(change, keys if live.is_complete else None)
+                return partial(change, versions.with_size(Undo(by), live, lambda one: after.entry(one).undo == version))
 
-            return await self._decide_change(names or [bucket], partial(change, None), force, (), counted)
+            return await self._decide_change(names or [bucket], partial(change, Undo(by)), force, (), counted)
 
         run_command(decided(), reply)
 
@@ -247,7 +248,7 @@ class BucketEpochChanges(Component):
                 case "cancel":
                     return table.without_staged(bucket, staged, version)
                 case "prune":
-                    return table.without_previous(bucket, version)
+                    return kept_versions(present).noting_losses(table.without_previous(bucket, version), "pruned")
 
         async def taken() -> Admin | Failure:
             if self._view.region_of and step == "stage" and (failure := self._unreachable_region_failure(bucket)):
@@ -262,7 +263,7 @@ class BucketEpochChanges(Component):
 
         def swapped(present: ClusterMetadata, version: int) -> BucketEpochs:
             _check_names(buckets)
-            return present.bucket_epochs.swapped_in(staged, version)
+            return kept_versions(present).noting_losses(present.bucket_epochs.swapped_in(staged, version), "load")
 
         async def decided() -> Admin | Failure:
             if self._view.region_of:

@@ -11,16 +11,19 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from quorate.base.databases import FUNCTIONS_BUCKET
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS
-from quorate.interface.undo import NAMES_MAX, RollbackPreview, describe_undo, shown_name
+from quorate.interface.undo import NAMES_MAX, RollbackPreview, describe_undo
 from quorate.metadata.bucket_epochs import Author, Undo, names_matching
 from quorate.metadata.contents import ClusterMetadata
+from quorate.metadata.rollback_choice import undo_to_roll_back
 from quorate.metadata.undo import KeptVersions
+from quorate.metadata.undo_losses import loss_text, losses_in, shown_name
 from quorate.net.waits import run
 from quorate.node.admin.buckets.epoch_changes import BucketEpochChanges, kept_versions
 from quorate.node.admin.reports.bucket_census import BucketCensus
@@ -50,10 +53,16 @@ class UndoService(Component):
         self._first_expiry_ms = inf
         self._ring_version = 0
         """The ring from which `_first_expiry_ms` was computed."""
+        self._logged = set(self._view.bucket_epochs.losses or ())
         self._task = node.ports.tasks.add("undo-expiry", self._prune_if_due)
 
     def on_ring(self) -> None:
-        if self._view.bucket_epochs.undos:
+        losses = self._view.bucket_epochs.losses or []
+        for loss in losses:
+            if loss not in self._logged:
+                log.warning("undo: %s", loss_text(loss))
+        self._logged = set(losses)
+        if self._view.bucket_epochs.undos or losses:
             # Do not wait on a full disk: a compaction could end the shortage narrowly, and the keys would then stay.
             self._task.hurry(0 if self._is_short_of_space() else CHECK_INTERVAL_MS)
 
@@ -75,7 +84,7 @@ class UndoService(Component):
             return Failure("unavailable", self._rings.why_not_serving)
         versions = self.versions()
         try:
-            number = versions.undo_to_roll_back(bucket, undo_id)
+            number = undo_to_roll_back(versions, bucket, undo_id)
             after = versions.rolled_back(bucket, number, Undo(Author("rollback")), self._view.version + 1)
         except CallerError as error:
             return Failure("caller", str(error))
@@ -93,6 +102,7 @@ class UndoService(Component):
             for name, entry in (entries.items() if number and bucket == ALL_BUCKETS else ())
             if not is_reverted(name) and (entry.live == number or (name in covered and entry.live > number))
         ]
+        now_ms = self._ports.clock.wall_ms()
         return RollbackPreview(
             undoes=describe_undo(versions, number, names) if number and names else None,
             returned_keys=sum(returned.values()),
@@ -101,6 +111,7 @@ class UndoService(Component):
             buckets=[shown_name(name) for name in sorted(returned, key=lambda name: -returned[name])[:NAMES_MAX]],
             left_out=sorted(left_out)[:NAMES_MAX],
             flushed_again=any(entries[name].flushed_again for name in names),
+            lost=[loss_text(one) for one in losses_in(versions.epochs, names) if one.until_ms > now_ms],
         )
 
     async def _prune_if_due(self) -> float | None:
@@ -111,7 +122,7 @@ class UndoService(Component):
         if self._first_expiry_ms == inf:
             return None
         now_ms = self._ports.clock.wall_ms()
-        if self._is_short_of_space():
+        if self._is_short_of_space() and self.versions().undos():
             if await self._prune_before(inf):
                 log.warning("the disk is short of space: pruned the kept keys, so no flush or deletion can be undone")
         elif (
@@ -129,13 +140,19 @@ class UndoService(Component):
 
         def pruned(present: ClusterMetadata) -> ClusterMetadata:
             versions = kept_versions(present)
-            if _first_expiry_ms(versions) >= until_ms:
+            if _first_expiry_ms(versions) >= until_ms or (until_ms == inf and not versions.undos()):
                 raise CallerError("the keys have already been pruned")
             table = versions.pruned(lambda name: (versions.until_ms(name) or inf) < until_ms, present.ring.version + 1)
+            if until_ms == inf:
+                table = versions.noting_losses(table, "space")
+            else:
+                table = replace(table, losses=[one for one in table.losses or () if one.until_ms >= until_ms] or UNSET)
             return replace(present.next_version(), used_bucket_epochs=table)
 
         return self._view.is_member and await self._decisions.apply(pruned) is None
 
 
 def _first_expiry_ms(versions: KeptVersions) -> float:
-    return min(versions.until_ms(name) or inf for name in versions.entries())
+    """When kept keys expire next, or else the last record of a loss."""
+    losses_ms = max((one.until_ms for one in versions.epochs.losses or ()), default=inf)
+    return min(losses_ms, *(versions.until_ms(name) or inf for name in versions.entries()))

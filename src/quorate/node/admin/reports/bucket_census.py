@@ -178,6 +178,7 @@ class BucketCensus(Component):
 
     async def _count_keys(self, buckets: list[bytes], away: Sequence[int], is_kept: bool) -> KeyCounts:
         found: dict[bytes, int] = {}
+        sizes: dict[bytes, int] = {}
         is_complete = True
         requests = [SizesRequest(bucket) for bucket in buckets]
         for _ in range(EPOCH_PAGES_MAX):
@@ -187,12 +188,13 @@ class BucketCensus(Component):
             after = bytes.fromhex(request.cursor)
             page = await self._collect_page(request, after, request.limit, away, is_kept, EPOCH_TIMEOUT_MS)
             if isinstance(page, Failure):
-                return KeyCounts(found, False)
+                return KeyCounts(found, sizes, False)
             found |= {one.name: one.keys for one in page.buckets}
+            sizes |= {one.name: one.size_bytes for one in page.buckets}
             is_complete &= page.complete
             if page.cursor:
                 requests.append(SizesRequest(request.bucket, page.cursor))
-        return KeyCounts(found, is_complete and not requests)
+        return KeyCounts(found, sizes, is_complete and not requests)
 
     async def _collect_page(
         self,

@@ -25,6 +25,7 @@ from quorate.interface.reports.bucket_sizes import BUCKETS_PER_PAGE_MAX, SizesPa
 from quorate.interface.store import Admin, BucketEpochStep
 from quorate.interface.undo import list_loads, list_undos
 from quorate.metadata.bucket_epochs import Author
+from quorate.metadata.rollback_choice import latest_undo
 
 _SWAPPED_BUCKETS_MAX: Final = 1_000
 _SWAP_STEPS: Final[dict[tuple[bytes, int], BucketEpochStep]] = {
@@ -117,11 +118,14 @@ def _roll_back(connection: RespConnection, bucket: bytes, undo_id: int, force: b
         call.run(Catalog(store).revive_tables(call, version), lambda _: call.pending.tell(result))
 
     by = Author("rollback", call.account.name, connection.state.address)
-    store.admin.undo.roll_back(bucket, undo_id, by, call.pending.unless_failed(on_decided), force)
+    roll_back = call.pending.unless_failed(
+        lambda _: store.admin.undo.roll_back(bucket, undo_id, by, call.pending.unless_failed(on_decided), force)
+    )
+    call.run(protection.check_rollback(call, store, bucket, undo_id), roll_back)
 
 
 def kv_undo(connection: RespConnection, arguments: list[bytes]) -> None:
-    """`KV.UNDO [bucket [id]]` lists what can be undone, or previews a rollback."""
+    """`KV.UNDO [bucket [id | LATEST]]` lists what can be undone, or previews a rollback."""
     undo = connection.store.admin.undo
     if len(arguments) == 1:
         found = list_undos(undo.versions(), connection.state.account)
@@ -131,11 +135,17 @@ def kv_undo(connection: RespConnection, arguments: list[bytes]) -> None:
     require(connection.state.account, Need.ADMIN)
     if arguments[1]:
         check_bucket_name(arguments[1])
-    number = parse_integer(arguments[2], "the id", 1, COUNT_MAX) if len(arguments) == 3 else 0
-    pending = connection.pending_reply()
-    undo.preview(
-        arguments[1], number, pending.unless_failed(lambda one: pending.fill(replies.json(msgspec.to_builtins(one))))
-    )
+    number = 0
+    if len(arguments) == 3:
+        is_latest = arguments[2].upper() == b"LATEST"
+        number = latest_undo(undo.versions()) if is_latest else parse_integer(arguments[2], "the id", 1, COUNT_MAX)
+    call = ClientCall(connection)
+    show = call.pending.unless_failed(lambda one: call.pending.fill(replies.json(msgspec.to_builtins(one))))
+    preview = call.pending.unless_failed(lambda _: undo.preview(arguments[1], number, show))
+    if arguments[1]:  # Other commands use this form to learn what a bucket keeps.
+        preview(None)
+    else:
+        call.run(protection.check_rollback(call, connection.store, arguments[1], number), preview)
 
 
 def _split_force_option(arguments: list[bytes], required: int) -> tuple[list[bytes], bool]:
