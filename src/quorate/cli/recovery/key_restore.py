@@ -35,7 +35,7 @@ from quorate.cli.exit_codes import NotFound
 from quorate.cli.import_export.bulk_client import ClusterAccess
 from quorate.cli.import_export.table_rows import TableTarget
 from quorate.cli.output.jobs import local_job
-from quorate.cli.output.tables import show_document
+from quorate.cli.output.tables import duration_text, show_document
 from quorate.cli.recovery.key_plan import Action, KeyPlan, in_batches
 from quorate.cli.recovery.other_regions import OtherRegions
 from quorate.cli.recovery.record_loader import CONCURRENT_BATCHES, RecordLoader, staged_route
@@ -139,16 +139,24 @@ class KeyRestore:
         counts = self._plan.counts(bucket)
         if any(counts[action] for action in _CHANGES) and link.document("KV.BUCKET", bucket).get("read_only"):
             raise CallerError(read_only_message(bucket))
-        if counts["undated"] and self.window is not None:
+        short_grace_s = None
+        if self.window is not None:
             state = link.document("KV.RESTORE", "BEGIN", 0, bucket)
-            if has_tombstones_since(self.backup, state, bucket, 1000 * time.time() - self.window.start_ms):
+            age_ms = 1000 * time.time() - self.window.start_ms
+            short_grace_s = state["grace_ms"] // 1000 if age_ms > state["grace_ms"] else None
+            if counts["undated"] and has_tombstones_since(self.backup, state, bucket, age_ms):
                 del counts["undated"]
         examples = {
             action: [printable_line(key) for key, _ in islice(self._plan.keys(bucket, action), NAMES_SHOWN_MAX)]
             for action in _CHANGES
         }
         reported: tuple[Action, ...] = (*_CHANGES, "undated", "gone_later", "in_backup", "other_ttl")
-        return {"bucket": printable(bucket), **{action: counts[action] for action in reported}, "examples": examples}
+        return {
+            "bucket": printable(bucket),
+            **{action: counts[action] for action in reported},
+            "examples": examples,
+            "short_grace_s": short_grace_s,
+        }
 
     def _describe(self, plan: dict[str, Any]) -> Iterator[str]:
         subject = f"bucket '{plan['bucket']}':"
@@ -169,6 +177,12 @@ class KeyRestore:
             yield (
                 f"{subject} {plan['gone_later']} keys were deleted or found expired after TO, and stay deleted. "
                 "If they had a wrong TTL, run the command again with a later TO, or use --key"
+            )
+        if plan["short_grace_s"] is not None:
+            effect = "" if plan["undated"] else ". No key of the backup is affected so far"
+            yield (
+                f"{subject} its `grace` of {duration_text(plan['short_grace_s'])} does not reach back to FROM. Nodes "
+                f"forget older deletes, which this restore then cannot undo{effect}"
             )
         if plan["undated"]:
             yield (

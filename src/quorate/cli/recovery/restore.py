@@ -19,7 +19,7 @@ from quorate.cli.import_export.s3 import PathOrS3
 from quorate.cli.recovery.backup import verified_backup
 from quorate.cli.recovery.bucket_restore import BucketRestore
 from quorate.cli.recovery.key_restore import KeyRestore
-from quorate.cli.recovery.time_window import TimeWindow, parse_window
+from quorate.cli.recovery.time_window import TimeWindow, parse_window, zone_notice
 from quorate.interface.backups.backups import ID_FORMAT
 from quorate.interface.partial_transactions import format_bucket_list
 from quorate.metadata.table_names import BUCKET_PREFIX
@@ -175,7 +175,10 @@ def _parse_windows(windows: tuple[tuple[str, str], ...], selection: Selection, n
             "--written-between undoes the writes of every client. Name the buckets with --bucket, or all with "
             "--bucket '*'"
         )
-    return parse_window(*windows[0], time.time())
+    window = parse_window(*windows[0], time.time())
+    if notice := zone_notice(windows[0], window):
+        click.echo(notice, err=True)
+    return window
 
 
 def _latest_backup_before(place: Path | ObjectStore, window: TimeWindow) -> str:

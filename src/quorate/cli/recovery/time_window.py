@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import re
+import time
 from datetime import UTC, datetime
-from typing import NamedTuple
+from datetime import time as time_of_day
+from typing import Final, NamedTuple
 
 import click
 
 from quorate.cli.common.options import duration_in_seconds
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
+
+_UNIX_SECONDS: Final = re.compile(r"[0-9]{10}(\.[0-9]+)?")
 
 
 class TimeWindow(NamedTuple):
@@ -40,19 +44,42 @@ def parse_window(start: str, end: str, now_s: float) -> TimeWindow:
     return TimeWindow(int(1000 * start_s), int(1000 * end_s))
 
 
+def zone_notice(texts: tuple[str, str], window: TimeWindow) -> str:
+    """Name the zone that was assumed for these times. Empty if none was needed."""
+    assumed = [time_ms for text, time_ms in zip(texts, window, strict=True) if _lacks_zone(text)]
+    if not assumed:
+        return ""
+    local = datetime.fromtimestamp(assumed[0] // 1000, UTC).astimezone()
+    start, end = (f"{datetime.fromtimestamp(one // 1000, UTC):%Y-%m-%dT%H:%M:%SZ}" for one in window)
+    advice = ". The nodes log in UTC: for such a time, append Z" if local.utcoffset() else ""
+    return f"assuming this machine's time zone, {local:%Z (%z)}: the window is {start} to {end}{advice}"
+
+
+def _lacks_zone(text: str) -> bool:
+    is_written = text != "now" and duration_in_seconds(text) == text and not _UNIX_SECONDS.fullmatch(text)
+    return is_written and _parse_written_time(text, time.time()).tzinfo is None
+
+
 def _parse_time(text: str, now_s: float) -> float:
     if text == "now":
         return now_s
     if (ago_s := duration_in_seconds(text)) != text:
         return now_s - float(ago_s)
-    if re.fullmatch(r"[0-9]{10}(\.[0-9]+)?", text):
+    if _UNIX_SECONDS.fullmatch(text):
         return float(text)
-    if text[1:2] == ":":
-        text = f"0{text}"
-    today = f"{datetime.fromtimestamp(now_s, UTC).astimezone().date()}T" if text[2:3] == ":" else ""
     try:
-        return datetime.fromisoformat(today + text).timestamp()
+        return _parse_written_time(text, now_s).timestamp()
     except (ValueError, OverflowError):
         raise click.UsageError(
             f"{text!r} is not a time. Use 2026-12-23T16:15:00Z, 16:15, Unix seconds, an age such as 90m, or now"
         ) from None
+
+
+def _parse_written_time(text: str, now_s: float) -> datetime:
+    """A time without a date is today, in the time's own zone."""
+    if text[1:2] == ":":
+        text = f"0{text}"
+    if text[2:3] != ":":
+        return datetime.fromisoformat(text)
+    of_day = time_of_day.fromisoformat(text)
+    return datetime.combine(datetime.fromtimestamp(now_s, UTC).astimezone(of_day.tzinfo), of_day)

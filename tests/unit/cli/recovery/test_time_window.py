@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import time
+
 import click
 import pytest
 
-from quorate.cli.recovery.time_window import parse_window
+from quorate.cli.recovery.time_window import parse_window, zone_notice
 
 NOW_S = 1_800_000_000
 
@@ -20,3 +22,25 @@ def test_a_window_has_many_spellings_and_never_ends_in_the_future(start, end):
 def test_a_reversed_or_malformed_window_is_refused(times):
     with pytest.raises(click.UsageError):
         parse_window(*times, NOW_S)
+
+
+@pytest.fixture
+def in_tokyo():
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("TZ", "JST-9")
+        time.tzset()
+        yield
+    time.tzset()
+
+
+def test_an_assumed_zone_is_named_with_the_window_in_utc(in_tokyo):
+    times = ("2026-12-23T14:05", "now")
+    notice = zone_notice(times, parse_window(*times, 2e9))
+    assert "+0900" in notice and "2026-12-23T05:05:00Z" in notice
+
+
+def test_a_time_from_the_logs_takes_its_date_from_utc(in_tokyo):
+    expected = parse_window("2026-12-23T20:05Z", "2026-12-23T20:30Z", 2e9)
+    times = ("20:05Z", "20:30Z")
+    assert parse_window(*times, expected.end_ms / 1000 + 60) == expected
+    assert not zone_notice(times, expected)
