@@ -7,6 +7,7 @@ other database is a single bucket.
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Final
 
 from quorate.base import databases
@@ -15,6 +16,7 @@ from quorate.base.keyspace import ALL_BUCKETS, DEFAULT_BUCKET, canonical_name, s
 from quorate.base.limits import BUCKET_NAME_BYTES_MAX, KEY_BYTES_MAX
 from quorate.data.glob import compile_glob, literal_prefix, matches
 from quorate.interface.store import KeysPage, KeysRequest
+from quorate.metadata.table_names import BUCKET_PREFIX, TOKEN_BUCKET
 from quorate.metadata.users import Account, covers
 
 _PATTERN_BYTES_MAX: Final = BUCKET_NAME_BYTES_MAX + 1 + KEY_BYTES_MAX
@@ -22,21 +24,25 @@ _DEFAULT_PREFIX: Final = DEFAULT_BUCKET + b":"
 
 
 class KeyPattern:
-    """A compiled pattern for one database, or for all if `database` is None. Raises `CallerError`."""
+    """A compiled pattern for one database, or for all if `database` is None. Raises `CallerError`.
 
-    __slots__ = ("_glob", "_hidden_prefixes", "_literal_prefix", "_prefix_length", "bucket", "is_everything", "prefix")
+    The buckets `tables` are left out, unless the pattern begins with the name of one.
+    """
 
-    def __init__(self, pattern: bytes, database: int | None = 0) -> None:
+    __slots__ = ("_glob", "_hidden", "_literal_prefix", "_prefix_length", "bucket", "is_everything", "prefix")
+
+    def __init__(self, pattern: bytes, database: int | None = 0, tables: Collection[bytes] = ()) -> None:
         if len(pattern) > _PATTERN_BYTES_MAX:
             raise CallerError(f"a pattern has at most {_PATTERN_BYTES_MAX} bytes; this one has {len(pattern)}")
         self._literal_prefix = literal = literal_prefix(pattern)
         self._glob = None if pattern == literal + b"*" else compile_glob(pattern)
         self._prefix_length = len(databases.PREFIXES[database or 0])
         """The length of the prefix that marks a name's database. Matching skips this prefix."""
-        others = databases.PREFIXES[1:] if database == 0 else ()
-        self._hidden_prefixes = (
-            (databases.FUNCTIONS_BUCKET + b":", *others) if not database and b":" not in literal else ()
-        )
+        self._hidden: dict[bytes, None] = {}
+        if not database and b":" not in literal:
+            others = databases.BUCKETS.values() if database == 0 else ()
+            unnamed = [one for one in tables if one != literal or one in (TOKEN_BUCKET, BUCKET_PREFIX)]
+            self._hidden = dict.fromkeys([databases.FUNCTIONS_BUCKET, *others, *unnamed])
         self.is_everything = database is None and pattern == b"*"
         self.bucket, self.prefix = ALL_BUCKETS, b""
         if database:
@@ -59,7 +65,7 @@ class KeyPattern:
         prefix followed by `*`."""
         found = {DEFAULT_BUCKET for right in rights if covers(right, DEFAULT_BUCKET)}
         for right in rights:
-            if right.startswith(self._literal_prefix) and right + b":" not in self._hidden_prefixes:
+            if right.startswith(self._literal_prefix) and right not in self._hidden:
                 found.add(right)
             elif right.endswith(b"*") and covers(right, self._literal_prefix):
                 found.add(self._literal_prefix + b"*")
@@ -67,18 +73,18 @@ class KeyPattern:
 
     def lists(self, bucket: bytes) -> bool:
         """True if the pattern can match keys in this bucket."""
-        return bucket + b":" not in self._hidden_prefixes if self.bucket == ALL_BUCKETS else bucket == self.bucket
+        return bucket not in self._hidden if self.bucket == ALL_BUCKETS else bucket == self.bucket
 
     def request(self, bucket: bytes, limit: int, cursor: str, rights: list[bytes]) -> KeysRequest:
         """Build the request for a page of candidate keys."""
         among = self.among(rights) if bucket == ALL_BUCKETS else ()
-        hidden = tuple([prefix[:-1] for prefix in self._hidden_prefixes]) if bucket == ALL_BUCKETS else ()
+        hidden = tuple(self._hidden) if bucket == ALL_BUCKETS else ()
         return KeysRequest(bucket, self.prefix, limit, cursor, among=() if b"*" in among else among, hidden=hidden)
 
     def names(self, bucket: bytes, page: KeysPage, account: Account) -> list[bytes]:
         """Return the canonical names of the keys in `page` that match, and that the user may read."""
         if bucket == ALL_BUCKETS:
-            names = [name for name in page.keys if not name.startswith(self._hidden_prefixes)]
+            names = [name for name in page.keys if name[: max(0, name.find(b":"))] not in self._hidden]
             if not account.everything:
                 names = [name for name in names if account.reads(split_name(name)[0])]
         else:

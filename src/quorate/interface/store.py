@@ -247,6 +247,9 @@ class ClusterMember(Protocol):
     def buckets(self) -> dict[bytes, BucketProperties]:
         """The properties of each bucket that was configured explicitly, by name."""
 
+    def table_buckets(self) -> Mapping[bytes, None]:
+        """The buckets that DynamoDB's API uses (`metadata.table_names.table_buckets`)."""
+
     def confirm_ring(self, reply: Callable[[Failure | None], None]) -> None:
         """Make sure that this node's ring is up to date. Replies with None once two things hold: its ring is at least
         as new as any that a majority had when the call began, and a majority has its ring."""

@@ -1,6 +1,9 @@
 """The names of the buckets that hold DynamoDB's tables."""
 
+import re
 from typing import Final
+
+from quorate.dynamo.ring.buckets import BucketTable
 
 BUCKET_PREFIX: Final = b"dynamodb."
 TOKEN_BUCKET: Final = b"dynamodb"
@@ -9,6 +12,8 @@ DESCRIPTION_KEY: Final = b"table"
 """The key, in a table's bucket, of the table's description."""
 ITEM_PREFIX: Final = b"i"
 """The start of the keys of a table's items."""
+TABLE_KEY_PATTERN: Final = re.compile(rb"[ir][0-9a-f]{4}\{|s\d+\.")
+"""Matches the start of the keys in a table's bucket: those of items, idempotency records and stream records."""
 
 
 def is_dynamodb_bucket(bucket: bytes) -> bool:
@@ -18,3 +23,13 @@ def is_dynamodb_bucket(bucket: bytes) -> bool:
 def is_table_bookkeeping(bucket: bytes, key: bytes) -> bool:
     """True for a table's description, stream and tokens. Even deleting an item or the table may write them."""
     return is_dynamodb_bucket(bucket) and not key.startswith(ITEM_PREFIX)
+
+
+def table_buckets(buckets: BucketTable) -> dict[bytes, None]:
+    """The buckets that are prepared for a table, and that of the tokens. Others may merely have such a name."""
+    found = [
+        name
+        for name, one in buckets.buckets.items()
+        if is_dynamodb_bucket(name) and (one.conflicts == "none" or buckets.properties(name).serialised)
+    ]
+    return dict.fromkeys([*found, TOKEN_BUCKET] if found else [])

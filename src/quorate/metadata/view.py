@@ -23,6 +23,7 @@ from quorate.metadata.placement.leaders import Leaders
 from quorate.metadata.placement.regions import region_of, regions_of
 from quorate.metadata.plans.succession import converted_bucket
 from quorate.metadata.ring_changes import RingChanges
+from quorate.metadata.table_names import table_buckets
 from quorate.metadata.undo import KeptVersions
 from quorate.metadata.users import covers
 
@@ -91,6 +92,7 @@ class NodeView(ClusterView):
         self._set_ring(ring)
         self.metadata = metadata
         self.level = metadata.level
+        self.table_buckets = table_buckets(metadata.buckets)
         self.bucket_epochs = metadata.bucket_epochs
         self.has_bucket_epochs = metadata.bucket_epochs.changed > 0
         """True once any bucket has been deleted or replaced. From then on, a bucket's name in storage may have a

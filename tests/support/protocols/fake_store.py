@@ -41,6 +41,7 @@ from quorate.interface.store import (
     RotationStep,
 )
 from quorate.metadata.bucket_epochs import NO_BUCKET_EPOCHS
+from quorate.metadata.table_names import table_buckets
 from quorate.metadata.undo import KeptVersions
 from quorate.metadata.users import PasswordHash, User, UserChange, changed_users, users_document, without_user
 from quorate.values.crdt.writes import ElementWrite
@@ -511,6 +512,9 @@ class FakeStore:
 
     def buckets(self) -> dict[bytes, BucketProperties]:
         return {name: self.data.buckets.properties(name) for name in self.data.buckets.buckets}
+
+    def table_buckets(self) -> dict[bytes, None]:
+        return table_buckets(self.data.buckets)
 
     def bucket_sizes(self, request: SizesRequest, reply: Callable[[SizesPage | Failure], None]) -> None:
         reply(SizesPage([], ""))

@@ -8,6 +8,7 @@ from typing import Final
 from quorate.api.logins import Login
 from quorate.api.resp import replies
 from quorate.api.resp.command import Command
+from quorate.api.resp.internal_writes import check_written_keys, may_write_internal_key
 from quorate.api.resp.listener import RespListener
 from quorate.api.resp.rights import check_rights, is_known_allowed, used_bucket
 from quorate.base import databases
@@ -117,10 +118,15 @@ class ClientState:
         """
         account = account or self.account
         database = self.database if selected is None else selected
-        if account.everything or is_known_allowed(account, command, arguments, database):
+        is_allowed = account.everything or is_known_allowed(account, command, arguments, database)
+        is_suspect = may_write_internal_key(command, arguments)
+        if is_allowed and not is_suspect:
             return b""
         try:
-            denied = check_rights(account, command, arguments, database, self.key_names(command, arguments, database))
+            names = self.key_names(command, arguments, database)
+            denied = None if is_allowed else check_rights(account, command, arguments, database, names)
+            if denied is None and is_suspect:
+                check_written_keys(self.server.store, command, arguments, names)
         except CallerError as error:
             return replies.caller_error(error)
         if denied is None:

@@ -7,6 +7,7 @@ from typing import Final
 from quorate.api.resp import replies
 from quorate.api.resp.command import Command
 from quorate.api.resp.connection import RespConnection
+from quorate.api.resp.internal_writes import may_write_internal_key
 from quorate.api.resp.options import LATE_REPLY, QUEUE_TIMEOUT_MESSAGE, TimeoutPassed
 from quorate.api.resp.rights import is_known_allowed
 from quorate.api.resp.traffic.pipeline import ALL_KEYS, CHANGES, IN_SEQUENCE, NO_KEYS, READS, SETS, PendingReply, Ticket
@@ -203,7 +204,8 @@ def start(connection: RespConnection, command: Command, arguments: list[bytes]) 
         is_replay = bool(connection.prepared) and command.name == "exec"
     started_ms = connection.clock_ms
     try:
-        if not state.account.everything and not is_known_allowed(state.account, command, arguments, state.database):
+        is_allowed = state.account.everything or is_known_allowed(state.account, command, arguments, state.database)
+        if not is_allowed or may_write_internal_key(command, arguments):
             denied = state.denial(command, arguments)
             if denied:
                 usage.rejected += 1

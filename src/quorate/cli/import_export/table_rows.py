@@ -9,7 +9,6 @@
 
 from __future__ import annotations
 
-import re
 import time
 from collections.abc import Iterable
 from contextlib import suppress
@@ -41,11 +40,9 @@ from quorate.data.tables import limits
 from quorate.data.tables.numbers import canonical_number
 from quorate.data.tables.table import DESCRIPTION_KEY, Stream, Table, check_size
 from quorate.data.tables.values import checked_item
-from quorate.metadata.table_names import BUCKET_PREFIX
+from quorate.metadata.table_names import BUCKET_PREFIX, TABLE_KEY_PATTERN
 
 _decode_json_row: Final = msgspec.json.Decoder(dict[str, Any], float_hook=Decimal).decode
-_TABLE_KEY_PATTERN: Final = re.compile(rb"[ir][0-9a-f]{4}\{|s\d+\.")
-"""Matches the start of the keys in a table's bucket: those of items, idempotency records and stream records."""
 _STREAM_RENEWAL_ATTEMPTS: Final = 20
 
 
@@ -123,7 +120,7 @@ class TableTarget:
             raise CallerError(f"a table needs conflicts=none. Run `quorate bucket set {self._bucket} conflicts=none`")
         first = next(iter(export), None)
         export.seek(0, 0)
-        if self._table and not exported and isinstance(first, Row) and not _TABLE_KEY_PATTERN.match(first.key):
+        if self._table and not exported and isinstance(first, Row) and not TABLE_KEY_PATTERN.match(first.key):
             raise CallerError(
                 f"this is the export of a bucket, so table '{self._table_name}' would not show its keys. To store its "
                 "JSON values as items, import the output of `jq -c .value`"

@@ -218,6 +218,9 @@ class Catalog:
         """Create `table`. A retry returns the table that an earlier attempt of its request has created."""
         require(session.account, Need.WRITE, table.bucket)
         await self.prepare_bucket(session, TOKEN_BUCKET)
+        if TOKEN_BUCKET not in self.node.buckets():
+            # Only a bucket with its own properties is counted apart, and so left out of DBSIZE. A failure is harmless.
+            await steps.Wait[Admin | Failure](partial(self.node.admin.set_bucket, TOKEN_BUCKET, {"conflicts": "none"}))
 
         async def body(inside: Session) -> Table:
             if (found := await self.read(inside, table.bucket)) is not None:

@@ -29,7 +29,7 @@ TABLE_DECODER: Final = msgspec.json.Decoder(Table)
 encode: Final = msgspec.json.Encoder().encode
 _DECODED_BYTES_PER_STEP: Final = 4 * LONG_JSON_BYTES
 _NON_TABLE_KEY_IN_BUCKET: Final = Failure(
-    "unavailable", "a key in the table's bucket was not written through DynamoDB's API. Delete that key"
+    "unavailable", "a key in the table's bucket was not written through DynamoDB's API. Import or restore that item"
 )
 _SLICE_BYTES: Final = 64 * KIB
 """How much JSON `estimate_json_size` scans in one step."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Final
 
 import msgspec
@@ -71,6 +72,11 @@ class ClusterSizes(msgspec.Struct, frozen=True):
     others: Size
     """All other buckets together."""
     is_estimate: bool = False
+
+    def without(self, names: Collection[bytes]) -> ClusterSizes:
+        return msgspec.structs.replace(
+            self, buckets={name: one for name, one in self.buckets.items() if name not in names}
+        )
 
     def database(self, number: int) -> Size:
         """The size of a Redis database (`base.databases`)."""

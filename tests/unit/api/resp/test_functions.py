@@ -83,7 +83,7 @@ def test_function_dump_and_restore_move_libraries_to_another_cluster():
 
 def test_invalid_data_in_the_function_key_is_reported_and_can_be_flushed():
     client = Clients().client()
-    client.call("HSET", "redis-functions:libraries", "f", "v")
+    client.call("KV.PUT", "redis-functions:libraries", '{"f": "v"}', "TYPE", "application/vnd.quorate.hash+json")
     assert "FUNCTION FLUSH" in client.call("FCALL", "shop", 0)
     assert call_and_wait(client, "FUNCTION", "FLUSH") == b"OK"
     assert client.call("FUNCTION", "LIST") == []

@@ -17,6 +17,7 @@ from quorate.base.errors import CallerError
 from quorate.base.keyspace import check_bucket_name, check_key
 from quorate.base.limits import HTTP_DOCUMENT_BYTES_MAX, ISOLATED_KEYS_MAX
 from quorate.data.conditional_writes import Condition, write_if
+from quorate.data.internal_keys import check_plain_write
 from quorate.data.keys import Key
 from quorate.data.rights import Need
 from quorate.data.ttls import BUCKET
@@ -63,6 +64,8 @@ async def transact(call: Call) -> web.StreamResponse:
     writes = [_parse_write(_parse_key(call, one), one) for one in document.writes]
     _check_rights(call, Need.READ, {condition.key[0] for condition in conditions})
     _check_rights(call, Need.WRITE, {write.bucket for write in writes})
+    for write in writes:
+        check_plain_write(call.server.store, (write.bucket, write.key), write.delete)
     unmet = await call.perform(lambda session: write_if(session, conditions, writes))
     if unmet:
         detail = "nothing was written: `unmet` lists the indexes of the failed conditions"

@@ -41,7 +41,7 @@ def _selected_database(call: Call) -> int:
 
 
 def _key_pattern(call: Call, text: bytes = b"*") -> KeyPattern:
-    return KeyPattern(text, _selected_database(call))
+    return KeyPattern(text, _selected_database(call), call.server.store.table_buckets())
 
 
 def _names_for_client(call: Call, names: list[bytes]) -> list[bytes]:
@@ -102,7 +102,7 @@ async def flush(call: Call, arguments: list[bytes]) -> bytes:
         raise CallerError("syntax error; expected ASYNC or SYNC")
     user = call.account.name
     by = Author("FLUSHALL" if arguments[0].upper() == b"FLUSHALL" else "FLUSHDB", user, call.state.address)
-    pattern = KeyPattern(b"*", None) if by.command == "FLUSHALL" else _key_pattern(call)
+    pattern = KeyPattern(b"*", None if by.command == "FLUSHALL" else _selected_database(call))
     deleted = await call.outcome(Flush(call, call.server.store, pattern, by).run())
     result = deleted.message if isinstance(deleted, Failure) else f"ok: {deleted.keys} keys deleted"
     if not isinstance(deleted, Failure) and deleted.buckets:

@@ -25,7 +25,8 @@ def listed_views(view: NodeView, request: KeysRequest) -> list[BucketView]:
     listed = view.listed(request.bucket, request.among)
     if len(listed) == 1 or not request.hidden:
         return listed
-    shown = [view.bucket(DEFAULTS), *[one for name, one in view.named().items() if name not in request.hidden]]
+    hidden = set(request.hidden)
+    shown = [view.bucket(DEFAULTS), *[one for name, one in view.named().items() if name not in hidden]]
     wanted = {(one.scheme, one.r) for one in shown}
     return [one for one in listed if (one.scheme, one.r) in wanted]
 

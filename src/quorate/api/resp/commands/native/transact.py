@@ -23,6 +23,7 @@ from quorate.base.errors import CallerError
 from quorate.base.keyspace import split_name
 from quorate.base.ranges import COUNT_MAX
 from quorate.data.conditional_writes import Condition, snapshot, write_if
+from quorate.data.internal_keys import check_plain_write
 from quorate.data.rights import Need
 from quorate.data.ttls import BUCKET, expiring_at
 from quorate.dynamo.ring.buckets import TTL_S_MAX
@@ -46,6 +47,8 @@ async def _kv_transact(call: Call, arguments: list[bytes]) -> bytes:
         else:
             ttl = parse_integer(rest[2], "ttl (seconds)", BUCKET, TTL_S_MAX)
             writes.append(PutRequest(*key, rest[0], content_type(rest[1]), ttl_ms=1000 * ttl if ttl > 0 else ttl))
+    for write in writes:
+        check_plain_write(call.server.store, (write.bucket, write.key), write.delete)
     call.hold(sum(map(len, arguments)))
     if not await write_if(call, conditions, writes):
         return replies.OK
