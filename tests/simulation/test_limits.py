@@ -17,6 +17,7 @@ def test_the_limits_workload_passes_its_checks(seed: int) -> None:
     outcome = run(seed, OPTIONS)
     assert outcome.violations == []
     assert outcome.operations["evictions judged"] and outcome.operations["refusals judged"]
+    assert outcome.operations["victims judged"]
 
 
 @pytest.mark.slow

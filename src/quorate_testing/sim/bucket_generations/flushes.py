@@ -1,7 +1,8 @@
 """Flushes one team's buckets under faults, and rolls them back.
 
 A rollback must return exactly the keys that were live at the flush: none that was deleted before it, and none that was
-written after it. It may refuse only if the flush had to delete key by key.
+written after it. It may refuse only if the flush had to delete key by key. Smaller flushes before and after it must not
+take its place, even if they have more keys.
 """
 
 from __future__ import annotations
@@ -23,16 +24,20 @@ from quorate.interface.store import Admin
 from quorate.metadata.bucket_epochs import Author
 from quorate.metadata.users import Account, User
 from quorate.node.node import Node
+from quorate.values.elements.changes import ASSIGN, Change
+from quorate.values.elements.elements import HASH
 from quorate.values.requests import PutRequest
+from quorate_testing.sim.base.databases import draw_buckets
 from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.bucket_generations.orders import Orders
 from quorate_testing.sim.bucket_generations.single_keys import WaitFor, put
 from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.mixed.operator import Operator, Reply
 
-BUCKETS: Final = (b"team-a", b"team-b")
 OTHER_TEAM_BUCKET: Final = b"neighbour"
 KEYS_PER_ROUND: Final = 12
+SMALL_FLUSH_KEYS: Final = 3
+LARGE_BYTES: Final = (2_000, 200_000)
 
 
 class _WatchedFlush(Flush):
@@ -54,7 +59,9 @@ class FlushChecker:
         self._rng = rng
         self._orders = Orders(cluster, operator, wait)
         self._heal = heal
-        self._account = Account("team", User(write=rng.choice([["team*"], ["team-a", "team-b"]])))
+        names = draw_buckets(cluster.streams, ["team-a", "team-b"])
+        self._buckets = [name.encode() for name in names]
+        self._account = Account("team", User(write=rng.choice([["team*", "redis-db-*"], names])))
         self._written: list[Key] = []
         self._live: list[Key] = []
         self._flushes: list[_WatchedFlush] = []
@@ -65,14 +72,21 @@ class FlushChecker:
         self._operator.set_bucket("", undo="3600")
         self._orders.finish()
         if not self._cluster.defaults.serialised and self._rng.chance(0.5):
-            self._operator.convert(BUCKETS[1].decode(), "none")
+            self._operator.convert(self._buckets[1].decode(), "none")
             self._orders.finish()
 
     def run_round(self, inject_faults: Callable[[], None]) -> None:
         rng = self._rng
-        self._write([rng.choice(BUCKETS) for _ in range(KEYS_PER_ROUND)])
+        has_one_key = rng.chance(0.5)
+        if has_one_key:
+            self._flush()
+            self._prune()
+            self._flush_small_keys()
+            self._write_large_key()
+        else:
+            self._write([rng.choice(self._buckets) for _ in range(KEYS_PER_ROUND)])
         inject_faults()
-        for key in rng.sample(self._team_keys(), KEYS_PER_ROUND // 3):
+        for key in rng.sample(self._team_keys(), 0 if has_one_key else KEYS_PER_ROUND // 3):
             self._live.remove(key)
             self._orders.give(partial(put, PutRequest(*key, delete=True)))
         self._orders.finish()
@@ -87,29 +101,49 @@ class FlushChecker:
             self.counts["flush by key"] += 1
             if not is_for_good or (found and len(self._flushes) == 1):
                 self.problems.append(f"a flush {'by key offers a' if found else 'has kept nothing for its'} rollback")
-            self._orders.give(lambda node, reply: node.admin.change_bucket_epoch(ALL_BUCKETS, "prune", 0, reply))
+            self._prune()
             return
-        for _ in range(rng.below(3)):
-            self._write([rng.choice(BUCKETS)])
-            self._flush()
-        self._write([rng.choice(BUCKETS), OTHER_TEAM_BUCKET])
+        self._flush_small_keys()
+        self._write([rng.choice(self._buckets), OTHER_TEAM_BUCKET])
         inject_faults()
         self._orders.give(partial(self._roll_back, min(found)))
         self._orders.finish()
         self._heal()
-        self._live = [key for key in self._live if key[0] not in BUCKETS] + flushed
+        self._live = [key for key in self._live if key[0] not in self._buckets] + flushed
         self._check_keys("a rollback")
         self.counts["flush undone"] += 1
 
+    def _prune(self) -> None:
+        self._orders.give(lambda node, reply: node.admin.change_bucket_epoch(ALL_BUCKETS, "prune", 0, reply))
+        self._orders.finish()
+
+    def _flush_small_keys(self) -> None:
+        for _ in range(self._rng.below(3)):
+            self._write([self._rng.choice(self._buckets) for _ in range(SMALL_FLUSH_KEYS)])
+            self._flush()
+
+    def _write_large_key(self) -> None:
+        """Write a string or a hash, whose size is even in its logarithm."""
+        low, high = LARGE_BYTES
+        size_bytes = int(low * (high / low) ** self._rng.random())
+        key = self._new_key(self._rng.choice(self._buckets))
+        fields = tuple(Change(ASSIGN, HASH + b"%04d" % at, b"v" * 200) for at in range(size_bytes // 200))
+        request = PutRequest(*key, changes=fields) if self._rng.chance(0.5) else PutRequest(*key, b"v" * size_bytes)
+        self._orders.give(partial(put, request))
+        self._orders.finish()
+
+    def _new_key(self, bucket: bytes) -> Key:
+        key = (bucket, b"%d" % len(self._written))
+        self._written.append(key)
+        self._live.append(key)
+        return key
+
     def _team_keys(self) -> list[Key]:
-        return [key for key in self._live if key[0] in BUCKETS]
+        return [key for key in self._live if key[0] in self._buckets]
 
     def _write(self, buckets: list[bytes]) -> None:
         for bucket in buckets:
-            key = (bucket, b"%d" % len(self._written))
-            self._written.append(key)
-            self._live.append(key)
-            self._orders.give(partial(put, PutRequest(*key, b"v")))
+            self._orders.give(partial(put, PutRequest(*self._new_key(bucket), b"v")))
         self._orders.finish()
 
     def _flush(self) -> bool:
@@ -126,7 +160,7 @@ class FlushChecker:
         self._flushes = []
         self._orders.give(flush)
         self._orders.finish()
-        self._live = [key for key in self._live if key[0] not in BUCKETS]
+        self._live = [key for key in self._live if key[0] not in self._buckets]
         return any(one.has_fallen_back for one in self._flushes)
 
     def _roll_back(self, number: int, node: Node, reply: Reply) -> None:

@@ -4,7 +4,7 @@ The operator makes one change per round. In some rounds a minority is cut off an
 with a wrong clock or just before a kill. Additional buckets are deleted, and written again while the ring's metadata is
 dropping their entries. At the end the model judges every read, and no disk may hold a dropped record.
 
-Further rounds switch the property `undo` on, and undo flushes (`flushes`). The last restores keys (`key_restores`).
+Further rounds undo flushes (`flushes`). The last restores keys (`key_restores`).
 """
 
 from __future__ import annotations
@@ -26,8 +26,9 @@ from quorate.metadata.bucket_epochs import EpochEntry
 from quorate.node.node import Node
 from quorate.values.requests import PutRequest
 from quorate_testing.sim.base.fault_kinds import BLACKOUT, REBOOT_TWO, SLOW_HOST
+from quorate_testing.sim.base.fault_lengths import fault_length_ms
 from quorate_testing.sim.base.history import History, Violation
-from quorate_testing.sim.base.layout import Layout
+from quorate_testing.sim.base.layout import Layout, draw_workers
 from quorate_testing.sim.base.loop import VirtualLoop
 from quorate_testing.sim.base.options import Outcome, SimOptions
 from quorate_testing.sim.base.random_streams import Streams
@@ -70,8 +71,9 @@ class BucketSimulation:
         streams = Streams(seed)
         self._rng = rng = streams.stream("run")
         self.loop, self.trace, self.observer = VirtualLoop(), Trace(transcript), Observer(judges=False)
+        workers = draw_workers(streams, options.nodes or rng.choice((3, 4, 5)), is_fixed=bool(options.nodes))
         self.cluster = Cluster(
-            nodes=options.nodes or rng.choice((3, 4, 5)),
+            nodes=sum(workers),
             # Strict quorums, so that every read overlaps every acknowledged write.
             defaults=BucketProperties(
                 conflicts=rng.choice(CONFLICT_MODES), strict=True, durability=durability_of(streams, options)
@@ -87,7 +89,7 @@ class BucketSimulation:
                 expired_bytes_min=0,
                 small_range_records_max=0 if seed % 2 else NodeOptions().small_range_records_max,
             ),
-            layout=Layout(16),
+            layout=Layout(16, workers=workers),
             slow_reads=has_slow_reads(streams, options),
         )
         stakes = WorkloadData(History(), dict, [], lambda rng: rng.choice(self.names()))
@@ -330,7 +332,7 @@ class BucketSimulation:
             kind, fault = self._rng.choice(kinds), self._fault_context.fault_named(f"f{10 * number + place}")
             if fault and (what := self._injectors_by_kind[kind](fault)):
                 self._fault_context.trace_action(fault, kind, what)
-        self.loop.after_ms(self._rng.uniform(400.0, 3_000.0), self._end_faults)
+        self.loop.after_ms(fault_length_ms(self._rng) if kinds else 0, self._end_faults)
 
     def _end_faults(self) -> None:
         self._fault_context.running = False

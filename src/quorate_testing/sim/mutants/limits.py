@@ -5,14 +5,16 @@ from __future__ import annotations
 from typing import Any, Final
 
 from quorate.metadata.size_limits import SizeLimit
-from quorate.node.common.parts import limit_survey
+from quorate.node.common.parts import eviction_shares, limit_survey, quotas
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.limits.judge import CHECK_NAME
+from quorate_testing.sim.limits.victims import VICTIMS_CHECK_NAME
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 
 WITHOUT_FAULTS: Final = SimOptions(workload="limits", seconds=15, nodes=3, faults=())
 WITH_OUTAGES: Final = SimOptions(workload="limits", seconds=30, nodes=3, faults=("one down",))
+SIX_NODES: Final = SimOptions(workload="limits", seconds=1, nodes=6, faults=())
 WHY_THESE_OPTIONS: Final = "only this workload sets limits"
 
 
@@ -35,3 +37,8 @@ def one_replica_decides_the_size(patches: Patches) -> None:
         return genuine(counts, abstentions, own)
 
     genuine = patches.replace(limit_survey, "compare_replicas", compare_replicas)
+
+
+@mutant("Each node evicts its share, however fresh its keys are.", (VICTIMS_CHECK_NAME,), SIX_NODES, WHY_THESE_OPTIONS)
+def each_node_evicts_its_share(patches: Patches) -> None:
+    patches.replace(quotas, "share_by_rank", lambda measure, *_: eviction_shares.share_by_size(measure))
