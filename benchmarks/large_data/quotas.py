@@ -4,6 +4,8 @@
 
 - `cache` writes new keys to an evicting bucket at a fixed rate, and kills one node after a third of them.
 - `hits` sends the same Zipf reads to Quorate and to Redis's `allkeys-lru`, and writes each key that is missing.
+- `victims` keeps a cache, sessions and locks in three databases, on three hosts of two workers and on Redis. For each
+  policy, it compares the shares of keys that stay.
 - `neighbours` lets one user write without end to a bucket that refuses, while another user runs Celery.
 """
 
@@ -43,8 +45,8 @@ KEYS_PER_CACHED_KEY = 10
 READS_PER_KEY = 2
 
 
-def connect(address: str) -> Redis:
-    return Redis.from_url(f"redis://{address}", protocol=2, socket_timeout=60, retry=Retry(NoBackoff(), 0))
+def connect(address: str, database: int = 0) -> Redis:
+    return Redis.from_url(f"redis://{address}/{database}", protocol=2, socket_timeout=60, retry=Retry(NoBackoff(), 0))
 
 
 def set_bucket(nodes: Nodes, name: str, options: argparse.Namespace, *properties: str) -> None:
@@ -153,6 +155,50 @@ def hits(folder: Path, options: argparse.Namespace) -> None:
     say_table([f"Zipf {ZIPF_EXPONENT} over {keys} keys", "hit rate", "keys held"], rows)
 
 
+def kept_shares(address: str, policy: str) -> list[float]:
+    """Replace half of a full cache. A third of the sessions is idle and expires soon, and the locks are renewed."""
+    pages, sessions, locks = (connect(address, database) for database in range(3))
+
+    def store(client: Redis, numbers: range, value_bytes: int, ttl_s: int) -> None:
+        for first in range(0, len(numbers), PIPELINE):
+            pipeline = client.pipeline(transaction=False)
+            for number in numbers[first : first + PIPELINE]:
+                pipeline.set(str(number), os.urandom(value_bytes), ex=ttl_s)
+            pipeline.execute()
+
+    pages.config_set("maxmemory", "1gb", "maxmemory-policy", policy)
+    pages.flushall()
+    store(sessions, range(300), 200, 600)
+    store(sessions, range(300, 900), 200, 7_200)
+    store(locks, range(100), 20, 3_600)
+    time.sleep(3)
+    store(pages, range(3_000), 4_000, 1_800)
+    for turn in range(-3, 15):
+        sessions.mget(map(str, range(300, 900)))
+        for number in range(100):
+            locks.expire(str(number), 3_600)
+        if turn == 0:  # The two stores count bytes differently.
+            pages.config_set("maxmemory", pages.info("memory")["used_memory"])
+        if turn >= 0:
+            store(pages, range(3_000 + 100 * turn, 3_100 + 100 * turn), 4_000, 1_800)
+        time.sleep(1)
+    return [pages.dbsize() / 4_500, sessions.dbsize() / 900, locks.dbsize() / 100]
+
+
+def victims(folder: Path, options: argparse.Namespace) -> None:
+    with (
+        running_cluster(folder / "nodes", 3, as_redis=True, workers=2) as nodes,
+        redis_server(folder) as port,
+        ThreadPoolExecutor() as pool,
+    ):
+        for policy in ("allkeys-lru", "volatile-lru", "volatile-ttl"):
+            ours, theirs = pool.map(kept_shares, (nodes.address(), f"127.0.0.1:{port}"), (policy, policy))
+            for name, own, other in zip(("pages", "sessions", "locks"), ours, theirs, strict=True):
+                check_target(
+                    f"{policy}, {name} kept", f"{own:.1%}", f"Redis's {other:.1%} ± 5", abs(own - other) <= 0.05
+                )
+
+
 def add_user(nodes: Nodes, name: str, password: str, *rights: str) -> None:
     command = [*QUORATE_COMMAND, "user", "set", name, *rights, "--node", nodes.address()]
     subprocess.run(command, check=True, capture_output=True, env={**os.environ, "QUORATE_NEW_PASSWORD": password})
@@ -193,7 +239,7 @@ def neighbours(folder: Path, options: argparse.Namespace) -> None:
         say(f"its bucket holds {live_mb(nodes, 'logs') / options.size_mb:.0%} of max_size")
 
 
-PARTS = {"cache": cache, "hits": hits, "neighbours": neighbours}
+PARTS = {"cache": cache, "hits": hits, "victims": victims, "neighbours": neighbours}
 
 
 def main() -> None:

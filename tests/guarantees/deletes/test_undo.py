@@ -129,12 +129,12 @@ def test_a_flush_that_is_sent_to_all_nodes_together_can_be_undone(conflicts):
     assert cluster.names() == before
 
 
-def test_a_second_flush_replaces_only_the_buckets_that_were_filled_again():
+def test_a_larger_flush_replaces_only_the_buckets_that_were_filled_again():
     cluster = UndoCluster()
     carts = cluster.fill("carts", 10)
     cluster.fill("sessions", 10)
     cluster.flush()
-    sessions = cluster.fill("sessions", 10, first=50)
+    sessions = cluster.fill("sessions", 25, first=50)
     cluster.flush()
     assert cluster.document("KV.UNDO", "")["left_out"] == ["carts"]
     cluster.roll_back()

@@ -68,8 +68,8 @@ class LimitSimulation(Phases[LimitLoad]):
 
     def _check_victims(self) -> None:
         checker = VictimChecker(self.cluster, self.load, self)
-        for bucket, key in self.load.names():
-            self.repeat(f"DEL {bucket.decode()}:{key.decode()}")
+        for name, key in self.load.names():
+            self.repeat(f"DEL {name.decode()}:{key.decode()}")
         settings = self._rng.choice(({"conflicts": "none", "placement": "together"},) * 3 + ({"conflicts": "lww"},))
         for bucket in checker.buckets:
             self._operator.set_bucket(bucket, **settings)
