@@ -35,7 +35,6 @@ from quorate.base.admission.limit import ABANDONED
 from quorate.base.errors import CallerError
 from quorate.base.ports import Clock, Scheduler
 from quorate.base.tasks import Tasks
-from quorate.data.internal_keys import check_plain_write
 from quorate.data.rights import Need
 from quorate.interface.store import Store
 from quorate.metadata.table_names import BUCKET_PREFIX
@@ -212,8 +211,7 @@ class HttpServer(ServerState, web.Server):
             refuse_ignored_fields(call)
             if connection.presence.gave_up():
                 raise problem_of_failure(ABANDONED)
-        if need is Need.WRITE and "key" in values:
-            check_plain_write(self.store, (values["bucket"], values["key"]), request.method == "DELETE")
+        call.check_written_key()
         uses_data = need in (Need.READ, Need.WRITE)
         try:
             response = await (self._run_audited_action(route, call) if need is Need.ACTION else route.handler(call))

@@ -30,7 +30,7 @@ from quorate.base.errors import CallerError
 from quorate.base.failure import Code, CodedError
 from quorate.base.keyspace import ALL_BUCKETS, bucket_epoch_of, bucket_name, stored_bucket
 from quorate.base.limits import BUCKET_NAME_BYTES_MAX
-from quorate.base.ranges import COUNT_MAX, STORED_BUCKET_BYTES_MAX, Bucket, Count, Text
+from quorate.base.ranges import COUNT_MAX, Bucket, BucketOrAll, Count, Text
 
 T = TypeVar("T")
 
@@ -124,10 +124,7 @@ class Loss(msgspec.Struct, frozen=True, array_like=True):
 
     id: Count
     undo: Undo
-    buckets: Annotated[
-        tuple[Annotated[bytes, Meta(max_length=STORED_BUCKET_BYTES_MAX)], ...], Meta(max_length=LOSS_NAMES_MAX)
-    ]
-    """Names and wildcards, which may include the empty `ALL_BUCKETS`."""
+    buckets: Annotated[tuple[BucketOrAll, ...], Meta(max_length=LOSS_NAMES_MAX)]
     reason: LossReason
     until_ms: Count
 

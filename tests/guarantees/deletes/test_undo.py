@@ -13,6 +13,7 @@ from quorate.base.read_only import Cause
 from quorate.data import flush
 from quorate.metadata import undo
 from quorate.replica.sizes import counters
+from tests.support.clusters.redis_cluster import drop
 from tests.support.clusters.table_cluster import TABLE, TableCluster, index, item, values
 from tests.support.protocols.cluster_client import ClusterClient, server_of, session_of
 from tests.support.protocols.user_examples import PASSWORD, user
@@ -380,6 +381,17 @@ def test_an_older_flush_is_not_undone_in_place_of_one_that_was_not_kept():
     for command in (("KV.UNDO", "", "LATEST"), ("KV.SWAP", "ROLLBACK", "")):
         refusal = cluster.redis(*command)
         assert isinstance(refusal, Exception) and "FLUSHDB of redis-db-1" in str(refusal)
+
+
+def test_a_key_counts_although_its_first_replica_has_missed_it():
+    cluster = UndoCluster()
+    cluster.fill("b", 2)
+    cluster.flush()
+    (first, second, _), _ = cluster.preference_list(b"k")
+    drop(cluster, lambda sender, target, message: target == first and hasattr(message, "body"))
+    assert session_of(cluster, second).call("SET", "b:k", "v" * 9_000) == b"OK"
+    assert session_of(cluster, second).call("FLUSHALL") == b"OK"
+    assert [one["keys"] for one in cluster.undos()] == [1]
 
 
 def test_a_rollback_does_not_hide_a_protected_table():

@@ -20,6 +20,7 @@ from quorate.api.http.problems import PROBLEM_TYPE, Problem, overloaded, problem
 from quorate.api.logins import WRONG_PASSWORD, Login
 from quorate.base.errors import Forbidden
 from quorate.base.failure import Failure
+from quorate.data.internal_keys import check_plain_write
 from quorate.data.keys import Key
 from quorate.data.rights import Need, require
 from quorate.data.session import Operation, Options, Session
@@ -83,6 +84,11 @@ class Call:
             action = action or f"{self.request.method} {self.request.raw_path.partition('?')[0]}"
             self.server.logins.audit.denied(self.account.name, self.connection.address, action)
             raise Problem("forbidden", str(error)) from None
+
+    def check_written_key(self) -> None:
+        """Raise `CallerError` if the request writes the key in its path, and that key is internal."""
+        if self.need is Need.WRITE and "key" in self.path:
+            check_plain_write(self.store, self.key, self.request.method == "DELETE")
 
     def recheck_rights(self) -> None:
         """Raise `Problem` if the user was deleted, or has lost the right to this request, since it began."""

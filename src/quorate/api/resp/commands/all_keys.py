@@ -106,7 +106,9 @@ async def flush(call: Call, arguments: list[bytes]) -> bytes:
     deleted = await call.outcome(Flush(call, call.server.store, pattern, by).run())
     result = deleted.message if isinstance(deleted, Failure) else f"ok: {deleted.keys} keys deleted"
     if not isinstance(deleted, Failure) and deleted.buckets:
-        result += ", and the buckets " + ", ".join([replies.quotable_text(name or b"*") for name in deleted.buckets])
+        result += " one by one, and all keys of the buckets " + ", ".join(
+            [replies.quotable_text(name or b"*") for name in deleted.buckets]
+        )
     call.server.logins.audit.action(user, call.state.address, arguments[0].decode().upper(), result)
     return replies.failure(deleted) if isinstance(deleted, Failure) else replies.OK
 

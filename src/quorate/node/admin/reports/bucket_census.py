@@ -18,6 +18,7 @@ from typing import Final
 
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.failure import Failure
+from quorate.base.feature_level import LEVEL_0_15
 from quorate.base.keyspace import ALL_BUCKETS, bucket_name, prefix_end
 from quorate.base.limits import MIB, SCAN_CHUNK_BYTES, SCAN_WAIT_MS_MAX
 from quorate.base.ports import Space
@@ -174,9 +175,14 @@ class BucketCensus(Component):
             away = [member for member in self._view.names if member not in able]
             previous = await self._count_keys(kept, away, is_kept=True)
         live = await self._count_keys(asked, away, is_kept=False)
+        if self._view.level >= LEVEL_0_15 and (previous.by_bucket or not live.by_bucket):
+            # The count decides which version stays, and one replica may lack the latest writes without knowing it.
+            live = live.at_least(await self._count_keys(asked, away, is_kept=False, is_second=True))
         return EpochCounts(epochs, live, previous)
 
-    async def _count_keys(self, buckets: list[bytes], away: Sequence[int], is_kept: bool) -> KeyCounts:
+    async def _count_keys(
+        self, buckets: list[bytes], away: Sequence[int], is_kept: bool, is_second: bool = False
+    ) -> KeyCounts:
         found: dict[bytes, int] = {}
         sizes: dict[bytes, int] = {}
         is_complete = True
@@ -186,7 +192,7 @@ class BucketCensus(Component):
                 break
             request = requests.pop()
             after = bytes.fromhex(request.cursor)
-            page = await self._collect_page(request, after, request.limit, away, is_kept, EPOCH_TIMEOUT_MS)
+            page = await self._collect_page(request, after, request.limit, away, is_kept, EPOCH_TIMEOUT_MS, is_second)
             if isinstance(page, Failure):
                 return KeyCounts(found, sizes, False)
             found |= {one.name: one.keys for one in page.buckets}
@@ -204,6 +210,7 @@ class BucketCensus(Component):
         away: Sequence[int] = (),
         is_kept: bool = False,
         timeout_ms: int = CENSUS_TIMEOUT_MS,
+        is_second: bool = False,
     ) -> SizesPage | Failure:
         view, own = self._view, self._ports.number
         others = [member for member in view.other_numbers if self._peers.usable(member) and member not in away]
@@ -211,7 +218,13 @@ class BucketCensus(Component):
         members = others if own in away else [own, *others]
         as_of = view.bucket_epochs.changed if is_kept else None
         question = partial(
-            CensusAsk, members=members, bucket=request.bucket, after=after, limit=limit, previous_as_of=as_of
+            CensusAsk,
+            members=members,
+            bucket=request.bucket,
+            after=after,
+            limit=limit,
+            previous_as_of=as_of,
+            is_second=is_second,
         )
         found = await answers_with_own(self._peers, others, question, timeout_ms, self._answer_census_ask)
         replies = {member: one for member, one in found.items() if one.status == Status.OK}
@@ -314,12 +327,15 @@ class BucketCensus(Component):
 
     def _is_counted_here(self, bucket: BucketView, partition: int, ask: CensusAsk) -> bool:
         placement = bucket.placements[partition]
+        member = counting_member(placement, ask.members)
         if bucket.serialised and not self._view.has_regions:
             # Prefer the leader, because one follower gets each write only after a delay.
             leader = self._view.leaders.in_order(tuple(sorted(placement.read_replicas)))[0]
             if leader in ask.members:
-                return leader == self._ports.number
-        return counting_member(placement, ask.members) == self._ports.number
+                member = leader
+        if ask.is_second:
+            member = counting_member(placement, [one for one in ask.members if one != member]) or member
+        return member == self._ports.number
 
     async def _seek_next_bucket(self, heads: list[tuple[bytes, int]], partition: int, start: bytes, end: bytes) -> None:
         """Find the partition's first bucket at or after `start`, and push it onto the heap `heads`."""

@@ -67,6 +67,8 @@ class CensusAsk(PeerMessage, frozen=True, tag=112):
     previous_as_of: Count | None = None
     """If set, count the buckets' previous epochs instead. It is the sender's
     `BucketEpochs.changed`: a member with an older ring would count the wrong epochs."""
+    is_second: bool = False
+    """True to have each partition counted by another of its replicas than usual. Since level 14."""
 
     replies = (CensusReply,)
 
