@@ -88,7 +88,11 @@ class KeyCounts:
         now_ms = self._clock.wall_ms()
         sizes: dict[bytes, Size] = {}
         for one in self._buckets:
-            if account.reads(one.name) and one.name != FUNCTIONS_BUCKET and one.name not in self._store.table_buckets():
+            if (
+                account.reads(one.name)
+                and one.name != FUNCTIONS_BUCKET
+                and one.name not in self._store.gate.table_buckets()
+            ):
                 name = one.name if one.name in NUMBER_BY_BUCKET else DEFAULT_BUCKET
                 size = Size(one.keys, expiring=one.expiring, mean_expiry_ms=now_ms + one.mean_ttl_ms)
                 sizes[name] = sizes.get(name, Size()) + size

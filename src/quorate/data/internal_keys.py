@@ -27,7 +27,7 @@ def check_plain_write(node: Store, key: Key, is_delete: bool = False) -> None:
     """Raise `CallerError` if the key is internal. A stray key in a table's bucket may be deleted."""
     if key[0] == FUNCTIONS_BUCKET:
         raise CallerError("bucket 'redis-functions' holds the libraries of functions. Change them with FUNCTION")
-    if key[0] != TOKEN_BUCKET and key[0] in node.table_buckets() and (not is_delete or _is_table_key(key)):
+    if key[0] != TOKEN_BUCKET and key[0] in node.gate.table_buckets() and (not is_delete or _is_table_key(key)):
         raise CallerError(
             f"bucket '{printable(key[0])}' is reserved for a DynamoDB table. Write through DynamoDB's API, or use "
             "`quorate import`"

@@ -159,11 +159,11 @@ async def count(session: Session, node: Store, database: int) -> int:
     """Count the keys of a database. They are all listed only if they are few, or the nodes' counters cannot tell."""
     clock = session.database.clock
     among = [databases.BUCKETS[database]] if database else session.account.rights(False)
-    pages = NamePages(session, KeyPattern(b"*", database, node.table_buckets()))
+    pages = NamePages(session, KeyPattern(b"*", database, node.gate.table_buckets()))
     listed = 0
     while True:
         sizes = await steps.Wait[ClusterSizes | None](partial(node.admin.cluster_sizes, among=among))
-        counted = 0 if sizes is None else sizes.without(node.table_buckets()).database(database).keys
+        counted = 0 if sizes is None else sizes.without(node.gate.table_buckets()).database(database).keys
         is_counted = sizes is not None and not sizes.is_estimate
         if is_counted and counted > LISTED_KEYS_MAX:
             return counted

@@ -169,6 +169,9 @@ class HistoryBounds(NamedTuple):
 class Gate(Protocol):
     """The rules by which buckets refuse writes (`node.common.parts.write_gate`)."""
 
+    def table_buckets(self) -> Mapping[bytes, None]:
+        """The buckets that are reserved for DynamoDB's API (`data.internal_keys`)."""
+
     def refusal_by_name(self, request: PutRequest, checks_quota: bool) -> Failure | None:
         """The failure that `request` would get from its bucket now."""
 
@@ -246,9 +249,6 @@ class ClusterMember(Protocol):
 
     def buckets(self) -> dict[bytes, BucketProperties]:
         """The properties of each bucket that was configured explicitly, by name."""
-
-    def table_buckets(self) -> Mapping[bytes, None]:
-        """The buckets that DynamoDB's API uses (`metadata.table_names.table_buckets`)."""
 
     def confirm_ring(self, reply: Callable[[Failure | None], None]) -> None:
         """Make sure that this node's ring is up to date. Replies with None once two things hold: its ring is at least

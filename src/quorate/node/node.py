@@ -329,9 +329,6 @@ class Node:
     def buckets(self) -> dict[bytes, BucketProperties]:
         return {name: found.properties for name, found in sorted(self.view.configured().items())}
 
-    def table_buckets(self) -> dict[bytes, None]:
-        return self.view.table_buckets
-
     def bucket_properties(self, bucket: bytes, after: bool = False) -> BucketProperties:
         view = self.view
         if after and view.ring.transition is not None:

@@ -85,10 +85,10 @@ class Call:
             self.server.logins.audit.denied(self.account.name, self.connection.address, action)
             raise Problem("forbidden", str(error)) from None
 
-    def check_written_key(self) -> None:
-        """Raise `CallerError` if the request writes the key in its path, and that key is internal."""
-        if self.need is Need.WRITE and "key" in self.path:
-            check_plain_write(self.store, self.key, self.request.method == "DELETE")
+    def check_written_key(self, key: Key | None = None) -> None:
+        """Raise `CallerError` if the request writes an internal key. By default, that is the key in its path."""
+        if key or (self.need is Need.WRITE and "key" in self.path):
+            check_plain_write(self.store, key or self.key(), self.request.method == "DELETE")
 
     def recheck_rights(self) -> None:
         """Raise `Problem` if the user was deleted, or has lost the right to this request, since it began."""

@@ -25,7 +25,6 @@ from quorate.base.keyspace import canonical_name, split_name
 from quorate.base.limits import HTTP_DOCUMENT_BYTES_MAX
 from quorate.data import entries, listing
 from quorate.data.fan_out import for_each
-from quorate.data.internal_keys import check_plain_write
 from quorate.data.key_patterns import KeyPattern
 from quorate.data.keys import Key
 from quorate.data.rights import Need
@@ -177,7 +176,7 @@ async def list_entries(call: Call) -> web.StreamResponse:
 async def find_entries(call: Call) -> web.StreamResponse:
     """List the keys of all buckets whose Redis names match a pattern."""
     option = call.options.get
-    pattern = KeyPattern(option("match", b"*"), None, call.server.store.table_buckets())
+    pattern = KeyPattern(option("match", b"*"), None, call.server.store.gate.table_buckets())
     if pattern.bucket:
         call.check_right(Need.READ, pattern.bucket)
 
@@ -247,7 +246,7 @@ def _to_member_row(row: entries.Row) -> MemberRow:
 
 async def edit_entry(call: Call) -> web.StreamResponse:
     request = await read_document(call, EditRequest, 2 * call.server.value_bytes_max + HTTP_DOCUMENT_BYTES_MAX)
-    check_plain_write(call.server.store, _requested_key(call))
+    call.check_written_key(_requested_key(call))
     if not await call.perform(lambda session: _apply_edit(session, _requested_key(call), request.edit)):
         detail = "the key already exists, or has changed or expired since it was read. Read it again"
         raise Problem("condition-not-met", detail, outcome="not done")

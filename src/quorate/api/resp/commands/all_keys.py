@@ -41,7 +41,7 @@ def _selected_database(call: Call) -> int:
 
 
 def _key_pattern(call: Call, text: bytes = b"*") -> KeyPattern:
-    return KeyPattern(text, _selected_database(call), call.server.store.table_buckets())
+    return KeyPattern(text, _selected_database(call), call.server.store.gate.table_buckets())
 
 
 def _names_for_client(call: Call, names: list[bytes]) -> list[bytes]:

@@ -172,7 +172,7 @@ def _commandstats_section(server: RespListener, account: Account) -> Fields:
 async def _keyspace_section(call: Call, patience_ms: int) -> Fields:
     """Return the key counts of each database, across the cluster, for the buckets that the user may read."""
     sizes = await steps.Wait[ClusterSizes](partial(call.server.key_counts.get, call.account, patience_ms))
-    sizes = sizes.without(call.server.store.table_buckets())
+    sizes = sizes.without(call.server.store.gate.table_buckets())
     fields: Fields = {}
     for number in range(DATABASES):
         size = sizes.database(number)

@@ -56,6 +56,9 @@ class WriteGate:
             failure = self._quotas.refusal(stored, request.key)
         return failure if failure is not None and self._view.bucket_epochs.is_live(stored) else None
 
+    def table_buckets(self) -> dict[bytes, None]:
+        return self._view.table_buckets
+
     def expiry_refusal(self, bucket: BucketView, request: ExpiryRequest) -> Failure | None:
         as_put = PutRequest(request.bucket, request.key, changes=(Change(ASSIGN, EXPIRY, request.expiry_ms),))
         return self.refusal(bucket, request.bucket, as_put, True)
