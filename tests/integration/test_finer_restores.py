@@ -151,6 +151,13 @@ def test_a_change_of_only_a_ttl_is_reported_and_can_be_undone(operator):
     assert operator.contents("ttls") == expected
 
 
+def test_a_window_that_begins_before_grace_is_reported(operator):
+    operator.send("brief", "SET a good")
+    backup_id = operator.cluster.document("backup", operator.folder)["id"]
+    options = "--id", backup_id, "--bucket", "brief", "--dry-run", "--written-between"
+    assert ["`grace`" in operator.restore(*options, age, "now") for age in ("1s", "400d")] == [False, True]
+
+
 def test_single_keys_return_and_the_others_stay(operator):
     operator.send("single", "SET a good", "SET b good", "SET c good")
     operator.back_up()

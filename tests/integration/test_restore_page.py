@@ -50,7 +50,7 @@ def test_every_remedy_on_the_page_works(make_cluster, tmp_path):
             "A deployment wrote bad data": ["DEL carts:alice", "SET carts:bob bad", "SET carts:new bad"],
             "Whole buckets are wrong or gone": ["FLUSHALL", "SET carts:new bad"],
         }.items():
-            page.replacements |= {"14:05": str(time.time()), "14:30": "now"}
+            page.replacements |= {"14:05Z": str(time.time()), "14:15Z": "now"}
             for command in [*mistakes, "SET payments:1 paid"]:
                 link.command(*command.split())
             page.follow(title, cluster)

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+from http.client import HTTPConnection
+
 import pytest
 
 from quorate.cli.connections.link import Link
@@ -25,8 +28,10 @@ def test_mistakes_are_announced_listed_and_undone(make_cluster: MakeCluster) -> 
     (undo,) = cluster.document("bucket", "list", "--undo")
     assert undo["until_ms"] - undo["at_ms"] == 3_600_000 and cluster.document("status")["undo"] == [undo]
     assert cluster.document("bucket", "rollback", "--all", "--dry-run")["hidden_keys"] == 1
+    assert cluster.document("bucket", "rollback", "--latest", "--dry-run")["undoes"] == undo
     assert cluster.cli("bucket", "rollback", "crats").returncode != 0
     assert warns("rollback", "--id", str(undo["id"])) and cluster.document("bucket", "list")["carts"]["keys"] == 2
+    assert cluster.cli("bucket", "rollback", "--latest").returncode != 0
 
     harmful = {"ttl=1h": True, "ttl=2h": False, "max_size=1MB": False, "max_size=20KB": True, "undo=0": True}
     assert {change: warns("set", "carts", change) for change in harmful} == harmful
@@ -34,3 +39,19 @@ def test_mistakes_are_announced_listed_and_undone(make_cluster: MakeCluster) -> 
     assert warns("set", "empty", "ttl=1", "ttl=2")
     cluster.document("bucket", "delete", "carts", "--yes", "--wait")
     assert cluster.cli("bucket", "rollback", "carts").returncode != 0
+
+
+def test_http_writes_cannot_change_a_table(shared_cluster) -> None:
+    shared_cluster.output("bucket", "set", "dynamodb.guarded", "conflicts=none")
+    for method, path, body in [
+        ("PUT", "keys/table", "v"),
+        ("DELETE", "keys/table", None),
+        ("POST", "keys/table", "1"),
+        ("POST", "transaction", '{"writes": [{"key": "table", "value": "v"}]}'),
+    ]:
+        with closing(HTTPConnection(shared_cluster.plan.cluster.members[0].http_address, timeout=30)) as connection:
+            connection.request(
+                method, f"/v1/buckets/dynamodb.guarded/{path}", body, {"Content-Type": "application/json"}
+            )
+            response = connection.getresponse()
+            assert (response.status, b"DynamoDB" in response.read()) == (400, True), path

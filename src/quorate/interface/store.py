@@ -170,7 +170,7 @@ class Gate(Protocol):
     """The rules by which buckets refuse writes (`node.common.parts.write_gate`)."""
 
     def table_buckets(self) -> Mapping[bytes, None]:
-        """The buckets that are reserved for DynamoDB's API (`data.internal_keys`)."""
+        """The buckets that are reserved for DynamoDB's API (`data.tables.internal_keys`)."""
 
     def refusal_by_name(self, request: PutRequest, checks_quota: bool) -> Failure | None:
         """The failure that `request` would get from its bucket now."""

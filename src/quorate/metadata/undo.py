@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from quorate.base.databases import FUNCTIONS_BUCKET
 from quorate.base.errors import CallerError
+from quorate.base.feature_level import LEVEL_0_15
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.base.limits import KIB, MIB
 from quorate.base.ranges import COUNT_MAX
@@ -32,6 +33,7 @@ from quorate.metadata.bucket_epochs import (
     Undo,
     names_matching,
 )
+from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.size_limits import is_in_database
 from quorate.metadata.undo_losses import new_loss, with_losses
 
@@ -262,6 +264,12 @@ class KeptVersions:
                 entries[one] = EpochEntry(old.previous, old.live, old.staged, version, version, rolled_back=version)
         # Like a flush, this leaves `swapped` alone, which would fail the SCANs of all other users.
         return self.epochs.with_undos(entries, {version: undo}, version)
+
+
+def kept_versions(metadata: ClusterMetadata) -> KeptVersions:
+    return KeptVersions(
+        metadata.buckets, metadata.bucket_epochs, metadata.redis.evicts_any_key, metadata.level >= LEVEL_0_15
+    )
 
 
 def _may_be_evicted(settings: BucketSettings) -> bool:

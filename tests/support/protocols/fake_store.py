@@ -41,7 +41,6 @@ from quorate.interface.store import (
     RotationStep,
 )
 from quorate.metadata.bucket_epochs import NO_BUCKET_EPOCHS
-from quorate.metadata.table_names import table_buckets
 from quorate.metadata.undo import KeptVersions
 from quorate.metadata.users import PasswordHash, User, UserChange, changed_users, users_document, without_user
 from quorate.values.crdt.writes import ElementWrite
@@ -358,7 +357,7 @@ class FakeStore:
     def __init__(self, clock: FakeClock | Any, data: FakeData | None = None, number: int = 1) -> None:
         self.clock = clock
         self.admin = self
-        self.gate = SimpleNamespace(refusal_by_name=lambda request, checks_quota: None)
+        self.gate = SimpleNamespace(refusal_by_name=lambda request, checks_quota: None, table_buckets=dict)
         self.quotas = SimpleNamespace(
             full={}, evictions=Counter(), refusals=Counter(), database_bytes=None, begin_move=lambda *keys: lambda: None
         )
@@ -512,9 +511,6 @@ class FakeStore:
 
     def buckets(self) -> dict[bytes, BucketProperties]:
         return {name: self.data.buckets.properties(name) for name in self.data.buckets.buckets}
-
-    def table_buckets(self) -> dict[bytes, None]:
-        return table_buckets(self.data.buckets)
 
     def bucket_sizes(self, request: SizesRequest, reply: Callable[[SizesPage | Failure], None]) -> None:
         reply(SizesPage([], ""))

@@ -20,10 +20,10 @@ from quorate.api.http.problems import PROBLEM_TYPE, Problem, overloaded, problem
 from quorate.api.logins import WRONG_PASSWORD, Login
 from quorate.base.errors import Forbidden
 from quorate.base.failure import Failure
-from quorate.data.internal_keys import check_plain_write
 from quorate.data.keys import Key
 from quorate.data.rights import Need, require
 from quorate.data.session import Operation, Options, Session
+from quorate.data.tables.internal_keys import check_plain_write
 from quorate.interface.store import Store
 from quorate.metadata.users import Account
 
@@ -88,7 +88,7 @@ class Call:
     def check_written_key(self, key: Key | None = None) -> None:
         """Raise `CallerError` if the request writes an internal key. By default, that is the key in its path."""
         if key or (self.need is Need.WRITE and "key" in self.path):
-            check_plain_write(self.store, key or self.key(), self.request.method == "DELETE")
+            check_plain_write(self.store, key or self.key, self.request.method == "DELETE")
 
     def recheck_rights(self) -> None:
         """Raise `Problem` if the user was deleted, or has lost the right to this request, since it began."""

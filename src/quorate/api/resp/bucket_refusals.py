@@ -5,6 +5,8 @@ A MULTI with such a command is refused as a whole. Otherwise a program written f
 on every retry: it might debit an account each time, and never queue the order.
 
 The operations in `quorate.data` make the same checks when they run. A test verifies that both agree for every command.
+
+Writes of internal keys (`data.tables.internal_keys`) are refused only here, together with the check of rights.
 """
 
 from __future__ import annotations
@@ -15,14 +17,17 @@ from typing import Final
 from quorate.api.resp.command import BLOCKING, NOT_IN_TRANSACTIONS, Command
 from quorate.api.resp.rights import MANY_KEYS, one_per_bucket
 from quorate.api.resp.traits import ConsensusOf
+from quorate.base.databases import FUNCTIONS_BUCKET
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import split_name
 from quorate.data.failures import Failed
 from quorate.data.keys import STREAMS_NEED, require_no_conflicts, require_writable
+from quorate.data.tables.internal_keys import check_plain_write, is_imported_value
 from quorate.data.transactions.quotas import require_room
 from quorate.data.typed.typed_values import MEDIA_TYPES
 from quorate.data.types.lists import LISTS_ERROR_PREFIX
-from quorate.interface.store import KeyStore
+from quorate.interface.store import KeyStore, Store
+from quorate.metadata.table_names import BUCKET_PREFIX
 from quorate.values.elements.elements import LIST, STREAM
 
 _ERROR_PREFIXES_BY_COMMAND_GROUP: Final = {
@@ -31,6 +36,8 @@ _ERROR_PREFIXES_BY_COMMAND_GROUP: Final = {
     "scripting": "scripts need",
 }
 """All commands of these groups need `conflicts=none`."""
+_TABLE_PREFIX: Final = BUCKET_PREFIX
+_FUNCTIONS_PREFIX: Final = FUNCTIONS_BUCKET + b":"
 ERROR_PREFIXES_BY_MEDIA_TYPE: Final = {
     MEDIA_TYPES[LIST].encode(): LISTS_ERROR_PREFIX,
     MEDIA_TYPES[STREAM].encode(): STREAMS_NEED,
@@ -78,3 +85,36 @@ def _certainly_writes(command: Command, arguments: list[bytes]) -> bool:
     if writes_if := command.traits.get("writes_if"):
         return writes_if(arguments)
     return "write" in command.flags and command.script is None
+
+
+def may_write_internal_key(command: Command, arguments: list[bytes]) -> bool:
+    """A quick test that is False for nearly all commands."""
+    if not command.writes_keys:
+        return False
+    if command.on_one_key:
+        return _looks_internal(arguments[1])
+    for argument in arguments:  # noqa: SIM110 (a generator is slower)
+        if _looks_internal(argument):
+            return True
+    return False
+
+
+def _looks_internal(name: bytes) -> bool:
+    return name.startswith(_TABLE_PREFIX) or name.startswith(_FUNCTIONS_PREFIX)  # noqa: PIE810 (mypyc inlines these)
+
+
+def check_written_keys(node: Store, command: Command, arguments: list[bytes], names: list[bytes]) -> None:
+    """Raise `CallerError` if the command writes an internal key among `names`, and is no part of an import."""
+    written = list(names)
+    del written[command.sources]
+    for name in written:
+        if _looks_internal(name) and not _is_import(command, name, arguments):
+            check_plain_write(node, split_name(name), command.name in ("del", "unlink", "kv.del"))
+
+
+def _is_import(command: Command, name: bytes, arguments: list[bytes]) -> bool:
+    if command.name != "kv.put":
+        return command.name == "kv.putpart" and name.startswith(_FUNCTIONS_PREFIX)
+    options = {arguments[at].upper(): arguments[at + 1] for at in range(3, len(arguments) - 1)}
+    expires = b"PXAT" in options or options.get(b"TTL", b"0") != b"0"
+    return b"STAGED" in options or is_imported_value(split_name(name), arguments[2], options.get(b"TYPE", b""), expires)

@@ -7,8 +7,8 @@ from typing import Final
 
 from quorate.api.logins import Login
 from quorate.api.resp import replies
+from quorate.api.resp.bucket_refusals import check_written_keys, may_write_internal_key
 from quorate.api.resp.command import Command
-from quorate.api.resp.internal_writes import check_written_keys, may_write_internal_key
 from quorate.api.resp.listener import RespListener
 from quorate.api.resp.rights import check_rights, is_known_allowed, used_bucket
 from quorate.base import databases

@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Final
 
 from quorate.api.resp import replies
+from quorate.api.resp.bucket_refusals import may_write_internal_key
 from quorate.api.resp.command import Command
 from quorate.api.resp.connection import RespConnection
-from quorate.api.resp.internal_writes import may_write_internal_key
 from quorate.api.resp.options import LATE_REPLY, QUEUE_TIMEOUT_MESSAGE, TimeoutPassed
 from quorate.api.resp.rights import is_known_allowed
 from quorate.api.resp.traffic.pipeline import ALL_KEYS, CHANGES, IN_SEQUENCE, NO_KEYS, READS, SETS, PendingReply, Ticket

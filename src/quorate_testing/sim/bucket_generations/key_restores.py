@@ -55,6 +55,8 @@ class KeyRestoreChecker:
         for key in raced:
             write = partial(put, PutRequest(BUCKET, key, b"new"))
             self._cluster.loop.after_ms(self._rng.uniform(0, RACE_MS), partial(orders.give, write))
+        loop = self._cluster.loop
+        loop.run_until(loop.now_us + 1000 * RACE_MS)  # The faults may end sooner.
         heal()
         self._read_all()
         orders.give(lambda node, reply: node.admin.change_bucket_epoch(BUCKET, "cancel", staged, reply))

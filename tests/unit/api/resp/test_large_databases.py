@@ -165,7 +165,7 @@ def test_a_flush_spares_read_only_buckets_running_loads_and_rollback_data(comman
         return clients.cluster.call(partial(node.admin.change_bucket_epoch, b"carts", name, staged)).document
 
     step("swap", step("stage")["staged"])
-    client.together(*[("SET", f"carts:{number}", 2) for number in range(LARGE_BUCKET_KEYS)])
+    client.together(*[("SET", f"carts:{number}", 2) for number in range(2 * LARGE_BUCKET_KEYS // 3)])
     staged = step("stage")["staged"]
     call_and_wait(client, "KV.BUCKET", "stock", "read_only=true")
     assert call_and_wait(client, command) == b"OK" and call_and_wait(client, "DBSIZE") == LARGE_BUCKET_KEYS

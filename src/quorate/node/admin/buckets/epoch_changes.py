@@ -18,7 +18,6 @@ from msgspec.structs import replace
 from quorate.base.databases import FUNCTIONS_BUCKET
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_15
 from quorate.base.keyspace import ALL_BUCKETS, check_bucket_name
 from quorate.base.limits import COMMAND_WAIT_MS_MAX
 from quorate.dynamo.gossip.answers import Answers, answers
@@ -31,7 +30,7 @@ from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.messages import StandingAsk
 from quorate.metadata.placement.regions import format_region
 from quorate.metadata.rollback_choice import undo_to_roll_back
-from quorate.metadata.undo import KeptVersions
+from quorate.metadata.undo import kept_versions
 from quorate.metadata.view import NodeView
 from quorate.net.waits import pause
 from quorate.node.admin.reports.bucket_census import BucketCensus
@@ -59,12 +58,6 @@ RING_SPREAD_WAIT_MS: Final = 3_000
 Change = Callable[[ClusterMetadata, int], BucketEpochs]
 """A function that computes the new bucket epochs from the current metadata and the next ring version. May raise
 `CallerError`."""
-
-
-def kept_versions(metadata: ClusterMetadata) -> KeptVersions:
-    return KeptVersions(
-        metadata.buckets, metadata.bucket_epochs, metadata.redis.evicts_any_key, metadata.level >= LEVEL_0_15
-    )
 
 
 class BucketEpochChanges(Component):

@@ -22,10 +22,10 @@ from quorate.interface.undo import NAMES_MAX, RollbackPreview, describe_undo
 from quorate.metadata.bucket_epochs import Author, Undo, names_matching
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.rollback_choice import undo_to_roll_back
-from quorate.metadata.undo import KeptVersions
+from quorate.metadata.undo import KeptVersions, kept_versions
 from quorate.metadata.undo_losses import loss_text, losses_in, shown_name
 from quorate.net.waits import run
-from quorate.node.admin.buckets.epoch_changes import BucketEpochChanges, kept_versions
+from quorate.node.admin.buckets.epoch_changes import BucketEpochChanges
 from quorate.node.admin.reports.bucket_census import BucketCensus
 from quorate.node.common.component import Component, Reply
 from quorate.node.common.context import NodeContext
