@@ -49,7 +49,7 @@ def test_http_writes_cannot_change_a_table(shared_cluster) -> None:
         ("POST", "keys/table", "1"),
         ("POST", "transaction", '{"writes": [{"key": "table", "value": "v"}]}'),
     ]:
-        with closing(HTTPConnection(shared_cluster.plan.cluster.members[0].http_address, timeout=30)) as connection:
+        with closing(HTTPConnection(shared_cluster.members[0].http_address, timeout=30)) as connection:
             connection.request(
                 method, f"/v1/buckets/dynamodb.guarded/{path}", body, {"Content-Type": "application/json"}
             )

@@ -238,7 +238,7 @@ class KeptVersions:
     def _within_limits(self, version: int) -> BucketEpochs:
         undos = self.undos()
         earlier = sorted(undos.keys() - {version}, key=lambda number: (undos[number].weight, number))
-        small = [number for number in earlier if _is_small(undos[number]) and undos[number].by.command != "rollback"]
+        small = [number for number in earlier if is_small(undos[number]) and undos[number].by.command != "rollback"]
         surplus = {*small[:-SMALL_UNDOS_MAX], *earlier[:-UNDOS_MAX]}
         if not surplus:
             return self.epochs
@@ -276,7 +276,7 @@ def _may_be_evicted(settings: BucketSettings) -> bool:
     return not (settings.read_only or settings.max_size or settings.when_full == "refuse")
 
 
-def _is_small(undo: Undo) -> bool:
+def is_small(undo: Undo) -> bool:
     return undo.keys is not None and undo.keys <= FEW_KEYS and (undo.size_bytes or 0) <= FEW_BYTES
 
 
@@ -336,7 +336,7 @@ class _Choice:
             kept = kept if kept and recorded == COUNT_MAX else recorded
         if not kept and self._deletes_keys:
             return False  # Keeping an empty version would split this flush, and a rollback could pick the wrong part.
-        if not self._counts.live.is_complete and undo is not None and _is_small(undo):
+        if not self._counts.live.is_complete and undo is not None and is_small(undo):
             return False
         if is_load:  # Its version never expires, so it must not stand in the way of every later flush.
             return live <= min(FEW_BYTES, kept) or NEARLY_EMPTY_FACTOR * live < kept

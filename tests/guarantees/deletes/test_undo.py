@@ -328,6 +328,7 @@ def test_a_node_that_is_short_of_space_prunes_the_kept_keys(caplog):
 
 def test_the_smallest_deletions_are_dropped_first_and_named(monkeypatch, caplog):
     monkeypatch.setattr(undo, "SMALL_UNDOS_MAX", 2)
+    caplog.set_level("INFO")
     cluster = UndoCluster()
     cluster.redis("SET", "heavy:k", "v" * 70_000)
     cluster.document("KV.DROP", "heavy")

@@ -88,7 +88,9 @@ def test_the_masters_follow_the_balance_after_a_join(cluster):
 
 
 def test_a_small_database_is_flushed_again_without_a_ring_change(cluster):
-    client = cluster.client(master_of(cluster, "mymaster-db1"), "SET k v", "SELECT 1", *["SET k v", "FLUSHDB"] * 2)
+    client = cluster.client(
+        master_of(cluster, "mymaster-db1"), "SET k v", "SELECT 1", f"SET k {'v' * 50}", "FLUSHDB", "SET k v", "FLUSHDB"
+    )
     client.wait(500)
     version = cluster.nodes[1].view.version
     assert [client.call(line) for line in ("SET k v", "FLUSHDB", "SELECT 0")] == [b"OK"] * 3

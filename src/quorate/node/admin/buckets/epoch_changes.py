@@ -151,7 +151,7 @@ class BucketEpochChanges(Component):
             return await self._decide_change(buckets, emptied, force, spared)
 
         async def keeping(away: list[int]) -> Change:
-            counts = await self._census.count_epochs(buckets, away)
+            counts = await self._census.count_epochs(buckets, away, reuses=True)
             return lambda present, version: kept_versions(present).keeping(
                 emptied(present, version), counts, undo, version
             )

@@ -22,7 +22,7 @@ from quorate.interface.undo import NAMES_MAX, RollbackPreview, describe_undo
 from quorate.metadata.bucket_epochs import Author, Undo, names_matching
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.rollback_choice import undo_to_roll_back
-from quorate.metadata.undo import KeptVersions, kept_versions
+from quorate.metadata.undo import KeptVersions, is_small, kept_versions
 from quorate.metadata.undo_losses import loss_text, losses_in, shown_name
 from quorate.net.waits import run
 from quorate.node.admin.buckets.epoch_changes import BucketEpochChanges
@@ -60,7 +60,7 @@ class UndoService(Component):
         losses = self._view.bucket_epochs.losses or []
         for loss in losses:
             if loss not in self._logged:
-                log.warning("undo: %s", loss_text(loss))
+                log.log(logging.INFO if is_small(loss.undo) else logging.WARNING, "undo: %s", loss_text(loss))
         self._logged = set(losses)
         if self._view.bucket_epochs.undos or losses:
             # Do not wait on a full disk: a compaction could end the shortage narrowly, and the keys would then stay.

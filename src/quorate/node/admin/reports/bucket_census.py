@@ -59,6 +59,8 @@ CENSUS_TIMEOUT_MS: Final = 15_000
 and the disk may be slow."""
 RUNNING_COUNTS_MAX: Final = 16
 """The most requests for bucket sizes that a node serves at the same time."""
+KEPT_COUNT_VALID_MS: Final = 5_000
+"""Kept keys change only by expiry, so the flushes of a test suite share a count."""
 EPOCH_PAGES_MAX: Final = 3
 EPOCH_TIMEOUT_MS: Final = 3_000
 """A flush waits for its count, so that has few pages and a short timeout."""
@@ -148,6 +150,8 @@ class BucketCensus(Component):
         super().__init__(node)
         self._running_counts = 0
         self._records_since_yield = 0
+        self._kept_count: tuple[object, float, KeyCounts] | None = None
+        """What the last complete count of previous epochs covered, until when it is valid, and its result."""
         serve_questions(self._peers, CensusAsk, self._answer_census_ask)
 
     def page(self, request: SizesRequest, reply: Callable[[SizesPage | Failure], None]) -> None:
@@ -163,13 +167,15 @@ class BucketCensus(Component):
         else:
             run(self._collect_page(request, after, min(max(1, request.limit), BUCKETS_PER_PAGE_MAX)), reply)
 
-    async def count_epochs(self, names: Sequence[bytes], away: Sequence[int] = ()) -> EpochCounts:
+    async def count_epochs(self, names: Sequence[bytes], away: Sequence[int] = (), reuses: bool = False) -> EpochCounts:
         """Count the keys in the live and previous epochs of these buckets and wildcards, and possibly of others. The
-        members in `away` are not asked."""
+        members in `away` are not asked. With `reuses`, the count of the previous epochs may be some seconds old."""
         epochs = self._view.bucket_epochs
         asked = [ALL_BUCKETS] if len(names) > EPOCH_PAGES_MAX or any(map(is_wildcard, names)) else list(names)
         kept = list(filter(epochs.keeps_several, asked))
-        previous = await self._count_keys(kept, away, is_kept=True)
+        previous = (
+            await self._count_kept_keys(kept, away) if reuses else await self._count_keys(kept, away, is_kept=True)
+        )
         if not previous.is_complete and not previous.by_bucket and (able := await self._node.sizes.survey(0)):
             # A member that has missed writes could make a full bucket look empty, so count without it.
             away = [member for member in self._view.names if member not in able]
@@ -179,6 +185,17 @@ class BucketCensus(Component):
             # The count decides which version stays, and one replica may lack the latest writes without knowing it.
             live = live.at_least(await self._count_keys(asked, away, is_kept=False, is_second=True))
         return EpochCounts(epochs, live, previous)
+
+    async def _count_kept_keys(self, buckets: list[bytes], away: Sequence[int]) -> KeyCounts:
+        epochs = self._view.bucket_epochs
+        entries = {ALL_BUCKETS: epochs.shared, **epochs.buckets}
+        subject = buckets, epochs.swapped, {name: (one.previous, one.undo) for name, one in entries.items()}
+        now_ms = self._ports.clock.monotonic_ms()
+        if self._kept_count is not None and self._kept_count[0] == subject and now_ms < self._kept_count[1]:
+            return self._kept_count[2]
+        counts = await self._count_keys(buckets, away, is_kept=True)
+        self._kept_count = (subject, now_ms + KEPT_COUNT_VALID_MS, counts) if counts.is_complete else None
+        return counts
 
     async def _count_keys(
         self, buckets: list[bytes], away: Sequence[int], is_kept: bool, is_second: bool = False
@@ -279,9 +296,8 @@ class BucketCensus(Component):
         self._storage.commits.flush()
         heads: list[tuple[bytes, int]] = []
         views = self._kinds_of_buckets(ask.bucket)
-        for partition in range(self._view.ring.partitions):
-            if any(self._is_counted_here(view, partition, ask) for view in views):
-                await self._seek_next_bucket(heads, partition, start, end)
+        for partition in sorted({one for view in views for one in self._counted_partitions(view, ask)}):
+            await self._seek_next_bucket(heads, partition, start, end)
         sizes: list[tuple[bytes, int, int]] = []
         ttls: list[tuple[int, int]] = []
         dead_bytes: list[int] = []
@@ -324,6 +340,13 @@ class BucketCensus(Component):
         view = self._view
         buckets = [view.bucket(name)] if name else [view.bucket(DEFAULTS), *view.named().values()]
         return list({(one.scheme, one.serialised): one for one in buckets}.values())
+
+    def _counted_partitions(self, bucket: BucketView, ask: CensusAsk) -> list[int]:
+        """Decide once for all partitions that have the same replicas."""
+        replicas = [(one.read_replicas, one.all_replicas) for one in bucket.placements]
+        examples = {one: partition for partition, one in enumerate(replicas)}
+        counted = {one for one, partition in examples.items() if self._is_counted_here(bucket, partition, ask)}
+        return [partition for partition, one in enumerate(replicas) if one in counted]
 
     def _is_counted_here(self, bucket: BucketView, partition: int, ask: CensusAsk) -> bool:
         placement = bucket.placements[partition]
