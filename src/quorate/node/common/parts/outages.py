@@ -82,6 +82,8 @@ class Outages:
         is_alone = not self._hears_another_host()
         if now_ms - self._updated_ms > LONG_STALL_MS:
             self._running_since_ms = now_ms
+            if self._updated_ms < self._cut_off_since_ms + STAYS_CUT_OFF_MS:
+                self._cut_off_since_ms = inf  # The stall must not count as time without other hosts.
             self._begin_doubts()
         elif is_alone and not self._is_alone:
             if not self._doubted or now_ms > self._running_since_ms + LONG_STALL_MS:
