@@ -213,7 +213,7 @@ sim-quick: compile
 
 # Faults on five real processes, a few minutes; some need root, and say so. Reports go to build/.
 trials: compile
-	for trial in kill pause slow reboot lost-host restart network disk-full clock transactions; do \
+	for trial in kill pause slow reboot lost-host restart network disk-full clock transactions one-fault; do \
 	  $(BIN)/python -m quorate_testing.trials $$trial --json build/trial-$$trial.json $(ARGS) || exit 1; done
 
 # The hosts have no network but their own, and end with this command. ARGS='--containers --minutes 1' is a quick rehearsal.
