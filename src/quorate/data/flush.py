@@ -108,10 +108,14 @@ class Flush:
             everything = self._select_buckets(True, False)
             sizes = await self._list_keys_if_few(everything)
             if sizes is not None and self._may_delete_by_key(sizes):
-                keys = [key for key in sizes if not self._is_transactional(key[0])]
-                deleted = await self._delete_transactional(is_partial=bool(keys))
-                await self._delete_each(keys)
-                return deleted + len(keys)
+                # If this commit is impossible, change the ring for both kinds. Weighed alone, the `conflicts=none` keys
+                # could replace a part of the larger, earlier flush.
+                transactional = self._select_buckets(True)
+                committed = await self._delete_in_one_commit(transactional) if transactional.buckets else 0
+                if committed is not None:
+                    keys = [key for key in sizes if not self._is_transactional(key[0])]
+                    await self._delete_each(keys)
+                    return committed + len(keys)
             failure = await self._drop_buckets(everything, self._by)
             if failure is None:
                 return 0

@@ -384,6 +384,18 @@ def test_an_older_flush_is_not_undone_in_place_of_one_that_was_not_kept():
         assert isinstance(refusal, Exception) and "FLUSHDB of redis-db-1" in str(refusal)
 
 
+def test_small_flushes_of_both_kinds_of_bucket_leave_a_larger_flush_whole():
+    cluster = UndoCluster(size=5)
+    cluster.configure("KV.BUCKET", "locks", "conflicts=none")
+    before = cluster.fill("a", 20)
+    for _ in range(3):
+        cluster.flush()
+        cluster.fill("a", 1)
+        cluster.fill("locks", 2)
+    cluster.roll_back()
+    assert cluster.names() == before
+
+
 def test_a_key_counts_although_its_first_replica_has_missed_it():
     cluster = UndoCluster()
     cluster.fill("b", 2)
