@@ -53,7 +53,8 @@ def latest_undo(versions: KeptVersions) -> int:
     undos = versions.undos()
     number = max((key for key, one in undos.items() if one.keys != 0 or one.by.command == "rollback"), default=0)
     if obstacle := _later_change(versions, number):
-        advice = _advice_for(versions, number) if number else _LIST_ADVICE
+        earlier = [key for key, one in undos.items() if one.keys != 0 and one.by.command != "rollback"]
+        advice = _advice_for(versions, max(earlier)) if earlier else _LIST_ADVICE
         raise CallerError(f"nothing was changed: {obstacle}. {advice}")
     if not number:
         raise CallerError(f"{NOTHING_KEPT_ERROR}. {_why_nothing_is_kept(versions, ALL_BUCKETS)}")
