@@ -80,7 +80,7 @@ class IdleCluster:
             own: Heartbeats(own, one.clock, one.process, self.links[own]) for own, one in machines.items()
         }
         for own, heartbeats in self.heartbeats.items():
-            start = partial(heartbeats.configure, self.hosts.cluster.level, shape.members - 1)
+            start = partial(heartbeats.configure, shape.members - 1)
             machines[own].process.call_later(7 * own, start)
 
     def measure(self, seconds: float) -> IdleCost:

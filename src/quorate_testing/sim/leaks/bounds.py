@@ -127,6 +127,7 @@ _BY_MEMBER: Final = (
     "CurrentRing._sent_versions",
     "EmptiedCheck._traces_by_member",
     "FailureDetector._health_by_peer",
+    "FailureDetector.distant",
     "FailureDetector.farther",
     "FailureDetector.slow",
     "Feed.watchers",

@@ -157,7 +157,9 @@ def _new_cluster_like(used: Cluster) -> Cluster:
         options=used.options,
         layout=used.layout,
         level=present.level,
-        metadata=ClusterMetadata(replace(present.ring, version=1), buckets, used_indexes=present.used_indexes),
+        metadata=ClusterMetadata(
+            replace(present.ring, version=1), buckets, secrets=present.secrets, used_indexes=present.used_indexes
+        ),
     )
     for number in cluster.machines:
         cluster.start(number)

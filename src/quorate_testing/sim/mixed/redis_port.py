@@ -60,14 +60,14 @@ class Connection(asyncio.Transport):
         self._sent_us = self._cluster.loop.now_us
         self._process.call_soon(lambda: self._protocol.data_received(data))
         if not self.open:
-            self.close()
+            self.stop_waiting()
         elif timeout_ms:
             self._cluster.loop.after_ms(timeout_ms, lambda: self._time_out(answer))
 
     def _time_out(self, answer: Callable[[list[Any]], None]) -> None:
         """Close the client's side. As in TCP, the node cannot tell whether the client still reads."""
         if self._on_replies is answer and self._process is not None:
-            self.close()
+            self.stop_waiting()
             self.has_timed_out = True
             self._closed_us = self._cluster.loop.now_us
             self._process.call_soon(self._end_input)
@@ -93,8 +93,13 @@ class Connection(asyncio.Transport):
             self._deliver_replies()
 
     def close(self) -> None:
-        if self.has_timed_out and self._process is not None:
+        """Close the node's side. Like a real transport, this then reports the connection as lost."""
+        if (self.open or self.has_timed_out) and self._process is not None:
             self._process.call_soon(lambda: self._protocol.connection_lost(None))
+        self.stop_waiting()
+
+    def stop_waiting(self) -> None:
+        """Give the client `UNKNOWN` for each missing reply."""
         self.open = False
         self._replies += [UNKNOWN] * (self._expected_reply_count - len(self._replies))
         self._deliver_replies()
@@ -152,7 +157,7 @@ class RedisPorts:
 
     def _on_process_death(self, number: int) -> None:
         for connection in self._servers.pop(number)[1] if number in self._servers else ():
-            connection.close()
+            connection.stop_waiting()
 
 
 def final_reply(replies: list[Any]) -> Any:

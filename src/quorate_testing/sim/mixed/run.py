@@ -407,7 +407,7 @@ class MixedSimulation:
             if (source in side) != (target in side):
                 cluster.network.block(source, target)
         self._wait_until(
-            lambda: all(self._usable_peers(one) == set(side) - {one} for one in side),
+            lambda: all(_usable_peers(cluster, one) == set(side) - {one} for one in side),
             "a network partition was never detected",
         )
         self._send_and_expect([step for one in shoppers for step in one.on_the_small_side], side, rng)
@@ -435,10 +435,6 @@ class MixedSimulation:
         self._wait_until(lambda: leaving.is_done, "a request was never answered")
         self._settle()
         self._violations += leaving.violations
-
-    def _usable_peers(self, number: int) -> set[int]:
-        node = self.cluster.machines[number].node
-        return set(filter(node.peers.usable, node.view.other_numbers)) if node else set()
 
     def _send_and_expect(self, steps: carts.Steps, numbers: list[int], rng: SeededRng) -> None:
         """Send each command to a random one of these nodes, and report a violation for an unexpected reply."""
@@ -769,6 +765,11 @@ class MixedSimulation:
             number in cluster.rings.write_replicas(key) or not cluster.stored(number, key)
             for number in cluster.present_machines()
         )
+
+
+def _usable_peers(cluster: Cluster, number: int) -> set[int]:
+    node = cluster.machines[number].node
+    return set(filter(node.peers.usable, node.view.other_numbers)) if node else set()
 
 
 def _describe_violation(subject: KeyUnderTest, verdict: Verdict) -> str:
