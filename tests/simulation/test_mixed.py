@@ -34,7 +34,7 @@ SEEDS_BY_MUTANT = {
     "a-stale-coordinator-does-not-read-first": 1,
     "a-conversion-drops-a-live-value": 7,
     "a-conversion-has-no-plan": 7,
-    "a-register-has-two-quorums": 6,
+    "a-register-has-two-quorums": 10,
     "registers-have-no-copies": 1,
     "a-move-waits-only-for-the-first-region": 1,
     "a-range-shows-undecided-values": 1,
@@ -46,7 +46,7 @@ SEEDS_BY_MUTANT = {
     "an-abandoned-write-runs": 1,
     "a-stall-drops-sent-commands": 2,
     "a-short-stall-hides-a-timeout": 9,
-    "a-write-waits-for-a-silent-host": 1,
+    "a-write-waits-for-a-silent-host": 4,
 }
 """A seed that finds each bug. If a change of the code shifts the schedule, the search goes on from there."""
 

@@ -49,8 +49,8 @@ def test_a_failed_command_reports_not_done_only_if_it_has_changed_nothing(
     commands: list[tuple[Any, ...]], at_leader: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for healthy in count():
-        # A flush sends requests for single keys only in always-writable buckets.
-        clients = Clients(3, BucketProperties()) if commands[0][0].startswith("FLUSH") else Clients(3)
+        # A flush sends requests for single keys only in always-writable buckets without `undo`.
+        clients = Clients(3, BucketProperties(), undo=False) if commands[0][0].startswith("FLUSH") else Clients(3)
         # Speculative reads cannot be made to fail.
         clients.cluster.nodes[1].transactions().read_speculatively = lambda key: None
         client, node, requests = clients.client(), clients.cluster.nodes[1], count()

@@ -9,6 +9,7 @@ import pytest
 from quorate.base import limits
 from quorate.dynamo.quorum.jobs import partition_of
 from quorate.node.consistent.messages import AwaitWaiters, KeyChanged
+from quorate.values.registers.read_leases import GRANT_MS
 from tests.support.clusters.transaction_cluster import TransactionCluster
 from tests.support.scenarios.isolated_sessions import Client, Clients
 
@@ -150,7 +151,7 @@ def test_a_blocked_pop_is_still_served_after_the_replica_that_it_watches_dies() 
     clients.cluster.kill(replica)
     assert worker.replies(SHORT_WAIT_MS) == []
     clients.client(node).send(("RPUSH", "jobs", "a"))
-    assert worker.replies(SHORT_WAIT_MS) == [POPPED_JOB_REPLY]
+    assert worker.replies(SHORT_WAIT_MS + GRANT_MS) == [POPPED_JOB_REPLY]
 
 
 def test_a_lost_wakeup_message_only_delays_a_blocked_client(monkeypatch: pytest.MonkeyPatch) -> None:
