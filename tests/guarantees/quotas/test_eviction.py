@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+from quorate.base.databases import BUCKETS
 from quorate.base.options import NodeOptions
 from quorate.base.read_only import Cause
 from quorate.net.messages import PeerReply
@@ -234,11 +235,17 @@ def test_eviction_reads_dead_keys_only_once(name, monkeypatch):
     assert kept(cluster, f"{name}-new", 150) == list(range(131, 150))
 
 
+def evicting_nodes(cluster):
+    """The first replica of each database."""
+    return [
+        cluster.nodes[1].view.bucket(name).placements[0].all_replicas[0] for name in (b"default", *BUCKETS.values())
+    ]
+
+
 def cache_and_sessions(policy):
     """Six nodes, on which each database has its own replicas. Database 0 has pages, and the next three sessions."""
-    cluster = RedisCluster(size=6)
-    cluster.call(1, "KV.DEFAULTS conflicts=none placement=together")
-    cluster.until_steady()
+    cluster = RedisCluster(size=6, as_redis=True)
+    assert len(set(evicting_nodes(cluster)[:4])) > 1
     cluster.call(1, f"CONFIG SET maxmemory 200k maxmemory-policy {policy}")
     session_of(cluster, 1).pipeline(*[f"SET {name} {'s' * 300} EX 9000" for name in SESSIONS])
     return cluster
@@ -277,6 +284,17 @@ def test_a_faulty_node_neither_stops_eviction_nor_turns_it_on_busy_keys(fault, b
     cluster.call(others[0], f"wait 1000; SET large {VALUE * 5}; wait 3000; PING")
     serve_pages_and_sessions(cluster, others[0], range(14, 34))
     assert 185_000 < used_memory(cluster, others[0]) <= 200_000
+
+
+def test_the_sample_of_a_flushed_database_does_not_hold_up_eviction(monkeypatch):
+    monkeypatch.setattr(eviction, "_SAMPLE_VALID_MS", 60_000)  # As for a huge sample.
+    cluster = cache_and_sessions("volatile-ttl")
+    evictors = evicting_nodes(cluster)
+    elsewhere = next(database for database, node in enumerate(evictors) if node != evictors[0])
+    serve_pages_and_sessions(cluster, 1, range(14))
+    cluster.call(1, "FLUSHALL")
+    write(cluster, f"SET redis-db-{elsewhere}:# {VALUE} EX 9000", 102, pause_ms=0)
+    assert used_memory(cluster) <= 200_000
 
 
 def test_idle_keys_of_a_small_database_go_before_newer_pages():

@@ -30,11 +30,11 @@ def maxmemory_evicts_early(patches: Patches) -> None:
     WHY_THESE_OPTIONS,
 )
 def one_replica_decides_the_size(patches: Patches) -> None:
-    def compare_replicas(counts: limit_survey.Counts, abstentions: Any, own: int) -> Any:
+    def compare_replicas(counts: limit_survey.Counts, abstentions: Any, *more: Any) -> Any:
         for replicas, by_member in counts.items():
             first = next((one for one in replicas if one in abstentions), 0)
             counts[replicas] = dict.fromkeys(replicas, by_member.get(first, (0, 0)))
-        return genuine(counts, abstentions, own)
+        return genuine(counts, abstentions, *more)
 
     genuine = patches.replace(limit_survey, "compare_replicas", compare_replicas)
 

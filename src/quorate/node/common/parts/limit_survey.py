@@ -61,12 +61,14 @@ class Measure:
     own_bytes: int = 0
     """The part of `evictable_bytes` in `own_replicas`."""
     own_replicas: set[Replicas] = field(default_factory=set)
-    """The lists of replicas in which this node is the first that counts, and therefore evicts."""
+    """The lists of replicas for which this node evicts, as the first of the best connected ones that count."""
     is_complete: bool = True
     """False if some keys were left out."""
 
 
-def compare_replicas(counts: Counts, abstentions: dict[int, set[Replicas]], own: int) -> Measure:
+def compare_replicas(
+    counts: Counts, abstentions: dict[int, set[Replicas]], own: int, unreached: dict[int, int]
+) -> Measure:
     """Add up what the replicas confirm. `abstentions` has an entry for each member that has counted."""
     measure = Measure(is_complete=bool(abstentions))
     for replicas, by_member in counts.items():
@@ -82,7 +84,8 @@ def compare_replicas(counts: Counts, abstentions: dict[int, set[Replicas]], own:
         measure.evictable_bytes += evictable_bytes
         if evictable_bytes:
             measure.evictable_by_replicas[replicas] = evictable_bytes
-        if counting[0] == own:
+        # A replica with a cut link may see too few keys to notice the excess.
+        if min(counting, key=unreached.__getitem__) == own:
             measure.own_bytes += evictable_bytes
             measure.own_replicas.add(replicas)
     return measure
@@ -132,9 +135,9 @@ class LimitSurvey:
         self, limits: list[SizeLimit], roomy: set[SizeLimit], age_ms_max: int
     ) -> dict[SizeLimit, Measure]:
         compared = [one.name for one in limits if one not in roomy]
-        unreached = sorted(self._peers.unusable()) if self._view.level >= LEVEL_0_15 else []
-        replies = await self._collect(HoldingsAsk(0, self._view.version, age_ms_max, compared, unreached=unreached))
-        histograms: dict[bytes, dict[int, RankHistogram]] = {}
+        replies = await self._collect(HoldingsAsk(0, self._view.version, age_ms_max, compared))
+        histograms: dict[bytes, list[RankHistogram]] = {}
+        unreached = {member: reply.unreached for member, reply in replies.items()}
         estimates: Counter[bytes] = Counter()
         counts: dict[bytes, Counts] = {}
         abstentions: dict[int, set[Replicas]] = {}
@@ -143,7 +146,7 @@ class LimitSurvey:
                 estimates.update(dict(reply.shares))
                 abstentions[member] = set(map(tuple, reply.abstentions))
                 for one in reply.histograms:
-                    histograms.setdefault(one.limit, {})[one.member] = one
+                    histograms.setdefault(one.limit, []).append(one)
                 for name, replicas, live_bytes, evictable_bytes in reply.holdings:
                     counts.setdefault(name, {}).setdefault(tuple(replicas), {})[member] = (live_bytes, evictable_bytes)
         found: dict[SizeLimit, Measure] = {}
@@ -151,8 +154,8 @@ class LimitSurvey:
             if limit in roomy:
                 found[limit] = Measure(estimates[limit.name])
             else:
-                found[limit] = compare_replicas(counts.get(limit.name, {}), abstentions, self._ports.number)
-                found[limit].histograms = list(histograms.get(limit.name, {}).values())
+                found[limit] = compare_replicas(counts.get(limit.name, {}), abstentions, self._ports.number, unreached)
+                found[limit].histograms = histograms.get(limit.name, [])
                 await pause(self._ports, 0)
         return found
 
@@ -205,9 +208,7 @@ class LimitSurvey:
             else:
                 reply.shares.append((name, sum([one.live_bytes // len(replicas) for replicas, one in held])))
         if view.level >= LEVEL_0_15:
-            reply.histograms.extend(self.own_histograms())
-            for member in filter(self._replies.__contains__, ask.unreached):  # Only the asker's link may be cut.
-                reply.histograms.extend([one for one in self._replies[member].histograms if one.member == member])
+            return replace(reply, histograms=self.own_histograms(), unreached=len(self._peers.unusable()))
         return reply
 
     def _abstentions(self, recounting: set[int]) -> list[list[int]]:

@@ -120,7 +120,9 @@ class HoldingsReply(PeerReply, frozen=True, tag=165):
     abstentions: Annotated[list[Numbers], Meta(max_length=1 << 16)] = []
     """The lists of replicas for which the member cannot count."""
     histograms: Annotated[list[RankHistogram], Meta(max_length=1 << 16)] = []
-    """The member's own, and those that it has from `HoldingsAsk.unreached`. Since level 14."""
+    """This and the next field are set since level 14."""
+    unreached: Count = 0
+    """How many members this one cannot use."""
 
 
 class HoldingsAsk(PeerMessage, frozen=True, tag=164):
@@ -133,8 +135,6 @@ class HoldingsAsk(PeerMessage, frozen=True, tag=164):
     """The names of the limits for which the asker compares replicas."""
     has_changed: bool = False
     """True if the asker's own holdings have changed since its previous survey."""
-    unreached: Numbers = []
-    """The members that the asker cannot reach. Since level 14."""
 
     replies = (HoldingsReply,)
 

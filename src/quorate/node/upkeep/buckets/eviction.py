@@ -90,6 +90,8 @@ class Eviction(Component):
         for limit, queue in self._queues.items():
             if queue.ranking is not None and queue.valid_until_ms < oldest_ms and queue.coverage is None:
                 queue.ranking = None
+            if not self._quotas.measures.get(limit, Measure()).own_bytes:
+                continue  # The keys are gone, or another member evicts them now. This node would ignore its share.
             if queue.ranking is not None:
                 found.append(queue.ranking.histogram(own, queue.progress))
             elif queue.coverage is not None:
