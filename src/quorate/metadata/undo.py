@@ -58,7 +58,7 @@ class KeyCounts(NamedTuple):
         """Take the larger figures of two counts of the same buckets."""
         keys = Counter(self.by_bucket) | Counter(other.by_bucket)
         sizes = Counter(self.bytes_by_bucket) | Counter(other.bytes_by_bucket)
-        return KeyCounts(keys, sizes, self.is_complete or other.is_complete)
+        return KeyCounts(keys, sizes, self.is_complete and other.is_complete)
 
     def is_large(self, name: bytes) -> bool:
         return self.by_bucket.get(name, 0) > FEW_KEYS or self.bytes_by_bucket.get(name, 0) > FEW_BYTES

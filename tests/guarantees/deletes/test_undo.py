@@ -405,6 +405,8 @@ def test_a_key_counts_although_its_first_replica_has_missed_it():
     assert session_of(cluster, second).call("SET", "b:k", "v" * 9_000) == b"OK"
     assert session_of(cluster, second).call("FLUSHALL") == b"OK"
     assert [one["keys"] for one in cluster.undos()] == [1]
+    assert session_of(cluster, second).pipeline("SET b:1 v", "SET b:2 v", "FLUSHALL") == [b"OK"] * 3
+    assert [one["keys"] for one in cluster.undos()] == [1]
 
 
 def test_a_rollback_does_not_hide_a_protected_table():

@@ -181,9 +181,6 @@ class BucketCensus(Component):
             away = [member for member in self._view.names if member not in able]
             previous = await self._count_keys(kept, away, is_kept=True)
         live = await self._count_keys(asked, away, is_kept=False)
-        if self._view.level >= LEVEL_0_15 and (previous.by_bucket or not live.by_bucket):
-            # The count decides which version stays, and one replica may lack the latest writes without knowing it.
-            live = live.at_least(await self._count_keys(asked, away, is_kept=False, is_second=True))
         return EpochCounts(epochs, live, previous)
 
     async def _count_kept_keys(self, buckets: list[bytes], away: Sequence[int]) -> KeyCounts:
@@ -197,7 +194,14 @@ class BucketCensus(Component):
         self._kept_count = (subject, now_ms + KEPT_COUNT_VALID_MS, counts) if counts.is_complete else None
         return counts
 
-    async def _count_keys(
+    async def _count_keys(self, buckets: list[bytes], away: Sequence[int], is_kept: bool) -> KeyCounts:
+        """Count at two replicas of each partition, because one may lack the latest writes without knowing it."""
+        counts = await self._count_once(buckets, away, is_kept)
+        if self._view.level < LEVEL_0_15 or not counts.is_complete or not self._view.other_numbers:
+            return counts
+        return counts.at_least(await self._count_once(buckets, away, is_kept, is_second=True))
+
+    async def _count_once(
         self, buckets: list[bytes], away: Sequence[int], is_kept: bool, is_second: bool = False
     ) -> KeyCounts:
         found: dict[bytes, int] = {}
