@@ -168,3 +168,19 @@ def test_these_scenarios_catch_their_planted_bugs():
     for conflicts in ALWAYS_WRITABLE:
         with caught("a-late-set-replaces-its-repeat"):
             assert ttl_after_a_repeated_set(conflicts, "SET b:k v", "EXPIRE b:k 500") == {500}
+
+
+@pytest.mark.parametrize("slow_ms", [300, 900])
+def test_a_replica_that_is_catching_up_waits_for_the_only_other_one_that_it_reaches(slow_ms):
+    cluster = five_nodes()
+    behind, reached, unreached = cluster.replicas
+    run(cluster, reached, "SET b:k old")
+    cluster.cut(behind, unreached)
+    cluster.holds = lambda sender, target, message: {sender, target} == {behind, reached}
+    run(cluster, reached, "SET b:k new")
+    cluster.nodes[behind].bootstrap.peers_with_hints[reached] = True
+    client = session_of(cluster, behind)
+    client.send("GET b:k")
+    cluster.world.run(slow_ms)
+    cluster.release_held()
+    assert client.reply() == b"new"

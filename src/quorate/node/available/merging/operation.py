@@ -453,7 +453,7 @@ class ElementOperation(PendingWrite):
             # would end in an unknown outcome.
             must_wait = get.bucket.strict and result.code is Code.CATCHING_UP
             # A read that this node's own stall has cut short is no sign of a partition either.
-            must_wait = must_wait or (self._write_quorum() > 1 and bool(cast(ExtendedGet, get).expected_replicas()))
+            must_wait = must_wait or (self._write_quorum() > 1 and cast(ExtendedGet, get).expects_quorum())
             if result.kind != "unavailable" or self._left_ms() <= 1 or must_wait:
                 self._fail_requests(result)
             elif self._full_read_quorum():

@@ -2,7 +2,7 @@
 
 Replicas may report *conflicts*: older versions that the put missed, and must replace in a `values.plain.second_round`.
 A put may also wait for other regions, or for the replicas that must store a removal (`node.available.witnesses`).
-Fallbacks make up its quorum only if too few replicas are still expected (`node.common.parts.outages`).
+Fallbacks make up its quorum only if no further replica is expected (`node.common.parts.outages`).
 """
 
 from __future__ import annotations
@@ -196,7 +196,7 @@ class ExtendedPut(PutOperation):
             self._conclude(is_deadline)
 
     def _expected_replicas(self) -> list[int]:
-        """The replicas to wait for, because they can still make up a quorum without fallbacks (`outages`)."""
+        """The replicas to wait for before fallbacks count (`outages`)."""
         placement = self.placement
         others = placement.other_read_replicas
         needed = min(self.tally.needed, majority(len(placement.read_replicas)))
@@ -208,8 +208,7 @@ class ExtendedPut(PutOperation):
             return []
         outages = self.node.peers.outages
         waited_ms = self.timeout_ms - self._left_ms()
-        expected = [one for one in others if one not in self._statuses and outages.expects(one, waited_ms)]
-        return expected if len(expected) >= lacking else []
+        return [one for one in others if one not in self._statuses and outages.expects(one, waited_ms)]
 
     def _await_replicas(self, expected: list[int], is_deadline: bool) -> None:
         if is_deadline:

@@ -2,7 +2,7 @@
 
 Fallbacks keep each side of a partition serving, but two quorums with fallbacks need not overlap. One faulty host leaves
 a majority of every key's replicas, so it should never cost that. A request therefore counts fallbacks, and replicas
-that are catching up, only if too few of the other replicas are still *expected*.
+that are catching up, only if no further replica is *expected*.
 
 A replica is no longer expected once it has disconnected, or has been silent for `QUIET_MS`. That evidence is worthless
 if the fault was this node's own. Say A pauses for three seconds, and all its peers close their connections. The
@@ -28,7 +28,8 @@ QUIET_MS: Final = 3.0 * PEER_PING_INTERVAL_MS
 """This outlasts TCP's second retransmission, and leaves a request enough of its default time limit for fallbacks."""
 STAYS_CUT_OFF_MS: Final = 1_200.0
 _SLOW_RETURN_MS: Final = float(HANDSHAKE_TIMEOUT_MS)
-"""The time to reconnect if an attempt may hang, as one does that began during a cut."""
+"""The time to reconnect after a long cut, during which attempts hang. It also applies after a lost disk: the node refuses
+its peers until it has its identity again, and they back off."""
 
 
 class Outages:
@@ -38,7 +39,7 @@ class Outages:
         self._view: Final = view
         self._peers: Final = peers
         self._doubted: set[int] = set(view.other_numbers)
-        self._doubts_end_ms = now_ms + RETURN_MS
+        self._doubts_end_ms = now_ms + (_SLOW_RETURN_MS if ports.engine.report.fresh else RETURN_MS)
         self._running_since_ms = now_ms
         """When this node started, or resumed after a long stall."""
         self._cut_off_since_ms = inf

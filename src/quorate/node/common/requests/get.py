@@ -79,22 +79,33 @@ class ExtendedGet(GetOperation):
         self._has_refused_fallbacks = False
         """True once the get could have replied, but only with answers that may lack writes."""
 
-    def expected_replicas(self) -> list[int]:
-        """The replicas to wait for, because they can still make up a quorum without fallbacks (`outages`)."""
+    def expects_quorum(self) -> bool:
+        """True if the get lacks a quorum without fallbacks, and the expected replicas would make one up."""
+        return 0 < self._count_lacking_replicas() <= len(self._expected_replicas())
+
+    def _count_lacking_replicas(self) -> int:
         tally = self.tally
         replicas = self.placement.read_replicas
         needed = min(tally.needed_for_absence, majority(len(replicas)))
-        complete = [one for one in replicas if one not in tally.incomplete]
-        lacking = needed - len([one for one in complete if one in tally.answers])
-        if needed < 2 or lacking <= 0:
+        complete = [one for one in replicas if one in tally.answers and one not in tally.incomplete]
+        return needed - len(complete) if needed > 1 else 0
+
+    def _expected_replicas(self) -> list[int]:
+        """The replicas to wait for before fallbacks count (`outages`)."""
+        if self._count_lacking_replicas() <= 0:
             return []
-        expected = [one for one in complete if one not in tally.answers and self._expects(one)]
-        return expected if len(expected) >= lacking else []
+        heard = [*self.tally.answers, *self.tally.incomplete]
+        return [one for one in self.placement.other_read_replicas if one not in heard and self._expects(one)]
 
     def _expects(self, member: int) -> bool:
         peers = self.node.peers
         if member in self.tally.awaited or member in self.tally.unasked:
-            return peers.outages.expects(member, self.timeout_ms - self._remaining_ms())
+            waited_ms = self.timeout_ms - self._remaining_ms()
+            if self.placement.coordinates and peers.own_number in self.tally.incomplete:
+                # This node is catching up, so the answer may be queued behind that data. Only silence counts.
+                ports = self.node.ports
+                waited_ms = min(waited_ms, ports.clock.monotonic_ms() - ports.transport.heard_ms(member))
+            return peers.outages.expects(member, waited_ms)
         # The replica has refused, or had no connection when the get needed one.
         return peers.outages.doubts(member) or peers.has_connected_since(member, self.outcomes.started_ms)
 
@@ -114,7 +125,7 @@ class ExtendedGet(GetOperation):
             self._apply_verdict(self.tally.verdict())
 
     def _build_failure(self, left_ms: int) -> Failure:
-        if self._has_refused_fallbacks and left_ms > 0 and (expected := self.expected_replicas()):
+        if self._has_refused_fallbacks and left_ms > 0 and (expected := self._expected_replicas()):
             return self.node.peers.reconnecting_failure(expected)
         return super()._build_failure(left_ms)
 
@@ -125,7 +136,7 @@ class ExtendedGet(GetOperation):
 
     def _conclude(self, record: Record | None) -> int:
         """Reply with the merged `record`, unless replicas are still expected, or must be asked about retries in it."""
-        if self.tally.incomplete and (expected := self.expected_replicas()):
+        if self.tally.incomplete and (expected := self._expected_replicas()):
             return self._await_replicas(expected)
         if record is not None and len(record.siblings) > 1:
             record = self._without_late_retries(record)
