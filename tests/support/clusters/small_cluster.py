@@ -23,6 +23,7 @@ from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.versions.record import Context
 from quorate.metadata.contents import ClusterMetadata, encode_metadata
 from quorate.metadata.paxos.protocol import RingValue
+from quorate.net.heartbeats import OVERDUE_MS
 from quorate.net.messages import PeerMessage
 from quorate.node.common.parts.pressure import may_outlast_limit
 from quorate.node.messages import CODEC
@@ -101,7 +102,8 @@ class Wire:
         return cluster.world.now_ms if member in cluster.talking else cluster.heard_ms.get((self._number, member), 0.0)
 
     def is_overdue(self, member: int) -> bool:
-        return False  # These connections carry no pings.
+        cluster = self._cluster
+        return member in cluster.muted and cluster.world.now_ms - self.heard_ms(member) > OVERDUE_MS
 
     def exchanged(self, member: int) -> tuple[int, int]:
         """Return how many messages were sent to this member, and how many were received from it."""

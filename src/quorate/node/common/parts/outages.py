@@ -28,8 +28,8 @@ QUIET_MS: Final = 3.0 * PEER_PING_INTERVAL_MS
 """This outlasts TCP's second retransmission, and leaves a request enough of its default time limit for fallbacks."""
 STAYS_CUT_OFF_MS: Final = 1_200.0
 _SLOW_RETURN_MS: Final = float(HANDSHAKE_TIMEOUT_MS)
-"""The time to reconnect after a long cut, during which attempts hang. It also applies after a lost disk: the node refuses
-its peers until it has its identity again, and they back off."""
+"""The time to reconnect after a long cut, during which attempts hang. It also applies after a lost disk: the node
+refuses its peers until it has its identity again, and they back off."""
 
 
 class Outages:
