@@ -51,6 +51,9 @@ class SilentHost:
         self.is_done = False
 
     async def check(self) -> None:
+        # A node that has just resumed waits longer for its peers on purpose, so it is not a healthy one yet.
+        while any(one.node and one.node.router.pressure.is_reconnecting() for one in self._cluster.machines.values()):
+            await self._sleep(100.0)
         work: list[Coroutine[Any, Any, None]] = [self._fall_silent()]
         work += [self._pay(number) for number in range(_PAYERS)]
         work += [self._shop(number) for number in range(_SHOPPERS)]
