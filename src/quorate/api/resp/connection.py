@@ -110,8 +110,8 @@ class RespConnection(Client):
             self._abort_timer.cancel()
         flow = self.flow
         presence = self.presence
-        presence.on_lost(flow.is_unanswered)
-        if presence.is_served and flow.is_unanswered and not (presence.gave_up() or flow.writing_paused):
+        presence.on_lost(flow.is_client_waiting)
+        if presence.is_served and flow.is_client_waiting and not presence.gave_up():
             flow.transport = SocketlessTransport(partial(self.server.scheduler.call_soon, self._discard))
             self.writer.is_discarding = True
             flow.end_input()
@@ -151,7 +151,7 @@ class RespConnection(Client):
     def eof_received(self) -> bool:
         """Handle a half close: the client still gets its outstanding replies. With TLS, both directions are closed."""
         flow = self.flow
-        self.presence.on_end_of_input(flow.is_unanswered and not flow.writing_paused)
+        self.presence.on_end_of_input(flow.is_client_waiting)
         if flow.encrypted:
             self.presence.on_lost(False)
             self.writer.is_discarding = True

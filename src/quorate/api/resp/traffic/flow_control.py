@@ -268,6 +268,11 @@ class FlowControl:
         has_input = self.reading_paused and not self.closing and (self.parser.has_more or bool(self._read_ahead))
         return has_input or bool(self._pipeline.pending) or self.waiting_command is not None
 
+    @property
+    def is_client_waiting(self) -> bool:
+        """True if the client waits for the node. A client with a backlog of unread replies does not."""
+        return self.is_unanswered and not self.writing_paused
+
     def notice_reset(self) -> bool:
         """True if the client has closed its socket without reading its replies. While the socket is being read, the
         event loop reports that, and this makes no system call."""
@@ -311,7 +316,7 @@ class FlowControl:
             self.transport.abort()
 
     def on_lost(self) -> None:
-        self.presence.dismiss(self.is_unanswered)
+        self.presence.dismiss(self.is_client_waiting)
         self.transport = None
         self.closing = True
         self.waiting_command = None
