@@ -159,7 +159,10 @@ class Eviction(Component):
         asked = {one for one in self._view.other_numbers if peers.usable(one) and one not in peers.detector.silent}
         keys_by_member: dict[int, list[bytes]] = {}
         for one in candidates:
-            for member in self._view.placement_of(one.key).neighbours:
+            placement = self._view.placement_of(one.key)
+            # A node that stands in for another region needs the uses which that region has seen.
+            is_usual_region = self._view.is_near(placement.all_replicas[0])
+            for member in placement.neighbours if is_usual_region else placement.all_replicas:
                 if member in asked:
                     keys_by_member.setdefault(member, []).append(one.key)
         await together(
