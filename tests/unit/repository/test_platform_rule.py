@@ -12,7 +12,8 @@ from tests.support.project.source_tree import SourceFile, imported_modules, sour
 EXEMPT_FILES = frozenset(
     {
         "src/quorate/_platform.py",
-        # These build Linux network namespaces, to inject network faults.
+        # These build or use Linux network namespaces, to inject faults.
+        "src/quorate_testing/trials/hosts.py",
         "src/quorate_testing/trials/regional_network.py",
         "src/quorate_testing/trials/switch.py",
     }

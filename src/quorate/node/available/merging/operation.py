@@ -27,10 +27,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, cast
+from typing import Any, Final
 
 from quorate.base.errors import CallerError, Overloaded, PeerError, StorageError
-from quorate.base.failure import NOW_CONFLICTS_NONE_ERROR, Code, Failure, error_code
+from quorate.base.failure import NOW_CONFLICTS_NONE_ERROR, Failure, error_code
 from quorate.base.keyspace import key_hash, split_storage_key
 from quorate.base.steps import run
 from quorate.dynamo.quorum.get_operation import GetOperation
@@ -56,7 +56,7 @@ from quorate.node.available.leases.quorum_lease import (
     no_majority_failure,
 )
 from quorate.node.available.merging.open_puts import read_after_open_puts
-from quorate.node.available.merging.pending_write import MISSED_WRITES_TEXT, PendingWrite
+from quorate.node.available.merging.pending_write import MISSED_WRITES_TEXT, PendingWrite, must_wait_for_replicas
 from quorate.node.available.merging.put import ElementPut, new_element_put
 from quorate.node.available.plain.put import (
     are_out_of_reach,
@@ -67,7 +67,6 @@ from quorate.node.available.plain.put import (
 from quorate.node.common.buckets.live_buckets import BUCKET_REPLACED
 from quorate.node.common.pages.incremental_writes import precompute_write, select_in_background
 from quorate.node.common.parts.key_queues import WaitingRequest
-from quorate.node.common.requests.get import ExtendedGet
 from quorate.node.common.requests.rules import rules_of
 from quorate.storage.commit_queue import no_waiter
 from quorate.values.crdt.missed_writes import can_skip_read, put_writers
@@ -449,11 +448,7 @@ class ElementOperation(PendingWrite):
     def _after_read(self, get: GetOperation, result: GetResult | Failure) -> None:
         is_same_ring = self._node.view.version == get.version
         if isinstance(result, Failure):
-            # In a strict bucket, fail now if replicas are catching up. The client can retry a refusal, whereas going on
-            # would end in an unknown outcome.
-            must_wait = get.bucket.strict and result.code is Code.CATCHING_UP
-            # A read that this node's own stall has cut short is no sign of a partition either.
-            must_wait = must_wait or (self._write_quorum() > 1 and cast(ExtendedGet, get).expects_quorum())
+            must_wait = must_wait_for_replicas(get, result, self._write_quorum())
             if result.kind != "unavailable" or self._left_ms() <= 1 or must_wait:
                 self._fail_requests(result)
             elif self._full_read_quorum():
