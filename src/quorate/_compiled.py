@@ -73,6 +73,7 @@ CONSTANTS: Final = (
     "quorate/interface/notifications/protocol.py",
     "quorate/interface/partial_transactions.py",
     "quorate/metadata/bucket_epochs.py",
+    "quorate/metadata/table_names.py",
     "quorate/metadata/users.py",
     "quorate/net/compression.py",
     "quorate/net/handshake.py",

@@ -59,7 +59,7 @@ def test_the_encoding_and_the_decoded_record_give_the_same_answers(written, has_
     assert fast.is_string == meter.is_plain_string(body) == (len(record.siblings) == 1)
     assert not meter.is_plain_string(body[:20])
     assert meter.has_ballot(body) == has_ballot
-    assert meter.has_siblings(body) == bool(record.siblings)
+    assert meter.may_have_siblings(body) == bool(record.siblings)
     is_bare = fast.is_string and not has_ballot and not record.siblings[0].content_type
     assert (meter.classify_record(body) != meter.NOT_BARE) == is_bare
 
