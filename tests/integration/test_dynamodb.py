@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from tests.support.clusters.table_cluster import definition, item
+from tests.support.clusters.table_cluster import definition, index, item
 from tests.support.processes.boto_clients import BOTO_SESSION, STREAM_OPTIONS, connection_options, read_stream_records
 from tests.support.processes.cluster import Cluster, MakeCluster
 from tests.support.processes.patience import retry_until_success
@@ -38,6 +38,13 @@ def test_the_import_command_loads_tables_exported_from_dynamodb_and_from_quorate
     retry_until_success(shared_cluster, "bucket", "set", "dynamodb.copy", "conflicts=none")
     assert shared_cluster.cli("import", "dynamodb.copy", str(tmp_path / "export")).returncode == 0
     assert client.get_item(TableName="copy", Key=item(pk="Zoë"))["Item"] == items[0]
+
+    indexed = definition({"pk": "S", "n": "N"}, TableName="live", GlobalSecondaryIndexes=[index("by-n", "n")])
+    client.create_table(**indexed, DeletionProtectionEnabled=True)
+    assert shared_cluster.cli("import", "dynamodb.live", str(tmp_path / "export")).returncode == 0
+    assert client.describe_table(TableName="live")["Table"]["DeletionProtectionEnabled"]
+    assert client.scan(TableName="live", IndexName="by-n")["Items"] == items[:1]
+    client.update_table(TableName="live", DeletionProtectionEnabled=False)
 
 
 def test_a_cluster_with_a_password_answers_only_correctly_signed_dynamodb_requests(make_cluster: MakeCluster) -> None:

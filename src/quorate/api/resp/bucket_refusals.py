@@ -27,7 +27,7 @@ from quorate.data.transactions.quotas import require_room
 from quorate.data.typed.typed_values import MEDIA_TYPES
 from quorate.data.types.lists import LISTS_ERROR_PREFIX
 from quorate.interface.store import KeyStore, Store
-from quorate.metadata.table_names import BUCKET_PREFIX
+from quorate.metadata.table_names import BUCKET_PREFIX, DESCRIPTION_KEY, TOKEN_BUCKET
 from quorate.values.elements.elements import LIST, STREAM
 
 _ERROR_PREFIXES_BY_COMMAND_GROUP: Final = {
@@ -118,3 +118,9 @@ def _is_import(command: Command, name: bytes, arguments: list[bytes]) -> bool:
     options = {arguments[at].upper(): arguments[at + 1] for at in range(3, len(arguments) - 1)}
     expires = b"PXAT" in options or options.get(b"TTL", b"0") != b"0"
     return b"STAGED" in options or is_imported_value(split_name(name), arguments[2], options.get(b"TYPE", b""), expires)
+
+
+def is_table_description(node: Store, bucket: bytes, key: bytes) -> bool:
+    return (
+        key == DESCRIPTION_KEY and bucket not in (BUCKET_PREFIX, TOKEN_BUCKET) and bucket in node.gate.table_buckets()
+    )

@@ -15,6 +15,8 @@ from quorate.data.fan_out import for_each
 from quorate.data.session import Session
 from quorate.data.tables.storage import TABLE_DECODER, privileged_session
 from quorate.data.tables.table import DESCRIPTION_KEY, Table
+from quorate.dynamo.requests import GetResult
+from quorate.dynamo.versions.record import Context
 from quorate.interface.store import Store
 from quorate.interface.undo import RollbackPreview
 from quorate.metadata.bucket_epochs import Author, Undo
@@ -60,6 +62,18 @@ async def check_properties(session: Session, bucket: bytes, changes: Mapping[str
         raise CallerError(f"{_describe_table_bucket(bucket)}, which needs conflicts=none. Delete the table first")
 
 
+async def context_of_kept_description(session: Session, bucket: bytes, imported: bytes) -> Context | None:
+    """An import only adds items to a live table. Return the context of its description, or None if there is no table,
+    and `imported` may be stored. Raises `CallerError` if the table could not show the imported items."""
+    found = await session.get((bucket, DESCRIPTION_KEY))
+    table = _decode_table(found)
+    if table is None or table.deleting:
+        return None
+    if TABLE_DECODER.decode(imported).key_schema != table.key_schema:
+        raise CallerError(f"{_describe_table_bucket(bucket)} with a different key schema. Import under another name")
+    return found.context
+
+
 def _describe_table_bucket(bucket: bytes) -> str:
     return f"bucket '{bucket.decode(errors='replace')}' holds a DynamoDB table"
 
@@ -69,7 +83,10 @@ async def _read_table_in(session: Session, bucket: bytes) -> Table | None:
     if not session.is_register(key):
         return None
     # Read with all rights, because the protection also applies to users who may not read the table.
-    found = await privileged_session(session).get(key)
+    return _decode_table(await privileged_session(session).get(key))
+
+
+def _decode_table(found: GetResult) -> Table | None:
     try:
         return TABLE_DECODER.decode(found.siblings[-1].value)
     except (IndexError, ValueError, RecursionError):

@@ -19,13 +19,13 @@ context`. If the condition fails, the reply is that of KV.GET, so the client can
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from msgspec.structs import replace
 
 from quorate.api.arguments import Convert, content_type, hash_operation_id, integer_option
 from quorate.api.resp import replies
-from quorate.api.resp.bucket_refusals import ERROR_PREFIXES_BY_MEDIA_TYPE
+from quorate.api.resp.bucket_refusals import ERROR_PREFIXES_BY_MEDIA_TYPE, is_table_description
 from quorate.api.resp.call import announce_put
 from quorate.api.resp.command import READ, USUAL_ARGUMENTS_MAX, WRITE, direct_command
 from quorate.api.resp.connection import RespConnection
@@ -42,6 +42,7 @@ from quorate.compat import first_release
 from quorate.data import paged_reads
 from quorate.data.keys import Key, condition_of_context
 from quorate.data.session import Options
+from quorate.data.tables.protection import context_of_kept_description
 from quorate.data.ttls import expiring_at, uses_bucket_ttl
 from quorate.data.typed import typed_puts, typed_reads
 from quorate.data.typed.typed_values import is_typed, siblings_of
@@ -106,6 +107,15 @@ class PendingKvPut(PendingWrite):
             session.run(typed_reads.with_whole_before(session, key, result), self.on_result)
         else:
             self.fill(encode_get_reply(result.before))
+
+    def on_kept_description(self, kept: Context | Failure | None) -> None:
+        if kept is None:
+            connection = cast(RespConnection, self.connection)
+            connection.store.put(self.request, self.on_first_attempt, connection.gave_up)
+        elif isinstance(kept, Failure):
+            self.fill(replies.failure(kept))
+        else:
+            self.fill(replies.bulk(context_token(kept)))
 
 
 def encode_get_reply(result: GetResult) -> bytes:
@@ -204,6 +214,10 @@ def kv_put(connection: RespConnection, arguments: list[bytes]) -> None:
         if request.content_type and is_typed(request.content_type):
             _put_typed(connection, request)
             return
+        # With IF, an import renews the stream in the description that it has just read.
+        if is_table_description(connection.server.store, bucket, key) and b"IF" not in options:
+            _put_description(connection, request)
+            return
     start_put(connection, request)
 
 
@@ -221,6 +235,16 @@ def _put_typed(connection: RespConnection, request: PutRequest) -> None:
     pending.hold(len(request.value))
     session = FastPathSession(pending)
     session.run(typed_puts.put(session, request), pending.on_result)
+
+
+def _put_description(connection: RespConnection, request: PutRequest) -> None:
+    """Skip the put if the table exists. A refusal would fail the import commands of earlier releases."""
+    pending = PendingKvPut(connection, connection.state.resp3)
+    pending.request = request
+    connection.pipeline.pending.append(pending)
+    pending.hold(len(request.value))
+    session = FastPathSession(pending)
+    session.run(context_of_kept_description(session, request.bucket, request.value), pending.on_kept_description)
 
 
 def kv_del(connection: RespConnection, arguments: list[bytes]) -> None:
