@@ -32,6 +32,13 @@ def test_mistakes_are_announced_listed_and_undone(make_cluster: MakeCluster) -> 
     assert cluster.cli("bucket", "rollback", "crats").returncode != 0
     assert warns("rollback", "--id", str(undo["id"])) and cluster.document("bucket", "list")["carts"]["keys"] == 2
     assert cluster.cli("bucket", "rollback", "--latest").returncode != 0
+    cluster.output("put", "fresh", "k", "v")
+    assert b"no keys would return" in cluster.cli("bucket", "rollback", "fresh").stderr
+    assert b"`quorate bucket rollback carts`" in cluster.cli("bucket", "rollback", "carts", "--dry-run").stderr
+    cluster.document("bucket", "delete", "fresh", "--yes")
+    cluster.document("bucket", "delete", "fresh", "--yes")
+    assert b"cannot be undone" not in cluster.cli("bucket", "rollback", "--latest").stderr
+    assert cluster.document("bucket", "rollback", "fresh")["hidden_keys"] == 1
 
     harmful = {"ttl=1h": True, "ttl=2h": False, "max_size=1MB": False, "max_size=20KB": True, "undo=0": True}
     assert {change: warns("set", "carts", change) for change in harmful} == harmful

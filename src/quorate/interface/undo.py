@@ -57,6 +57,8 @@ class RollbackPreview(msgspec.Struct, frozen=True):
     flushed_again: bool
     lost: list[str] = []
     """Describes the deleted keys of these buckets that were dropped early, largest first."""
+    is_part: bool = False
+    """True if one bucket was named, and the change has also covered others."""
 
 
 class UndoAdmin(Protocol):

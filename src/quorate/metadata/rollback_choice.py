@@ -68,7 +68,8 @@ def _later_change(versions: KeptVersions, number: int) -> str:
     """Describe a change after the ring version `number` that has no `Undo`, if there is one."""
     epochs = versions.epochs
     if later := [one for one in epochs.losses or () if one.id > number]:
-        return loss_text(max(later, key=lambda one: one.id))
+        loss = max(later, key=lambda one: one.id)
+        return _later_change(versions, loss.id) or loss_text(loss)
     if epochs.swapped > number:
         return "the latest change is a load or restore. To undo that, name its bucket, or give --all"
     for name, entry in versions.entries().items() if number else ():

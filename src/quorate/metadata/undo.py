@@ -42,6 +42,8 @@ FEW_BYTES: Final = 64 * KIB
 UNRECORDED_BYTES_MAX: Final = MIB
 """The most that a repeated flush may delete key by key."""
 NEARLY_EMPTY_FACTOR: Final = 10
+SPLIT_ENTRIES_MAX: Final = 256
+"""Small buckets are kept apart from an earlier flush only while the ring stays within this many epoch entries."""
 UNDOS_MAX: Final = 1_000
 """The most flushes and deletions that can be undone. Beyond this, the smallest are pruned."""
 SMALL_UNDOS_MAX: Final = 32
@@ -60,8 +62,9 @@ class KeyCounts(NamedTuple):
         sizes = Counter(self.bytes_by_bucket) | Counter(other.bytes_by_bucket)
         return KeyCounts(keys, sizes, self.is_complete and other.is_complete)
 
-    def is_large(self, name: bytes) -> bool:
-        return self.by_bucket.get(name, 0) > FEW_KEYS or self.bytes_by_bucket.get(name, 0) > FEW_BYTES
+    def is_large(self, *names: bytes) -> bool:
+        keys = sum(self.by_bucket.get(name, 0) for name in names)
+        return keys > FEW_KEYS or sum(self.bytes_by_bucket.get(name, 0) for name in names) > FEW_BYTES
 
 
 class EpochCounts(NamedTuple):
@@ -289,7 +292,8 @@ class _Choice:
     """Chooses between the keys that a flush deletes, and those that its buckets already keep.
 
     The buckets of one earlier flush are judged together, so that either flush can be undone as a whole. A large bucket
-    is an exception if that would cost its only version that is worth keeping.
+    is an exception if that would cost its only version that is worth keeping. So are the buckets that keep no keys, if
+    they are large together.
     """
 
     def __init__(
@@ -314,6 +318,10 @@ class _Choice:
                 self.exceptions[name] = True
             elif counts.live.is_large(name) and not kept[name]:
                 self.exceptions[name] = False
+        fresh = [name for name in names if not kept[name]]
+        has_room = len(epochs.buckets.keys() | fresh) <= SPLIT_ENTRIES_MAX
+        if counts.live.is_complete and counts.previous.is_complete and has_room and counts.live.is_large(*fresh):
+            self.exceptions |= dict.fromkeys(fresh, False)
 
     def is_outdated(self, name: bytes) -> bool:
         """True if the bucket was flushed after its count. A cluster client sends its flush to all nodes together."""

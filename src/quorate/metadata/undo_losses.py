@@ -23,7 +23,7 @@ from quorate.metadata.bucket_epochs import (
 RECENT_LOSSES_MAX: Final = 8
 LARGE_LOSSES_MAX: Final = 8
 _REASONS: Final[dict[LossReason, str]] = {
-    "smaller": "a larger, earlier version was kept instead",
+    "smaller": "a larger, earlier change that covered the same buckets was kept instead",
     "replaced": "a later flush or deletion took their place",
     "limit": "too many larger deletions were kept",
     "space": "a disk was short of space",

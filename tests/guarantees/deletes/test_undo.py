@@ -396,6 +396,34 @@ def test_small_flushes_of_both_kinds_of_bucket_leave_a_larger_flush_whole():
     assert cluster.names() == before
 
 
+@pytest.mark.parametrize("entries_max", [1, undo.SPLIT_ENTRIES_MAX])
+def test_a_second_flush_keeps_new_buckets_that_are_large_together_if_the_ring_has_room(monkeypatch, entries_max):
+    monkeypatch.setattr(undo, "SPLIT_ENTRIES_MAX", entries_max)
+    cluster = UndoCluster()
+    before = cluster.fill("a", 40)
+    cluster.flush()
+    cluster.create({"pk": "S"})
+    cluster.ask("PutItem", Item=item(pk="1"))
+    newer = cluster.fill("b", 4)
+    cluster.flush()
+    if entries_max > 1:
+        cluster.undo_latest()
+        assert cluster.items("Scan") == [item(pk="1")]
+    cluster.roll_back()
+    assert cluster.names() == (before | newer if entries_max > 1 else before)
+
+
+def test_the_latest_flush_is_named_although_an_earlier_one_was_lost_too():
+    cluster = UndoCluster()
+    cluster.configure("KV.BUCKET", "redis-db-4", "undo=0", "conflicts=none")
+    for count in (20, 8):
+        cluster.fill("a", count)
+        cluster.flush()
+    cluster.fill("redis-db-4", 8)
+    cluster.flush_database(4)
+    assert "redis-db-4" in str(cluster.redis("KV.UNDO", "", "LATEST"))
+
+
 def test_a_key_counts_although_its_first_replica_has_missed_it():
     cluster = UndoCluster()
     cluster.fill("b", 2)

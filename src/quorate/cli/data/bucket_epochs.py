@@ -6,6 +6,7 @@ same way, for `bucket load` and `restore --replace`.
 
 from __future__ import annotations
 
+import shlex
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
@@ -169,7 +170,7 @@ def rollback_command(
                 f"nothing was changed: no keys would return to {printable(name) or 'any bucket'}{lost}. "
                 "`quorate bucket list` shows what can be undone"
             )
-        warn_and_confirm(_rollback_warnings(preview), yes or dry_run, as_json)
+        warn_and_confirm(_rollback_warnings(preview, bucket, latest), yes or dry_run, as_json)
         ids = [preview["undoes"]["id"]] if preview["undoes"] else ids  # Undo exactly what was announced.
     if dry_run:
         show_document(preview, as_json, lambda _: _print_rollback(preview, "would undo"))
@@ -185,15 +186,15 @@ def rollback_command(
 
 
 def _is_pointless(preview: dict[str, Any]) -> bool:
-    """True for a mistyped name, for example: a flush also covers the buckets that do not exist."""
+    """True for a mistyped name, for example: a flush, or its rollback, also covers the buckets that do not exist."""
     if not preview["undoes"] or preview["returned_keys"] or not preview["complete"]:
         return False
-    return preview["undoes"]["command"] != "rollback" or not preview["hidden_keys"]
+    return preview["undoes"]["command"] != "rollback" or preview.get("is_part", False) or not preview["hidden_keys"]
 
 
-def _rollback_warnings(preview: dict[str, Any]) -> Iterator[str]:
+def _rollback_warnings(preview: dict[str, Any], bucket: str | None, is_latest: bool) -> Iterator[str]:
     undo = preview["undoes"]
-    if preview["flushed_again"]:
+    if preview["flushed_again"] and not is_latest:  # --latest is refused if a later flush has removed keys.
         yield f"the latest flush or deletion cannot be undone. The keys are from before {_undone_text(preview)}"
     yield from preview.get("lost", ())[:UNDOS_SHOWN_MAX]
     if preview["left_out"]:
@@ -202,9 +203,10 @@ def _rollback_warnings(preview: dict[str, Any]) -> Iterator[str]:
         returned = keys_text(preview["returned_keys"], preview["complete"])
         hidden = keys_text(preview["hidden_keys"], preview["complete"])
         kept = duration_text((undo["until_ms"] - undo["at_ms"]) / 1000)
+        again = "--id ID`, with its id from `quorate bucket list`" if bucket is None else f"{shlex.quote(bucket)}`"
         yield (
             f"undoing {_undone_text(preview)} returns {returned}, and hides all that are live now: {hidden}. "
-            f"For {kept}, a second rollback brings those back"
+            f"For {kept}, a second rollback brings those back: `quorate bucket rollback {again}"
         )
 
 

@@ -112,6 +112,7 @@ class UndoService(Component):
             left_out=sorted(left_out)[:NAMES_MAX],
             flushed_again=any(entries[name].flushed_again for name in names),
             lost=[loss_text(one) for one in losses_in(versions.epochs, names) if one.until_ms > now_ms],
+            is_part=bool(number) and bucket != ALL_BUCKETS and versions.names_of(number) != [bucket],
         )
 
     async def _prune_if_due(self) -> float | None:
