@@ -56,11 +56,12 @@ from quorate.node.available.leases.quorum_lease import (
     no_majority_failure,
 )
 from quorate.node.available.merging.open_puts import read_after_open_puts
-from quorate.node.available.merging.pending_write import MISSED_WRITES_TEXT, PendingWrite, must_wait_for_replicas
+from quorate.node.available.merging.pending_write import MISSED_WRITES_TEXT, PendingWrite
 from quorate.node.available.merging.put import ElementPut, new_element_put
 from quorate.node.available.plain.put import (
     are_out_of_reach,
     element_coordinator,
+    must_wait_for_replicas,
     too_few_replicas_failure,
     witnesses_for,
 )

@@ -9,12 +9,11 @@ reuse (`dynamo.versions.actor`). A *lease* is a timed lock on the key, which a m
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, cast
+from typing import Final
 
 from quorate.base.errors import CallerError, WrongType
-from quorate.base.failure import Code, Failure, error_code
+from quorate.base.failure import Failure, error_code
 from quorate.base.limits import OPEN_PUT_WAITS_MAX
-from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.store.records import PreviousRecord
 from quorate.dynamo.versions.actor import ACTOR_MAX, includes_own_writes, member_of
 from quorate.dynamo.versions.record import Record
@@ -25,7 +24,6 @@ from quorate.node.available.leases.quorum_lease import QuorumLease
 from quorate.node.available.leases.service import Leases
 from quorate.node.common.pages.incremental_writes import PRECOMPUTATIONS_MAX
 from quorate.node.common.parts.key_queues import WaitingRequest
-from quorate.node.common.requests.get import ExtendedGet
 from quorate.node.common.requests.path import Path
 from quorate.replica.lease_table import WRITE
 from quorate.replica.pages.messages import PagesPush
@@ -47,14 +45,6 @@ from quorate.values.versions.write_rules import WriteRules
 MISSED_WRITES_TEXT: Final = (
     "the write is stored, but this node had missed other writes of the key, so its result is unknown"
 )
-
-
-def must_wait_for_replicas(get: GetOperation, failure: Failure, w: int) -> bool:
-    """True if a write must be refused after its read has failed, so that its client retries. Going on would end in an
-    unknown outcome in a strict bucket, and could give a wrong reply if only this node's stall cut the read short."""
-    if get.bucket.strict and failure.code is Code.CATCHING_UP:
-        return True
-    return w > 1 and cast(ExtendedGet, get).expects_quorum()
 
 
 class PendingWrite:

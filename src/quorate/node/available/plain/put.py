@@ -7,12 +7,13 @@ Fallbacks make up its quorum only if no further replica is expected (`node.commo
 
 from __future__ import annotations
 
-from typing import ClassVar, Final
+from typing import ClassVar, Final, cast
 
 from quorate.base.admission.limit import Limit
 from quorate.base.errors import StorageError
 from quorate.base.failure import NOW_CONFLICTS_NONE_ERROR, Code, Failure
 from quorate.base.limits import CATCH_UP_PAUSE_MS
+from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.messages import Conflict, WriteReply
 from quorate.dynamo.quorum.put_operation import NewRecord, PutOperation
 from quorate.dynamo.quorum.put_plan import PutPlan
@@ -27,6 +28,7 @@ from quorate.node.available.witnesses import Witnesses, witnesses_of
 from quorate.node.common.buckets.live_buckets import BUCKET_REPLACED
 from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.pressure import RECHECK_MS, RESENT_BYTES_MAX
+from quorate.node.common.requests.get import ExtendedGet
 from quorate.replica.pages.messages import PagesPush
 from quorate.values.crdt.removals import NEEDS_REPLICA_ERROR, needs_replica
 from quorate.values.requests import PutRequest
@@ -54,6 +56,14 @@ def are_out_of_reach(node: NodeContext, witnesses: Witnesses | None, placement: 
 def too_few_replicas_failure(node: NodeContext, placement: Placement) -> Failure:
     """The failure for a put that removes data, if too few of the key's replicas can be reached."""
     return node.load.count_failed_put(node.peers.no_majority(NEEDS_REPLICA_ERROR, placement.read_replicas))
+
+
+def must_wait_for_replicas(get: GetOperation, failure: Failure, w: int) -> bool:
+    """True if a write must be refused after its read has failed, so that its client retries. Going on would end in an
+    unknown outcome in a strict bucket, and could give a wrong reply if only this node's stall cut the read short."""
+    if get.bucket.strict and failure.code is Code.CATCHING_UP:
+        return True
+    return w > 1 and cast(ExtendedGet, get).expects_quorum()
 
 
 def element_coordinator(node: NodeContext, placement: Placement) -> int:
