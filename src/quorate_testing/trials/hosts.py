@@ -6,6 +6,7 @@ Each host has a network namespace, and uses the standard ports there.
 from __future__ import annotations
 
 import asyncio
+import multiprocessing.connection
 import os
 import secrets
 import shutil
@@ -49,17 +50,28 @@ class Host:
                 self._command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=self._environment, process_group=0
             )
 
-    def signal_all(self, number: int) -> None:
-        """Send a signal to the supervisor and its workers."""
+    def _pids(self) -> list[int]:
+        """The process ids of the supervisor and its workers."""
         if self._process is None or self._process.poll() is not None:
-            return
+            return []
         pid = self._process.pid
-        for one in (pid, *map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split())):
+        return [pid, *map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split())]
+
+    def signal_all(self, number: int) -> None:
+        for one in self._pids():
             with suppress(ProcessLookupError):
                 os.kill(one, number)
 
     def kill(self) -> None:
+        """Kill all processes, and wait for each. On busy cores, a killed worker can keep its ports for seconds."""
+        handles = []
+        for pid in self._pids():
+            with suppress(ProcessLookupError):
+                handles.append(os.pidfd_open(pid))
         self.signal_all(signal.SIGKILL)
+        for handle in handles:
+            multiprocessing.connection.wait([handle], RECOVERY_S)
+            os.close(handle)
         if self._process is not None:
             self._process.wait(RECOVERY_S)
 
