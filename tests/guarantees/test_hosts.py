@@ -24,6 +24,7 @@ def test_a_write_needs_acknowledgements_from_workers_on_two_hosts(down, is_ackno
     cluster = small_cluster.SmallCluster(size=6)
     for number in down:
         cluster.kill(number)
+    cluster.world.run(2_000)  # By now, node 1 counts fallbacks.
     assert {isinstance(cluster.put(1, b"%d" % key, b"v"), PutResult) for key in range(30)} == {is_acknowledged}
 
 
@@ -32,7 +33,7 @@ def test_a_batched_write_does_not_use_a_fallback_on_its_own_host():
     keys = [key for key in (b"%d" % n for n in range(20)) if 1 in cluster.preference_list(key)[0]]
     replies = []
     for key in keys:
-        cluster.nodes[1].put(PutRequest(b"b", key, b"v"), replies.append)
+        cluster.nodes[1].put(PutRequest(b"b", key, b"v", timeout_ms=1_800), replies.append)
     for number in 3, 4, 5, 6:
         cluster.kill(number)
     cluster.run_until(lambda: len(replies) == len(keys))

@@ -19,7 +19,7 @@ from quorate.values.requests import PutRequest
 from quorate.values.step_types import Apply, Commit
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.run import quiet_logs
-from quorate_testing.sim.transactions.dialogue import Answer, Dialogue, Words
+from quorate_testing.sim.transactions.dialogue import BUCKETS, Answer, Dialogue, Words
 from quorate_testing.sim.transactions.intents import unfinished_transactions
 from quorate_testing.sim.transactions.run import TransactionSimulation
 
@@ -31,6 +31,7 @@ class TransferScenario:
         options = SimOptions(workload="transactions", faults=(), nodes=7, regions=1, durability="os")
         self.simulation = simulation = TransactionSimulation(1, options)
         self.cluster, self.table = simulation.cluster, simulation.load.table
+        self.table.buckets = list(BUCKETS)  # The seed may have replaced "ledger" by a database.
         self.cluster.options = replace(self.cluster.options, sync_transactions=sync_transactions)
         simulation.boot()
         self.primary_key, self.other_key = next(
