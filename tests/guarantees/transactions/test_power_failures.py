@@ -195,7 +195,12 @@ def test_a_replica_that_missed_a_commit_syncs_it_to_disk_when_it_catches_up() ->
     story.cluster.start(last)
     story.simulation.wait(lambda: story.cluster.machines[first].node.peers.connected(last), "")
     story.ask(lambda: story.table.command("INCRBY", story.primary_key, "0"), first)
-    story.pass_ms(int(2 * CHECKPOINT_INTERVAL_MS) + 50)  # One checkpoint syncs the entry, and the next one applies it.
+    for _ in range(1_000):  # The replica gets the record from the log, or later by a comparison.
+        stored = story.cluster.stored(last, story.locate(story.primary_key))
+        if stored and pending_in(unpack(story.locate(story.primary_key), stored)[2]):
+            break
+        story.pass_ms(5)
+    story.pass_ms(int(CHECKPOINT_INTERVAL_MS))
     assert (pending_in(story.synced(last, story.primary_key)) or Pending()).commit_records
 
 
