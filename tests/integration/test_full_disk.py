@@ -62,8 +62,7 @@ def test_a_node_with_a_full_disk_serves_reads_restarts_and_gets_its_space_back(
             for key in keys:
                 retry_until_answered(lambda: link.command("DEL", key))  # noqa: B023
         else:
-            # The node can end the shortage while a command line starts. `undo` would then rightly keep the keys.
-            link.command("KV.DROP", "logs")
+            cluster.output("bucket", "delete", "logs", "--yes")
         ends_s = time.monotonic() + EVENT_TIMEOUT_S
         while cluster.document("compact")["nodes"]["n1"]["bytes"] > 5_000_000:
             assert time.monotonic() < ends_s
