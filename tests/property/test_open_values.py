@@ -11,10 +11,20 @@ from quorate.base.failure import Failure
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.values.collections.members import Members
-from quorate.values.collections.open_value import are_simple
-from quorate.values.elements.changes import ADD, ASSIGN, DELETE, POP, REMOVE, Change
-from quorate.values.elements.elements import EXPIRY, HASH, LIST, SET, SORTED_SET, STREAM, encode_score, values
-from quorate.values.expiry.fields import assignment
+from quorate.values.elements.changes import (
+    ADD,
+    ASSIGN,
+    DELETE,
+    IF_ABSENT,
+    IF_GREATER,
+    IF_LESS,
+    IF_PRESENT,
+    POP,
+    REMOVE,
+    Change,
+)
+from quorate.values.elements.elements import COUNTER, EXPIRY, HASH, LIST, SET, SORTED_SET, STREAM, encode_score, values
+from quorate.values.expiry.fields import assignment, assignments
 from quorate.values.pages import layout
 from quorate.values.pages.incremental_write import IncrementalWrite
 from quorate.values.pages.page_set import PageSet
@@ -26,8 +36,7 @@ from tests.support.project.sampling import examples
 
 ACTIONS = [
     *["assign", "remove", "pop", "fill", "empty", "mix"] * 2,
-    "add",
-    "ttl",
+    *["add", "add", "ttl", "if", "count"] * 2,
     "field ttl",
     "delete",
     "set",
@@ -47,13 +56,18 @@ def request_of(kind, action, members, amount, now_ms):
     )
     names = [kind + b"%d" % member for member in members]
     many = [kind + b"%d" % member for member in range(members[0], 24)]
+    conditions = [IF_ABSENT, IF_PRESENT, IF_GREATER, IF_LESS, IF_PRESENT | IF_LESS]
+    condition = conditions[members[-1] % (5 if kind == SORTED_SET else 2)]
     changes = {
         "remove": [Change(REMOVE, name) for name in names],
         "pop": [Change(POP, name) for name in names],
         "fill": [Change(ASSIGN, name, value) for name in many],
         "empty": [Change(REMOVE, name) for name in many],
         "mix": [Change(REMOVE, name) if at % 2 else Change(ASSIGN, name, value) for at, name in enumerate(names * 3)],
-        "add": [Change(ADD, names[0], amount if kind == HASH else value)] * (kind in (HASH, SORTED_SET)),
+        "add": [Change(ADD, names[0], [0, 1, 0.5, 3][amount] if kind == HASH else value)]
+        * (kind in (HASH, SORTED_SET)),
+        "count": [Change(ADD, COUNTER, [1, -7, 0.25, 1 << 62][amount])] * (kind == HASH),
+        "if": [Change(ASSIGN, name, value, condition) for name in names],
         "ttl": [Change(ASSIGN, EXPIRY, [-1, 0, now_ms + 2, now_ms + 50][amount])],
         "field ttl": [assignment(names[0], b"v", now_ms + 1 + 3 * amount)] * (kind == HASH),
         "delete": DELETE,
@@ -91,19 +105,34 @@ def test_the_in_memory_fast_path_writes_the_same_record_as_the_general_write_pat
 def test_batched_in_memory_changes_give_the_same_value_as_changes_written_one_by_one(kind, steps):
     pages = PageSet()
     single = make_register_value(None, pages, 1_000, 0)
-    opened = single.opened(kind)
+    opened = single.opened()
     for step in steps:
         request = request_of(kind, *step, 1_000)
         result = single.apply(request)
-        done = opened.after(request.changes) if opened is not None and are_simple(request.changes) else None
-        opened = done[0] if done and done[0] else single.opened(kind)
+        outcomes = []
+        after = opened.after(request.changes, outcomes) if opened is not None and request.changes else None
+        opened = after or single.opened()
         if opened is None:
             continue
-        assert done is None or (not isinstance(result, Failure) and done[1] == result.outcomes)
+        assert after is None or (not isinstance(result, Failure) and tuple(outcomes) == result.outcomes)
+        expected = shown(pages, single.record)
+        assert (bool(opened.kind), opened.own_expiry_ms) == expected[:2]
+        if opened.kind:
+            assert shown(pages, opened.record(6)) == expected
+        if opened.kind == COUNTER:
+            continue
         found = got(single.record and layout.unpaged(pages, single.record), 0, 1_000)
         stored, begin = Members(found.collection.elements if found.collection else ()), step[1][0]
-        assert (len(opened), bool(opened), opened.own_expiry_ms) == (len(stored), found.found, found.own_expiry_ms)
+        members = opened.members
+        assert len(members) == len(stored)
         for span in ((0, 99), (0, 1), (begin, begin + 3), (max(0, len(stored) - 1), 99)):
-            assert values(opened.slice(*span)) == values(stored.slice(*span))
-        name = kind + b"%d" % begin
-        assert (opened.index(name), values(opened.named(name))) == (stored.index(name), values(stored.named(name)))
+            assert values(members.slice(*span)) == values(stored.slice(*span))
+        names = [kind + b"%d" % member for member in step[1]]
+        assert list(map(members.index, names)) == list(map(stored.index, names))
+        assert list(map(values, members.all_named(names))) == list(map(values, stored.all_named(names)))
+
+
+def shown(pages, record):
+    found = got(record and layout.unpaged(pages, record), 0, 1_000)
+    value = list(assignments(found.collection.elements)) if found.collection else [one.value for one in found.siblings]
+    return found.found, found.own_expiry_ms, value

@@ -48,6 +48,7 @@ from quorate.interface.local_reads import LocalReader
 from quorate.interface.notifications.protocol import SUBSCRIBES
 from quorate.interface.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest, KeyStore, MovedCopy
 from quorate.metadata.users import ADMIN_ACCOUNT, Account
+from quorate.values.collections.open_value import OpenValue
 from quorate.values.elements.changes import (
     DROP_EXPIRED,
     GUARDS,
@@ -58,7 +59,7 @@ from quorate.values.elements.changes import (
     sets_field_ttls,
     writes_stream,
 )
-from quorate.values.elements.elements import HASH
+from quorate.values.elements.elements import HASH, LIST, SORTED_SET, STREAM
 from quorate.values.registers.read_leases import r_without_lease
 from quorate.values.requests import PutRequest
 
@@ -69,6 +70,7 @@ Operation = Coroutine[Any, Any, T]
 
 _ELEMENT_OVERHEAD_BYTES: Final = 100
 """The memory that one element of a collection takes, beyond its name and value."""
+_QUEUE_KINDS: Final = LIST + SORTED_SET + STREAM
 _REPLICAS_OUTDATED: Final = Failure(
     "unavailable", "the replicas that answered are outdated for this key, so nothing was moved; try again"
 )
@@ -178,7 +180,7 @@ class Session:
         """The result of the latest `get_before_write`. A pop takes the key's TTL from it."""
         self.pushed: dict[Key, None] = {}
         """The keys that this command has pushed to while clients were blocked on them. Shared with the session's
-        forks."""
+        forks. A leader notes every push, and looks for blocked clients once, after the program."""
         self._writes: list[events.Write] = []
         """The committed writes that are not announced yet. Forks share the list."""
         self._options = options
@@ -209,9 +211,7 @@ class Session:
         except Failed as error:
             failure = error.failure
         except CallerError as error:
-            failure = Failure(
-                "wrong type" if isinstance(error, WrongType) else "caller", str(error), code=error_code(error)
-            )
+            failure = failure_of(error)
         if self.workspace is None:
             self._announce_writes()
             if failure.kind == "unknown":
@@ -361,14 +361,53 @@ class Session:
             raise Failed(_REPLICAS_OUTDATED)
         return found
 
+    def open_value(self, key: Key) -> OpenValue | None:
+        """Return the key's value if the command runs at its leader, and the value has an open form."""
+        if self.workspace is None:
+            return None
+        if not self.account.everything:
+            require(self.account, Need.READ, key[0])
+        return self.workspace.open_value(key)
+
+    def put_at_leader(self, request: PutRequest) -> PutResult:
+        """Write without waiting. The client's node has dealt with deadlines, memory and the client's presence."""
+        workspace = self.workspace
+        assert workspace is not None, "a leader runs commands in a workspace"
+        if not self.account.everything:
+            require(self.account, Need.WRITE, request.bucket)
+        answer = workspace.apply(request)
+        if type(answer) is not PutResult:
+            raise Failed(answer)
+        key = (request.bucket, request.key)
+        if self.announces:
+            self.note(key, self._effects_at_leader(workspace, request, answer))
+        for change in request.changes:
+            if change.name[:1] in _QUEUE_KINDS and adds_data(change) and not request.condition:
+                self.pushed[key] = None
+                break
+        return answer
+
+    def _effects_at_leader(self, workspace: Workspace, request: PutRequest, result: PutResult) -> Sequence[bytes]:
+        interest = self.database.store.notifications.interest
+        if not interest:
+            return events.UNNAMED
+        effects = events.effects_of(request, result)
+        if interest & SUBSCRIBES and events.only_removes(effects):
+            key = (request.bucket, request.key)
+            left = workspace.open_value(key)
+            exists = workspace.reads[key].found if left is None else bool(left.kind)
+            effects += [] if exists else [events.DELETED]
+        return effects
+
     async def put(self, request: PutRequest) -> PutResult:
+        if self.workspace is not None and self.workspace.at_leader:
+            return self.put_at_leader(request)
         require(self.account, Need.WRITE, request.bucket)
         size = _size_of_request(request)
-        if request.changes and not (self.workspace is not None and self.workspace.at_leader):
+        if request.changes:
             self._require_support(request)
-            if self.workspace is not None and not self.in_script:
-                for _ in self.workspace.preparing(request):
-                    await self.pause()
+            for _ in () if self.workspace is None or self.in_script else self.workspace.preparing(request):
+                await self.pause()
         request = self._with_options(request)
         announces = self.announces
         if self.workspace is None and (publication := _publication_for(self, request)):
@@ -537,6 +576,10 @@ class Session:
     def left_ms(self) -> int:
         """Return the milliseconds left of the client's time limit, or 0 if it has set none."""
         return max(1, ceil(self._deadline_ms - self.database.clock.monotonic_ms() - 1e-6)) if self._deadline_ms else 0
+
+
+def failure_of(error: CallerError) -> Failure:
+    return Failure("wrong type" if isinstance(error, WrongType) else "caller", str(error), code=error_code(error))
 
 
 def send_write(send: Callable[[Any, Any, GaveUp], None], gave_up: GaveUp, request: Any, reply: Any) -> None:

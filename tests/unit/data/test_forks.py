@@ -14,7 +14,7 @@ from quorate.data.session import Session
 pytestmark = pytest.mark.sources
 
 
-@pytest.mark.parametrize(("kind", "arguments"), [(Session, 1), (ClientCall, 1), (_LeaderCall, 3), (ClientSession, 3)])
+@pytest.mark.parametrize(("kind", "arguments"), [(Session, 1), (ClientCall, 1), (_LeaderCall, 2), (ClientSession, 3)])
 def test_a_forked_session_shares_all_attributes_except_its_progress_and_write_flag(kind, arguments):
     session = kind(*[MagicMock() for _ in range(arguments)])
     names = {*vars(session), *[name for one in kind.__mro__ for name in vars(one) if _is_default(one, name)]}

@@ -29,6 +29,7 @@ from quorate.data import events, slices
 from quorate.data.failures import Failed
 from quorate.data.keys import Key
 from quorate.data.session import Operation, Session
+from quorate.data.transactions.at_leader import LeaderWorkspace
 from quorate.data.types.queues import Moved, Popped
 from quorate.data.types.streams.undelivered import Deliveries
 from quorate.data.workspaces import publications
@@ -262,22 +263,40 @@ def with_optional_target(
     return on_key(name, run, arguments_min, USUAL_ARGUMENTS_MAX, summary, (*WRITE, "movablekeys"), group, **traits)
 
 
-async def execute(call: Call, command: Command, arguments: list[bytes]) -> bytes:
-    """Run a command inside a transaction or script, and return its reply."""
+def refusal_inside(call: Call, command: Command, arguments: list[bytes]) -> bytes:
+    """Return the error for a command that its transaction or script may not run, or else b""."""
     if command.run is None:
         return replies.error("ERR", f"'{command.name}' is not allowed from scripts")
     denied = call.state.denial(command, arguments, call.account, call.selected)
-    usage = call.server.usage_of(command)
-    clock = call.database.clock
     if denied:
-        usage.rejected += 1
-        return denied
-    call.command, started_ms = arguments, clock.monotonic_ms()
-    result = await call.outcome(command.run(call, arguments))
+        call.server.usage_of(command).rejected += 1
+    return denied
+
+
+async def execute(call: Call, command: Command, arguments: list[bytes]) -> bytes:
+    """Run a command inside a transaction or script, and return its reply."""
+    if refusal := refusal_inside(call, command, arguments):
+        return refusal
+    assert command.run is not None
+    call.command = arguments
+    started_ms = call.database.clock.monotonic_ms()
+    return _counted_reply(call, command, await call.outcome(command.run(call, arguments)), started_ms)
+
+
+def execute_at_leader(call: Call, command: Command, arguments: list[bytes]) -> bytes:
+    """Like `execute`, where no command waits. The caller has checked the rights."""
+    assert command.run is not None and isinstance(call.workspace, LeaderWorkspace)
+    call.command = arguments
+    started_ms = call.database.clock.monotonic_ms()
+    return _counted_reply(call, command, call.workspace.outcome(command.run(call, arguments)), started_ms)
+
+
+def _counted_reply(call: Call, command: Command, result: bytes | Failure, started_ms: float) -> bytes:
     if result is libraries.UNREADABLE:
         raise Failed(libraries.UNREADABLE)
     reply = encode_result(result)
+    usage = call.server.usage_of(command)
     usage.calls += 1
     usage.failed += reply.startswith(b"-")
-    usage.total_ms += clock.monotonic_ms() - started_ms
+    usage.total_ms += call.database.clock.monotonic_ms() - started_ms
     return reply

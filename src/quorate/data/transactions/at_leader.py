@@ -1,7 +1,7 @@
 """Runs a transaction directly at the leader of its keys' replica group (`node.consistent.groups.programs`).
 
-`run_program` runs the operations on a workspace that changes the leader's records directly. `outbox` sends transactions
-here.
+An operation runs on the leader's open keys from start to end, like a plain function. If it would have to wait, the
+leader declines. `outbox` sends transactions here.
 """
 
 from __future__ import annotations
@@ -9,10 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, TypeVar
 
+from quorate.base.errors import CallerError, StorageError
 from quorate.base.failure import Failure
 from quorate.data.failures import Failed
 from quorate.data.keys import Key
-from quorate.data.session import Operation
+from quorate.data.session import Operation, failure_of
 from quorate.data.workspaces.publications import Effect
 from quorate.data.workspaces.workspace import RerunState, Workspace
 from quorate.dynamo.requests import GetRequest, GetResult
@@ -23,20 +24,6 @@ from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import LeaderKeys
 
 T = TypeVar("T")
-
-
-def run_program(workspace: LeaderWorkspace, operation: Operation[T]) -> T | None:
-    """Run an operation that uses `workspace`, and return its result. Returns None if the operation would have to wait,
-    or needs a key listing or missing pages."""
-    values: list[Any] = [None]
-    try:
-        while values:
-            operation.send(values.pop()).start(values.append)
-    except StopIteration as end:
-        result: T = end.value
-        return None if workspace.missing_listings or workspace.missing_pages else result
-    operation.close()
-    return None
 
 
 class _LeaderReads(Mapping[Key, GetResult]):
@@ -88,6 +75,34 @@ class LeaderWorkspace(Workspace):
     def __init__(self, store: KeyStore, keys: LeaderKeys, random: Callable[[], float]) -> None:
         super().__init__(store, _LeaderReads(keys), {}, keys.wall_ms(), 0, RerunState(random))
         self._keys = keys
+
+    def begin_program(self) -> None:
+        self.after_commit.clear()
+        self.missing_listings.clear()
+        self.missing_pages.clear()
+
+    def outcome(self, operation: Operation[T]) -> T | Failure:
+        """Run an operation, and return its result. If it fails, undo its writes, and return the failure."""
+        savepoint = self._keys.savepoint()
+        effects_before = len(self.after_commit)
+        values: list[Any] = [None]
+        try:
+            while values:
+                operation.send(values.pop()).start(values.append)
+            operation.close()
+            failure = self._keys.decline()
+        except StopIteration as end:
+            result: T = end.value
+            return result
+        except Failed as error:
+            failure = error.failure
+        except CallerError as error:
+            failure = failure_of(error)
+        except StorageError:  # A page is missing, and only the client's node can wait for it.
+            failure = self._keys.decline()
+        self._keys.roll_back(savepoint)
+        del self.after_commit[effects_before:]
+        return failure
 
     def apply(self, request: GetRequest | PutRequest) -> Any:
         if type(request) is PutRequest:

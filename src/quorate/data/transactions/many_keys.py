@@ -131,6 +131,9 @@ async def _find_changed_keys(
 async def write_all(session: Session, writes: Sequence[PutRequest]) -> int:
     """Run unconditional puts of distinct keys. For `DELETE` changes, returns how many keys existed."""
     keys = [(write.bucket, write.key) for write in writes]
+    if isinstance(session.workspace, LeaderWorkspace):
+        session.workspace.expect(keys)
+        return sum([session.put_at_leader(write).outcomes == (1,) for write in writes])
     if session.workspace is None and session.database.store.quotas.full and writes and writes[0].changes != DELETE:
         await wait_for_room(session, keys)
     is_large_delete = _is_large(keys) and writes[0].changes == DELETE
@@ -148,9 +151,6 @@ async def write_all(session: Session, writes: Sequence[PutRequest]) -> int:
             raise Failed(existed)
     if len(keys) > 1 and session.workspace is None:
         require_accepted(session.store, writes)
-    elif len(keys) > 1 and isinstance(session.workspace, LeaderWorkspace):
-        session.workspace.expect(keys)
-        return sum([(await session.put(write)).outcomes == (1,) for write in writes])
 
     async def write_alone(write: PutRequest) -> bool:
         if session.gave_up():

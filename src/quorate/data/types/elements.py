@@ -23,16 +23,15 @@ from quorate.base.limits import (
 )
 from quorate.data import built_trees, paged_reads, slices
 from quorate.data.keys import Key, check_element_name
-from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session, size_of
 from quorate.data.transactions import many_keys
 from quorate.data.ttls import BUCKET
 from quorate.dynamo.requests import GetResult, Outcome, Outcomes
 from quorate.storage.element_types import Elements, ElementValue
+from quorate.values.collections.edited_pages import EditedPages
 from quorate.values.collections.members import READ_TOO_LARGE_ERROR, Members, PagedMembers
-from quorate.values.collections.open_value import OpenValue
 from quorate.values.elements.changes import ADD, ALWAYS, ASSIGN, DELETE, REMOVE, Change
-from quorate.values.elements.elements import COUNTER, EXPIRY, value_of, values
+from quorate.values.elements.elements import COUNTER, EXPIRY, LIST, STREAM, value_of, values
 from quorate.values.pages import layout
 from quorate.values.requests import PutRequest
 
@@ -57,14 +56,18 @@ def check_type(found: GetResult, kinds: bytes) -> None:
         raise Failed(WRONG_TYPE)
 
 
-def open_value(session: Session, key: Key, kind: bytes) -> OpenValue | None:
-    """Return the collection with the changes that the leader has buffered for it (`OpenValue`). Returns None if there
-    is no such value, or this is not the leader. Unlike a get, this does not force the changes to be written."""
-    if session.workspace is None:
+def members_at_leader(session: Session, key: Key, kinds: bytes, by_name: bool = False) -> Members | None:
+    """Return the members of the key's open value, or None if the caller must get the key. Raises WRONGTYPE.
+
+    Edits over pages can be read only by name or position. Lists and streams always are, and other types with `by_name`.
+    """
+    opened = session.open_value(key)
+    if opened is None:
         return None
-    require(session.account, Need.READ, key[0])
-    found = session.workspace.open_value(key)
-    return found if found is not None and found.kind == kind else None
+    if opened.kind not in kinds:
+        raise Failed(WRONG_TYPE)
+    members = opened.members
+    return members if by_name or not isinstance(members, EditedPages) or opened.kind in (LIST, STREAM) else None
 
 
 async def look(
@@ -75,14 +78,23 @@ async def look(
     `reader` runs again whenever pages had to be fetched, so it must have no side effects, and must not keep its
     argument.
     """
+    if (members := members_at_leader(session, key, kinds)) is not None:
+        return reader(members)
     found = await (session.get_before_write(key) if before_write else session.get(key))
     check_type(found, kinds)
     return await paged_reads.read_collection(session, key, found, reader)
 
 
+async def count_members(session: Session, key: Key, kind: bytes) -> int:
+    members = members_at_leader(session, key, kind, by_name=True)
+    return await look(session, key, kind, len) if members is None else len(members)
+
+
 async def open_members(session: Session, key: Key, kinds: bytes, before_write: bool = False) -> Members:
     """Open a collection for a read of several steps, each with `paged_reads.read_fetching_pages`. All steps see the
     same version."""
+    if (members := members_at_leader(session, key, kinds)) is not None:
+        return members
     found = await (session.get_before_write(key) if before_write else session.get(key))
     check_type(found, kinds)
     return paged_reads.members_in(session, key, found)
@@ -121,9 +133,9 @@ async def look_up_members(
 ) -> list[Elements]:
     """Look up each of these members. The result for an absent member is empty."""
     names = [kind + member for member in members]
-    opened = None if before_write or len(names) > _LOOKUPS_PER_STEP else open_value(session, key, kind)
+    opened = members_at_leader(session, key, kind, by_name=True) if len(names) <= _LOOKUPS_PER_STEP else None
     if opened is not None:
-        return await paged_reads.read_fetching_pages(session.store, partial(opened.all_named, names))
+        return opened.all_named(names)
     found = await (session.get_before_write(key) if before_write else session.get(key, by_name=True))
     check_type(found, kind)
     if len(names) <= _LOOKUPS_PER_STEP:
@@ -302,7 +314,7 @@ async def change(session: Session, key: Key, changes: Sequence[Change], expiry_m
     """Make all these changes in one write. Returns the outcome of each."""
     _check_size(changes)
     if expiry_ms == BUCKET:
-        return (await session.put(PutRequest(*key, changes=tuple(changes)))).outcomes
+        return (await session.put(PutRequest(key[0], key[1], changes=tuple(changes)))).outcomes
     result = await session.put(PutRequest(*key, changes=(*changes, Change(ASSIGN, EXPIRY, expiry_ms))))
     return result.outcomes[:-1]
 

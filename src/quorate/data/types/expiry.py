@@ -10,7 +10,9 @@ from quorate.data.session import Failed, Session
 from quorate.data.ttls import TTL_MS_MAX
 from quorate.data.types import elements, generic, strings
 from quorate.interface.store import ExpiryRequest
-from quorate.values.elements.changes import ALWAYS
+from quorate.values.elements.changes import ALWAYS, ASSIGN, Change
+from quorate.values.elements.elements import EXPIRY
+from quorate.values.requests import PutRequest
 
 
 async def get(session: Session, key: Key) -> int | None:
@@ -30,7 +32,10 @@ async def expire_at(session: Session, key: Key, expiry_ms: int, conditions: int 
     now_ms = session.now_ms()
     if expiry_ms <= now_ms and not conditions:
         return bool(await generic.delete(session, [key]))
-    return await change(session, key, max(1, min(expiry_ms, now_ms + TTL_MS_MAX)), conditions)
+    expiry_ms = max(1, min(expiry_ms, now_ms + TTL_MS_MAX))
+    if session.workspace is not None and session.workspace.at_leader and not conditions:
+        return session.put_at_leader(PutRequest(key[0], key[1], changes=(Change(ASSIGN, EXPIRY, expiry_ms),))).done
+    return await change(session, key, expiry_ms, conditions)
 
 
 async def change(session: Session, key: Key, expiry_ms: int, conditions: int = ALWAYS) -> bool:

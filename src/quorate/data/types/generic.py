@@ -35,6 +35,8 @@ _DELETE_RETRY_MS: Final = 50
 
 
 async def type_of(session: Session, key: Key) -> str:
+    if (opened := session.open_value(key)) is not None:
+        return TYPE_NAMES.get(opened.kind, "none")
     return type_in(await session.get(key))
 
 
@@ -46,6 +48,8 @@ def type_in(found: GetResult) -> str:
 
 async def count_existing(session: Session, keys: Sequence[Key]) -> int:
     """Count the keys that exist. A key that is named twice counts twice."""
+    if len(keys) == 1 and (opened := session.open_value(keys[0])) is not None:
+        return 1 if opened.kind else 0
     exists: dict[Key, bool] = {}
     await many_keys.read_all(session, keys, lambda key, found: exists.update({key: found.found}))
     return sum([exists[key] for key in keys])

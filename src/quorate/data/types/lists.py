@@ -243,14 +243,16 @@ def require_list_support(session: Session, keys: Sequence[Key]) -> None:
 
 
 async def _read_list_with(session: Session, key: Key, reader: Callable[[Members], T]) -> T:
-    if (opened := elements.open_value(session, key, LIST)) is not None:
-        return await paged_reads.read_fetching_pages(session.store, partial(reader, opened))
+    if (members := elements.members_at_leader(session, key, LIST)) is not None:
+        return reader(members)
     require_list_support(session, [key])
     return await elements.look(session, key, LIST, reader)
 
 
 async def _open_list(session: Session, key: Key) -> tuple[Members, int]:
     """Open a list for a read of several steps, and return its members and its length."""
+    if (members := elements.members_at_leader(session, key, LIST)) is not None:
+        return members, len(members)
     require_list_support(session, [key])
     members = await elements.open_members(session, key, LIST)
     return members, await paged_reads.read_fetching_pages(session.store, partial(len, members))

@@ -28,6 +28,7 @@ from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record_types import Context
 from quorate.storage.element_types import Element, Elements
+from quorate.values.collections.open_value import OpenValue
 from quorate.values.elements.changes import ASSIGN, IF_ABSENT, REMOVE, Change
 from quorate.values.elements.elements import EXPIRY, LIST, SET, SORTED_SET, encode_score, value_of
 from quorate.values.requests import PutRequest
@@ -162,9 +163,10 @@ class PopRequest(NamedTuple):
         for at, key in enumerate(self.keys):
             if at and not at % FAN_OUT_REQUESTS_MAX:
                 await session.pause()  # Let other requests run, because all these pops may finish without waiting.
+            opened = session.open_value(key)
+            if opened is not None and not opened.kind:
+                continue  # Workers often poll several queues, most of them empty.
             if self.skips_other_types and not await holds_collection(session, key, self.kind):
-                continue
-            if len(self.keys) > 1 and await _is_absent_at_leader(session, key):
                 continue
             if self.target is not None:
                 return await move(session, key, self.target, self.last, self.to_last)
@@ -173,17 +175,10 @@ class PopRequest(NamedTuple):
         return None
 
 
-async def _is_absent_at_leader(session: Session, key: Key) -> bool:
-    """True if the transaction runs at the key's leader, and the key is absent. Job workers often poll several queues,
-    most of them empty, and this check costs far less than a pop that finds nothing."""
-    workspace = session.workspace
-    if workspace is None or not workspace.at_leader or workspace.open_value(key) is not None:
-        return False
-    return not (await session.get(key)).found
-
-
 async def holds_collection(session: Session, key: Key, kind: bytes) -> bool:
     """True if the key holds a collection of this kind. A blocked client ignores keys of other types."""
+    if (opened := session.open_value(key)) is not None:
+        return opened.kind == kind
     collection = (await session.get(key)).collection
     return collection is not None and collection.elements[0].name[:1] == kind
 
@@ -195,12 +190,17 @@ async def take(
     because only requeuing needs it."""
 
     async def body(inside: Session) -> Popped | None:
+        before = inside.open_value(key)
         if kind == SET:
             members = await sets.pop(inside, key, count)
-            return _popped_without_members(inside, key, kind, last)._replace(values=members) if members else None
+            return (
+                _popped_without_members(inside, key, kind, last, before)._replace(values=members) if members else None
+            )
         if kind != LIST:
             entries = await sorted_sets.pop(inside, key, count, last)
-            return _popped_without_members(inside, key, kind, last)._replace(entries=entries) if entries else None
+            return (
+                _popped_without_members(inside, key, kind, last, before)._replace(entries=entries) if entries else None
+            )
         expiry_ms = await _own_expiry_ms(inside, key) if will_undo else -1
         found, _ = await lists.read_end(inside, key, count, not last)
         if found:
@@ -223,11 +223,13 @@ async def move(session: Session, source: Key, target: Key, from_last: bool, to_l
 
 
 async def _own_expiry_ms(session: Session, key: Key) -> int:
-    return (elements.open_value(session, key, LIST) or await session.get(key)).own_expiry_ms
+    return (session.open_value(key) or await session.get(key)).own_expiry_ms
 
 
-def _popped_without_members(session: Session, key: Key, kind: bytes, last: bool) -> Popped:
+def _popped_without_members(session: Session, key: Key, kind: bytes, last: bool, before: OpenValue | None) -> Popped:
     """Build a `Popped` without members yet, from the key's expiry and time as the pop read them."""
+    if before is not None:
+        return Popped(key, kind, last, before.own_expiry_ms, time=before.time)
     found = session.read_before_write
     assert found is not None
     return Popped(key, kind, last, found.own_expiry_ms, time=found.context.time)

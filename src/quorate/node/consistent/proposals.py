@@ -23,7 +23,7 @@ from quorate.values.transactions import intents
 from quorate.values.transactions.intents import Blocked
 from quorate.values.transactions.protocol import needs_commit_records
 from quorate.values.transactions.traces import trace_left_by
-from quorate.values.versions.contexts import context_of
+from quorate.values.versions.contexts import time_of
 
 _CONVERTING_FAILURE: Final = Failure(
     "unavailable", "transactions on several keys are unavailable while the bucket's conflicts setting is changing"
@@ -56,7 +56,7 @@ class OwnEvents:
         """Return the actor and time of the version after `record`. Raises `Overloaded` if no new actor is available."""
         actor, self.marker = self._new_versions.actor_of(record, self.marker, self.minted)
         self.minted = 0
-        return actor, self._new_versions.time_after(context_of(record).time)
+        return actor, self._new_versions.time_after(time_of(record))
 
 
 def apply_request(value: RegisterValue, request: Request) -> Result | Blocked:

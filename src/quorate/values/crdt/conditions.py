@@ -5,7 +5,7 @@ from __future__ import annotations
 from quorate.base.errors import CallerError, WrongType
 from quorate.dynamo.requests import Outcome
 from quorate.dynamo.versions.version_vectors import covers, descends
-from quorate.storage.element_types import Element
+from quorate.storage.element_types import Element, ElementValue
 from quorate.values.crdt import seen
 from quorate.values.crdt.counter_writes import add_scores
 from quorate.values.crdt.edit_buffer import EditBuffer
@@ -33,16 +33,23 @@ def meets_conditions(buffer: EditBuffer, change: Change, elements: list[Element]
     conditions = change.conditions
     if conditions & IF_KEY_PRESENT:
         return bool(buffer.siblings) or read.has_data_elements(buffer.current_elements())
-    if (conditions & IF_ABSENT and elements) or (conditions & IF_PRESENT and not elements):
+    compares = conditions & (IF_SCORE_WITHIN | IF_GREATER | IF_LESS)
+    return member_meets_conditions(change, len(elements) > 0, buffer.visible_value(elements) if compares else None)
+
+
+def member_meets_conditions(change: Change, exists: bool, value: ElementValue) -> bool:
+    """Test the conditions on one member, whose `value` matters only if it is a score."""
+    conditions = change.conditions
+    if conditions & (IF_ABSENT if exists else IF_PRESENT):
         return False
-    if elements and conditions & IF_SCORE_WITHIN:
-        score = buffer.visible_value(elements) or 0.0
+    if exists and conditions & IF_SCORE_WITHIN:
+        score = value or 0.0
         bounds = change.value
         assert isinstance(score, float) and isinstance(bounds, bytes)
         return read.decode_score(bounds[:8]) <= score <= read.decode_score(bounds[8:])
-    if not elements or not conditions & (IF_GREATER | IF_LESS):
+    if not exists or not conditions & (IF_GREATER | IF_LESS):
         return True
-    old = buffer.visible_value(elements) or 0.0
+    old = value or 0.0
     assert isinstance(old, float), "only scores are compared"
     given = read.decode_score(change.value)
     new = add_scores(old, given) if change.action == ADD else given

@@ -39,7 +39,7 @@ def add_scores(score: float, amount: float) -> float:
     return new
 
 
-def _stored_sum(sum_: int | Decimal, amount: int | float) -> int | float:
+def stored_sum(sum_: int | Decimal, amount: int | float) -> int | float:
     """Convert a shard's total, after adding `amount`, to the type that is stored. Raises `CallerError` on overflow."""
     refuse_overflow(sum_)
     if isinstance(sum_, int):
@@ -66,7 +66,7 @@ def add_to_counter(buffer: EditBuffer, name: bytes, elements: list[Element], amo
         buffer.written[name] = [buffer.event.element(name, text_of(number))]
     else:
         sum_ = total([0 if own is None else read.amount_in(own.value) or 0, amount])
-        _write_sum(buffer, name, elements, own, _stored_sum(sum_, amount))
+        _write_sum(buffer, name, elements, own, stored_sum(sum_, amount))
     buffer.changed = True
     return number if isinstance(number, int) and isinstance(amount, int) else text_of(number)
 
@@ -146,6 +146,11 @@ def _compute_sum(buffer: EditBuffer, name: bytes, elements: list[Element], amoun
         )
     else:
         value = buffer.visible_value(elements)
+    return number_plus(kind, value, amount)
+
+
+def number_plus(kind: bytes, value: ElementValue, amount: int | float) -> int | Decimal:
+    """Add to the text of a string or field, which is None if that is absent. Raises `CallerError`."""
     assert value is None or isinstance(value, bytes)
     before = 0 if value is None else number_of(value)
     if isinstance(amount, int) and not isinstance(before, int):

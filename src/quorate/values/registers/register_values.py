@@ -14,7 +14,7 @@ the client was told that it failed.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container
+from collections.abc import Container
 from typing import Final
 
 from msgspec.structs import replace
@@ -24,15 +24,16 @@ from quorate.base.failure import Failure, error_code
 from quorate.base.keyspace import key_hash
 from quorate.base.limits import ENDED_MAX, REGISTER_OPERATIONS_MAX, REQUEST_TIMEOUT_MAX_MS
 from quorate.base.ports import Clock
-from quorate.dynamo.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, Outcome, PutResult
 from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT_ERROR
 from quorate.dynamo.versions.kinds import kind_of
-from quorate.dynamo.versions.record import TOMBSTONE, Actor, Context, Dot, Record
+from quorate.dynamo.versions.record import TOMBSTONE, Context, Dot, Record
 from quorate.dynamo.versions.version_vectors import end_of_block
-from quorate.values.collections.open_value import OpenValue, are_simple
+from quorate.values.collections.open_value import NextEvent, NextVersion, OpenValue, open_value
 from quorate.values.collections.partial_records import RecordWrite
 from quorate.values.elements.changes import (
     ALWAYS,
+    DELETE,
     IF_ABSENT,
     IF_GREATER,
     IF_LESS,
@@ -43,6 +44,7 @@ from quorate.values.elements.changes import (
 )
 from quorate.values.elements.elements import EXPIRY, has_data_elements
 from quorate.values.expiry.expired_records import expires_at_ms, tombstone_if_expired
+from quorate.values.expiry.key_epochs import holds_values
 from quorate.values.expiry.strings import resolve_expiry
 from quorate.values.pages.incremental_write import IncrementalWrite, NeedsSteps
 from quorate.values.pages.layout import roots_of
@@ -61,8 +63,7 @@ from quorate.values.versions.write_rules import WriteRules
 
 Request = GetRequest | PutRequest
 Result = GetResult | PutResult | Failure
-NextEvent = Callable[[Record | None], tuple[Actor, int]]
-"""Returns the actor and HLC time for the next version of a record."""
+
 _NO_PAGES: Final = PageSet()
 _NO_REGISTER: Final = Register({}, [])
 
@@ -283,34 +284,36 @@ class RegisterValue:
     def _apply_changes(self, changes: tuple[Change, ...], is_commit: bool) -> PutResult:
         if len(changes) == 1 and changes[0].name == EXPIRY:
             return self._change_expiry(changes[0])
-        before, outcomes = self.record, self._write_elements(changes)
+        before = self.record
+        if before is not None and not before.elements and changes == DELETE and holds_values(before):
+            self._replace_content(b"", "", TOMBSTONE, 0)
+            return self._done_result((1,))
+        outcomes = self._write_elements(changes)
         if is_commit:
             self.advance_unless_changed(before)
         return self._done_result(outcomes)
 
-    def opened(self, kind: bytes) -> OpenValue | None:
-        """Wrap the collection in an `OpenValue`, which buffers simple changes. Returns None if the key holds another
-        type than `kind`, or does not qualify for that fast path."""
-        return OpenValue.of(self.pages, self.record, kind, self._clock.wall_ms(), self._rules.ttl_ms)
+    def opened(self) -> OpenValue | None:
+        """Return the value in its open form, or None if it has none, as a string or an expired key."""
+        version = NextVersion(self.record, self.pages, self.next_event, self._clock.wall_ms(), self._rules.ttl_ms)
+        return open_value(version)
 
     def write_open_value(self, opened: OpenValue) -> None:
-        """Write the changes buffered in `opened` as the key's next version. Raises `PagesMissing`, `CallerError`."""
-        if not opened.is_changed:
+        """Write the changes in `opened` as the key's next version. Raises `PagesMissing`, `CallerError`."""
+        if not opened.changes:
             return
-        if not opened:
+        if not opened.kind:
             self._replace_content(b"", "", TOMBSTONE, 0)
             return
-        actor, time = self.next_event(self.record)
-        self.record = record = prune_clock(opened.record(actor, time, self.fanout))
-        self.dot = (actor, record.clock[actor])
+        self.record = prune_clock(opened.record(self.fanout))
+        self.dot = (opened.version.actor, opened.version.counter)
 
     def _write_elements(self, changes: tuple[Change, ...]) -> tuple[object, ...]:
-        if self.fanout and self.pages.incremental is None and are_simple(changes):
-            opened = self.opened(changes[0].name[:1])
-            done = None if opened is None else opened.after(changes)
-            if done is not None:
-                self.write_open_value(done[0])
-                return done[1]
+        opened = self.opened() if self.fanout and self.pages.incremental is None else None
+        results: list[Outcome] = []
+        if opened is not None and (after := opened.after(changes, results)) is not None:
+            self.write_open_value(after)
+            return tuple(results)
         event = (*self.next_event(self.record), self._clock.wall_ms())
         if self.pages.requires_steps and is_long(changes) and self.fanout:
             last = self.pages.incremental

@@ -24,12 +24,13 @@ from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import decode_record, encode_record
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT, Actor, Record
 from quorate.dynamo.versions.version_vectors import descends
+from quorate.values.collections.open_value import NextEvent
 from quorate.values.elements.changes import ALWAYS, CLEAR, is_long
 from quorate.values.expiry.key_epochs import has_expired, has_live_value
 from quorate.values.intent_types import CommitRecord, Intent, KeyName, Pending
 from quorate.values.pages.page_set import PageSet
 from quorate.values.registers.register_types import NO_BALLOT
-from quorate.values.registers.register_values import NextEvent, RegisterValue, Request, Result
+from quorate.values.registers.register_values import RegisterValue, Request, Result
 from quorate.values.registers.registers import encode_register, pending_in, trace_in
 from quorate.values.requests import PutRequest
 from quorate.values.step_types import (

@@ -207,8 +207,8 @@ class LeaderKeys(Protocol):
         """Return an upper bound on the number of keys that the running program has used."""
 
     def open_value(self, name: KeyName) -> OpenValue | None:
-        """Return the key's collection with its buffered changes, or None if the caller must use `get`. Unlike `get`,
-        this does not force the changes to be written."""
+        """Return the key's open value, or None if the caller must use `get`. Unlike `get`, this does not force the
+        changes to be written."""
 
     def is_watched(self, name: KeyName) -> bool:
         """True if a client is blocked on a key that the program has used."""
@@ -229,14 +229,24 @@ class LeaderKeys(Protocol):
     def forgo_lease(self) -> None:
         """Make the replies wait for a majority, because the running program is a write, even if it changes nothing."""
 
+    def decline(self) -> Failure:
+        """Discard the running program, so that its client's node runs it. Returns the failure for its next steps."""
+
     def postpone(self) -> None:
         """Defer the running program to the next batch. The first program of a batch must not be deferred."""
 
 
 Group = tuple[int, ...]
 """A replica group, identified by the member numbers of its replicas."""
-RunProgram = Callable[[bytes, LeaderKeys], bytes | None]
-"""Runs a program without yielding to the event loop. Returns its result, or None if it cannot run at the leader."""
+
+
+class RunsPrograms(Protocol):
+    def run(self, encoded_program: bytes) -> bytes | None:
+        """Run a program without yielding to the event loop. Returns its result, or None if it cannot run here."""
+
+
+BeginBatch = Callable[[LeaderKeys], RunsPrograms]
+"""Prepares the front end for the programs of one batch."""
 
 
 class LeaderBatches(Protocol):
@@ -264,7 +274,7 @@ class LeaderBatches(Protocol):
         blocking pop.
         """
 
-    def serve_programs(self, run: RunProgram, publisher: Publisher) -> None: ...
+    def serve_programs(self, begin: BeginBatch, publisher: Publisher) -> None: ...
 
 
 class KeyWatches(Protocol):

@@ -39,10 +39,17 @@ def context_of(record: Record | None, key_hash: int = 0) -> Context:
     siblings, elements = record.siblings, record.elements
     if len(siblings) == 1 and not elements:
         return Context(record.clock, siblings[0].time, key_hash, without_loser_flag(siblings[0]).ended)
-    time = latest_time(elements)
-    for sibling in siblings:
+    return Context(record.clock, time_of(record), key_hash, _ids_replaced_by(siblings) if siblings else ())
+
+
+def time_of(record: Record | None) -> int:
+    """The HLC time of the record's latest write, or 0."""
+    if record is None:
+        return 0
+    time = latest_time(record.elements)
+    for sibling in record.siblings:
         time = max(time, sibling.time)
-    return Context(record.clock, time, key_hash, _ids_replaced_by(siblings) if siblings else ())
+    return time
 
 
 def client_context(record: Record, key_hash: int) -> Context:

@@ -336,7 +336,7 @@ def test_a_collection_at_its_size_limit_refuses_only_writes_that_grow_it(
     conflicts: Conflicts, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr("quorate.values.crdt.writes.MEMBERS_PAGED_MAX", 50)
-    monkeypatch.setattr("quorate.values.collections.open_value.MEMBERS_PAGED_MAX", 50)
+    monkeypatch.setattr("quorate.values.collections.edited_pages.MEMBERS_PAGED_MAX", 50)
     redis = client(cluster_of(conflicts), 1)
     assert [redis.call("SADD", "b:k", *members) for members in (range(49), ["last"])] == [49, 1]
     assert isinstance(redis.call("SADD", "b:k", "one more"), hiredis.ReplyError)

@@ -25,7 +25,7 @@ _PATTERN_BYTES_MAX: Final = 1024
 
 def count_command(kind: bytes) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
-        return replies.integer(await elements.look(call, call.key(arguments[1]), kind, len))
+        return replies.integer(await elements.count_members(call, call.key(arguments[1]), kind))
 
     return run
 

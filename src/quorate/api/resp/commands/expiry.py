@@ -76,7 +76,7 @@ def _make_expire_command(unit_ms: int, absolute: bool) -> DataCommand:
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         key = call.key(arguments[1])
-        conditions = _parse_expire_conditions(arguments[3:])
+        conditions = _parse_expire_conditions(arguments[3:]) if len(arguments) > 3 else 0
         amount = parse_integer(arguments[2], "the TTL", -most, most, beyond=invalid_ttl_message(arguments[0]))
         expiry_ms = unit_ms * amount + (0 if absolute else call.now_ms())
         if expiry_ms > INTEGER_MAX:

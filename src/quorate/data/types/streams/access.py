@@ -37,7 +37,7 @@ async def read(session: Session, key: Key, function: StreamFunction[T]) -> T:
 
 
 async def _run_on_stream(session: Session, key: Key, function: StreamFunction[T]) -> tuple[T, Stream]:
-    members = elements.open_value(session, key, STREAM) or await elements.open_members(session, key, STREAM)
+    members = await elements.open_members(session, key, STREAM)
     while True:
         try:
             stream = Stream(members, session.now_ms())

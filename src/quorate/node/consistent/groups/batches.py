@@ -30,8 +30,8 @@ from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
 from quorate.node.consistent.groups.key_writes import KeyWrite
 from quorate.node.consistent.groups.programs import NOT_RUN, GroupKeys
 from quorate.values.requests import Delivery, PutRequest
-from quorate.values.transactions.protocol import DECLINED, NEXT_BATCH, OWN_BATCH, Batch, RunProgram
-from quorate.values.versions.contexts import context_of
+from quorate.values.transactions.protocol import DECLINED, NEXT_BATCH, OWN_BATCH, Batch, RunsPrograms
+from quorate.values.versions.contexts import time_of
 
 _BATCH_MS_MAX: Final = 10.0
 """After this long, the remaining programs are left to the next batch, so that other requests can run."""
@@ -44,9 +44,10 @@ _decode_batch: Final = msgspec.msgpack.Decoder(Batch).decode
 class BatchRun:
     """One attempt to run a batch. It changes nothing until the caller appends the keys that `conclude` returns."""
 
-    def __init__(self, keys: GroupKeys, run_program: RunProgram, clock: Clock, delivery: Delivery) -> None:
+    def __init__(self, keys: GroupKeys, runner: RunsPrograms | None, clock: Clock, delivery: Delivery) -> None:
         self._keys = keys
-        self._run_program = run_program
+        self._runner = runner
+        """None on a node without a front end, which declines all programs."""
         self._clock = clock
         self._delivery = delivery
         self._ends_ms = clock.monotonic_ms() + _BATCH_MS_MAX
@@ -97,7 +98,7 @@ class BatchRun:
         if self._has_run and self._clock.monotonic_ms() > self._ends_ms:
             keys.postpone()
             return None
-        reply = self._run_program(program, keys)
+        reply = self._run_program(program)
         if reply is None or keys.is_declined:
             return None
         changed = keys.changed()
@@ -115,12 +116,15 @@ class BatchRun:
         self._replies_bytes += len(reply)
         return reply
 
+    def _run_program(self, program: bytes) -> bytes | None:
+        return None if self._runner is None else self._runner.run(program)
+
     def _find_cold_keys(self, programs: list[bytes]) -> None:
         """Run `programs` and undo them, to find all the keys that they need from disk, which are then read together."""
         for program in programs:
             if self._clock.monotonic_ms() > self._ends_ms:
                 return
-            self._run_program(program, self._keys)
+            self._run_program(program)
             self._keys.drop_program()
 
     def has_only_read(self) -> bool:
@@ -134,7 +138,7 @@ class BatchRun:
         if not is_valid:
             result, writes = NOT_RUN, writes[:1]
         if self._delivery.attempt or (keys.has_written and result.done):
-            if keys.wall_ms() - (context_of(holder.record).time >> LOGICAL_BITS) > _TOMBSTONE_RENEWAL_MS:
+            if keys.wall_ms() - (time_of(holder.record) >> LOGICAL_BITS) > _TOMBSTONE_RENEWAL_MS:
                 holder.advance()
             holder.complete(self._delivery, request, result)
         return result, writes

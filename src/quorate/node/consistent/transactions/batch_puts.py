@@ -23,9 +23,9 @@ from quorate.values.step_types import (
 )
 from quorate.values.transactions.protocol import (
     Batch,
+    BeginBatch,
     Group,
     Publisher,
-    RunProgram,
 )
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -85,6 +85,6 @@ class BatchPuts:
         request, close = self._label(PutRequest(*holder, step=step))
         return request, self._backup_pause.counted(close)
 
-    def serve_programs(self, run: RunProgram, publisher: Publisher) -> None:
-        self._groups.executor.run_program = run
+    def serve_programs(self, begin: BeginBatch, publisher: Publisher) -> None:
+        self._groups.executor.begin_batch = begin
         self._groups.executor.publications.publisher = publisher

@@ -1,4 +1,4 @@
-"""A leader that batches the changes of a large list or stream replies as if it had written each change separately."""
+"""A leader that batches the changes of its open keys replies as if it had written each change separately."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from hiredis import ReplyError
 from quorate.base.options import NodeOptions
 from quorate.node.consistent.groups.programs import GroupKeys
 from quorate.values.collections.open_value import OpenValue
+from quorate.values.registers.register_values import RegisterValue
 from tests.unit.node.consistent.groups.group_cluster import group_cluster
 
 pytestmark = pytest.mark.sources
@@ -23,6 +24,12 @@ COMMANDS = [
     *["XADD b:S #-0 n #", "XADD b:S MAXLEN 30 #-0 n #", "XLEN b:S", "XDEL b:S ~-0", "XACK b:S g ~-0"] * 3,
     *["XREADGROUP GROUP g c COUNT 2 STREAMS b:S >", "XPENDING b:S g", "XRANGE b:S - + COUNT 3", "XTRIM b:S MAXLEN 25"],
     *["XADD b:L * wrong type", "RPUSH b:S wrong", "PERSIST b:L", "EXPIRE b:L 9000"],
+    *["HSET b:H ~ # ~ #", "HINCRBY b:H ~ #", "HINCRBYFLOAT b:H ~ 0.1", "HSETNX b:H ~ x", "HMGET b:H ~ ~"] * 3,
+    *["HDEL b:H ~", "HGETALL b:H", "HLEN b:H", "EXPIRE b:H 9000", "PERSIST b:H", "DEL b:H b:N", "TYPE b:H"],
+    *["ZADD b:Z ~ ~ ~ ~", "ZADD b:Z GT CH ~ ~", "ZADD b:Z XX ~ ~", "ZINCRBY b:Z 2 ~", "ZREM b:Z ~", "ZCARD b:Z"] * 2,
+    *["ZPOPMIN b:Z", "ZRANGE b:Z 0 ~ WITHSCORES", "ZRANK b:Z ~", "ZREMRANGEBYSCORE b:Z 0 3", "ZINTER 2 b:Z b:T"],
+    *["SADD b:T ~ ~", "SREM b:T ~", "SMEMBERS b:T", "SISMEMBER b:T ~", "SMOVE b:T b:N ~", "EXISTS b:T", "HGET b:N x"],
+    *["INCR b:N", "INCRBY b:N #", "GET b:N", "SET b:N ~", "DEL b:N", "PEXPIREAT b:N 1", "EXISTS b:N", "TYPE b:N"],
 ]
 
 
@@ -37,7 +44,7 @@ def random_pipelines(random):
 
     yield [*map(command, ["RPUSH b:L #", "XADD b:S #-0 n #"] * 30), ("XGROUP", "CREATE", "b:S", "g", 0)]
     for _ in range(4):
-        yield [command(random.choice(COMMANDS)) for _ in range(100)]
+        yield [command(random.choice(COMMANDS)) for _ in range(200)]
         yield [("LRANGE", "b:L", 0, -1), ("LRANGE", "b:M", 0, -1), ("XRANGE", "b:S", "-", "+"), ("PERSIST", "b:L")]
         yield [command("RPUSH b:L #") for _ in range(80)]
 
@@ -56,11 +63,10 @@ def run_random_pipelines(seed):
 @pytest.mark.parametrize("seed", range(12))
 def test_random_pipelines_get_the_same_replies_as_single_commands(seed, monkeypatch):
     written, record = [], OpenValue.record
-    monkeypatch.setattr(OpenValue, "record", lambda self, *event: written.append(self._edits) or record(self, *event))
+    monkeypatch.setattr(OpenValue, "record", lambda self, *event: written.append(self.changes) or record(self, *event))
     collected = run_random_pipelines(seed)
     assert max(map(len, written)) > 10
-    monkeypatch.setattr(GroupKeys, "_collect", lambda self, write, request: None)
-    monkeypatch.setattr(OpenValue, "of", lambda *arguments: None)
+    monkeypatch.setattr(RegisterValue, "opened", lambda self: None)
     assert collected == run_random_pipelines(seed)
 
 
@@ -68,7 +74,6 @@ def test_no_batched_command_is_applied_twice_if_a_decoded_value_cannot_be_writte
     cluster = group_cluster(options=NodeOptions(page_fanout=4))
     cluster.server(1), cluster.client(2).call("RPUSH", "b:L", *range(30))
     cluster.server(2).configured_as_redis = True
-    close = GroupKeys._close
-    monkeypatch.setattr(GroupKeys, "_close", lambda self, write: write.open_value is None and close(self, write))
+    monkeypatch.setattr(GroupKeys, "_close", lambda self, key: key.value is None or not key.value.changes)
     assert cluster.client(2).pipeline(*[("RPUSH", "b:L", "x"), ("INCR", "b:x")] * 3) == [31, 1, 32, 2, 33, 3]
     assert cluster.counter("transactions_declined")
