@@ -54,7 +54,7 @@ class Status(IntEnum):
     OUTBID = 11
     """The replica has promised a higher Paxos ballot for this key (`values.registers`)."""
     ANSWERED = 12
-    """The write is stored. This replica had forwarded the client's request, and has itself replied to the client."""
+    """Only nodes of 0.14 exchange this: the replica has stored a write, and has itself replied to the client."""
 
 
 class PeerMessage(msgspec.Struct, array_like=True, frozen=True, gc=False):

@@ -1,9 +1,7 @@
 """The replica's side of reads and writes. It stores what coordinators send, and reports the versions that they missed.
 
 A *register* is a key of a `conflicts=none` bucket, which is written through consensus. A large collection is stored
-outside its record, in *pages*. A node that forwards a client's write is often a replica too. The coordinator then sends
-it the client's reply in advance, as an *early result*, which that node passes on to the client once it has stored the
-write.
+outside its record, in *pages*.
 """
 
 from __future__ import annotations
@@ -13,7 +11,7 @@ from typing import Final
 
 from quorate.base.errors import Overloaded, StorageError
 from quorate.base.limits import ELEMENTS_BYTES_MAX
-from quorate.dynamo.quorum.messages import Conflict, ForwardReply, HintedWrite, Read, ReadReply, Write, WriteReply
+from quorate.dynamo.quorum.messages import Conflict, HintedWrite, Read, ReadReply, Write, WriteReply
 from quorate.dynamo.quorum.replica import Replica
 from quorate.dynamo.store.records import CommitCallback
 from quorate.dynamo.versions.record import Record, encode_record
@@ -37,13 +35,16 @@ from quorate.values.pages.layout import paged_bytes
 from quorate.values.pages.missing import PagesMissing
 from quorate.values.plain.second_round import ConflictReport, conflict_report
 
-_ANSWERED: Final = int(Status.ANSWERED)
 _CONFLICT: Final = int(Status.CONFLICT)
 _UNCERTAIN: Final = int(Status.UNCERTAIN)
 _READ_ONLY: Final = int(Status.FENCED)
 _WANTS_CONFLICTS_FLAGS: Final = FLAG_REPLACES_ALL | FLAG_CHANGES_ELEMENTS
 _PendingConflict = tuple[tuple[int, int], ConflictReport | PagedConflict]
 """A pair: the write's (coordinator, request id), and the local versions that the coordinator had missed."""
+
+
+def _ignore(member: int, message: EarlyResult, age_ms: float) -> None:
+    pass
 
 
 class ExtendedReplica(Replica):
@@ -54,10 +55,6 @@ class ExtendedReplica(Replica):
         self._node = node
         self._storage = node.storage
         self._conflict_replies = ConflictReplies(node.ports, node.storage.pages)
-        self._early_results: dict[int, EarlyResult] = {}
-        """The latest client reply that each coordinator has sent in advance, kept until the write that it belongs to
-        arrives.
-        """
         self._on_conflict: CommitCallback = self._report_conflict
 
     def handlers(self) -> dict[type, Handler]:
@@ -65,7 +62,7 @@ class ExtendedReplica(Replica):
             **super().handlers(),
             PartialWrite: self.on_partial_write,
             PagesPush: self.on_pages_push,
-            EarlyResult: self.on_early_result,
+            EarlyResult: _ignore,
             Conflict: self._node.peers.dispatch.on_reply,
         }
 
@@ -108,9 +105,7 @@ class ExtendedReplica(Replica):
         if view.has_bucket_epochs and view.discards(key):
             self._acknowledge(origin, True)
             return
-        stored = (
-            self._choose_commit_callback(origin, key, previous_digest) if self._early_results else self._on_committed
-        )
+        stored = self._on_committed
         if flags & FLAG_REGISTER:
             self._storage.registers.learn(key, body, synced, self._on_committed, origin)
             return
@@ -149,25 +144,6 @@ class ExtendedReplica(Replica):
             self._send(member, WriteReply(number, found))
         else:
             self._send(member, Conflict(number, status, found[0], found[1]))
-
-    # --- Early results (`node.available.merging.put`) ---
-
-    def on_early_result(self, member: int, message: EarlyResult, age_ms: float) -> None:
-        self._early_results[member] = message
-
-    def _choose_commit_callback(self, origin: tuple[int, int], key: bytes, previous_digest: int) -> CommitCallback:
-        """Choose the callback for a write's commit: one that also replies to the client, if an early result has
-        arrived."""
-        early = self._early_results.pop(origin[0], None)
-        if early is None or early.write_id != origin[1] or self._stored_body(key, previous_digest) is None:
-            return self._on_committed
-        return partial(self._use_early_result, early)
-
-    def _use_early_result(self, early: EarlyResult, origin: tuple[int, int], durable: bool) -> None:
-        member, number = origin
-        self._send(member, WriteReply(number, _ANSWERED if durable else _READ_ONLY))
-        if durable:
-            self._node.peers.dispatch.on_reply(member, ForwardReply(early.id, early.result), 0.0)
 
     # --- Hints ---
 

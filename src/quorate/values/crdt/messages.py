@@ -59,8 +59,8 @@ class ReadAfterPuts(PeerRequest, frozen=True, tag=199):
 
 
 class EarlyResult(PeerMessage, frozen=True, tag=74):
-    """The result of a forwarded write, sent to the forwarding node ahead of the record. That node may pass it to its
-    client once it has stored the record (`node.available.merging.put`)."""
+    """Only 0.14 sends this, ahead of a forwarded write's record. The receiver ignores it and acknowledges the record as
+    usual, so the sender follows with the ordinary result."""
 
     id: Count
     write_id: Count

@@ -367,8 +367,6 @@ class ElementOperation(PendingWrite):
             else requests
         )
         put.require_witnesses([] if plan.strict or self._peer_records else witnessed, needed)
-        if len(requests) == 1 and self._handover is None and not self._peer_records:
-            put.offer_early_result(requests[0])
         put.start(marker, replaced)
 
     def _ask_for_missed_writes(self, operation: ElementPut) -> None:

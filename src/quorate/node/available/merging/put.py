@@ -1,22 +1,10 @@
-"""Replicates the record of a counter or collection after a write to it.
-
-A forwarded write can save one message with an *early result*. The forwarding node is usually a replica, so its copy and
-the coordinator's satisfy w=2. The coordinator sends that node the client's result, and then the record. If that node
-has missed no earlier write, it stores the record, replies to its client, and acknowledges with `Status.ANSWERED`.
-Otherwise it acknowledges as usual, and waits for the normal result.
-
-After an early result, the client may send its next write before the coordinator has finished this one. A *second
-round*, which corrects a write whose coordinator had missed earlier writes (`values.crdt.missed_writes`), could
-overwrite that next write. The coordinator therefore begins no second round until the forwarding node has acknowledged
-without `ANSWERED`.
-"""
+"""Replicates the record of a counter or collection after a write to it."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Final, cast
 
-from quorate.base.failure import Failure
 from quorate.base.keyspace import key_hash
 from quorate.dynamo.quorum.messages import Conflict
 from quorate.dynamo.quorum.put_operation import NewRecord, PutOperation
@@ -30,7 +18,6 @@ from quorate.node.available.plain.put import ExtendedPut, witnesses_for
 from quorate.node.available.witnesses import Witnesses
 from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.key_queues import WaitingRequest
-from quorate.node.common.requests.forward import Forwarder
 from quorate.storage.envelope import digest_of
 from quorate.values.crdt.edits import edits_between
 from quorate.values.crdt.messages import Edit, PartialWrite
@@ -39,14 +26,13 @@ from quorate.values.plain.results import written_context
 from quorate.values.versions.losers import without_losers
 
 _OK: Final = int(Status.OK)
-_ANSWERED: Final = int(Status.ANSWERED)
 _CONFLICT: Final = int(Status.CONFLICT)
 _UNCERTAIN: Final = int(Status.UNCERTAIN)
 _WANTS_WHOLE: Final = int(Status.WANTS_WHOLE)
 
 
 class ElementPut(ExtendedPut):
-    """A put that sends only the changed bytes of a large record, and may send an early result."""
+    """A put that sends only the changed bytes of a large record."""
 
     edits: tuple[Edit, ...] = ()
     on_conflicts: Callable[[list[Conflict]], None] | None = None
@@ -55,9 +41,6 @@ class ElementPut(ExtendedPut):
     """Returns True if a replica's conflict report means that the write must be corrected. Set only if the coordinator
     read the key before it wrote.
     """
-    _early_result: tuple[Forwarder, PutResult] | None = None
-    _may_be_answered = False
-    """True while the forwarding node may have replied to its client."""
 
     def require_witnesses(self, requests: list[WaitingRequest], majority: int) -> None:
         """Require acknowledgements from real replicas, not fallbacks: at least `majority`, or more if one of `requests`
@@ -75,26 +58,10 @@ class ElementPut(ExtendedPut):
         self.flags |= FLAG_CHANGES_ELEMENTS
         self.on_conflicts = on_conflicts
 
-    def offer_early_result(self, request: WaitingRequest) -> None:
-        """Let the forwarding node reply to its client directly, if the copies on that node and on this one are enough
-        for the put."""
-        forwarder: object = request.reply
-        if not isinstance(forwarder, Forwarder) or type(request.outcome) is Failure:
-            return
-        is_plain = (
-            self.witnesses is None and self.tally.joint is None and not (self.uncertain_copies or self._regions_awaited)
-        )
-        is_stored_first = self.plan.own_replica == self.node.ports.number and not self.bucket.synced
-        is_last = self.tally.needed == 2 and forwarder.member in self.plan.direct and not self.element_coordinator
-        if is_plain and is_stored_first and is_last:
-            self._early_result = (forwarder, PutResult(self.result.context, self.result.siblings, request.outcome))
-
     def _send(self) -> None:
         if self.push is not None:
             for member in self.plan.targets:
                 self.node.ports.transport.send(member, self.push)
-        if self._early_result is not None and self._early_result[0].send_early(self.id, self._early_result[1]):
-            self._may_be_answered, self.element_coordinator = True, self._early_result[0].member
         super()._send()
 
     def _build_first_message(self) -> PeerMessage:
@@ -104,8 +71,6 @@ class ElementPut(ExtendedPut):
         return PartialWrite(self.id, self.timeout_ms, self.version, key, self.edits, self.flags, before, after)
 
     def _on_status(self, member: int, status: int, message: PeerReply) -> None:
-        if self._early_result is not None and member == self._early_result[0].member:
-            status = self._on_forwarder_status(self._early_result[0], status)
         if self.is_raced is not None and status in (_CONFLICT, _UNCERTAIN):
             status = _CONFLICT if isinstance(message, Conflict) and self.is_raced(message) else _OK
         if status != _WANTS_WHOLE or not self.body:
@@ -113,23 +78,11 @@ class ElementPut(ExtendedPut):
         elif not self.node.ports.transport.send(member, self._build_write(max(1, self._left_ms()))):
             self._on_member_lost(member)
 
-    def _on_forwarder_status(self, forwarder: Forwarder, status: int) -> int:
-        """Record whether the forwarding node has replied to its client directly. Returns the status to count for that
-        node's acknowledgement.
-        """
-        if status == _ANSWERED:
-            forwarder.has_result = True
-            self.conflicts.clear()  # The client has its reply, so no second round may follow.
-            return _OK
-        if status in (_OK, _CONFLICT, _UNCERTAIN):
-            self._may_be_answered = False
-        return status
-
     def _defer_for_pages(self, member: int, message: Conflict) -> bool:
         return self.node.storage.page_merges.defers(member, message, 0.0, self.key, message.held)
 
     def _may_repeat(self) -> bool:
-        return self.on_conflicts is not None and not self._may_be_answered
+        return self.on_conflicts is not None
 
     def _begin_second_round(self, body: bytes) -> None:
         assert self.on_conflicts is not None
@@ -138,7 +91,6 @@ class ElementPut(ExtendedPut):
     def _new_attempt(self, record: NewRecord, plan: PutPlan, w: int, timeout_ms: int) -> PutOperation:
         successor = cast(ElementPut, super()._new_attempt(record, plan, w, timeout_ms))
         successor.on_conflicts, successor.is_raced = self.on_conflicts, self.is_raced
-        successor._may_be_answered = self._may_be_answered
         return successor
 
 

@@ -13,11 +13,9 @@ from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.dynamo.quorum.repeat_policy import RepeatPolicy
-from quorate.dynamo.requests import PutResult
 from quorate.net.messages import PeerMessage
 from quorate.node.common.parts.pressure import NodePressure
 from quorate.node.common.requests.inquiries import ForwardResults, extend_at_target
-from quorate.values.crdt.messages import EarlyResult
 from quorate.values.requests import FIRST_ATTEMPT, ForwardPut, PutRequest
 
 
@@ -71,7 +69,3 @@ class Forwarder:
             self._send(self.member, reply)
             if self.results is not None:
                 self.results.keep(self.member, reply)
-
-    def send_early(self, write_id: int, result: PutResult) -> bool:
-        """Send the result to the forwarding node before the write `write_id` is acknowledged."""
-        return self._send(self.member, EarlyResult(self.number, write_id, result))
