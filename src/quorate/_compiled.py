@@ -47,6 +47,7 @@ CONSTANTS: Final = (
     "quorate/api/resp/commands/streams/syntax.py",
     "quorate/api/resp/peers/replica_roles.py",
     "quorate/api/resp/peers/sentinel.py",
+    "quorate/api/resp/pops.py",
     "quorate/api/resp/scan_cursors.py",
     "quorate/api/resp/scripting/host_cache.py",
     "quorate/api/resp/scripting/libraries.py",

@@ -294,6 +294,9 @@ class FakeTransactions:
     def is_paused_for(self, keys: Any) -> bool:
         return False
 
+    def only_group_of(self, name: bytes) -> tuple[int, ...]:
+        return ()
+
     def syncs_commits_in(self, bucket: bytes) -> bool:
         return False
 

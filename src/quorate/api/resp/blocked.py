@@ -26,9 +26,9 @@ from quorate.api.resp import replies
 from quorate.api.resp.call import Call, ClientCall, until_served
 from quorate.api.resp.command import BLOCKING, Command
 from quorate.api.resp.connection import RespConnection
-from quorate.api.resp.leader import programs
-from quorate.api.resp.leader.messages import Ran
-from quorate.api.resp.leader.programs import Declined
+from quorate.api.resp.leader.messages import Program, Ran
+from quorate.api.resp.leader.programs import ARGUMENTS_MAX, SentAttempt
+from quorate.api.resp.leader.routes import Route
 from quorate.api.resp.pops import POP_IN_DOUBT, Pop, run_nonblocking_pop
 from quorate.api.resp.traits import Traits
 from quorate.api.sockets import keep_alive
@@ -249,32 +249,49 @@ class BlockedClient:
 
     def _attempt(self, keys: list[Key]) -> None:
         """Start an attempt to pop from `keys`."""
-        self._pop = Pop(self._call, [*keys, *self._request.other_keys], self._finish_in_doubt)
-        self._pop.start(partial(self._take_in_transaction, keys), partial(self._take_at_leader, keys), self._on_attempt)
+        pop = self._pop = Pop(self._connection.state, [*keys, *self._request.other_keys], self._finish_in_doubt)
+        program = self._program_for(keys)
+        if program is None:
+            self._on_leader_result(pop, keys, None)
+            return
+        pop.is_at_leader = True
+        sent = SentAttempt(self._call, pop, program, partial(self._on_leader_result, pop, keys))
+        if program.take is None:
+            sent.keys = self._request.keys
+        else:
+            sent.may_wait = self._may_wait_at_leader()
+        sent.send(False)
 
-    async def _take_at_leader(self, keys: list[Key], call: Call) -> Taken | None:
-        """Try the pop at the leader, or raise `Declined` to run it on this node. Two kinds of attempt always run on
-        this node: periodic polls, which usually only read, and pops from a key other than the first, which must check
-        the earlier keys."""
+    def _program_for(self, keys: list[Key]) -> Program | None:
+        """Return the attempt as work for the leader. Two kinds always run on this node: periodic polls, which usually
+        only read, and pops from a key other than the first, which must check the earlier keys."""
         request = self._request
         is_check = bool(self._queues_with_turn) and not self._queues_with_turn[0].is_woken
         if request.wanted is None or is_check or not self._may_take():
-            raise Declined
+            return None
         if request.pop is None:
-            ran = await programs.run_without_blocking(call, request.keys)
+            return Program(command=self._arguments) if len(self._arguments) <= ARGUMENTS_MAX else None
+        if keys[0] != request.keys[0]:
+            return None
+        take = request.pop[0]._replace(keys=keys, skips_other_types=True) if self._has_waited else request.pop[0]
+        return Program(take, command=self._arguments if self._connection.announces else None)
+
+    def _on_leader_result(self, pop: Pop[Taken], keys: list[Key], ran: Ran | Failure | None) -> None:
+        request = self._request
+        if ran is None:
+            pop.run_here(self._call, partial(self._take_in_transaction, keys), self._on_attempt)
+            return
+        if not isinstance(ran, Ran):
+            self._on_attempt(ran)
+            return
+        if request.pop is None:
             keys = request.keys
             taken = _taken_by_command(ran)
-        elif keys[0] != request.keys[0]:
-            raise Declined
         else:
-            take, encode = request.pop
-            if self._has_waited:
-                take = take._replace(keys=keys, skips_other_types=True)
-            ran = await programs.run_take(call, take, self._may_wait_at_leader())
-            taken = None if (found := ran.taken()) is None else encode(found)
+            taken = None if (found := ran.taken()) is None else request.pop[1](found)
         if taken is None:
             self._versions_by_key = dict(zip(keys, ran.seen, strict=True))
-        return taken
+        self._on_attempt(taken)
 
     def _may_wait_at_leader(self) -> bool:
         server = self._server
@@ -318,6 +335,9 @@ class BlockedClient:
         return None if isinstance(found, Failure) or True not in found else earlier[found.index(True)]
 
     def _on_attempt(self, result: Taken | Failure | None) -> None:
+        pop = self._pop
+        assert pop is not None, "an attempt ends once"
+        pop.record(result)
         if isinstance(result, Taken) and self._refusal:
             self._leave_all_queues()
             self._requeue_elements()
@@ -330,8 +350,6 @@ class BlockedClient:
             if not self._connection.open:
                 self.hand_over()
         elif result is not None:
-            pop = self._pop
-            assert pop is not None, "an attempt ends once"
             self._end_attempt()
             self._on_failure(result, pop.may_have_taken, pop.began_ms)
         else:
@@ -483,11 +501,8 @@ async def _run_without_waiting(call: Call, request: Request) -> bytes:
     async def here(inside: Call) -> Taken | None:
         return await request.take(inside, request.keys, False)
 
-    async def there(sending: Call) -> Taken | None:
-        return _taken_by_command(await programs.run_without_blocking(sending, keys))
-
     is_pop = request.wanted is not None
-    taken = await (run_nonblocking_pop(call, keys, here, there) if is_pop else atomically(call, keys, here))
+    taken = await (run_nonblocking_pop(call, keys, here) if is_pop else atomically(call, keys, here))
     return request.null(call.resp3) if taken is None else taken.reply
 
 
@@ -522,12 +537,15 @@ def blocking_command(
         except Failed as error:
             call.reply(error.failure)
             return
-        if request.timeout_ms is None:
+        if request.timeout_ms is not None:
+            BlockedClient(call, command, given, request).advance()
+        elif request.wanted is None:
             call.run(until_served(call, _run_without_waiting, request), call.reply)
         else:
-            BlockedClient(call, command, given, request).advance()
+            route.new_program(connection, call.pending, route.keys_of(connection, given), given).send(False)
 
     flags = (*flags, BLOCKING, "movablekeys") if count_at else (*flags, BLOCKING)
     command = Command(name, handler, *arguments, summary, flags, *keys, group, True, count_at, **traits)
     command.run = run
+    route = Route(command)
     return command

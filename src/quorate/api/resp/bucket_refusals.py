@@ -21,7 +21,7 @@ from quorate.base.databases import FUNCTIONS_BUCKET
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import split_name
 from quorate.data.failures import Failed
-from quorate.data.keys import STREAMS_NEED, require_no_conflicts, require_writable
+from quorate.data.keys import STREAMS_NEED, Key, require_no_conflicts, require_writable
 from quorate.data.tables.internal_keys import check_plain_write, is_imported_value
 from quorate.data.transactions.quotas import require_room
 from quorate.data.typed.typed_values import MEDIA_TYPES
@@ -36,6 +36,7 @@ _ERROR_PREFIXES_BY_COMMAND_GROUP: Final = {
     "scripting": "scripts need",
 }
 """All commands of these groups need `conflicts=none`."""
+_WRITABLE_MAX: Final = 16
 _TABLE_PREFIX: Final = BUCKET_PREFIX
 _FUNCTIONS_PREFIX: Final = FUNCTIONS_BUCKET + b":"
 ERROR_PREFIXES_BY_MEDIA_TYPE: Final = {
@@ -44,31 +45,40 @@ ERROR_PREFIXES_BY_MEDIA_TYPE: Final = {
 }
 
 
-def check_queued(store: KeyStore, command: Command, arguments: list[bytes], database: int, names: list[bytes]) -> None:
-    """Raise `CallerError` if a command on the keys `names` is certain to fail in a MULTI."""
+def check_queued(
+    store: KeyStore, command: Command, arguments: list[bytes], database: int, names: list[bytes], writable: set[bytes]
+) -> list[Key]:
+    """Raise `CallerError` if a command on the keys `names` is certain to fail in a MULTI. Returns the keys that it has
+    checked. `writable` collects the `conflicts=none` buckets that accept writes, so that a MULTI asks each once."""
     if NOT_IN_TRANSACTIONS in command.flags:
         raise CallerError(f"'{command.name}' is not allowed inside a transaction")
     if check := command.traits.get("check_in_multi"):
         check(arguments, database)
     if not command.first_key or not store.serves:
-        return
+        return []
     if len(names) > MANY_KEYS:
         names = one_per_bucket(command, names)
     try:
         keys = [split_name(name) for name in names]
     except CallerError:
-        return  # As in Redis, a command with bad arguments is queued, and fails when it runs.
+        return []  # As in Redis, a command with bad arguments is queued, and fails when it runs.
+    if len(keys) == 1 and keys[0][0] in writable and not store.quotas.full:
+        return keys
     consensus = consensus_of(command)
     if isinstance(consensus, str):
         require_no_conflicts(store, keys, consensus)
     elif consensus is not None:
         require_no_conflicts(store, *consensus(arguments, keys))
     if _certainly_writes(command, arguments):
-        del keys[command.sources]
+        written = keys.copy()
+        del written[command.sources]
         with suppress(Failed):  # A restore may have ended by the time of EXEC.
-            require_writable(store, keys)
+            require_writable(store, written)
         if command.traits.get("grows"):
-            require_room(store, keys)
+            require_room(store, written)
+        if written and len(writable) < _WRITABLE_MAX and store.bucket_properties(written[0][0]).serialised:
+            writable.add(written[0][0])
+    return keys
 
 
 def consensus_of(command: Command) -> str | ConsensusOf | None:

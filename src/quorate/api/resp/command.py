@@ -59,7 +59,7 @@ class Command:
         """The command as a `call.DataCommand`. None if transactions and scripts cannot run it."""
         self.in_sequence: Command | None = None
         """A variant of the command that can be sent to the leader in an ordered batch with its neighbours in a pipeline
-        (see `sequences`). None if the command must run alone.
+        (see `leader.routes`). None if the command must run alone.
         """
         self.arguments_min = arguments_min
         """The minimum number of arguments, including the name."""

@@ -76,10 +76,10 @@ def _queue_for_exec(
         else:
             error = state.denial(command, arguments)
             if not error:
-                check_queued(
-                    connection.server.store, command, arguments, state.database, state.key_names(command, arguments)
-                )
-                transaction.queue(arguments)
+                names = state.key_names(command, arguments)
+                keys = check_queued(connection.store, command, arguments, state.database, names, transaction.writable)
+                is_plain = command.run is not None and len(keys) == len(names) and "find_patterns" not in command.traits
+                transaction.queue(arguments, keys if is_plain else [])
                 return replies.QUEUED
     except CallerError as problem:
         error = replies.caller_error(problem)

@@ -31,22 +31,6 @@ ArgumentTest = Callable[[list[bytes]], bool]
 CONDITIONS_NEED: Final = "conditions need"
 
 
-class Route(Enum):
-    """Where a data command on `conflicts=none` keys runs.
-
-    The rule: alone, in an ordered pipeline and in MULTI, a command runs whole at the leader of its keys, where it
-    cannot lose a race. Whatever a leader declines runs on the client's node. Pops and scripts send themselves."""
-
-    DIRECT = auto()
-    """The default, and the fast path: on one key, the command is one get or put, so alone it sends just that. On
-    several keys it runs at the leader. As a program, a lone SADD or EXPIRE needs 37% more Python calls on three nodes,
-    and STRLEN twice as many."""
-    LEADER = auto()
-    """It reads and then writes, so it runs at the leader even on one key."""
-    CLIENT_NODE = auto()
-    """Outside MULTI it stays on the client's node, which checks until the commit that the client is still there."""
-
-
 class Pops(Enum):
     """How a command removes data that then exists only in its reply (`pops`). A stopping node starts none of them."""
 
@@ -95,9 +79,11 @@ class Traits(TypedDict, total=False):
     its members."""
     keeps_place: bool
     """True if the command names no key, but affects later commands, so that an ordered pipeline must wait for it."""
-    route: Route
-    leader_if: ArgumentTest
-    """Set if only some forms of the command take `Route.LEADER`. True for those."""
+    is_one_put: bool | ArgumentTest
+    """True if on one key the command is a single put, which is cheaper than a batch of one (`leader.routes`). `order`
+    implies it. Any other write runs whole at its leader, where it cannot lose a race."""
+    stays_with_client: bool
+    """True if outside MULTI it runs on the client's node, which checks until the commit that the client is there."""
     fast_path: Callable[[Handler, bool], Handler]
     """Given the general handler, and True for an ordered pipeline, returns a faster handler (`commands.plain`)."""
 
@@ -129,6 +115,10 @@ def reads_named_bucket(arguments: list[bytes]) -> bytes:
 def has_option(first: int, *options: bytes) -> ArgumentTest:
     """Test for one of these options, from the position `first` on."""
     return lambda arguments: any(argument.upper() in options for argument in arguments[first:])
+
+
+def lacks_option(first: int, *options: bytes) -> ArgumentTest:
+    return lambda arguments: not any(argument.upper() in options for argument in arguments[first:])
 
 
 def only_if(test: ArgumentTest, feature: str = CONDITIONS_NEED) -> ConsensusOf:

@@ -16,17 +16,17 @@ from heapq import heappop, heappush
 from typing import Any, Final
 
 from quorate.base import limits, steps
-from quorate.base.admission.limit import ABANDONED, GaveUp, never_gives_up
+from quorate.base.admission.limit import ABANDONED
+from quorate.base.admission.presence import Presence
 from quorate.base.admission.pressure import Pressure, retry_delay_ms
 from quorate.base.failure import Failure
 from quorate.base.ports import Clock
 from quorate.data.database import Database
 from quorate.data.keys import Key
-from quorate.data.session import Session
 from quorate.data.transactions.in_doubt import InDoubtCommit
 from quorate.dynamo.requests import PutResult
 from quorate.values.requests import PutRequest
-from quorate.values.transactions.protocol import DECLINED, OWN_BATCH, Group
+from quorate.values.transactions.protocol import DECLINED, OWN_BATCH, Group, LeaderBatches
 
 PROGRAM_READS: Final = 0
 PROGRAM_WRITES: Final = 1
@@ -38,53 +38,47 @@ _TOO_LATE: Final = Failure("overloaded", "the command reached its leader too lat
 
 Result = bytes | Failure | None
 """A program's result, or None if no leader has run it or ever will. The caller must then run it on this node."""
-ResultCallback = Callable[[Result], None]
 
 
 class Submission:
     """A program that waits for its result. If it has no `keys`, it only waits for its turn, and is then declined."""
 
-    def __init__(
-        self, session: Session | None, keys: list[Key], program: bytes, kind: int, resume: ResultCallback
-    ) -> None:
-        """`session` decides how long to keep asking about an unknown outcome. Without a session, the limit is
-        `ISOLATED_MS_MAX`."""
-        self.session = session
-        self.gave_up: GaveUp = never_gives_up if session is None or kind == PROGRAM_READS else session.gave_up
+    def __init__(self, presence: Presence, keys: list[Key], program: bytes, kind: int) -> None:
+        self.presence = presence
         self.keys = keys
         self.program = program
+        self.kind = kind
         self.is_complete = True
         """False while the program is being prepared (`Sequence.complete`). Later commands wait behind it."""
-        self.kind = kind
-        self.resume: ResultCallback | None = resume
-        """The callback that receives the result. None once it has been called."""
+        self.was_sent = False
+        self.has_ended = False
+        self.resolve_ms: int = limits.ISOLATED_MS_MAX
+        """How long to keep asking about an unknown outcome."""
         self.group: Group = ()
         """The replica group of the keys, if the caller has just looked it up."""
         self.may_wait = False
         """True for a blocking pop. If it is alone in its batch, the leader may hold the batch until an element
         arrives."""
 
+    def on_result(self, result: Result) -> None:
+        raise NotImplementedError
+
+    def is_abandoned(self) -> bool:
+        """True if the program must not be sent, because its client has left."""
+        return self.kind != PROGRAM_READS and self.presence.gave_up()
+
     def keeps_resolving(self, age_ms: float, is_only_slow: bool) -> bool:
         """True if the command still waits for the outcome of a batch that was sent `age_ms` ago and got no answer."""
-        session = self.session
-        if self.resume is None or session is None:
-            return self.resume is not None and (is_only_slow or age_ms < limits.ISOLATED_MS_MAX)
-        if is_only_slow and session.connected and not session.patience.has_own_rule():
-            return True
-        return age_ms < session.patience.resolve_ms or session.patience.keeps_resolving()
+        return age_ms < self.resolve_ms or (is_only_slow and self.presence.is_served)
 
     def is_patient(self) -> bool:
         """True if the command's client still waits, without a deadline."""
-        session = self.session
-        if self.resume is None or self.may_wait:
-            return False
-        return session is None or (session.connected and not session.left_ms())
+        return not (self.has_ended or self.may_wait) and self.presence.is_served
 
     def end(self, result: Result) -> None:
-        resume = self.resume
-        self.resume = None
-        if resume is not None:
-            resume(result)
+        if not self.has_ended:
+            self.has_ended = True
+            self.on_result(result)
 
 
 class Sequence:
@@ -113,9 +107,10 @@ class Sequence:
         self.waiting.append(submission)
         self._enqueue_if_ready()
 
-    def complete(self, submission: Submission, program: bytes) -> None:
-        """Supply the program of a command that was submitted incomplete."""
-        submission.program = program
+    def complete(self, submission: Submission) -> None:
+        """Release a program that was submitted incomplete."""
+        if self.unanswered == 1:
+            self.advanced_ms = self.outbox.clock.monotonic_ms()
         submission.is_complete = True
         self._enqueue_if_ready()
 
@@ -159,7 +154,7 @@ class _Batch:
 
     def gave_up(self) -> bool:
         """True if any client has given up. The batch then fails, and the other clients' programs are sent again."""
-        return any(one.gave_up() for _, taken in self.parts for one in taken)
+        return any(one.kind != PROGRAM_READS and one.presence.gave_up() for _, taken in self.parts for one in taken)
 
 
 class Outbox:
@@ -169,6 +164,7 @@ class Outbox:
         self._pressure = pressure
         self._database = database
         self.clock: Clock = database.clock
+        self._transactions = database.store.transactions()
         self._ready_sequences: deque[Sequence] = deque()
         """The sequences whose next programs may be sent."""
         self._held_sequences: list[Sequence] = []
@@ -177,6 +173,10 @@ class Outbox:
         self._free_slots = list(range(limits.BATCHES_MAX))
         """A heap of the slot numbers that no unanswered batch uses. Each slot stores its replies in a separate key, so
         the lowest slot is reused first, to create few keys."""
+
+    @property
+    def batches(self) -> LeaderBatches:
+        return self._transactions.batches
 
     def add(self, sequence: Sequence) -> None:
         """Send the next programs of `sequence` at the end of this iteration."""
@@ -215,19 +215,20 @@ class Outbox:
         """Take the first programs of a sequence that can share a batch. If the first cannot be sent, hold, decline or
         fail it."""
         waiting = sequence.waiting
-        group_for = self._database.store.transactions().batches.group_for
+        group_for = self.batches.group_for
         part = _Batch()
         refusal = sequence.refusal
         taken: list[Submission] = []
         while waiting and waiting[0].is_complete and len(taken) < limits.BATCH_PROGRAMS_MAX and refusal is None:
             one = waiting[0]
-            if one.gave_up() or (one.session is not None and one.session.patience.has_left()):
+            if one.is_abandoned():
                 refusal = ABANDONED
                 break
             group: Group = one.group or group_for(one.keys)
             one.group = ()
             if not group or (taken and group != part.group) or part.size_bytes + len(one.program) > bytes_max:
                 break
+            one.was_sent = True
             taken.append(waiting.popleft())
             part.group, part.kind = group, max(part.kind, one.kind)
             part.size_bytes += len(one.program)
@@ -242,7 +243,7 @@ class Outbox:
         """Hold a sequence whose next program could not commit during a backup's pause anyway. Run on this node, all
         such programs would read the same versions, conflict when the pause ends, and then lock their keys."""
         first = sequence.waiting[0]
-        batches = self._database.store.transactions().batches
+        batches = self.batches
         if first.kind == PROGRAM_READS or not first.is_patient() or not batches.is_paused_for(first.keys):
             return False
         self._held_sequences.append(sequence)
@@ -258,36 +259,33 @@ class Outbox:
 
     def _send_batch(self, batch: _Batch) -> None:
         slot = heappop(self._free_slots)
-        steps.run(self._run_batch_at_leader(batch, slot), partial(self._on_outcomes, batch, slot))
-
-    async def _run_batch_at_leader(self, batch: _Batch, slot: int) -> list[Any] | Failure:
-        transactions = self._database.store.transactions()
-        programs = [[one.program for one in taken] for _, taken in batch.parts]
-        uses = [(one.keys[0], one.kind != PROGRAM_READS) for _, taken in batch.parts for one in taken]
+        programs: list[list[bytes]] = []
+        uses: list[tuple[Key, bool]] = []
+        for _, taken in batch.parts:
+            programs.append([one.program for one in taken])
+            for one in taken:
+                uses.append((one.keys[0], one.kind != PROGRAM_READS))
         waits = batch.count == 1 and batch.parts[0][1][0].may_wait
-        result = await self._put_and_resolve(
-            batch, transactions.batches.label_batch(batch.group, slot, programs, uses, waits)
-        )
-        if isinstance(result, Failure):
-            return result
-        return list(result.outcomes) if result.done else [DECLINED] * len(batch.parts)
-
-    async def _put_and_resolve(
-        self, batch: _Batch, labelled: tuple[PutRequest, Callable[[], None]]
-    ) -> PutResult | Failure:
-        request, close = labelled
+        request, close = self.batches.label_batch(batch.group, slot, programs, uses, waits)
         batch.sent_ms = self.clock.monotonic_ms()
-        result: PutResult | Failure = await steps.Wait(
-            partial(self._database.store.put, request, gave_up=batch.gave_up)
-        )
-        if isinstance(result, Failure) and result.kind == "unknown" and batch.kind != PROGRAM_READS:
-            is_wanted = partial(self._is_wanted, batch, result)
-            resolved = await InDoubtCommit(self._database, request, batch.sent_ms, close, result).resolve(is_wanted)
-            if isinstance(resolved, PutResult) and (resolved.done or is_wanted()):
-                is_recent = self.clock.monotonic_ms() - batch.sent_ms < limits.ISOLATED_MS_MAX
-                result = _TOO_LATE if is_recent and not resolved.done else resolved
-        close()
-        return result
+        self._database.store.put(request, partial(self._on_answer, batch, slot, request, close), batch.gave_up)
+
+    def _on_answer(
+        self, batch: _Batch, slot: int, request: PutRequest, close: Callable[[], None], result: PutResult | Failure
+    ) -> None:
+        if isinstance(result, PutResult) or result.kind != "unknown" or batch.kind == PROGRAM_READS:
+            self._end_batch(batch, slot, close, result)
+        else:
+            commit = InDoubtCommit(self._database, request, batch.sent_ms, close, result)
+            steps.run(self._resolve(batch, commit), partial(self._end_batch, batch, slot, close))
+
+    async def _resolve(self, batch: _Batch, commit: InDoubtCommit) -> PutResult | Failure:
+        is_wanted = partial(self._is_wanted, batch, commit.failure)
+        resolved = await commit.resolve(is_wanted)
+        if not isinstance(resolved, PutResult) or not (resolved.done or is_wanted()):
+            return commit.failure
+        is_recent = self.clock.monotonic_ms() - batch.sent_ms < limits.ISOLATED_MS_MAX
+        return _TOO_LATE if is_recent and not resolved.done else resolved
 
     def _is_wanted(self, batch: _Batch, unknown: Failure) -> bool:
         """True if any command still waits for the outcome of `batch`. Sequences that have given up get `unknown`."""
@@ -296,18 +294,27 @@ class Outbox:
         is_only_slow = self._pressure.may_keep_waiting(age_ms)
         for part in list(batch.parts):
             sequence, taken = part
+            if taken[0].has_ended:
+                continue
             # Call `keeps_resolving` on every submission, because it has a side effect: a pop may reply to its client,
             # and continue in the background.
             if True in [one.keeps_resolving(age_ms, is_only_slow) for one in taken]:
                 is_wanted = True
-            elif taken[0].resume is not None:
+            else:
                 sequence.resume(taken, [unknown] * len(taken))
         return is_wanted
 
-    def _on_outcomes(self, batch: _Batch, slot: int, outcomes: list[Any] | Failure) -> None:
+    def _end_batch(self, batch: _Batch, slot: int, close: Callable[[], None], result: PutResult | Failure) -> None:
+        close()
         heappush(self._free_slots, slot)
         if self._ready_sequences:
             self._flush_soon()
+        if isinstance(result, PutResult):
+            self._deliver(batch, list(result.outcomes) if result.done else [DECLINED] * len(batch.parts))
+        else:
+            self._deliver(batch, result)
+
+    def _deliver(self, batch: _Batch, outcomes: list[Any] | Failure) -> None:
         end = 0
         now_ms = self.clock.monotonic_ms()
         for sequence, taken in batch.parts:
@@ -328,7 +335,7 @@ class Outbox:
                 continue
             else:
                 results = _results_after_failure(outcomes, batch.kind, len(taken), now_ms - sequence.advanced_ms)
-            if taken[0].resume is not None:
+            if not taken[0].has_ended:
                 if results and results[-1] is None:
                     self._database.store.count("transactions_declined")
                 sequence.resume(taken, results)

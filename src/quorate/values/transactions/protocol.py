@@ -255,6 +255,9 @@ class LeaderBatches(Protocol):
     def group_for(self, keys: Sequence[KeyName]) -> Group:
         """Return the group whose leader can run a program on these keys now, or () if there is none."""
 
+    def only_group_of(self, name: bytes) -> Group:
+        """Return the group that runs programs on all keys of this bucket, or () if there is no such group."""
+
     def is_paused_for(self, keys: Sequence[KeyName]) -> bool:
         """True if these are several keys, which have no group only because a backup or snapshot pauses transactions."""
 

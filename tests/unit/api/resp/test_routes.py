@@ -5,10 +5,11 @@ from __future__ import annotations
 import pytest
 from hiredis import ReplyError
 
+from quorate.api.resp.call import ClientCall
 from quorate.api.resp.commands import ALL_COMMANDS
 from quorate.values.requests import ForwardPut
 from quorate.values.step_types import RunBatch
-from tests.support.clusters.transaction_cluster import TransactionCluster
+from tests.support.clusters.transaction_cluster import TransactionCluster, bypass_leaders
 from tests.support.protocols.command_examples import ONE_PUT, PROGRAMS, SET_UP, library
 
 
@@ -38,7 +39,7 @@ def puts_sent(client, *commands):
 
 def test_every_write_command_has_an_example():
     writes = {name.decode() for name, one in ALL_COMMANDS.items() if one.in_sequence and "write" in one.flags}
-    # GETDEL has `Route.CLIENT_NODE`. The other two put a binary payload.
+    # GETDEL has `stays_with_client`. The other two put a binary payload.
     assert writes - {line.split()[0] for line in ONE_PUT + PROGRAMS} == {"GETDEL", "RESTORE", "KV.PUTPART"}
 
 
@@ -51,6 +52,29 @@ def test_a_command_is_one_program_at_the_leader_unless_it_is_alone_and_one_put(c
                 assert [(put.step, put.context) for put in sent] == [(None, None)], line
             else:
                 assert [type(put.step) for put in sent] == [RunBatch], commands
+
+
+def test_the_puts_of_many_clients_share_a_batch(client):
+    cluster = client.cluster
+    clients = [cluster.client(2) for _ in range(20)]
+    cluster.sent.clear()
+    for one in clients:
+        one.send("HINCRBY crowd f 1")
+    assert sorted(one.reply() for one in clients) == list(range(1, 21))
+    assert cluster.count_sent(ForwardPut) <= 5
+
+
+@pytest.mark.sources
+def test_only_a_declined_program_gets_a_session_on_its_clients_node(client, monkeypatch):
+    sessions = []
+    create = ClientCall.__init__
+    monkeypatch.setattr(ClientCall, "__init__", lambda *given: sessions.append(create(*given)))
+    script = ("EVAL", "return redis.call('RPUSH', KEYS[1], 'c')", 1, "short")
+    assert [client.pipeline(one)[0] for one in ("RPUSH short a b", script, "LPOP short")] == [2, 3, b"a"]
+    assert client.pipeline("LPOP short", script) == [b"b", 2]
+    assert client.multi(["LLEN short", "DEL short"]) == [2, 1] and not sessions
+    bypass_leaders(client.cluster.nodes[2], monkeypatch.setattr)
+    assert client.call("RPUSH", "short", "a") == 1 and sessions
 
 
 def test_functions_of_several_libraries_keep_their_order_and_never_run_replaced_code(client):

@@ -6,7 +6,6 @@ commands in `COMMANDS`. Errors begin with Redis's wording, which client librarie
 
 from __future__ import annotations
 
-from quorate.api.resp.call import handler_of
 from quorate.api.resp.command import BLOCKING, Command
 from quorate.api.resp.commands import (
     all_keys,
@@ -32,8 +31,8 @@ from quorate.api.resp.commands import (
 )
 from quorate.api.resp.commands.discovery import cluster, sentinel
 from quorate.api.resp.commands.reports import info
-from quorate.api.resp.leader.programs import handler_alone
-from quorate.api.resp.sequences import route_in_sequence
+from quorate.api.resp.leader.routes import routed
+from quorate.api.resp.traffic.pipeline import SETS
 
 _TYPE_MODULES = (strings, bitmaps, hashes, sets, sorted_sets, geo, lists, blocking, streams, hyperloglogs)
 _KEY_MODULES = (expiry, generic, all_keys)
@@ -55,13 +54,14 @@ def _routed(declared: Command) -> Command:
     """Give a command the handlers that its declaration asks for: one for running alone, one for an ordered pipeline."""
     if declared.run is None or not declared.first_key or BLOCKING in declared.flags:
         return declared
-    alone = handler_alone(declared)
-    in_sequence = handler_of(route_in_sequence(declared))
-    if fast_path := declared.traits.get("fast_path"):
-        alone = fast_path(alone, False)
-        in_sequence = fast_path(in_sequence, True)
-    command = declared.handled_by(alone)
-    command.in_sequence = declared.handled_by(in_sequence)
+    fast_path = declared.traits.get("fast_path")
+    if fast_path is None:
+        return routed(declared)
+    command = routed(declared.handled_by(fast_path(declared.handler, False)))
+    assert command.in_sequence is not None
+    command.in_sequence.handler = fast_path(command.in_sequence.handler, True)
+    if command.kind == SETS:  # A plain SET is always a put, so it need not ask.
+        command.handler = fast_path(command.handler, False)
     return command
 
 

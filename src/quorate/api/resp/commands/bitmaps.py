@@ -12,7 +12,7 @@ from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call, on_key, on_keys
 from quorate.api.resp.command import READ, USUAL_ARGUMENTS_MAX, WRITE
 from quorate.api.resp.options import parse_int64
-from quorate.api.resp.traits import Route, has_option, if_in_place, only_if
+from quorate.api.resp.traits import has_option, if_in_place, only_if
 from quorate.base.errors import CallerError
 from quorate.data import slices
 from quorate.data.events import writes
@@ -140,7 +140,6 @@ COMMANDS = [
         _GROUP,
         consensus=BITS_ERROR_PREFIX,
         events=writes("$", b"setbit"),
-        route=Route.LEADER,
         grows=True,
     ),
     on_key("bitcount", bitcount, 2, USUAL_ARGUMENTS_MAX, "How many bits are set", READ, _GROUP),
@@ -169,7 +168,6 @@ COMMANDS = [
         consensus=only_if(_changes_bits, BITS_ERROR_PREFIX),
         writes_if=_changes_bits,
         events=writes("$", b"setbit"),
-        route=Route.LEADER,
     ),
     on_key("bitfield_ro", bitfield, 2, USUAL_ARGUMENTS_MAX, "Read integers in a value", READ, _GROUP),
 ]

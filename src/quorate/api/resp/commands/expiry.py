@@ -139,6 +139,7 @@ COMMANDS = [
         is_short=True,
         consensus=_IF_CONDITIONAL,
         events=writes("g", b"expire"),
+        is_one_put=True,
     ),
     on_key(
         "pexpire",
@@ -150,6 +151,7 @@ COMMANDS = [
         _GROUP,
         is_short=True,
         consensus=_IF_CONDITIONAL,
+        is_one_put=True,
     ),
     on_key(
         "expireat",
@@ -160,6 +162,7 @@ COMMANDS = [
         WRITE,
         _GROUP,
         consensus=_IF_CONDITIONAL,
+        is_one_put=True,
     ),
     on_key(
         "pexpireat",
@@ -170,8 +173,11 @@ COMMANDS = [
         WRITE,
         _GROUP,
         consensus=_IF_CONDITIONAL,
+        is_one_put=True,
     ),
-    on_key("persist", persist, 2, 2, "Remove a key's TTL", WRITE, _GROUP, events=writes("g", b"persist")),
+    on_key(
+        "persist", persist, 2, 2, "Remove a key's TTL", WRITE, _GROUP, events=writes("g", b"persist"), is_one_put=True
+    ),
     on_key(
         "getex",
         getex,
@@ -181,5 +187,6 @@ COMMANDS = [
         WRITE,
         "string",
         writes_if=lambda arguments: len(arguments) > 2,
+        is_one_put=True,
     ),
 ]

@@ -184,7 +184,17 @@ def _georadius_command(name: str, center: bytes, may_store: bool) -> Command:
 
 
 COMMANDS = [
-    on_key("geoadd", geoadd, 5, USUAL_ARGUMENTS_MAX, "Add members with their positions", WRITE, _GROUP, grows=True),
+    on_key(
+        "geoadd",
+        geoadd,
+        5,
+        USUAL_ARGUMENTS_MAX,
+        "Add members with their positions",
+        WRITE,
+        _GROUP,
+        grows=True,
+        is_one_put=True,
+    ),
     on_key("geopos", geopos, 2, USUAL_ARGUMENTS_MAX, "The positions of members", READ, _GROUP),
     on_key("geohash", geohash, 2, USUAL_ARGUMENTS_MAX, "The geohashes of members", READ, _GROUP),
     on_key("geodist", geodist, 4, USUAL_ARGUMENTS_MAX, "The distance between two members", READ, _GROUP),

@@ -22,7 +22,7 @@ from quorate.api.resp.commands.collections import (
 from quorate.api.resp.commands.expiry import UNIT_MS_BY_OPTION, invalid_ttl_message
 from quorate.api.resp.options import INTEGER_MAX, flag, parse_finite_float, parse_int64, parse_options
 from quorate.api.resp.traffic.pipeline import REMOVES_FIELDS, SETS_FIELDS
-from quorate.api.resp.traits import CONDITIONS_NEED, Pops, Route
+from quorate.api.resp.traits import CONDITIONS_NEED, Pops
 from quorate.base.errors import CallerError
 from quorate.data.events import BY_TYPE, Events, removes, writes
 from quorate.data.keys import FIELD_TTLS_NEED
@@ -346,7 +346,6 @@ COMMANDS = [
         _GROUP,
         consensus=FIELD_TTLS_NEED,
         events=_EXPIRES_FIELDS,
-        route=Route.LEADER,
     ),
     on_key(
         "hpexpire",
@@ -358,7 +357,6 @@ COMMANDS = [
         _GROUP,
         consensus=FIELD_TTLS_NEED,
         events=_EXPIRES_FIELDS,
-        route=Route.LEADER,
     ),
     on_key(
         "hexpireat",
@@ -370,7 +368,6 @@ COMMANDS = [
         _GROUP,
         consensus=FIELD_TTLS_NEED,
         events=_EXPIRES_FIELDS,
-        route=Route.LEADER,
     ),
     on_key(
         "hpexpireat",
@@ -382,7 +379,6 @@ COMMANDS = [
         _GROUP,
         consensus=FIELD_TTLS_NEED,
         events=_EXPIRES_FIELDS,
-        route=Route.LEADER,
     ),
     on_key(
         "hpersist",
@@ -394,7 +390,6 @@ COMMANDS = [
         _GROUP,
         consensus=FIELD_TTLS_NEED,
         events=writes("h", b"hpersist"),
-        route=Route.LEADER,
     ),
     on_key("httl", _field_ttl_command(b"EX"), 5, USUAL_ARGUMENTS_MAX, "Seconds until fields expire", READ, _GROUP),
     on_key(
@@ -428,7 +423,6 @@ COMMANDS = [
         _GROUP,
         consensus=FIELD_TTLS_NEED,
         events=_events_of_hgetex,
-        route=Route.LEADER,
     ),
     on_key(
         "hsetex",
@@ -440,7 +434,6 @@ COMMANDS = [
         _GROUP,
         consensus=FIELD_TTLS_NEED,
         events=_events_of_hsetex,
-        route=Route.LEADER,
     ),
     on_key(
         "hgetdel",
@@ -452,6 +445,5 @@ COMMANDS = [
         _GROUP,
         pops=Pops.FINAL,
         consensus="HGETDEL needs",
-        route=Route.LEADER,
     ),
 ]

@@ -7,7 +7,6 @@ from typing import Final
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, on_key, on_keys
 from quorate.api.resp.command import BULK_ARGUMENTS_MAX, READ, USUAL_ARGUMENTS_MAX, WRITE
-from quorate.api.resp.traits import Route
 from quorate.data.events import writes
 from quorate.data.types import hyperloglogs
 
@@ -39,6 +38,7 @@ COMMANDS = [
         _GROUP,
         events=writes("$", b"pfadd"),
         grows=True,
+        is_one_put=True,
     ),
     on_keys("pfcount", pfcount, 2, USUAL_ARGUMENTS_MAX, "Estimate the number of distinct elements", READ, _GROUP),
     on_keys(
@@ -50,7 +50,6 @@ COMMANDS = [
         WRITE,
         _GROUP,
         sources=slice(1, None),
-        route=Route.LEADER,
         grows=True,
     ),
 ]

@@ -10,7 +10,7 @@ from quorate.api.resp import long_replies, pops, replies
 from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
 from quorate.api.resp.command import BULK_ARGUMENTS_MAX, READ, USUAL_ARGUMENTS_MAX, WRITE
 from quorate.api.resp.options import INTEGER_MAX, parse_options
-from quorate.api.resp.traits import Pops, Route
+from quorate.api.resp.traits import Pops
 from quorate.base.errors import CallerError
 from quorate.data.events import moves, removes, writes
 from quorate.data.types import lists, queues
@@ -143,7 +143,6 @@ COMMANDS = [
         "Add elements in front of a list",
         WRITE,
         _GROUP,
-        route=Route.LEADER,
         is_short=True,
         events=writes("l", b"lpush"),
         grows=True,
@@ -156,7 +155,6 @@ COMMANDS = [
         "Add elements to the end of a list",
         WRITE,
         _GROUP,
-        route=Route.LEADER,
         is_short=True,
         events=writes("l", b"rpush"),
         grows=True,
@@ -169,7 +167,6 @@ COMMANDS = [
         "LPUSH, only if the list exists",
         WRITE,
         _GROUP,
-        route=Route.LEADER,
         grows=True,
     ),
     on_key(
@@ -180,7 +177,6 @@ COMMANDS = [
         "RPUSH, only if the list exists",
         WRITE,
         _GROUP,
-        route=Route.LEADER,
         events=writes("l", b"rpush"),
         grows=True,
     ),
@@ -214,7 +210,6 @@ COMMANDS = [
         "Replace an element of a list",
         WRITE,
         _GROUP,
-        route=Route.LEADER,
         events=writes("l", b"lset"),
     ),
     on_key(
@@ -225,7 +220,6 @@ COMMANDS = [
         "Keep only a part of a list",
         WRITE,
         _GROUP,
-        route=Route.LEADER,
         events=removes("l", b"ltrim"),
     ),
     on_key(
@@ -236,7 +230,6 @@ COMMANDS = [
         "Remove elements of a list by their value",
         WRITE,
         _GROUP,
-        route=Route.LEADER,
         events=removes("l", b"lrem"),
     ),
     on_key(
@@ -247,7 +240,6 @@ COMMANDS = [
         "Insert an element before or after another",
         WRITE,
         _GROUP,
-        route=Route.LEADER,
         events=writes("l", b"linsert"),
         grows=True,
     ),

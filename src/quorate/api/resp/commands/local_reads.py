@@ -13,13 +13,13 @@ from __future__ import annotations
 
 from functools import cache, partial
 
-from quorate.api.resp.call import Call, DataCommand, handler_of
+from quorate.api.resp.call import Call, handler_of
 from quorate.api.resp.client_state import LOCAL_READS
 from quorate.api.resp.command import BLOCKING, Command
 from quorate.api.resp.connection import RespConnection
-from quorate.api.resp.leader.programs import route_alone
-from quorate.api.resp.sequences import route_in_sequence
+from quorate.api.resp.leader.routes import routed
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.data.session import Failed, Operation
 
@@ -63,24 +63,26 @@ def _local_variant(command: Command) -> Command:
 @cache
 def _variant_that_outlasts_a_cut(command: Command) -> Command:
     """Return a variant that takes the usual routes, and reads locally if a cut that has just begun makes them fail."""
+    run = partial(_read_despite_cut, command)
+    variant = command.handled_by(handler_of(run, retries=True))
+    variant.run = run
+    return variant if command.in_sequence is None else routed(variant, partial(_read_after_failure, command))
+
+
+async def _read_despite_cut(command: Command, call: Call, arguments: list[bytes]) -> bytes:
     assert command.run is not None
-    is_routed = command.in_sequence is not None
-    alone = (route_alone(command) if is_routed else None) or command.run
-    variant = command.handled_by(handler_of(partial(_read_despite_cut, command, alone), retries=True))
-    if is_routed:
-        in_sequence = partial(_read_despite_cut, command, route_in_sequence(command))
-        variant.in_sequence = command.handled_by(handler_of(in_sequence))
-    return variant
-
-
-async def _read_despite_cut(command: Command, route: DataCommand, call: Call, arguments: list[bytes]) -> bytes:
     try:
-        return await route(call, arguments)
+        return await command.run(call, arguments)
     except Failed as error:
-        buckets = _consensus_buckets(call.connection, command, arguments)
-        is_cut_off = any(map(call.server.store.local_reader.is_cut_off, buckets))
-        if error.failure.kind not in ("unavailable", "unknown") or not (is_cut_off and _may_be_old(call)):
-            raise
+        failure = error.failure
+    return await _read_after_failure(command, call, arguments, failure)
+
+
+async def _read_after_failure(command: Command, call: Call, arguments: list[bytes], failure: Failure) -> bytes:
+    buckets = _consensus_buckets(call.connection, command, arguments)
+    is_cut_off = any(map(call.server.store.local_reader.is_cut_off, buckets))
+    if failure.kind not in ("unavailable", "unknown") or not (is_cut_off and _may_be_old(call)):
+        raise Failed(failure)
     return await _read_locally(command, call, arguments)
 
 

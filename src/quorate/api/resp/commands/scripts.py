@@ -16,8 +16,7 @@ from quorate.api.resp import replies
 from quorate.api.resp.call import Call, handler_of, on_keys
 from quorate.api.resp.command import READ, USUAL_ARGUMENTS_MAX, WRITE, Command
 from quorate.api.resp.commands.script_calls import ScriptCalls
-from quorate.api.resp.leader import programs
-from quorate.api.resp.leader.programs import Declined
+from quorate.api.resp.leader.script_programs import load_script
 from quorate.api.resp.options import flag, parse_int64, parse_options
 from quorate.api.resp.pops import run_until_outcome_known
 from quorate.api.resp.scripting import host_cache, libraries
@@ -25,7 +24,6 @@ from quorate.api.resp.scripting.libraries import Library
 from quorate.api.resp.scripting.sandbox import Invocation
 from quorate.api.resp.scripting.scripts import (
     NOSCRIPT_ERROR,
-    SCRIPT_CHANNEL,
     Script,
     ScriptIsLong,
     Scripts,
@@ -36,7 +34,7 @@ from quorate.base import databases, steps
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.data.glob import compile_glob, matches
-from quorate.data.keys import Key, require_no_conflicts
+from quorate.data.keys import require_no_conflicts
 from quorate.data.rights import Need
 from quorate.data.session import Session
 from quorate.data.transactions.lookahead import Lookahead
@@ -82,7 +80,7 @@ def _eval_command(name: str, summary: str, read_only: bool, script: Script) -> C
             if read_only and not only_reads:
                 raise CallerError("Can not execute a script with write flag using *_ro command.")
         else:
-            digest = arguments[1].lower() if by_digest else await _load_script(call, arguments[1])
+            digest = arguments[1].lower() if by_digest else await load_script(call.server, arguments[1])
             if by_digest and digest not in scripts and call.workspace is None:
                 await host_cache.fetch_scripts(call.server.store, scripts, [digest])
             source = scripts.body_of(digest) if by_digest else arguments[1]
@@ -91,49 +89,11 @@ def _eval_command(name: str, summary: str, read_only: bool, script: Script) -> C
             script_flags = parse_script_flags(source)
             only_reads = read_only or b"no-writes" in script_flags
             allows_oom = b"allow-oom" in script_flags
-        there = partial(
-            _run_function_at_leader if is_function else partial(_run_script_at_leader, digest),
-            keys,
-            arguments,
-            only_reads,
-        )
-        return await run_until_outcome_known(
-            call, keys, _ScriptRuns(digest, source, invocation, only_reads, allows_oom).run, there=there
-        )
+        runs = _ScriptRuns(digest, source, invocation, only_reads, allows_oom)
+        return await (runs.run(call) if call.workspace is not None else run_until_outcome_known(call, keys, runs.run))
 
     flags = (*(READ if read_only else WRITE), "noscript")
     return on_keys(name, run, 3, USUAL_ARGUMENTS_MAX, summary, flags, _GROUP, (3, 3, 1), count_at=2, script=script)
-
-
-async def _run_script_at_leader(
-    digest: bytes, keys: list[Key], arguments: list[bytes], only_reads: bool, call: Call
-) -> bytes:
-    """Run a script at the leader of its keys. Raises `Declined` if it must run on this node."""
-    scripts = call.server.scripts
-    was_declined = scripts.was_declined(digest, call.database.clock.monotonic_ms())
-    if was_declined or not programs.may_send(call, keys, only_reads):
-        raise Declined
-    try:
-        name = b"EVALSHA_RO" if only_reads else b"EVALSHA"
-        return await programs.run_command(call, keys, [name, digest, *arguments[2:]], only_reads)
-    except Declined:
-        if (source := scripts.body_of(digest)) is not None:
-            scripts.declined_ms[digest] = call.database.clock.monotonic_ms()
-            # Send the script to the other nodes, in case the leader declined because it lacks the script.
-            call.server.store.publish(SCRIPT_CHANNEL, source, True)
-        raise
-
-
-async def _run_function_at_leader(keys: list[Key], arguments: list[bytes], only_reads: bool, call: Call) -> bytes:
-    stored = call.server.libraries
-    if stored.was_declined(arguments[1]) or not programs.may_send(call, keys, only_reads):
-        raise Declined
-    try:
-        name = b"FCALL_RO" if only_reads else b"FCALL"
-        return await programs.run_command(call, keys, [name, *arguments[1:]], only_reads)
-    except Declined:
-        stored.note_declined(arguments[1])
-        raise
 
 
 class _ScriptRuns:
@@ -180,36 +140,13 @@ class _ScriptRuns:
             self._lookahead_misses += lookahead.has_missed_key
 
 
-async def _load_script(call: Call, body: bytes) -> bytes:
-    """Store a script on this node and the others, and return its SHA-1.
-
-    The text is stored before any wait, so that an EVALSHA behind it in the pipeline finds it.
-    """
-    server = call.server
-    clock = call.database.clock
-    long_steps = call.database.long_steps
-    digest, new = server.scripts.add(body)
-    if server.scripts.is_compiled(digest):
-        return digest
-    if long_steps.is_spent:
-        await long_steps.wait()
-    began_ms = clock.monotonic_ms()
-    try:
-        server.scripts.check(digest, body)
-    finally:
-        long_steps.record_duration(clock.monotonic_ms() - began_ms)
-    if new:
-        server.store.publish(SCRIPT_CHANNEL, body, True)
-    return digest
-
-
 async def _run_script_subcommand(call: Call, arguments: list[bytes]) -> bytes:
     """SCRIPT LOAD script | EXISTS sha1 … | FLUSH [ASYNC | SYNC] | KILL"""
     action = arguments[1].upper()
     rest = arguments[2:]
     scripts = call.server.scripts
     if action == b"LOAD" and len(rest) == 1:
-        return replies.bulk(await _load_script(call, rest[0]))
+        return replies.bulk(await load_script(call.server, rest[0]))
     if action == b"EXISTS" and rest:
         if call.state.host is not None:
             await host_cache.fetch_scripts(call.server.store, scripts, [digest.lower() for digest in rest])

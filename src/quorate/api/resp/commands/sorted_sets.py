@@ -23,7 +23,7 @@ from quorate.api.resp.commands.collections import (
 )
 from quorate.api.resp.options import INTEGER_MAX, counted_keys, parse_options
 from quorate.api.resp.traffic.pipeline import REMOVES_SCORES, SETS_SCORES
-from quorate.api.resp.traits import Pops, Route
+from quorate.api.resp.traits import Pops
 from quorate.base.errors import CallerError
 from quorate.base.numbers import number_of
 from quorate.data import slices
@@ -475,7 +475,6 @@ COMMANDS = [
         "Remove members in a range of ranks",
         WRITE,
         _GROUP,
-        route=Route.LEADER,
         events=removes("z", b"zremrangebyrank"),
     ),
     on_key(
@@ -486,7 +485,6 @@ COMMANDS = [
         "Remove members in a range of scores",
         WRITE,
         _GROUP,
-        route=Route.LEADER,
         events=removes("z", b"zremrangebyscore"),
     ),
     on_key(
@@ -497,7 +495,6 @@ COMMANDS = [
         "Remove members in a range of names",
         WRITE,
         _GROUP,
-        route=Route.LEADER,
         events=removes("z", b"zremrangebylex"),
     ),
     _combine_command("zunion", Operator.UNION, "The union of sorted sets"),

@@ -16,7 +16,7 @@ from quorate.api.resp.commands import plain
 from quorate.api.resp.commands.expiry import expiry_of, invalid_ttl_message, ttl_of, ttl_options
 from quorate.api.resp.options import INTEGER_MAX, flag, parse_finite_float, parse_int64, parse_options, split_clauses
 from quorate.api.resp.traffic.pipeline import INCREMENTS, SETS
-from quorate.api.resp.traits import CONDITIONS_NEED, Pops, Route, has_option, only_if
+from quorate.api.resp.traits import CONDITIONS_NEED, Pops, has_option, lacks_option, only_if
 from quorate.base.errors import CallerError
 from quorate.data import slices
 from quorate.data.events import Events, writes
@@ -228,8 +228,8 @@ COMMANDS = [
         is_short=True,
         consensus=only_if(has_option(3, b"NX", b"XX", b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE")),
         events=_events_of_set,
-        leader_if=has_option(3, b"KEEPTTL", *_COMPARISON_OPTIONS),
         grows=True,
+        is_one_put=lacks_option(3, b"KEEPTTL", *_COMPARISON_OPTIONS),
     ),
     on_key(
         "setnx",
@@ -242,12 +242,44 @@ COMMANDS = [
         is_short=True,
         consensus=CONDITIONS_NEED,
         grows=True,
+        is_one_put=True,
     ),
-    on_key("getset", getset, 3, 3, "Set a key and return its old value", WRITE, _GROUP, grows=True),
-    on_key("setex", setex, 4, 4, "Set a key with a TTL in seconds", WRITE, _GROUP, is_short=True, grows=True),
-    on_key("psetex", setex, 4, 4, "Set a key with a TTL in milliseconds", WRITE, _GROUP, is_short=True, grows=True),
+    on_key("getset", getset, 3, 3, "Set a key and return its old value", WRITE, _GROUP, grows=True, is_one_put=True),
+    on_key(
+        "setex",
+        setex,
+        4,
+        4,
+        "Set a key with a TTL in seconds",
+        WRITE,
+        _GROUP,
+        is_short=True,
+        grows=True,
+        is_one_put=True,
+    ),
+    on_key(
+        "psetex",
+        setex,
+        4,
+        4,
+        "Set a key with a TTL in milliseconds",
+        WRITE,
+        _GROUP,
+        is_short=True,
+        grows=True,
+        is_one_put=True,
+    ),
     on_keys(
-        "mset", mset, 3, USUAL_ARGUMENTS_MAX, "Set several keys, each separately", WRITE, _GROUP, (1, -1, 2), grows=True
+        "mset",
+        mset,
+        3,
+        USUAL_ARGUMENTS_MAX,
+        "Set several keys, each separately",
+        WRITE,
+        _GROUP,
+        (1, -1, 2),
+        grows=True,
+        is_one_put=True,
     ),
     on_keys(
         "msetnx",
@@ -259,7 +291,6 @@ COMMANDS = [
         _GROUP,
         (1, -1, 2),
         consensus=CONDITIONS_NEED,
-        route=Route.LEADER,
         grows=True,
     ),
     on_key(
@@ -271,7 +302,6 @@ COMMANDS = [
         WRITE,
         _GROUP,
         consensus=only_if(lambda arguments: len(arguments) > 2),
-        route=Route.LEADER,
     ),
     on_key(
         "getdel",
@@ -281,7 +311,7 @@ COMMANDS = [
         "Delete a key and return its value",
         WRITE,
         _GROUP,
-        route=Route.CLIENT_NODE,
+        stays_with_client=True,
         pops=Pops.FINAL,
     ),
     on_key(
@@ -293,7 +323,6 @@ COMMANDS = [
         WRITE,
         _GROUP,
         events=writes("$", b"append"),
-        route=Route.LEADER,
         grows=True,
     ),
     on_key(
@@ -305,7 +334,6 @@ COMMANDS = [
         WRITE,
         _GROUP,
         events=writes("$", b"setrange"),
-        route=Route.LEADER,
         grows=True,
     ),
     _increment_command("incr", 1, 2, "Add 1 to a number"),
@@ -322,5 +350,6 @@ COMMANDS = [
         "string",
         events=writes("$", b"incrbyfloat"),
         grows=True,
+        is_one_put=True,
     ),
 ]

@@ -53,7 +53,7 @@ def _exec(connection: RespConnection, arguments: list[bytes]) -> None:
     if transaction.refused:
         connection.reply(replies.error("EXECABORT", f"Transaction discarded because {transaction.refused}"))
     else:
-        run_batch(connection, transaction.commands, watched)
+        run_batch(connection, transaction, watched)
 
 
 def _send_prepared_reply(connection: RespConnection, arguments: list[bytes]) -> None:

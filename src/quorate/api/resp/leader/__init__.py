@@ -1,5 +1,5 @@
 """Runs commands at the leader of their keys' replica group.
 
-Read `programs` first, which sends them from the client's node. `runner` runs them at the leader, and `single_requests`
-is the fast path.
+Read `routes` first, which decides what travels, and then `programs`, which sends it from the client's node. `runner`
+runs it at the leader.
 """

@@ -6,7 +6,6 @@ client's node then runs it normally to get the error.
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Final
 
 import msgspec
@@ -35,37 +34,39 @@ _decode_outcomes: Final = msgspec.msgpack.Decoder(Outcomes).decode
 # The client's node.
 
 
-def get_in_sequence(connection: RespConnection, key: Key, pending: PendingRead) -> None:
-    submission = Submission(
-        None, [key], GET_MARKER + _encode(key), PROGRAM_READS, partial(_on_get_result, connection, key, pending)
-    )
-    connection.pipeline.sequence.submit(submission)
+class SentGet(Submission):
+    def __init__(self, connection: RespConnection, key: Key, pending: PendingRead) -> None:
+        super().__init__(connection.presence, [key], GET_MARKER + _encode(key), PROGRAM_READS)
+        self._connection = connection
+        self._pending = pending
+
+    def on_result(self, result: Result) -> None:
+        pending = self._pending
+        if result is None:
+            pending.request = GetRequest(*self.keys[0])
+            self._connection.store.get(pending.request, pending.on_first_attempt)
+        else:
+            pending.on_result(
+                GetResult(EMPTY_CONTEXT, _decode_siblings(result)) if isinstance(result, bytes) else result
+            )
 
 
-def put_in_sequence(connection: RespConnection, pending: PendingWrite) -> None:
-    request = pending.request
-    keys = [(request.bucket, request.key)]
-    resume = partial(_on_put_result, connection, pending)
-    submission = Submission(None, keys, PUT_MARKER + _encode(request), PROGRAM_WRITES, resume)
-    submission.gave_up = connection.gave_up
-    connection.pipeline.sequence.submit(submission)
+class SentPut(Submission):
+    def __init__(self, connection: RespConnection, pending: PendingWrite) -> None:
+        request = pending.request
+        keys = [(request.bucket, request.key)]
+        super().__init__(connection.presence, keys, PUT_MARKER + _encode(request), PROGRAM_WRITES)
+        self._connection = connection
+        self._pending = pending
 
-
-def _on_get_result(connection: RespConnection, key: Key, pending: PendingRead, result: Result) -> None:
-    if result is None:
-        pending.request = GetRequest(*key)
-        connection.store.get(pending.request, pending.on_first_attempt)
-    else:
-        pending.on_result(GetResult(EMPTY_CONTEXT, _decode_siblings(result)) if isinstance(result, bytes) else result)
-
-
-def _on_put_result(connection: RespConnection, pending: PendingWrite, result: Result) -> None:
-    if result is None:
-        send_write(connection.store.put, connection.gave_up, pending.request, pending.on_first_attempt)
-    else:
-        pending.on_result(
-            PutResult(EMPTY_CONTEXT, 0, _decode_outcomes(result)) if isinstance(result, bytes) else result
-        )
+    def on_result(self, result: Result) -> None:
+        pending = self._pending
+        if result is None:
+            send_write(self._connection.store.put, self._connection.gave_up, pending.request, pending.on_first_attempt)
+        else:
+            pending.on_result(
+                PutResult(EMPTY_CONTEXT, 0, _decode_outcomes(result)) if isinstance(result, bytes) else result
+            )
 
 
 # The leader.

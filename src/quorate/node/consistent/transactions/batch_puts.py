@@ -8,6 +8,7 @@ from typing import Final
 import msgspec
 
 from quorate.base import limits, steps
+from quorate.dynamo.ring.view import BucketView
 from quorate.node.common.context import NodeContext
 from quorate.node.consistent.groups.service import Groups
 from quorate.node.consistent.transactions.backup_pause import BackupPause
@@ -48,6 +49,8 @@ class BatchPuts:
         self._backup_pause = backup_pause
         self._label = label
         self._batch_keys = BatchKeys(node, groups)
+        self._ring_version = 0
+        self._only_groups: dict[BucketView, Group] = {}
 
     def group_for(self, keys: Sequence[KeyName]) -> Group:
         """The replica group that can commit all these keys in one round, or () if there is none."""
@@ -55,7 +58,30 @@ class BatchPuts:
         # single-key commands, which a backup need not stop.
         if len(keys) > limits.ONE_ROUND_KEYS_MAX or self._backup_pause.holds:
             return ()
-        return self._one_round.group_of([in_live_epoch(self._node, key) for key in keys])
+        found: Group = ()
+        checked = b""
+        for name, _ in keys:
+            if name != checked:
+                group = self.only_group_of(name)
+                if not group or (found and group != found):
+                    return self._one_round.group_of([in_live_epoch(self._node, key) for key in keys])
+                found = group
+                checked = name
+        return found
+
+    def only_group_of(self, name: bytes) -> Group:
+        view = self._node.view
+        bucket = view.bucket(view.bucket_epochs.live(name) if view.has_bucket_epochs else name)
+        if not bucket.serialised or bucket.converting or bucket.read_only:
+            return ()
+        if view.version != self._ring_version:
+            self._ring_version = view.version
+            self._only_groups = {}
+        group = self._only_groups.get(bucket)
+        if group is None:
+            groups = {self._groups.voters_of(placement) for placement in dict.fromkeys(bucket.placements)}
+            group = self._only_groups[bucket] = groups.pop() if len(groups) == 1 else ()
+        return group
 
     def is_paused_for(self, keys: Sequence[KeyName]) -> bool:
         if not self._backup_pause.holds or not 1 < len(set(keys)) <= limits.ONE_ROUND_KEYS_MAX:

@@ -16,7 +16,6 @@ from quorate.api.resp.commands.streams.syntax import (
     parse_stream_options,
 )
 from quorate.api.resp.options import parse_int64
-from quorate.api.resp.traits import Route
 from quorate.base.errors import CallerError
 from quorate.base.steps import Divided
 from quorate.data.events import removes, writes
@@ -161,7 +160,6 @@ COMMANDS = [
         "Append an entry to a stream",
         WRITE,
         GROUP,
-        route=Route.LEADER,
         events=writes("t", b"xadd"),
         grows=True,
     ),
@@ -173,7 +171,6 @@ COMMANDS = [
         "Remove the oldest entries of a stream",
         WRITE,
         GROUP,
-        route=Route.LEADER,
         events=removes("t", b"xtrim"),
     ),
     on_key(
@@ -184,7 +181,6 @@ COMMANDS = [
         "Remove entries of a stream",
         WRITE,
         GROUP,
-        route=Route.LEADER,
         events=writes("t", b"xdel"),
     ),
     on_key("xlen", xlen, 2, 2, "How many entries a stream has", READ, GROUP),
@@ -207,6 +203,5 @@ COMMANDS = [
         WRITE,
         GROUP,
         events=writes("t", b"xsetid"),
-        route=Route.LEADER,
     ),
 ]

@@ -17,7 +17,6 @@ from quorate.api.resp.commands.streams.syntax import (
     requiring_group,
 )
 from quorate.api.resp.options import parse_int64
-from quorate.api.resp.traits import Route
 from quorate.base.errors import CallerError
 from quorate.base.steps import Divided
 from quorate.data.events import writes
@@ -221,9 +220,8 @@ COMMANDS = [
         GROUP,
         (2, 2, 1),
         events=lambda arguments: writes("t", b"xgroup-" + arguments[1].lower()),
-        route=Route.LEADER,
     ),
-    on_key("xack", xack, 4, USUAL_ARGUMENTS_MAX, "Acknowledge pending entries", WRITE, GROUP, route=Route.LEADER),
+    on_key("xack", xack, 4, USUAL_ARGUMENTS_MAX, "Acknowledge pending entries", WRITE, GROUP),
     on_key("xpending", xpending, 3, USUAL_ARGUMENTS_MAX, "The pending entries of a group", READ, GROUP),
     on_key(
         "xclaim",
@@ -233,7 +231,6 @@ COMMANDS = [
         "Give pending entries to another consumer",
         WRITE,
         GROUP,
-        route=Route.LEADER,
     ),
     on_key(
         "xautoclaim",
@@ -243,6 +240,5 @@ COMMANDS = [
         "XCLAIM, for the next idle entries",
         WRITE,
         GROUP,
-        route=Route.LEADER,
     ),
 ]
