@@ -7,10 +7,14 @@ from random import Random
 import pytest
 from hiredis import ReplyError
 
+from quorate.base.errors import StorageError
 from quorate.base.options import NodeOptions
+from quorate.node.consistent.groups import programs
 from quorate.node.consistent.groups.programs import GroupKeys
+from quorate.values.collections.edited_pages import StoredPages
 from quorate.values.collections.open_value import OpenValue
 from quorate.values.registers.register_values import RegisterValue
+from tests.support.protocols.user_examples import PASSWORD, SHOP_USER
 from tests.unit.node.consistent.groups.group_cluster import group_cluster
 
 pytestmark = pytest.mark.sources
@@ -77,3 +81,60 @@ def test_no_batched_command_is_applied_twice_if_a_decoded_value_cannot_be_writte
     monkeypatch.setattr(GroupKeys, "_close", lambda self, key: key.value is None or not key.value.changes)
     assert cluster.client(2).pipeline(*[("RPUSH", "b:L", "x"), ("INCR", "b:x")] * 3) == [31, 1, 32, 2, 33, 3]
     assert cluster.counter("transactions_declined")
+
+
+def test_many_changes_of_a_key_become_one_version(monkeypatch):
+    cluster = group_cluster()
+    written, record = [], OpenValue.record
+    monkeypatch.setattr(OpenValue, "record", lambda self, fanout: written.append(self.kind) or record(self, fanout))
+    commands = ["HSET b:h a 1", "HINCRBY b:h a 2", "EXPIRE b:h 90", "HSETNX b:h a 9", "HGET b:h a", "HSET b:h b 1"]
+    assert cluster.client(2).multi([line.split() for line in commands]) == [1, 3, 1, 0, b"3", 1]
+    assert written == [b"h"]
+    assert cluster.client(3).pipeline(("HVALS", "b:h"), ("TTL", "b:h")) == [[b"3", b"1"], 90]
+
+
+def test_changes_that_cancel_each_other_still_abort_a_watch():
+    cluster = group_cluster()
+    watcher = cluster.client(3)
+    watcher.call("WATCH", "b:l")
+    assert cluster.client(2).multi([("RPUSH", "b:l", "a"), ("LPOP", "b:l")]) == [1, b"a"]
+    assert watcher.multi([("SET", "b:x", 1)]) is None
+
+
+def test_a_script_cannot_catch_the_lack_of_a_page(monkeypatch):
+    def unreadable(self, name):
+        raise StorageError("a page is not here")
+
+    cluster = group_cluster(options=NodeOptions(page_fanout=4))
+    cluster.client(2).call("SADD", "b:s", *range(40))
+    monkeypatch.setattr(StoredPages, "named", unreadable)
+    script = "return {redis.call('INCR', KEYS[1]), redis.pcall('SISMEMBER', KEYS[2], 7)}"
+    assert cluster.client(1).call("EVAL", script, 2, "b:x", "b:s") == [1, 1]
+    assert cluster.counter("transactions_declined") == 1
+
+
+def test_clients_in_one_batch_keep_their_own_rights_and_protocol():
+    cluster = group_cluster()
+    cluster.server(1).logins.renew({"shop": SHOP_USER})
+    clients = [cluster.client(1) for _ in range(4)]
+    for client in clients[1::2]:
+        client.call("AUTH", "shop", PASSWORD)
+    clients[0].call("HELLO", 3)
+    script = "return {map = {n = redis.call('INCR', 'c:y')}}"
+    digest = clients[0].call("SCRIPT", "LOAD", script)
+    for client in clients:
+        client.send(("EVALSHA", digest, 1, "b:x" if client in clients[::2] else "carts:a"))
+    first, denied, second, denied_too = [client.reply() for client in clients]
+    assert (first, second) == ({b"n": 1}, [b"n", 2])
+    assert isinstance(denied, ReplyError) and isinstance(denied_too, ReplyError)
+    assert cluster.counter("transactions_declined") == 0
+
+
+def test_a_batch_holds_a_bounded_number_of_open_keys(monkeypatch):
+    cluster = group_cluster()
+    cluster.server(2).configured_as_redis = True
+    sizes, close = [], GroupKeys.close_values
+    monkeypatch.setattr(GroupKeys, "close_values", lambda self: sizes.append(self.key_count()) or close(self))
+    monkeypatch.setattr(programs, "ONE_ROUND_KEYS_MAX", 8)
+    assert cluster.client(2).pipeline(*[("SADD", f"b:{number}", "a") for number in range(30)]) == [1] * 30
+    assert max(sizes) == 8
