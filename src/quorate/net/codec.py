@@ -101,6 +101,10 @@ def weigh_entries(entries: list[Any]) -> int:
         records: dict[bytes, bytes] = entry.records
         for key, body in records.items():
             size_bytes += _ENTRY_BYTES + len(key) + len(body)
+        if entry.publication is not None:
+            parts: list[bytes] = entry.publication.parts
+            for part in parts:
+                size_bytes += 2 * _ENTRY_BYTES + len(part)
     return size_bytes
 
 

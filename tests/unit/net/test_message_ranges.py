@@ -28,6 +28,7 @@ LIMITED_BY_THE_FRAME = [
     "Promise.entries",
     "Accept.entries",
     "Entry.records",
+    "LoggedPublication.parts",
     "GetResult.siblings",
     "Collection.elements",
     "ClusterMetadata.grace_marks",

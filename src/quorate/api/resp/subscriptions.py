@@ -8,6 +8,7 @@ As in Redis, a subscriber that falls too far behind is disconnected.
 
 from __future__ import annotations
 
+from math import inf
 from typing import Final, Protocol
 
 from quorate.api.resp import replies
@@ -15,6 +16,7 @@ from quorate.api.resp.scan_cursors import CURSOR_CHANNEL
 from quorate.base import databases, limits
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import DEFAULT_BUCKET, split_name
+from quorate.base.ports import Clock
 from quorate.data.glob import Glob, compile_glob, literal_prefix, matches
 from quorate.interface.notifications import channels as kinds
 from quorate.interface.notifications.channels import Channels
@@ -139,9 +141,10 @@ class Subscriptions:
     channels: Channels
     """Reaches the other nodes. The node sets it before the first client connects."""
 
-    def __init__(self) -> None:
-        self.subscribers: tuple[dict[bytes, dict[Subscriber, None]], ...] = ({}, {}, {})
-        """The subscribers of each channel or pattern, indexed by kind."""
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self.subscribers: tuple[dict[bytes, dict[Subscriber, float]], ...] = ({}, {}, {})
+        """The subscribers of each channel or pattern, indexed by kind, with the times at which they subscribed."""
         self._patterns = Patterns()
         self._held_bytes = 0
         self.keyspace_count = 0
@@ -174,7 +177,7 @@ class Subscriptions:
         subscriber.names[kind][name] = None
         self._held_bytes += _subscription_bytes(name)
         self.keyspace_count += _may_get_events(kind, name)
-        self.subscribers[kind].setdefault(name, {})[subscriber] = None
+        self.subscribers[kind].setdefault(name, {})[subscriber] = self._clock.monotonic_ms()
         if kind == PATTERN:
             self._patterns.add(name)
         self.channels.on_change(kind, name)
@@ -199,23 +202,26 @@ class Subscriptions:
             for name in list(names):
                 self.remove(subscriber, kind, name)
 
-    def deliver(self, channel: bytes, message: bytes, sharded: bool, about: bytes = b"") -> int:
+    def deliver(
+        self, channel: bytes, message: bytes, sharded: bool, about: bytes = b"", subscribed_by_ms: float = inf
+    ) -> int:
         """Send a message to the subscribers on this node, and return their number. If `about` names a bucket, only
         subscribers that may read that bucket get the message."""
         kind = SHARDED if sharded else CHANNEL
-        received = self._push_to_subscribers(kind, channel, [channel, message], about)
+        received = self._push_to_subscribers(kind, channel, [channel, message], about, subscribed_by_ms)
         if not sharded:
             for pattern in self._patterns.matching_patterns(channel):
-                received += self._push_to_subscribers(PATTERN, pattern, [pattern, channel, message], about)
+                parts = [pattern, channel, message]
+                received += self._push_to_subscribers(PATTERN, pattern, parts, about, subscribed_by_ms)
         return received
 
-    def notify(self, bucket: bytes, key: bytes, event: bytes, channels: bytes) -> None:
+    def notify(self, bucket: bytes, key: bytes, event: bytes, channels: bytes, subscribed_by_ms: float = inf) -> None:
         """Send a keyspace event to the subscribers on this node. `channels` has K, E or both."""
         database, name = databases.locate(bucket, key)
         if b"K" in channels:
-            self.deliver(b"__keyspace@%d__:%b" % (database, name), event, False, bucket)
+            self.deliver(b"__keyspace@%d__:%b" % (database, name), event, False, bucket, subscribed_by_ms)
         if b"E" in channels:
-            self.deliver(b"__keyevent@%d__:%b" % (database, event), name, False, bucket)
+            self.deliver(b"__keyevent@%d__:%b" % (database, event), name, False, bucket, subscribed_by_ms)
 
     def count(self, channel: bytes, sharded: bool) -> int:
         """How many subscribers on this node would receive a message."""
@@ -223,13 +229,19 @@ class Subscriptions:
         patterns = [] if sharded else self._patterns.matching_patterns(channel)
         return count + sum([len(self.subscribers[PATTERN][pattern]) for pattern in patterns])
 
-    def _push_to_subscribers(self, kind: int, name: bytes, parts: list[bytes], about: bytes) -> int:
+    def _push_to_subscribers(
+        self, kind: int, name: bytes, parts: list[bytes], about: bytes, subscribed_by_ms: float
+    ) -> int:
         subscribers = self.subscribers[kind].get(name)
         if subscribers is None:
             return 0
         encoded = replies.array([replies.bulk(part) for part in (_MESSAGE_TYPES_BY_KIND[kind], *parts)])
         pushed = replies.push(encoded)
-        allowed = [one for one in subscribers if not about or one.connection.state.account.reads(about)]
+        allowed = [
+            one
+            for one, since_ms in subscribers.items()
+            if since_ms <= subscribed_by_ms and (not about or one.connection.state.account.reads(about))
+        ]
         may_lack_right = kind == PATTERN or name.startswith(_EVENT_CHANNEL_PREFIXES)
         if may_lack_right and (name == b"*" or not about):
             allowed = [one for one in allowed if _may_receive(one.connection.state.account, parts[-2])]

@@ -7,13 +7,24 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
-from quorate.base.limits import MEMBERS_MAX
+from quorate.base.limits import MEMBERS_MAX, REPLICAS_MAX
 from quorate.base.ranges import Body, Bucket, Count, Hash, Key, KeyPart, Number, Numbers, Small
 from quorate.interface.notifications.channels import SHARDED
 from quorate.net.messages import LIGHT_BYTES, PeerMessage, PeerReply
+from quorate.values.registers.register_types import Ballot
 
 CHANGES_PER_MESSAGE: Final = 1_024
 Words = Annotated[list[Body], Meta(max_length=1 << 20)]
+
+
+class Stamp(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The position of a message in a replica group's log. Since level 14."""
+
+    voters: Annotated[tuple[Number, ...], Meta(max_length=REPLICAS_MAX)]
+    entry: Ballot
+    place: Count
+    age_ms: Count
+    """The entry was committed at least this long ago."""
 
 
 class Changed(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -32,6 +43,7 @@ class KeysChanged(PeerMessage, frozen=True, tag=150):
     """Reports changed keys to a node that listens for them."""
 
     changes: Annotated[list[Changed], Meta(max_length=CHANGES_PER_MESSAGE)]
+    stamp: Stamp | None = None
 
 
 class ListenReply(PeerMessage, frozen=True, tag=152):
@@ -125,13 +137,14 @@ class SubscribersChanged(PeerMessage, frozen=True, tag=79):
 
 
 class ChannelMessage(PeerMessage, frozen=True, tag=80):
-    """A published message. It is neither acknowledged nor repeated."""
+    """A published message. Only one with a `stamp` may be repeated."""
 
     channel: KeyPart
     message: Body
     sharded: bool
     onward: Numbers = []
     """The other members of the receiver's region to which it passes the message on."""
+    stamp: Stamp | None = None
 
     def weigh(self) -> int:
         return LIGHT_BYTES + len(self.message) + 3 * len(self.onward)

@@ -7,8 +7,9 @@ from typing import Final, Protocol
 
 from quorate.base.failure import Failure
 from quorate.interface.notifications.channels import LocalSubscriptions
-from quorate.interface.notifications.messages import Changed
+from quorate.interface.notifications.messages import Changed, Stamp
 from quorate.metadata.redis_settings import RedisSettings
+from quorate.net.messages import PeerMessage
 
 TRACKS: Final = 1
 SUBSCRIBES: Final = 2
@@ -32,13 +33,36 @@ class FrontEnd(Protocol):
     def interest(self) -> int:
         """Return why this node needs reports of changed keys, as the flags `TRACKS` and `SUBSCRIBES`."""
 
-    def on_changes(self, changes: list[Changed]) -> None: ...
+    def on_changes(self, changes: list[Changed]) -> None:
+        """Invalidate these keys in the clients' caches."""
+
+    def on_events(self, changes: list[Changed], subscribed_by_ms: float) -> None:
+        """Send these changes' events to the clients that had subscribed by that monotonic time."""
 
     def on_lost(self) -> None:
         """Called when reports of changes may have been lost, so any cached key may be stale."""
 
     def answer(self, question: list[bytes]) -> list[bytes]:
         """Answer another node's query about this node's clients."""
+
+
+class CommitOutlet(Protocol):
+    """Takes the publications of a replica group's log. Each of their `parts` is an encoded list of messages."""
+
+    def are_only_for(self, member: int, messages: Sequence[PeerMessage]) -> bool:
+        """True if no node but `member` wants these messages. False if that is unknown."""
+
+    def send(self, parts: list[bytes], stamp: Stamp, served: Sequence[int]) -> None:
+        """Publish an entry on all nodes. The members `served` have called `deliver_here` for it."""
+
+    def deliver_here(self, parts: list[bytes], stamp: Stamp) -> None:
+        """Publish an entry to this node's subscribers only."""
+
+    def when_delivered(self, spared: int, reply: Callable[[], None]) -> None:
+        """As in `Notifications`."""
+
+    def on_dropped(self) -> None:
+        """Note that a write may be committed without its publication."""
 
 
 class Notifications(Protocol):
@@ -66,6 +90,9 @@ class Notifications(Protocol):
 
     def announce(self, bucket: bytes, key: bytes, events: Iterable[Event] = (), client: int = 0) -> None:
         """Report a committed change of a key."""
+
+    def changes_of(self, bucket: bytes, key: bytes, events: Iterable[Event], client: int) -> list[Changed]:
+        """Return what `announce` would report."""
 
     def send_announced(self) -> None:
         """Send the announced changes now, instead of at the end of this iteration of the event loop."""

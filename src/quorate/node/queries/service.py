@@ -17,6 +17,7 @@ from quorate.node.queries.listing.empty_partitions import EmptyPartitions
 from quorate.node.queries.listing.live_listing import list_page
 from quorate.node.queries.listing.messages import LocalScan, Scan, ScanReply
 from quorate.node.queries.listing.scanner import Scanner
+from quorate.node.queries.notifications.commits import CommitMessages
 from quorate.node.queries.notifications.service import NotificationService
 
 
@@ -34,6 +35,7 @@ class Queries:
         self._scanner = scanner
         self.indexes = IndexService(node, scanner, decisions, on_disk_failed)
         self.notifications = NotificationService(node, decisions)
+        self.commit_messages = CommitMessages(node, self.notifications)
         self._empty_partitions = EmptyPartitions(node, scanner)
         node.peers.dispatch.register(
             {Scan: scanner.on_scan, LocalScan: scanner.on_scan, ScanReply: node.peers.dispatch.on_reply}

@@ -18,6 +18,7 @@ from typing import Final
 
 from quorate.net.codec import weigh_entries
 from quorate.replica.registers.messages import TERM_ENDS_MAX, Entry
+from quorate.replica.registers.outbox import Outbox, Outgoing
 from quorate.values.registers.register_types import NO_BALLOT, Ballot
 
 LARGE_ENTRY_KEYS: Final = 1_536
@@ -85,6 +86,7 @@ class Tail:
         self.synced_applied = 0
         """`synced` and `synced_applied` are the values that `last` and `applied` had at the last sync of the disk."""
         self.ahead = EarlyWrites()
+        self.outbox = Outbox()
 
     def after(self, number: int) -> list[Entry]:
         """Return the entries that follow entry `number`."""
@@ -120,6 +122,8 @@ class Tail:
         if not is_same_term(self.last, entry.ballot):
             self.term_ends = (*self.term_ends, self.last)[-TERM_ENDS_MAX:]
         self.entries.append(entry)
+        if entry.publication is not None:
+            self.outbox.entries.append(Outgoing(entry.ballot, entry.publication))
         self.last = entry.ballot
         self.size_bytes += weigh_entries([entry])
         self.recent.update(entry.records)
@@ -131,6 +135,7 @@ class Tail:
         """Remove the entries after `number`, which a later term has replaced."""
         self.size_bytes -= weigh_entries(self.after(number))
         del self.entries[number - self.floor.step :]
+        self.outbox.cut_after(number)
         self.last = self.ballot_at(number)
         self.term_ends = tuple([end for end in self.term_ends if end.step < number])
         self.stable = min(self.stable, number)
@@ -141,6 +146,7 @@ class Tail:
         count = floor.step - self.floor.step
         self.size_bytes -= weigh_entries(self.entries[:count])
         del self.entries[:count]
+        self.outbox.drop_up_to(floor.step)
         self.floor, self.stable = floor, max(self.stable, floor.step)
         if not self.entries:
             self.last = floor

@@ -20,6 +20,7 @@ from typing import Final, NamedTuple, Protocol
 from quorate.base.failure import Failure
 from quorate.dynamo.requests import GetResult, Outcomes, PutResult
 from quorate.dynamo.versions.record_types import Context
+from quorate.net.messages import PeerMessage
 from quorate.values.collections.open_value import OpenValue
 from quorate.values.elements.changes import IF_UNCHANGED, adopts_tree
 from quorate.values.intent_types import KeyName
@@ -176,15 +177,10 @@ class Publication(NamedTuple):
 
 
 class Publisher(Protocol):
-    """The front end, as a leader sees it after a commit."""
+    """The front end, as a leader sees it when a write has run."""
 
-    def publish(self, publication: Publication) -> None: ...
-
-    def on_dropped(self) -> None:
-        """Note that a write may have been committed without its publication."""
-
-    def when_delivered(self, spared: int, reply: Callable[[], None]) -> None:
-        """As in `interface.notifications.protocol.Notifications`."""
+    def messages_of(self, publications: list[Publication]) -> list[PeerMessage]:
+        """Return what the subscribers' nodes must get after the commit."""
 
 
 class LeaderKeys(Protocol):

@@ -1,11 +1,13 @@
 """Clients of all nodes publish from transactions on one counter, whose values show the order of the commits.
 
 Each transaction sends a unique token, as a message and as the name of a key that it sets. A subscriber must get no
-token twice, and none whose transaction was not done. Since level 14, it must get them in the order of the counter.
+token twice, and none whose transaction was not done. Since level 14, it must get them in the order of the counter,
+and all of them while its own host is healthy.
 """
 
 from __future__ import annotations
 
+from collections.abc import Container
 from functools import partial
 from itertools import pairwise
 from typing import Any, Final
@@ -83,12 +85,19 @@ class CommitOrder:
                 return number
         return 0
 
-    def problems(self, has_had_faults: bool) -> list[str]:
+    def is_committing(self) -> bool:
+        """True if a leader has logged a write, and has yet to learn that it is committed."""
+        node = self._cluster.machines[self.leader() or 1].node
+        groups = () if node is None else node.consensus.groups.groups.values()
+        return any(one.leader and one.leader.last_committed() < one.tail.last.step for one in groups)
+
+    def problems(self, faulty: Container[int]) -> list[str]:
+        """Check all subscribers. Those at the nodes `faulty` may miss messages."""
         found = [] if self._done else ["no transaction has published"]
         for number, connection in self._subscribers.items():
             for channel in _CHANNELS:
                 tokens = [one[2] for one in connection.pushed_messages() if one[1] == channel]
-                if problem := self._problem(tokens, has_had_faults):
+                if problem := self._problem(tokens, number in faulty):
                     found.append(f"the subscriber of {channel} at n{number} {problem}")
         return found
 

@@ -3,7 +3,7 @@
 A subscriber must get every message that is published after its confirmation, once, and in each node's order. Pub/sub
 promises that only while connections hold, so the faults are slow links and pauses that end no connection.
 
-Transactions publish too (`commit_order`). At the end, they go on alone while their leader crashes.
+Transactions publish too (`commit_order`). At the end, they go on alone while their leader's host crashes or pauses.
 """
 
 from __future__ import annotations
@@ -38,7 +38,8 @@ BUSY_CHANNELS: Final = 12
 PAUSE_MS_MAX: Final = 900
 LISTENING_MS: Final = 200
 DELIVERY_MS_MAX: Final = 2_000
-CRASH_STEPS: Final = 120
+FAULT_STEPS: Final = 120
+LEADER_PAUSE_MS_MAX: Final = 5_000
 SETTLING_MS_MAX: Final = 120_000
 
 
@@ -106,6 +107,9 @@ class ChannelSimulation:
         self._listening: list[_Subscriber] = []
         self._counts: Counter[str] = Counter()
         self._pauses = 0
+        self._faulty: set[int] = set()
+        """The nodes whose subscribers may have missed messages of transactions."""
+        self._has_regions = len(sizes) > 1
         self._violations: list[Violation] = []
 
     def names(self) -> list[tuple[bytes, bytes]]:
@@ -170,19 +174,35 @@ class ChannelSimulation:
         self._violations.append(Violation("heal", f"the cluster did not settle: {self._operator.last_failure}"))
 
     def _check_commits(self) -> None:
-        problems = self._commits.problems(self._has_pauses)
-        if "kill" in self.options.faults:
-            self._crash_leader()
+        problems = self._commits.problems(self._faulty)
+        if faults := [one for one in ("kill", "pause") if one in self.options.faults]:
+            self._fail_leader(self._rng.choice(faults))
         self._counts["commits in order"] = len(self._commits.positions)
-        self._violations += [Violation(CHECK_NAME, one) for one in problems or self._commits.problems(True)]
+        self._violations += [Violation(CHECK_NAME, one) for one in problems or self._commits.problems(self._faulty)]
 
-    def _crash_leader(self) -> None:
+    def _fail_leader(self, fault: str) -> None:
         machines = self.cluster.machines
-        for step in range(CRASH_STEPS):
+        has_failed = False
+        for step in range(FAULT_STEPS):
             self._commits.write([number for number in self._nodes if machines[number].up])
-            self.loop.run_until(self.loop.now_us + self._rng.below(20_000))
-            if step == CRASH_STEPS // 4:
-                self.cluster.kill(self._commits.leader() or self._nodes[0])
+            for _ in range(self._rng.below(200)):
+                self.loop.run_until(self.loop.now_us + 100)
+                if step >= FAULT_STEPS // 4 and not has_failed and self._commits.is_committing():
+                    has_failed = True
+                    self.loop.run_until(self.loop.now_us + self._rng.below(self._rng.choice((500, 40_000))))
+                    self._fail_host(self._commits.leader() or self._nodes[0], fault)
+        self.loop.run_until(self.loop.now_us + 1_000 * (LEADER_PAUSE_MS_MAX + DELIVERY_MS_MAX))
+
+    def _fail_host(self, worker: int, fault: str) -> None:
+        until_us = self.loop.now_us + 1_000 * fault_length_ms(self._rng, LEADER_PAUSE_MS_MAX)
+        machines = self.cluster.machines
+        for number in [one.number for one in machines.values() if one.own.host == machines[worker].own.host]:
+            process = machines[number].process
+            self._faulty.add(number)
+            if process is not None and fault == "kill":
+                self.cluster.kill(number)
+            elif process is not None:
+                process.pause(until_us)
 
     def _admit_clients(self) -> None:
         """Begin to use each node as soon as it has reached all others."""
@@ -193,7 +213,9 @@ class ChannelSimulation:
                     self._nodes.append(number)
 
     def _pause(self) -> None:
-        process = self.cluster.machines[self._rng.choice(self._nodes)].process
+        number = self._rng.choice(self._nodes)
+        self._faulty.update(self._nodes if self._has_regions else [number])  # It may be its region's relay.
+        process = self.cluster.machines[number].process
         assert process is not None
         process.pause(self.loop.now_us + 1_000 * fault_length_ms(self._rng, PAUSE_MS_MAX))
         self._pauses += 1

@@ -1,4 +1,4 @@
-"""Messages and keyspace events leave a group's leader in the order of the commits, after them, and at most once."""
+"""Messages and keyspace events leave a group's leader in the order of the commits, after them, and once."""
 
 from __future__ import annotations
 
@@ -8,8 +8,9 @@ import pytest
 
 from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.dynamo.quorum.messages import ForwardReply
+from quorate.interface.notifications.messages import ChannelMessage, FrontEndAsk, KeysChanged
 from quorate.node.queries.channels.deliveries import DELIVERY_WAIT_MS
-from quorate.replica.registers.messages import Accept, Accepted, PublicationsAsk
+from quorate.replica.registers.messages import Accept, Accepted
 from tests.support.clusters.small_cluster import messages_of, no_messages
 from tests.support.protocols.cluster_client import ClusterClient
 from tests.support.protocols.resp_session import Command
@@ -37,6 +38,10 @@ FORMS = {
     "declined script with two keys": lambda text: script(text, "redis.call('SET', 'm', redis.call('DBSIZE')) "),
 }
 every_form = pytest.mark.parametrize("form", FORMS.values(), ids=FORMS)
+
+
+def is_for_subscribers(sender: int, target: int, message: object) -> bool:
+    return isinstance(message, ChannelMessage | KeysChanged | FrontEndAsk)
 
 
 class Room(RedisServers):
@@ -142,23 +147,64 @@ def test_an_aborted_multi_publishes_nothing() -> None:
     assert room.texts() == []
 
 
-@pytest.mark.parametrize(("delay_ms", "expected"), [(100, ["old", "new"]), (800, ["old", "new"]), (3_500, ["new"])])
-def test_a_former_leader_publishes_before_its_successor_or_not_at_all(delay_ms: int, expected: list[str]) -> None:
+@pytest.mark.sample(3)
+@every_form
+@pytest.mark.parametrize("subscription", ["SUBSCRIBE room", "PSUBSCRIBE *"])
+def test_a_new_leader_publishes_what_a_crashed_one_has_committed(form: Any, subscription: str) -> None:
+    received = []
+    for crashes in (False, True):
+        room = Room(subscription)
+        room.holds = is_for_subscribers if crashes else no_messages
+        client = room.start(2, form("a"))
+        if crashes:
+            room.run_until(lambda room=room: bool(room.held_back))
+            room.world.run(200)  # Two checkpoints must not drop the entry.
+            room.kill(LEADER)
+            room.holds = no_messages
+        assert not isinstance(client.reply(), Exception)
+        room.start(3, form("b")).reply()
+        received.append(room.texts())
+    assert received[0] == received[1] and "a" in received[1]
+
+
+@pytest.mark.parametrize("delay_ms", [0, 3_500])
+def test_a_stalled_leader_neither_delays_nor_repeats_its_successors_messages(delay_ms: int) -> None:
     room = Room()
     room.holds = lambda sender, target, message: target == LEADER
     room.start(LEADER, script("old"))
     room.run_until(lambda: any(isinstance(message, Accepted) for _, _, message in room.held_back))
-    room.world.run(20)
     (group,) = room.nodes[2].consensus.groups.groups.values()
     group.take_over()
-    client = room.start(2, multi("new"))
-    room.run_until(lambda: any(isinstance(message, PublicationsAsk) for _, _, message in room.held_back))
-    room.world.run(delay_ms)
-    assert client.has_reply() == (delay_ms > 100)
+    assert room.start(2, multi("new")).reply() == [3, 1]
+    assert [one[-1] for one in room.subscriber.pushes(delay_ms)] == [b"old", b"new"]
     room.holds = no_messages
     room.release_held()
-    assert client.reply() == [3, 1]
-    assert room.texts() == expected
+    assert room.texts() == []
+
+
+def test_a_subscriber_that_leaves_a_crashed_leader_gets_no_message_again() -> None:
+    room = Room()
+    before = room.client(LEADER, "SUBSCRIBE room")
+    room.start(2, script("a")).reply()
+    assert len(before.pushes(5)) == 1
+    room.kill(LEADER)
+    room.subscriber = room.client(2, "SUBSCRIBE room")
+    room.start(3, script("b")).reply()
+    assert room.texts() == ["b"]
+
+
+@pytest.mark.parametrize(("subscription", "text"), [("SUBSCRIBE room", "b"), ("SUBSCRIBE __keyevent@0__:incrby", "n")])
+def test_a_write_is_answered_early_if_only_its_own_node_has_subscribers(subscription: str, text: str) -> None:
+    room = Room(subscription)
+    room.world.run(500)  # A node that has just started sends to all members.
+    room.start(3, multi("a")).reply()
+    room.subscriber.pushes(20)
+    room.holds = messages_of(Accepted)
+    assert room.start(3, multi("b")).reply()[0] == 3
+    assert [one[-1].decode() for one in room.subscriber.pushes(0)] == [text]
+    room.holds = no_messages
+    room.release_held()
+    assert room.texts() == []
 
 
 def test_a_frozen_subscribers_node_delays_one_write() -> None:
@@ -174,5 +220,9 @@ def test_a_frozen_subscribers_node_delays_one_write() -> None:
 @every_form
 def test_the_clients_node_publishes_until_the_level_is_raised(form: Any) -> None:
     room = Room(level=FEATURE_LEVEL_MIN)
+    logged: list[object] = []
+    room.nodes[LEADER].storage.tails.before_append = lambda tail, entry: logged.extend(
+        filter(None, [entry.publication])
+    )
     room.start(2, form("a")).reply()
-    assert room.texts() == ["a"] and not room.count_sent(PublicationsAsk)
+    assert room.texts() == ["a"] and not logged

@@ -20,10 +20,10 @@ from quorate.node.consistent.groups.executor import Executor, Job, fail, no_majo
 from quorate.node.consistent.groups.handover import EntryCopier, copy_targets
 from quorate.node.consistent.groups.key_writes import latest_record
 from quorate.node.consistent.groups.leader import Leader, Reply, Round, answer_request
-from quorate.node.consistent.groups.publications import may_still_publish
+from quorate.node.consistent.groups.publications import GroupPublisher
 from quorate.node.consistent.lock_table import LockTable
 from quorate.replica.registers.messages import Drained
-from quorate.replica.registers.tail import EntryFate, Tail
+from quorate.replica.registers.tail import EntryFate, Tail, ballot_for_entry
 from quorate.values.registers.register_types import NO_BALLOT, Ballot
 from quorate.values.transactions.intents import Blocked
 
@@ -59,6 +59,7 @@ class Group:
         self._on_drained = on_drained
         self.tail = tail
         self.election = Election(node, tail)
+        self.publisher = GroupPublisher(node, tail, executor.publications.outlet, self._on_progress)
         self.leader: Leader | None = None
         self._copier: EntryCopier | None = None
         self.parked: list[Job] = []
@@ -67,6 +68,8 @@ class Group:
         """
         self._uncopied_replies: list[tuple[Ballot, Reply]] = []
         """Decided writes that must reach other replicas before they are answered (`handover`)."""
+        self._unpublished_replies: list[tuple[Ballot, Reply]] = []
+        """Decided writes whose messages must follow those of a write that waits for a sync."""
         self._orphaned_replies: list[tuple[Ballot, Reply]] = []
         self._drain_waiters: set[int] = set()
         self.term_ms = self.heard_ms = node.ports.clock.monotonic_ms()
@@ -124,12 +127,12 @@ class Group:
         self._executor.waiting_pops.on_term_ended()
         if leader.records or (leader.first and self.tail.stable < self.tail.last.step):
             self._executor.use_new_actors()
-        held = [*self._uncopied_replies, *leader.held()]
-        self._uncopied_replies = []
+        held = [*self._uncopied_replies, *self._unpublished_replies, *leader.held()]
+        self._uncopied_replies, self._unpublished_replies = [], []
         self._node.load.in_flight -= len(held)
         for ballot, reply in held:
             reply.request.hold()
-            if reply.written and ballot != NO_BALLOT:
+            if (reply.written or reply.publishing_entry) and ballot != NO_BALLOT:
                 reply.request.begun = True
                 self._orphaned_replies.append((ballot, reply))
             else:
@@ -140,20 +143,12 @@ class Group:
         """End a group that the ring no longer has. Its unconfirmed writes (*orphans*) fail with an unknown outcome."""
         orphans, self._orphaned_replies = self._orphaned_replies, []
         for _, reply in orphans:
-            self._give_up_on(reply, _FATE_UNKNOWN)
-        self._executor.publications.forget(self.tail.voters)
+            fail(self._node, [reply.request], "unknown", _FATE_UNKNOWN)
         self._node.storage.tails.abandon(self.tail)
-
-    def _give_up_on(self, orphan: Reply, why: str) -> None:
-        fail(self._node, [orphan.request], "unknown", why)
-        if orphan.publishes:
-            self._executor.publications.on_unknown(self.tail.voters, orphan)
 
     def _requeue_request(self, reply: Reply) -> None:
         node = self._node
         reply.request.begun = False
-        if reply.publishes:
-            self._executor.publications.on_undone(self.tail.voters, reply)
         node.ports.scheduler.call_soon(lambda: node.queues.resume(reply.key, [reply.request]))
 
     def unpark(self, is_due: Callable[[Job], bool] = lambda job: True) -> None:
@@ -180,12 +175,19 @@ class Group:
             return
         ended = leader.advance()
         self.on_stable()
-        leader.raise_floor(self.tail.last.step if copier is None else copier.copied)
+        droppable = self.tail.last.step if copier is None else copier.copied
+        publishes = bool(self.tail.outbox.entries)
+        if publishes:
+            self.publisher.publish(leader.last_committed(), leader)
+            droppable = min(droppable, self.publisher.last_droppable())
+        leader.raise_floor(droppable)
         replies = [reply for one in ended for reply in self._answerable_replies(one)]
         if copier is not None:
             replies += self._take_copied_replies(copier)
             copier.go_on()
             self._report_if_drained(leader)
+        if publishes:
+            replies = self._take_published_replies(leader, replies)
         if self.parked and leader.has_room:
             self.unpark(lambda job: not job.awaits_former_group)
         if replies:
@@ -216,6 +218,14 @@ class Group:
                 fail(self._node, [reply.request], "unknown", _NOT_ON_ALL_REPLICAS)
         return replies
 
+    def _take_published_replies(self, leader: Leader, decided: list[Reply]) -> list[Reply]:
+        last = leader.last_committed()
+        replies = [reply for _, reply in self._unpublished_replies] + decided
+        self._unpublished_replies = [
+            (ballot_for_entry(leader.term, one.publishing_entry), one) for one in replies if one.publishing_entry > last
+        ]
+        return [one for one in replies if one.publishing_entry <= last]
+
     def _report_if_drained(self, leader: Leader) -> None:
         """Notify the members that wait for this group's handover, once it has dropped all entries of earlier terms."""
         node = self._node
@@ -234,17 +244,18 @@ class Group:
         if not self._orphaned_replies:
             return
         view, orphans, self._orphaned_replies = self._node.view, self._orphaned_replies, []
-        now_ms = self._node.ports.clock.monotonic_ms()
+        self.publisher.publish(self.tail.stable, self.leader)
         for ballot, reply in orphans:
             fate, bucket = self.tail.fate_of(ballot), view.bucket_of(reply.key)
-            if fate is EntryFate.OPEN and (not reply.request.answered or may_still_publish(reply, now_ms)):
+            if fate is EntryFate.OPEN and not reply.request.answered:
                 self._orphaned_replies.append((ballot, reply))
             elif fate is EntryFate.LOST:
                 self._requeue_request(reply)
             elif fate is EntryFate.DECIDED and bucket.serialised and not self._may_still_be_lost(ballot, reply.key):
                 self._node.ports.scheduler.call_soon(lambda reply=reply: self._answer_all([reply]))  # type: ignore[misc]
             else:
-                self._give_up_on(reply, _FATE_UNKNOWN if bucket.serialised else NOW_ALWAYS_WRITABLE_ERROR)
+                why = _FATE_UNKNOWN if bucket.serialised else NOW_ALWAYS_WRITABLE_ERROR
+                fail(self._node, [reply.request], "unknown", why)
 
     def _may_still_be_lost(self, ballot: Ballot, key: bytes) -> bool:
         """True if a decided write may still be lost, because its bucket has been replaced, or because it was made
@@ -258,17 +269,14 @@ class Group:
     def _answer_all(self, replies: list[Reply]) -> None:
         """Answer every request, even if a callback raises."""
         failure: Exception | None = None
-        publishing: list[Reply] = []
         for reply in replies:
-            if reply.publishes:
-                publishing.append(reply)
-                continue
             try:
-                self._answer(reply.key, reply.request)
+                if reply.publishing_entry:
+                    self.publisher.answer(reply)
+                else:
+                    self._answer(reply.key, reply.request)
             except Exception as error:
                 failure = error
-        if publishing:
-            self._executor.publications.on_committed(self.tail.voters, publishing)
         if failure is not None:
             raise failure
 
@@ -287,7 +295,7 @@ class Group:
     def expire(self, now_ms: float) -> bool:
         """Fail the requests whose time is up. Returns True if others are still waiting."""
         node, leader = self._node, self.leader
-        held = [*self._uncopied_replies, *(() if leader is None else leader.held())]
+        held = [*self._uncopied_replies, *self._unpublished_replies, *(() if leader is None else leader.held())]
         for _, reply in held:
             is_late = reply.request.limit.ends_ms < now_ms and not reply.request.answered
             if is_late and not reply.request.may_await_outcome():
@@ -296,9 +304,7 @@ class Group:
         for job in self.parked:
             late = [one for one in job.requests if one.limit.ends_ms < now_ms]
             fail(node, late, "unavailable", no_majority_text(node, missing) if missing else _NO_ANSWER)
-        self._orphaned_replies = [
-            one for one in self._orphaned_replies if one[1].publishes or not one[1].request.answered
-        ]
+        self._orphaned_replies = [one for one in self._orphaned_replies if not one[1].request.answered]
         self.on_stable()
         is_waiting = bool(held or self._orphaned_replies or self.parked)
         # Also rerun the first waiting job, so that it asks its keys' former group again to hand them over.

@@ -1,45 +1,44 @@
 """Publishes the messages and keyspace events of a group's writes: in the order of its log, and after their commits.
 
-A *publication* lives only in the memory of the leader that ran its write. A resent write gets its stored reply, and
-does not run again, so nothing is published twice. If the leader fails between commit and publication, that one is lost.
+A write's *publication* is part of its log entry, so it is committed or lost with the write.
 
-Two leaders must not publish side by side, so a leader checks with the other voters (`PublicationsAsk`):
+Invariants:
+1. An entry stays in the log until the subscribers' nodes have confirmed its publication, or have timed out.
+2. A voter that publishes an entry first publishes all earlier ones in its log. So a new leader repeats some.
+3. Each message carries its position in the log, and a node drops all but later ones (`node.queries.channels.repeats`).
 
-- Before the first publication of its term. A former leader answers when it has published its last commits.
-- Before a late publication, as after a pause. If a later leader has stopped waiting for it, it is dropped.
+So several voters may publish side by side, and leaders need no handover.
 
-Logging publications would let a new leader take them over, but it could not know which ones were sent.
+Rejected alternative: store messages with a write's reply, and send them again if the write is resent. By then, later
+commits would have overtaken them.
 """
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from quorate.base.ports import Cancellable
-from quorate.dynamo.gossip.answers import Answers
+from quorate.base.limits import SCRIPT_DATA_BYTES_MAX
 from quorate.dynamo.requests import PutResult
+from quorate.interface.notifications.messages import Stamp
+from quorate.interface.notifications.protocol import CommitOutlet
+from quorate.net.codec import encode_messages
 from quorate.node.common.context import NodeContext
 from quorate.node.common.requests.forward import Forwarder
-from quorate.node.common.requests.patient_gather import PatientGather
-from quorate.node.consistent.groups.leader import Reply, answer_request
-from quorate.replica.registers.messages import PublicationsAsk, PublicationsReply
-from quorate.replica.registers.tail import Tail
+from quorate.node.consistent.groups.leader import Leader, Reply, answer_request
+from quorate.replica.registers.messages import Accept
+from quorate.replica.registers.outbox import Outgoing
+from quorate.replica.registers.tail import Tail, is_same_term
 from quorate.values.plain.results import got
 from quorate.values.registers.register_types import NO_BALLOT, Ballot
 from quorate.values.registers.register_values import RegisterValue, Result
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.intents import Blocked
-from quorate.values.transactions.protocol import Group, Publication, Publisher, is_repeatable
+from quorate.values.transactions.protocol import Publication, Publisher, is_repeatable
 
-_VOTER_WAIT_MS: Final = 3_000
-_SILENT_VOTER_WAIT_MS: Final = 1_000
-_LATE_MS: Final = 0.9 * _SILENT_VOTER_WAIT_MS
-_REPLY_DELAY_MS: Final = 250
-"""During a long check, writes are answered before they are published, or their requests would time out."""
+_PUBLICATION_BYTES_MAX: Final = 2 * SCRIPT_DATA_BYTES_MAX
+"""A whole tail must fit in one message."""
 
 
 def is_new(request: PutRequest, value: RegisterValue) -> bool:
@@ -61,164 +60,88 @@ def publications_of(request: PutRequest, result: Result | Blocked, value: Regist
     return [Publication(request.publication, (request, result), is_gone)]
 
 
-def may_still_publish(orphan: Reply, now_ms: float) -> bool:
-    """True while a former leader must find out a write's fate even after a timeout, as a resend may succeed."""
-    return orphan.publishes and now_ms < orphan.request.limit.ends_ms + _VOTER_WAIT_MS
-
-
-def _recent_leaders(tail: Tail) -> set[int]:
-    ballots = [*tail.term_ends, tail.floor, *[entry.ballot for entry in tail.entries], tail.promised]
-    return {ballot.proposer for ballot in ballots}
-
-
-@dataclass
-class _Write:
-    reply: Reply
-    publications: list[Publication]
-    term: Ballot
-    ran_ms: float
-
-
-class _Queue:
-    """The unpublished writes of one group, in the order in which they ran."""
-
-    def __init__(self, tail: Tail) -> None:
-        self.tail = tail
-        self.writes: deque[_Write] = deque()
-        self.is_committed: dict[Reply, bool] = {}
-        """The outcomes that are known so far. A write that needs no sync can end before an earlier one."""
-        self.publishing_term = NO_BALLOT
-        """The latest term whose leader is known to have begun publishing."""
-        self.checked_ms = 0.0
-        self.is_checking = False
-        self.questions: dict[int, PublicationsAsk] = {}
-        """The unanswered question of each other voter."""
-
-
 class Publications:
+    """Adds publications to the logs of the groups that this node leads."""
+
+    outlet: CommitOutlet
+    """The node sets it before it starts."""
+
     def __init__(self, node: NodeContext) -> None:
         self._node = node
         self.publisher: Publisher | None = None
-        self._queues: dict[Group, _Queue] = {}
-        dispatch = node.peers.dispatch
-        dispatch.register({PublicationsAsk: self._on_ask, PublicationsReply: dispatch.on_reply})
 
-    def add(self, tail: Tail, term: Ballot, reply: Reply, publications: list[Publication]) -> None:
-        """Queue a write that has just run. One of the next three methods must follow."""
-        queue = self._queues.get(tail.voters) or _Queue(tail)
-        self._queues[tail.voters] = queue
-        queue.tail = tail
-        queue.writes.append(_Write(reply, publications, term, self._node.ports.clock.monotonic_ms()))
+    def add(self, leader: Leader, reply: Reply, publications: list[Publication]) -> None:
+        """Log the publications of a write that has just run. Call this before the leader holds `reply`."""
+        messages = [] if self.publisher is None else self.publisher.messages_of(publications)
+        if not messages:
+            return
+        encoded = encode_messages(messages)
+        if len(encoded) > _PUBLICATION_BYTES_MAX:
+            self.outlet.on_dropped()
+            return
+        leader.publish(reply, encoded)
+        if reply.sender is not None and not self.outlet.are_only_for(reply.sender.member, messages):
+            reply.sender = None  # After an early reply, the client's next message could overtake these.
 
-    def on_committed(self, voters: Group, replies: list[Reply]) -> None:
-        """Publish for these writes, and then answer them."""
-        queue = self._queues[voters]
-        queue.is_committed.update(dict.fromkeys(replies, True))
-        self._advance(queue)
 
-    def on_undone(self, voters: Group, reply: Reply) -> None:
-        queue = self._queues[voters]
-        queue.is_committed[reply] = False
-        self._node.ports.scheduler.call_soon(partial(self._advance, queue))
+class GroupPublisher:
+    """Publishes the committed entries of one voter's log, and answers their writes."""
 
-    def on_unknown(self, voters: Group, reply: Reply) -> None:
-        assert self.publisher is not None
-        self.publisher.on_dropped()
-        self.on_undone(voters, reply)
+    def __init__(self, node: NodeContext, tail: Tail, outlet: CommitOutlet, on_confirmed: Callable[[], None]) -> None:
+        self._node = node
+        self._tail = tail
+        self._outlet = outlet
+        self._on_confirmed = on_confirmed
+        self._sent = self._confirmed = self._delivered_here = NO_BALLOT
+        self._is_confirming = False
 
-    def forget(self, voters: Group) -> None:
-        if voters in self._queues and not self._queues[voters].writes:
-            del self._queues[voters]
+    def publish(self, last: int, leader: Leader | None) -> None:
+        """Publish the entries up to `last`, which must be committed."""
+        for one in self._tail.outbox.between(self._sent, last):
+            self._sent = one.ballot
+            early = one.publication.early_members
+            served = [member for member in early if leader is not None and leader.has_accepted(member, one.ballot)]
+            self._outlet.send(one.publication.parts, self._stamp(one), served)
 
-    def _advance(self, queue: _Queue) -> None:
-        ended: list[Reply] = []
-        while queue.writes and queue.writes[0].reply in queue.is_committed and not queue.is_checking:
-            write = queue.writes[0]
-            if queue.is_committed[write.reply]:
-                if self._needs_check(queue, write):
-                    queue.is_checking = True
-                    self._node.ports.scheduler.call_soon(partial(self._check, queue, write))
-                    break
-                self._publish(write, is_overtaken=write.term < queue.publishing_term)
-                ended.append(write.reply)
-            del queue.is_committed[queue.writes.popleft().reply]
-        for reply in ended:
-            sender = reply.request.reply
-            member = sender.member if isinstance(sender, Forwarder) else 0
-            self._when_delivered(member, partial(answer_request, self._node, reply.request))
-        self._answer_voters(queue)
+    def on_accept(self, message: Accept) -> None:
+        """Serve this follower's own subscribers, before it passes on the early replies of writes that publish."""
+        own = self._node.ports.number
+        for entry in message.entries:
+            is_early = entry.publication is not None and own in entry.publication.early_members
+            if is_early and is_same_term(entry.ballot, message.term):
+                self._node.storage.commits.wait(False, self._deliver_here, entry.ballot)
 
-    def _publish(self, write: _Write, is_overtaken: bool) -> None:
-        assert self.publisher is not None
-        for publication in write.publications:
-            if is_overtaken:
-                self.publisher.on_dropped()
-            else:
-                self.publisher.publish(publication)
+    def _deliver_here(self, last: Ballot, is_stored: bool) -> None:
+        if is_stored and self._tail.has(last):
+            for one in self._tail.outbox.between(self._delivered_here, last.step):
+                self._delivered_here = one.ballot
+                self._outlet.deliver_here(one.publication.parts, self._stamp(one))
 
-    def _when_delivered(self, receiver: int, send: Callable[[], None]) -> None:
-        assert self.publisher is not None
-        self.publisher.when_delivered(receiver, send)
+    def _stamp(self, one: Outgoing) -> Stamp:
+        now_ms = self._node.ports.clock.monotonic_ms()
+        if one.committed_ms is None:
+            one.committed_ms = now_ms
+        return Stamp(self._tail.voters, one.ballot, 0, int(now_ms - one.committed_ms))
 
-    def _needs_check(self, queue: _Queue, write: _Write) -> bool:
-        if write.term != queue.publishing_term:
-            return write.term > queue.publishing_term
-        return self._is_late(queue, write)
+    def answer(self, reply: Reply) -> None:
+        """Answer a write that has been published, once the client's next message cannot overtake its messages."""
+        sender = reply.request.reply
+        member = sender.member if isinstance(sender, Forwarder) else 0
+        self._outlet.when_delivered(member, partial(answer_request, self._node, reply.request))
 
-    def _is_late(self, queue: _Queue, write: _Write) -> bool:
-        age_ms = self._node.ports.clock.monotonic_ms() - max(write.ran_ms, queue.checked_ms)
-        return age_ms > _LATE_MS and age_ms > _LATE_MS + self._node.peers.patience_ms(queue.tail.voters)
+    def last_droppable(self) -> int:
+        """Return the last entry that no later leader must publish. Asks for confirmations once for each checkpoint."""
+        tail = self._tail
+        first = tail.outbox.first_after(self._confirmed)
+        if first is None:
+            return tail.last.step
+        if first.step <= tail.applied and first <= self._sent and not self._is_confirming:
+            self._is_confirming = True
+            on_delivered = partial(self._on_delivered, self._sent)
+            self._outlet.when_delivered(0, partial(self._node.ports.scheduler.call_soon, on_delivered))
+        return first.step - 1
 
-    def _voters_to_ask(self, queue: _Queue, write: _Write) -> list[int]:
-        node = self._node
-        others = [one for one in queue.tail.voters if one != node.ports.number]
-        if not self._is_late(queue, write):
-            leaders = _recent_leaders(queue.tail)
-            others = [one for one in others if one in leaders]
-        # A voter that has been silent for so long can have only late publications.
-        return [
-            one for one in others if node.peers.usable(one) or not node.pressure.is_quiet(one, _SILENT_VOTER_WAIT_MS)
-        ]
-
-    def _check(self, queue: _Queue, write: _Write) -> None:
-        node = self._node
-        asked = self._voters_to_ask(queue, write)
-        timer: Cancellable
-
-        def answer_committed() -> None:
-            nonlocal timer
-            timer = node.ports.scheduler.call_later(_REPLY_DELAY_MS, answer_committed)
-            for reply in [reply for reply, is_committed in queue.is_committed.items() if is_committed]:
-                answer_request(node, reply.request)
-
-        def on_answers(answers: Answers) -> None:
-            timer.cancel()
-            terms = [write.term, *[answer.publishing_term for answer in answers.values()]]
-            leader = queue.tail.promised.proposer
-            if leader not in answers and (leader in asked or not node.peers.usable(leader)):
-                terms.append(queue.tail.promised)  # A later leader that does not answer may be publishing.
-            queue.publishing_term = max(terms)
-            queue.checked_ms = node.ports.clock.monotonic_ms()
-            queue.is_checking = False
-            self._advance(queue)
-
-        timer = node.ports.scheduler.call_later(_REPLY_DELAY_MS, answer_committed)
-        gather = PatientGather(node, _VOTER_WAIT_MS, on_answers, _SILENT_VOTER_WAIT_MS)
-        gather.send(dict.fromkeys(asked, PublicationsAsk(gather.id, queue.tail.voters, write.term)))
-
-    def _on_ask(self, member: int, question: PublicationsAsk, age_ms: float) -> None:
-        queue = self._queues.get(question.voters)
-        if queue is None:
-            self._node.peers.send(member, PublicationsReply(question.id, NO_BALLOT))
-        else:
-            queue.questions[member] = question
-            self._answer_voters(queue)
-
-    def _answer_voters(self, queue: _Queue) -> None:
-        for member, question in list(queue.questions.items()):
-            if not queue.writes or queue.writes[0].term >= question.term:
-                del queue.questions[member]
-                self._when_delivered(member, partial(self._send_answer, queue, member, question.id))
-
-    def _send_answer(self, queue: _Queue, member: int, number: int) -> None:
-        self._node.peers.send(member, PublicationsReply(number, queue.publishing_term))
+    def _on_delivered(self, last: Ballot) -> None:
+        self._confirmed = last
+        self._is_confirming = False
+        self._on_confirmed()

@@ -510,6 +510,8 @@ class Groups:
             group.election.on_accept(message, age_ms)
             group.on_stable()
         if is_accepted:
+            if group.tail.outbox.entries:
+                group.publisher.on_accept(message)
             self._follower.answer(member, message, group.tail)
             self._schedule_group_check()
         else:

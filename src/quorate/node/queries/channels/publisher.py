@@ -1,4 +1,4 @@
-"""Sends published messages to the nodes that may want them, in the order of publication, and at most once.
+"""Sends published messages to the nodes that may want them, in the order of publication.
 
 Another region gets one copy, which a *relay* there passes on. A node keeps its relay while that works, even for a
 message with one receiver, because messages on two routes could overtake each other.
@@ -9,28 +9,29 @@ Messages for a slow node are dropped before they can delay the writes that share
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from quorate.base.limits import KEY_IN_USE_BYTES, PUBLISHED_WAITING_BYTES_MAX
-from quorate.interface.notifications.channels import SHARDED, Counts, Subject
+from quorate.interface.notifications.channels import Counts, LocalSubscriptions, Subject, subject_of
 from quorate.interface.notifications.messages import ChannelMessage
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.queries.channels.deliveries import DELIVERY_WAIT_MS, Deliveries
 from quorate.node.queries.channels.lookups import Lookup, Lookups
 from quorate.node.queries.channels.registry import Registry
+from quorate.node.queries.channels.repeats import Repeats, subscribed_by_ms
 
 _AFTER_STALL_MS: Final = 500
 """For this long after a stall, a node sends to all members. Subscriptions may have been confirmed without it."""
 
 
 class _Queued(NamedTuple):
-    subject: Subject
-    message: bytes
+    message: ChannelMessage
+    queued_ms: float
     lookup: Lookup | None
     layout: int
     reply: Callable[[Counts], None]
@@ -38,7 +39,7 @@ class _Queued(NamedTuple):
     """The callers of `when_sent`."""
 
     def size_bytes(self) -> int:
-        return KEY_IN_USE_BYTES + len(self.subject[1]) + len(self.message)
+        return KEY_IN_USE_BYTES + len(self.message.channel) + len(self.message.message)
 
 
 def _wake(waiters: list[Callable[[], None]]) -> None:
@@ -58,19 +59,37 @@ class ChannelPublisher(Component):
         """The messages that wait for a lookup, or behind one that does."""
         self._queued_bytes = 0
         self._relays: dict[str, int] = {}
-        self.deliver: Callable[[bytes, bytes, bool], object] = lambda channel, message, sharded: None
+        self._repeats = Repeats()
+        self.local: LocalSubscriptions | None = None
         self._peers.dispatch.register({ChannelMessage: self._on_message})
 
-    def publish(self, subject: Subject, message: bytes, reply: Callable[[Counts], None]) -> None:
-        lookup = self._lookups.find(subject)
+    def publish(self, message: ChannelMessage, reply: Callable[[Counts], None], served: Sequence[int] = ()) -> None:
+        """Send a message to the other nodes. The members `served` have it already."""
+        lookup = self._lookups.find(subject_of(message.channel, message.sharded))
         if not self._queue and (lookup is None or lookup.waiters is None):
-            reply(self._route(subject, message, lookup, True))
+            reply(self._route(message, lookup, True, served))
             return
-        self._queue.append(_Queued(subject, message, lookup, self._registry.directories.id, reply, []))
+        now_ms = self._ports.clock.monotonic_ms()
+        self._queue.append(_Queued(message, now_ms, lookup, self._registry.directories.id, reply, []))
         self._queued_bytes += self._queue[-1].size_bytes()
         if lookup is not None:
             lookup.when_done(self._send_queued)
         self._send_queued()
+
+    def deliver_here(self, message: ChannelMessage) -> None:
+        if self.local is not None and self._repeats.admit(message.stamp):
+            by_ms = subscribed_by_ms(message.stamp, self._ports.clock)
+            self.local.deliver(message.channel, message.message, message.sharded, subscribed_by_ms=by_ms)
+
+    def is_only_for(self, member: int, message: ChannelMessage) -> bool:
+        """True if this node knows, without a lookup, that no reachable node but `member` wants a message."""
+        subject = subject_of(message.channel, message.sharded)
+        if self._queue or self._registry.directories.to_ask(subject) != self._ports.number:
+            return False
+        if self.local is not None and self.local.count(message.channel, message.sharded):
+            return False
+        targets = self._targets(self._subscribers(subject, None), None, True)
+        return not any(one != member and self._ports.transport.connected(one) for one in targets)
 
     def count(self, subject: Subject, reply: Callable[[Counts], None]) -> None:
         def answer() -> None:
@@ -94,11 +113,14 @@ class ChannelPublisher(Component):
 
     def _send_queued(self) -> None:
         while self._queue:
-            subject, message, lookup, layout, reply, waiters = self._queue[0]
+            message, queued_ms, lookup, layout, reply, waiters = self._queue[0]
             if lookup is not None and lookup.waiters is not None and self._queued_bytes <= PUBLISHED_WAITING_BYTES_MAX:
                 return
             self._queued_bytes -= self._queue.popleft().size_bytes()
-            reply(self._route(subject, message, lookup, layout == self._registry.directories.id))
+            if message.stamp is not None:
+                age_ms = message.stamp.age_ms + int(self._ports.clock.monotonic_ms() - queued_ms)
+                message = replace(message, stamp=replace(message.stamp, age_ms=age_ms))
+            reply(self._route(message, lookup, layout == self._registry.directories.id, ()))
             _wake(waiters)
 
     def _subscribers(self, subject: Subject, lookup: Lookup | None) -> Counts:
@@ -106,20 +128,23 @@ class ChannelPublisher(Component):
         found.pop(self._ports.number, None)
         return found
 
-    def _route(self, subject: Subject, message: bytes, lookup: Lookup | None, has_same_directory: bool) -> Counts:
+    def _route(
+        self, message: ChannelMessage, lookup: Lookup | None, has_same_directory: bool, served: Sequence[int]
+    ) -> Counts:
         """Send a message, and return its subscribers on other nodes."""
-        view = self._view
-        counts = self._subscribers(subject, lookup)
+        counts = self._subscribers(subject_of(message.channel, message.sharded), lookup)
+        targets = [member for member in self._targets(counts, lookup, has_same_directory) if member not in served]
+        for member in self._send_to_regions(targets, message) if self._view.region_of else targets:
+            self._send(member, message)
+        return counts
+
+    def _targets(self, counts: Counts, lookup: Lookup | None, has_same_directory: bool) -> Iterable[int]:
         unknown = () if lookup is None else lookup.unknown
         has_stalled = self._peers.detector.ms_since_last_stall(self._ports.clock.monotonic_ms()) < _AFTER_STALL_MS
-        targets: Iterable[int] = counts
-        if unknown is None or has_stalled or not has_same_directory or not view.is_member:
-            targets = view.other_numbers
-        elif unknown or self._registry.unknown:
-            targets = sorted({*counts, *unknown, *self._registry.unknown} - {self._ports.number})
-        sent = ChannelMessage(subject[1], message, subject[0] == SHARDED)
-        for member in self._send_to_regions(targets, sent) if view.region_of else targets:
-            self._send(member, sent)
+        if unknown is None or has_stalled or not has_same_directory or not self._view.is_member:
+            return self._view.other_numbers
+        if unknown or self._registry.unknown:
+            return sorted({*counts, *unknown, *self._registry.unknown} - {self._ports.number})
         return counts
 
     def _send_to_regions(self, targets: Iterable[int], message: ChannelMessage) -> list[int]:
@@ -152,4 +177,4 @@ class ChannelPublisher(Component):
     def _on_message(self, member: int, message: ChannelMessage, age_ms: float) -> None:
         for target in message.onward:
             self._send(target, replace(message, onward=[]))
-        self.deliver(message.channel, message.message, message.sharded)
+        self.deliver_here(message)

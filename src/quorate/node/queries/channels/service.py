@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from quorate.interface.notifications.channels import Counts, LocalSubscriptions, Subject
-from quorate.interface.notifications.messages import SubscriptionsReply
+from quorate.interface.notifications.channels import SHARDED, Counts, LocalSubscriptions, Subject
+from quorate.interface.notifications.messages import ChannelMessage, SubscriptionsReply
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.queries.channels.deliveries import Deliveries
@@ -25,7 +25,7 @@ class ChannelService(Component):
         self._registry = Registry(node)
         self._lookups = Lookups(node, self._registry)
         self.deliveries = Deliveries(node)
-        self._publisher = ChannelPublisher(node, self._registry, self._lookups, self.deliveries)
+        self.publisher = ChannelPublisher(node, self._registry, self._lookups, self.deliveries)
         self._registrations: Registrations | None = None
         """None without a front end."""
         self._peers.dispatch.register({SubscriptionsReply: self._peers.dispatch.on_reply})
@@ -34,7 +34,7 @@ class ChannelService(Component):
         if self._registrations is not None:
             self._registrations.stop()
             self._registrations = None
-        self._publisher.deliver = local.deliver
+        self.publisher.local = local
         self._registry.use_patterns(local.new_patterns())
         self.on_ring()
         self._registrations = Registrations(self._node, self._registry, local)
@@ -68,10 +68,10 @@ class ChannelService(Component):
         self._registrations.when_registered(reply)
 
     def publish(self, subject: Subject, message: bytes, reply: Callable[[Counts], None]) -> None:
-        self._publisher.publish(subject, message, reply)
+        self.publisher.publish(ChannelMessage(subject[1], message, subject[0] == SHARDED), reply)
 
     def count(self, subject: Subject, reply: Callable[[Counts], None]) -> None:
-        self._publisher.count(subject, reply)
+        self.publisher.count(subject, reply)
 
     def when_delivered(self, spared: int, reply: Callable[[], None]) -> None:
-        self._publisher.when_sent(partial(self.deliveries.when_confirmed, spared, reply))
+        self.publisher.when_sent(partial(self.deliveries.when_confirmed, spared, reply))

@@ -38,6 +38,7 @@ from quorate.metadata.redis_settings import RedisSettings
 from quorate.net.waits import run
 from quorate.node.common.context import NodeContext
 from quorate.node.common.ring.decisions import RingDecisions
+from quorate.node.queries.channels.repeats import Repeats, subscribed_by_ms
 from quorate.node.queries.channels.service import ChannelService
 from quorate.node.queries.notifications.expiries import ExpiryTimers
 from quorate.values.indexes.declarations import feed_in
@@ -74,7 +75,8 @@ class NotificationService:
         self._node, self._decisions = node, decisions
         self._ports, self._view, self._peers = node.ports, node.view, node.peers
         self._front_end: FrontEnd | None = None
-        self._channels = ChannelService(node)
+        self.channels = ChannelService(node)
+        self._repeats = Repeats()
         self.expiries = ExpiryTimers(node, self.announce)
         self.interest = 0
         """A bit mask of the kinds of event that some node is listening for."""
@@ -97,7 +99,7 @@ class NotificationService:
 
     def attach(self, front_end: FrontEnd) -> None:
         self._front_end = front_end
-        self._channels.attach(front_end.subscriptions)
+        self.channels.attach(front_end.subscriptions)
         front_end.set_announcing(bool(self.interest))
 
     @property
@@ -122,15 +124,15 @@ class NotificationService:
         return await self._decisions.apply(changed)
 
     def on_connected(self, member: int) -> None:
-        self._channels.on_connected(member)
+        self.channels.on_connected(member)
         self.renew()
 
     def on_disconnected(self, member: int) -> None:
-        self._channels.on_disconnected(member)
+        self.channels.on_disconnected(member)
         self.renew()
 
     def on_ring(self) -> None:
-        self._channels.on_ring()
+        self.channels.on_ring()
         before, self._previous_metadata = self._previous_metadata, self._view.metadata
         # Report lost events if a bucket was deleted, replaced or converted, because that changes its keys without a
         # write.
@@ -146,12 +148,15 @@ class NotificationService:
 
     def announce(self, bucket: bytes, key: bytes, events: Iterable[Event] = (), client: int = 0) -> None:
         """Queue a key's change for the nodes that listen for it."""
-        published = self._events_to_publish(bucket, events) if self.interest & SUBSCRIBES else {}
-        changes = [Changed(bucket, key, client, event, channels) for event, channels in published.items()]
-        if changes or self.interest & TRACKS:
+        if changes := self.changes_of(bucket, key, events, client):
             if not self._queued_changes:
                 self._ports.scheduler.call_soon(self.send_announced)
-            self._queued_changes += changes or [Changed(bucket, key, client)]
+            self._queued_changes += changes
+
+    def changes_of(self, bucket: bytes, key: bytes, events: Iterable[Event], client: int) -> list[Changed]:
+        published = self._events_to_publish(bucket, events) if self.interest & SUBSCRIBES else {}
+        changes = [Changed(bucket, key, client, event, channels) for event, channels in published.items()]
+        return [Changed(bucket, key, client)] if self.interest & TRACKS and not changes else changes
 
     def _events_to_publish(self, bucket: bytes, events: Iterable[Event]) -> dict[bytes, bytes]:
         """Return the events that the settings ask for, each with its channels."""
@@ -173,23 +178,30 @@ class NotificationService:
         self._doubt_ends_ms = self._ports.clock.monotonic_ms() + _DOUBT_MS
 
     def send_announced(self) -> None:
-        queued, self._queued_changes, transport = self._queued_changes, [], self._ports.transport
+        queued, self._queued_changes = self._queued_changes, []
         for begin in range(0, len(queued), CHANGES_PER_MESSAGE):
-            message = KeysChanged(queued[begin : begin + CHANGES_PER_MESSAGE])
-            for member, lease in self._leases_by_member.items():
-                lease.sequence += 1
-                if member == self._ports.number:
-                    self._on_changed(member, message, 0.0)
-                elif transport.waiting_bytes(member) > PUBLISHED_WAITING_BYTES_MAX:
-                    self._ports.count("published_messages_dropped")
-                else:
-                    transport.send(member, message)
-                    if lease.interest & SUBSCRIBES:
-                        self._channels.deliveries.unconfirmed[member] = None
+            self.send_changes(KeysChanged(queued[begin : begin + CHANGES_PER_MESSAGE]))
+
+    def send_changes(self, message: KeysChanged) -> None:
+        transport = self._ports.transport
+        for member, lease in self._leases_by_member.items():
+            lease.sequence += 1
+            if member == self._ports.number:
+                self._on_changed(member, message, 0.0)
+            elif transport.waiting_bytes(member) > PUBLISHED_WAITING_BYTES_MAX:
+                self._ports.count("published_messages_dropped")
+            else:
+                transport.send(member, message)
+                if lease.interest & SUBSCRIBES:
+                    self.channels.deliveries.unconfirmed[member] = None
+
+    def is_only_listener(self, member: int) -> bool:
+        """True if no other node has subscribers to events, and no client caches keys."""
+        return not self.interest & TRACKS and all(one == member for one in self._leases_by_member)
 
     def when_delivered(self, spared: int, reply: Callable[[], None]) -> None:
         self.send_announced()
-        self._channels.when_delivered(spared, reply)
+        self.channels.when_delivered(spared, reply)
 
     def _on_listen(self, member: int, message: Listen, age_ms: float) -> None:
         usable = list(filter(self._peers.usable, self._view.other_numbers))
@@ -311,7 +323,12 @@ class NotificationService:
     def _on_changed(self, member: int, message: KeysChanged, age_ms: float) -> None:
         self._expected_sequences[member] = self._expected_sequences.get(member, 0) + 1
         if self._front_end is not None:
-            self._front_end.on_changes(message.changes)
+            self._front_end.on_changes(message.changes)  # Even a repeat: an invalidation must never be skipped.
+        self.deliver_events(message)
+
+    def deliver_events(self, message: KeysChanged) -> None:
+        if self._front_end is not None and self._repeats.admit(message.stamp):
+            self._front_end.on_events(message.changes, subscribed_by_ms(message.stamp, self._ports.clock))
 
     def _report_lost_events(self) -> None:
         if self._front_end is not None:
