@@ -8,14 +8,14 @@ from quorate.base.feature_level import LEVEL_0_15
 from quorate.base.members import Member
 from quorate.metadata.contents import ClusterMetadata, ring_votes
 from quorate.metadata.placement.regions import format_region, members_by_region
-from quorate.metadata.workers import by_host
+from quorate.metadata.workers import named_hosts
 
 
 def majority_change(metadata: ClusterMetadata) -> str:
     """Describe which regions, or else hosts, are needed once hosts vote instead of members. Empty if that stays."""
     members = metadata.ring.members
     regions = {format_region(name): found for name, found in members_by_region(members).items()}
-    hosts = dict(by_host(members, lambda member: (member.name, member.host)))
+    hosts = dict(named_hosts(members))
     for kind, groups in (("region", regions), ("host", hosts)):
         before = _needed_groups(metadata, groups) or f"no particular {kind}"
         after = _needed_groups(metadata.at_level(LEVEL_0_15), groups) or f"no particular {kind}"

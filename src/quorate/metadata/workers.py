@@ -102,6 +102,11 @@ def by_host(everybody: Sequence[T], labels: Callable[[T], tuple[str, str]]) -> l
     return found
 
 
+def named_hosts(nodes: Sequence[N]) -> list[tuple[str, list[N]]]:
+    """Group the nodes as commands name them. Nodes that only share a machine stay apart, unlike in `lanes.hosts_of`."""
+    return by_host(nodes, lambda node: (node.name, node.host))
+
+
 def addresses_by_member(members: Sequence[NamedNode], given: Mapping[str, str]) -> dict[str, str]:
     """Expand the addresses of hosts to their workers, which use consecutive ports. A member's own entry wins.
 
@@ -112,7 +117,7 @@ def addresses_by_member(members: Sequence[NamedNode], given: Mapping[str, str]) 
         host, port = split_address(address)
         named = nodes_named(members, name)
         if not named:
-            hosts = ", ".join(host_name for host_name, _ in by_host(members, lambda one: (one.name, one.host)))
+            hosts = ", ".join(host_name for host_name, _ in named_hosts(members))
             raise CallerError(f"the cluster has no member '{name}'; it has {hosts}")
         for one in named:
             worker = None if name in (one.name, one.id) else split_worker_name(one.name)

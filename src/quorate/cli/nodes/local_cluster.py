@@ -30,7 +30,7 @@ from quorate.cli.nodes.supervisor import Child, NodeSpec, Supervisor, program_na
 from quorate.cli.output.hosts import host_lines
 from quorate.dynamo.ring.buckets import Conflicts
 from quorate.metadata.redis_settings import SENTINEL_NAME
-from quorate.metadata.workers import by_host, worker_name
+from quorate.metadata.workers import by_host, named_hosts, worker_name
 from quorate.net.address import join_address, split_address
 from quorate.server.addresses import LOOPBACK
 from quorate.server.cluster.cluster_file import (
@@ -125,7 +125,7 @@ def plan_cluster(
         cluster = _make_cluster_file(members, partitions=partitions, password=password, grace_s=grace_s, **kind)
         write_cluster_file(cluster_path, cluster)
         return LocalCluster(path, cluster, created=True)
-    hosts = [len(workers_there) for _, workers_there in by_host(known.ring.members, lambda one: (one.name, one.host))]
+    hosts = [len(workers_there) for _, workers_there in named_hosts(known.ring.members)]
     has = {
         "--nodes": (nodes, len(hosts)),
         "--workers": (workers, hosts[0]),

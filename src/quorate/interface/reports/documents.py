@@ -17,7 +17,7 @@ from quorate.base.tasks import TaskReport
 from quorate.interface.reports.node_report import HomeHints, KeptHints, LinkReport, NodeReport, PeerHealth
 from quorate.metadata.plans.losses import Loss
 from quorate.metadata.plans.risks import Risk
-from quorate.metadata.workers import by_host
+from quorate.metadata.workers import named_hosts
 
 
 class MemberStatus(Member, frozen=True, kw_only=True):
@@ -96,7 +96,7 @@ class ClusterDocument(msgspec.Struct, frozen=True):
     @property
     def hosts(self) -> list[tuple[str, list[MemberStatus]]]:
         """Each host's name, with its workers. A node that is not a worker counts as a host."""
-        return by_host(self.members, lambda member: (member.name, member.host))
+        return named_hosts(self.members)
 
     @property
     def peer_health(self) -> dict[str, PeerHealth]:

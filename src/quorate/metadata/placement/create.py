@@ -16,7 +16,7 @@ from quorate.dynamo.ring.transition import Side
 from quorate.dynamo.ring.validation import check_members, check_partitions, check_replicas
 from quorate.metadata.placement.alignment import first_owners, is_mixed, next_owners, realigned_owners, with_kept_tokens
 from quorate.metadata.placement.regions import check_region_count, in_region, members_by_region, owners_by_region
-from quorate.metadata.workers import by_host
+from quorate.metadata.workers import named_hosts
 
 
 def create_ring(cluster_id: str, members: Sequence[Member], partitions: int, n: int = 3) -> Ring:
@@ -76,8 +76,8 @@ def _regions_with_workers(side: Side) -> list[Side]:
 def _has_workers(members: Sequence[Member]) -> bool:
     """True if some members share a host. Nodes that stand in for hosts, as in a local cluster, do not count."""
     hosts = len({member.host for member in members})
-    named_hosts = len(by_host(members, lambda member: (member.name, member.host)))
-    return min(DEFAULT_N_MAX, named_hosts) <= hosts < len(members)
+    host_name_count = len(named_hosts(members))
+    return min(DEFAULT_N_MAX, host_name_count) <= hosts < len(members)
 
 
 def _claim_region(

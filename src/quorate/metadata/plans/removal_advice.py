@@ -10,14 +10,13 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from quorate.base.members import Member
 from quorate.base.plain_text import quote_shell_word
 from quorate.metadata.placement.regions import format_region, members_by_region
-from quorate.metadata.workers import by_host
+from quorate.metadata.workers import named_hosts
 
-M = TypeVar("M", bound=Member)
 MAY_BE_CUT_OFF: Final = "may only be cut off"
 """Part of the refusal of a change for which a whole region is missing. The command line then asks no other member."""
 
@@ -42,18 +41,13 @@ def removal(members: Sequence[Member], lost: Collection[int], counts: Sequence[i
     return f"{replace} or `quorate leave {quote_shell_word(names[0])} --stopped`"
 
 
-def hosts_of(members: Sequence[M]) -> list[tuple[str, list[M]]]:
-    """Return the name and the workers of each host."""
-    return by_host(members, lambda member: (member.name, member.host))
-
-
 def names_for_command(members: Sequence[Member], lost: Collection[int]) -> list[str]:
     """Return the names by which a command should refer to the `lost` members.
 
     If all workers of a host are lost, the host's name stands for them.
     """
     names: list[str] = []
-    for name, workers in hosts_of(members):
+    for name, workers in named_hosts(members):
         gone = [member.name for member in workers if member.number in lost]
         names += [name] if len(gone) == len(workers) else gone
     return names

@@ -33,7 +33,7 @@ from quorate.metadata.placement.stages import abort, begin_plan, next_stage, ste
 from quorate.metadata.plans.plan import PLAN_ID_DIGITS, Plan, plan_for, plan_force, start
 from quorate.metadata.plans.region_changes import is_renaming, with_deciding_region
 from quorate.metadata.size_limits import is_in_database
-from quorate.metadata.workers import by_host
+from quorate.metadata.workers import named_hosts
 
 PLAN_RUNNING_TEXT = "n, r and w cannot be changed while plan"
 """The start of the error message for a change that must wait until the running plan has ended."""
@@ -46,7 +46,7 @@ MemberPlanner = Callable[[Sequence[Quorum]], Plan]
 def count_hosts(members: Sequence[Member]) -> int:
     """Count the hosts in the region that has the most. This determines the default n. Workers of a host count as
     one."""
-    return max(len(by_host(found, lambda one: (one.name, one.host))) for found in members_by_region(members).values())
+    return max(len(named_hosts(found)) for found in members_by_region(members).values())
 
 
 def plan_with_bucket_table(

@@ -143,17 +143,16 @@ class FaultContext:
 
     def can_lose_host(self, workers: list[int]) -> bool:
         """True if all workers of a host may lose their disks together, by the rules of `can_lose_disk`."""
-        cluster = self.cluster
         if len(workers) == 1:
             return self.can_lose_disk(workers[0])
         if (MEMBERSHIP in self.enabled or PROPERTIES in self.enabled) and not self._plans_can_spare(workers):
             return False
-        if not all(map(cluster.has_ring_votes, cluster.present_machines())) or not all(
-            map(self.can_lose_disk, workers)
-        ):
-            return False
-        return all(
-            cluster.copies.can_lose(self.promised(), worker, True, self.only_synced_data_counts, lost_too=workers)
+        return all(map(self.cluster.has_ring_votes, self.cluster.present_machines())) and self.can_lose_disks(workers)
+
+    def can_lose_disks(self, workers: list[int]) -> bool:
+        """Like `can_lose_disk`, for disks that are lost together."""
+        return all(map(self.can_lose_disk, workers)) and all(
+            self.cluster.copies.can_lose(self.promised(), worker, True, self.only_synced_data_counts, lost_too=workers)
             for worker in workers
         )
 

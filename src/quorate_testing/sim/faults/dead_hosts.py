@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final
 
 from quorate.dynamo.ring.transition import StagedRing, Transition
-from quorate.metadata.plans.removal_advice import hosts_of
+from quorate.metadata.workers import named_hosts
 from quorate_testing.sim.base.fault_kinds import DEAD_HOST
 from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.cluster.spares import Spares
@@ -78,7 +78,7 @@ class DeadHosts:
             self._spares.add(f"spare{self._fault_count}", rng.choice((1, 1, 2)), like.zone, like.region)
         if cluster.ring.transition or cluster.copies.leaving or cluster.loop.now_us < self._hidden_until_us:
             return
-        _, workers = rng.choice(hosts_of(cluster.ring.members))
+        _, workers = rng.choice(named_hosts(cluster.ring.members))
         (self._hide if rng.chance(0.2) else self._kill)(fault, [one.number for one in workers])
 
     def _hide(self, fault: FaultInstance, workers: list[int]) -> None:
@@ -92,11 +92,9 @@ class DeadHosts:
     def _kill(self, fault: FaultInstance, workers: list[int]) -> None:
         cluster = self._cluster
         scene = self._faults.scene
-        if not all(map(cluster.has_ring_votes, cluster.awaited_members())) or not all(
-            cluster.machines[one].serves
-            and scene.can_lose_disk(one)
-            and cluster.copies.can_lose(scene.promised(), one, True, scene.only_synced_data_counts, workers)
-            for one in workers
+        can_all_vote = all(map(cluster.has_ring_votes, cluster.awaited_members()))
+        if not (
+            can_all_vote and all(cluster.machines[one].serves for one in workers) and scene.can_lose_disks(workers)
         ):
             scene.record_withheld(fault, DEAD_HOST, f"the other nodes lack data or votes without {workers}")
             return

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate.metadata.plans.removal_advice import hosts_of
+from quorate.metadata.workers import named_hosts
 from quorate_testing.sim.cluster.spares import Spares
 from quorate_testing.sim.mixed.operator import Operator
 from quorate_testing.sim.one_fault.run import OneFaultSimulation
@@ -33,7 +33,7 @@ class SpareSimulation(OneFaultSimulation):
         super()._inject("kill" if kind == "wipe" else kind, workers, 1000 * DELAY_S + self._rng.below(8_000))
         self._advance_to_change(1_500)
         self._wait(self._is_ready, "the replacement did not finish")
-        self._hosts = [[one.number for one in host] for _, host in hosts_of(cluster.ring.members)]
+        self._hosts = [[one.number for one in host] for _, host in named_hosts(cluster.ring.members)]
 
     def _hears_another_host(self, number: int) -> bool:
         return not self.cluster.machines[number].up or super()._hears_another_host(number)

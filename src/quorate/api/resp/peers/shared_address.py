@@ -16,7 +16,7 @@ from quorate.base.failure import Failure
 from quorate.base.ports import Cancellable, Scheduler
 from quorate.interface.reports.server_figures import WORKER_WAIT_MS, HostAsk, HostReport, HostRequest
 from quorate.interface.store import Store
-from quorate.metadata.workers import by_host
+from quorate.metadata.workers import named_hosts
 
 _SUPERVISOR_WAIT_MS: Final = 5 * WORKER_WAIT_MS
 _STOPPING: Final = "this worker is stopping. Connect again"
@@ -28,7 +28,7 @@ ReportCallback = Callable[[HostReport | Failure], None]
 def workers_of_own_host(store: Store) -> list[int]:
     """Return the member numbers of this node and the other workers of its host."""
     own = store.self_number()
-    for _, workers in by_host(store.ring().members, lambda member: (member.name, member.host)):
+    for _, workers in named_hosts(store.ring().members):
         numbers = [worker.number for worker in workers]
         if own in numbers:
             return numbers

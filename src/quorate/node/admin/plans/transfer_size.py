@@ -18,7 +18,7 @@ from quorate.metadata.placement.joint import JointPlacements
 from quorate.metadata.placement.pin_sizes import BucketSizes, large_pins, pin_name, pin_of, spreading_advice
 from quorate.metadata.placement.stages import begin_plan
 from quorate.metadata.plans.plan import Plan, Share
-from quorate.metadata.workers import by_host
+from quorate.metadata.workers import named_hosts
 from quorate.node.common.parts.sizes import Sizes, sizes_by_name
 
 UNEVEN_FRACTION: Final = 0.25
@@ -87,7 +87,7 @@ class PlanSizes:
         large = large_pins(self._buckets, self._stored)
         if not large or not self._plan.shares:
             return []
-        by_name = by_host(self._plan.after.members, lambda one: (one.name, one.host))
+        by_name = named_hosts(self._plan.after.members)
         hosts = {member.number: name for name, workers in by_name for member in workers}
         placements = JointPlacements(begin_plan(self._ring, "", self._plan.after, []))
         spread = {one: placements.copies(one)[1] for one in dict.fromkeys(map(without_pins, self._bytes_by_scheme))}

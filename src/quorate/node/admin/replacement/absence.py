@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from quorate.dynamo.ring.transition import StagedRing
-from quorate.metadata.plans.removal_advice import hosts_of
+from quorate.metadata.workers import named_hosts
 
 TICK_MS: Final = 500.0
 STALL_MS: Final = 4 * TICK_MS
@@ -42,4 +42,4 @@ class Absences:
 
     def _counts(self, elapsed_ms: float, ring: StagedRing) -> bool:
         silent = [member for member in ring.members if member.number in self._disconnected]
-        return elapsed_ms <= STALL_MS and len(hosts_of(silent)) == 1
+        return elapsed_ms <= STALL_MS and len(named_hosts(silent)) == 1

@@ -16,7 +16,8 @@ from quorate.interface.reports.documents import MemberStatus
 from quorate.metadata.auto_replace import Attempt
 from quorate.metadata.contents import ClusterMetadata, ring_votes
 from quorate.metadata.plans.losses import format_bucket_names, loss_extents_by_bucket
-from quorate.metadata.plans.removal_advice import hosts_of, names_for_command
+from quorate.metadata.plans.removal_advice import names_for_command
+from quorate.metadata.workers import named_hosts
 from quorate.node.admin.replacement.takeover import Situation, Takeover, choose_takeover, spare_command
 
 DAY_MS: Final = 86_400_000
@@ -103,7 +104,7 @@ def allowed_takeover(situation: Situation, name: str, dead: Sequence[MemberStatu
 
 def guard_one_host(situation: Situation, silent: Sequence[MemberStatus]) -> str:
     numbers = {one.number for one in silent}
-    hosts = [workers for _, workers in hosts_of(situation.members) if any(one.number in numbers for one in workers)]
+    hosts = [workers for _, workers in named_hosts(situation.members) if any(one.number in numbers for one in workers)]
     if len(hosts) > 1:
         return "several hosts are silent, so the network may be split"
     return "other workers of its host still answer" if len(hosts[0]) > len(silent) else ""

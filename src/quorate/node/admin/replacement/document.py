@@ -10,7 +10,8 @@ from msgspec.structs import replace
 from quorate.base.plain_text import duration_text, quote_shell_word
 from quorate.interface.reports.documents import AutoReplaceDocument, SpareStatus
 from quorate.metadata.contents import ClusterMetadata
-from quorate.metadata.plans.removal_advice import hosts_of, names_for_command
+from quorate.metadata.plans.removal_advice import names_for_command
+from quorate.metadata.workers import named_hosts
 from quorate.node.admin.replacement import decision
 from quorate.node.admin.replacement.decision import Blocked, Running, Scheduled, SpareFailed
 from quorate.node.admin.replacement.takeover import Situation, choose_takeover, spare_command
@@ -67,7 +68,7 @@ def _forecast(situation: Situation) -> list[str]:
         return []
     warnings = _bucket_warnings(metadata) if any(1 in (one.r, one.w) for one in situation.quorums) else []
     hosts_by_reason: dict[str, list[str]] = {}
-    for name, workers in hosts_of(situation.members):
+    for name, workers in named_hosts(situation.members):
         if isinstance(reason := decision.allowed_takeover(situation, name, workers), str):
             hosts_by_reason.setdefault(reason, []).append(name)
     return warnings + [

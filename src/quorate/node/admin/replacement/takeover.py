@@ -12,7 +12,8 @@ from quorate.dynamo.ring.schemes import Quorum
 from quorate.interface.membership import Leave, Replace
 from quorate.interface.reports.documents import MemberStatus
 from quorate.metadata.contents import ClusterMetadata
-from quorate.metadata.plans.removal_advice import describe_shortage, hosts_of
+from quorate.metadata.plans.removal_advice import describe_shortage
+from quorate.metadata.workers import named_hosts
 from quorate.node.admin.replacement.spares import WaitingHost
 
 RESERVE_BYTES_MAX: Final = 2_048 * MIB
@@ -67,7 +68,7 @@ def spare_command(situation: Situation, dead: Sequence[Member]) -> str:
     contact = next((one for one in situation.members if one.report.has_answered), situation.members[0])
     labels = {"region": dead[0].region, "zone": dead[0].zone}
     options = "".join(f" --{label} {quote_shell_word(text)}" for label, text in labels.items() if text)
-    workers = " --workers auto" if len(hosts_of(situation.members)) < len(situation.members) else ""
+    workers = " --workers auto" if len(named_hosts(situation.members)) < len(situation.members) else ""
     return f"quorate start --data DIR{workers} --join {contact.peer_address}{options} --spare"
 
 
@@ -83,7 +84,7 @@ def rooms_by_host(
     members: Sequence[MemberStatus], by: WaitingHost | None
 ) -> list[tuple[str, Sequence[Member], int | None]]:
     """Return the name, workers and free bytes of each host. A host's workers share one disk."""
-    hosts = [(name, workers, workers[0].report.writable_bytes) for name, workers in hosts_of(members)]
+    hosts = [(name, workers, workers[0].report.writable_bytes) for name, workers in named_hosts(members)]
     return [*hosts, *([(by.name, by.workers, by.room_bytes)] if by else [])]
 
 
@@ -112,7 +113,7 @@ def _why_unfit(situation: Situation, dead: Sequence[MemberStatus], by: WaitingHo
 
 def _shares_by_id(members: Sequence[Member], n: int) -> dict[str, float]:
     """Estimate the share of all keys that each member stores. No host has more than one copy."""
-    hosts = hosts_of(members)
+    hosts = named_hosts(members)
     copy_weight = _weight(members) / n if len(hosts) > n else 0
     return {one.id: one.weight / max(copy_weight, _weight(workers)) for _, workers in hosts for one in workers}
 
