@@ -22,8 +22,6 @@ jobs:
       - uses: actions/setup-python@v6
         with: {python-version: "3.11"}
       - uses: mamba-org/setup-micromamba@v2
-      - run: .ci/install-programs build/bin kubernetes
-      - if: matrix.target == 'foreign'
-        run: sudo apt-get install --yes --no-install-recommends ruby-sidekiq php-cli php-predis
+      - run: .ci/install-programs build/bin all
       # Without root, the tests of partitions, full disks and containers would be skipped.
       - run: sudo --preserve-env --set-home env "PATH=$PWD/build/bin:$PATH" make ${{ matrix.target }}

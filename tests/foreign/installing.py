@@ -1,10 +1,11 @@
 """Installs packages for Python and Node.js from their registries, each set in a folder under `build/foreign`.
 
-Installed sets are used again. Tests are skipped if a registry cannot be reached.
+Installed sets are used again. Tests are skipped if a registry cannot be reached, except in a release check.
 """
 
 from __future__ import annotations
 
+import fcntl
 import hashlib
 import shutil
 import subprocess
@@ -12,7 +13,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-import pytest
+from tests.support.project.programs import require_programs, stop_for_missing
 
 _INSTALL_FOLDER = Path(__file__).parents[2] / "build" / "foreign"
 _CANNOT_CONNECT = ("connection broken", "ENOTFOUND", "EAI_AGAIN", "ECONNREFUSED", "ECONNRESET", "ETIMEDOUT")
@@ -26,10 +27,16 @@ _unreachable: set[str] = set()
 
 def install_packages(packages: str, *, for_node: bool) -> Path:
     """A virtual environment with these packages, or a folder with `node_modules`."""
+    if for_node:
+        require_programs("node", "npm")
     key = f"{packages} {for_node} {_NPM_BEFORE} {sys.version}"
     folder = _INSTALL_FOLDER / hashlib.sha256(key.encode()).hexdigest()[:16]
     finished = folder / "installed"
-    if not finished.exists():
+    _INSTALL_FOLDER.mkdir(parents=True, exist_ok=True)
+    with folder.with_suffix(".lock").open("ab") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # Another worker of the test run may need the same packages.
+        if finished.exists():
+            return folder
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir(parents=True)
         if for_node:
@@ -66,7 +73,7 @@ def _run_installer(installer: str, *command: str) -> None:
         if done.returncode and any(sign in done.stdout for sign in _CANNOT_CONNECT):
             _unreachable.add(installer)
     if installer in _unreachable:
-        pytest.skip(f"{installer} cannot reach its registry, which these tests install from")
+        stop_for_missing(f"{installer} cannot reach its registry, which these tests install from")
     assert done.returncode == 0, done.stdout
 
 

@@ -36,8 +36,6 @@ def run_library_test(software: Software, test: str, port: str) -> subprocess.Com
         python = install_packages(software.packages, for_node=False) / "bin" / "python"
         command = [python, "-I", HERE / "driver.py", software.path, test, port]
     else:
-        if shutil.which("npm") is None:
-            pytest.skip("Node.js and npm are not installed")
         # Node.js looks for modules beside the program.
         program = shutil.copy(software.path, install_packages(software.packages, for_node=True))
         command = ["node", HERE / "driver.mjs", program, test, port]

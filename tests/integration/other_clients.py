@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import shutil
 import subprocess
+from pathlib import Path
 
 import pytest
 
-from tests.support.project.programs import require_programs
+from tests.foreign.installing import install_packages
+from tests.support.project.programs import is_release_check, require_programs
 
 
 def output_of(*arguments: str | int) -> str:
@@ -17,10 +18,10 @@ def output_of(*arguments: str | int) -> str:
     return done.stdout.decode()
 
 
-def skip_without_ioredis() -> None:
-    """ioredis needs Node.js, and must be on its module path (`NODE_PATH`)."""
-    found = shutil.which("node") and subprocess.run(
-        ["node", "-e", "require.resolve('ioredis')"], capture_output=True, check=False
-    )
-    if not found or found.returncode:
+def provide_ioredis(folder: Path) -> None:
+    """Let the scripts in `folder` load ioredis. Only a release check installs it: other runs need it on `NODE_PATH`."""
+    require_programs("node")
+    if is_release_check():
+        (folder / "node_modules").symlink_to(install_packages("ioredis@5.11.1", for_node=True) / "node_modules")
+    elif subprocess.run(["node", "-e", "require.resolve('ioredis')"], capture_output=True, check=False).returncode:
         pytest.skip("ioredis is not installed")

@@ -25,7 +25,7 @@ import quorate.aio
 from quorate.base.errors import CallerError
 from tests.integration.configured_node import ConfiguredNode
 from tests.integration.containerfile import health_check
-from tests.integration.other_clients import output_of, skip_without_ioredis
+from tests.integration.other_clients import output_of, provide_ioredis
 from tests.support.processes.background_load import RepeatedCalls
 from tests.support.processes.certificates import Authority
 from tests.support.processes.cluster import EVENT_TIMEOUT_S, PATIENT_TIMEOUT_MS, Cluster, plan_on_free_ports, run_cli
@@ -214,7 +214,7 @@ const ca = require('fs').readFileSync(process.argv[3]);
 
 @pytest.mark.foreign
 def test_ioredis_connects_with_tls(cluster: Cluster, authority: Authority, tmp_path: Path) -> None:
-    skip_without_ioredis()
+    provide_ioredis(tmp_path)
     script = tmp_path / "client.js"
     script.write_text(NODE_SCRIPT)
     port = cluster.address(1).rpartition(":")[2]

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from redis.cluster import RedisCluster
 
-from tests.integration.other_clients import output_of, skip_without_ioredis
+from tests.integration.other_clients import output_of, provide_ioredis
 from tests.support.processes.cluster import Cluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.foreign]
@@ -85,7 +85,7 @@ const assert = require('assert');
 
 
 def test_ioredis_works_unchanged(shared_cluster: Cluster, tmp_path: Path) -> None:
-    skip_without_ioredis()
+    provide_ioredis(tmp_path)
     script = tmp_path / "client.js"
     script.write_text(NODE_SCRIPT)
     assert output_of("node", str(script), shared_cluster.port(1)) == "done\n"

@@ -4,6 +4,8 @@
     make release-check ARGS="test-slow-virtual foreign"
     make release-check ARGS="test --select tests/unit/base"
 
+It first installs the programs that the tests need. A test that still lacks one fails.
+
 Run the same command again to resume. While the checkout is unchanged, no target or test that has passed runs again.
 The exit code is 0 only if all chosen targets have passed.
 """
@@ -52,6 +54,7 @@ TARGETS: Final = {
     "vm": Target(runs_pytest=False, optional_because="needs root, and boots a virtual machine"),
 }
 FOLDER: Final = Path("build/release-check")
+PROGRAMS: Final = Path("build/bin")
 _JOURNALS_PER_TARGET_MAX: Final = 5
 _STOP_TIMEOUT_S: Final = 60
 
@@ -63,6 +66,8 @@ def main() -> int:
     for name in names if options.fresh else ():
         _journal_of(name, options.select).path.unlink(missing_ok=True)
     try:
+        if not options.table and subprocess.call([".ci/install-programs", PROGRAMS, "all"], env=_environment()):
+            print("Not all programs could be installed. The tests that need them will fail.", flush=True)
         for name in () if options.table else names:
             _run_unless_passed(name, options.select)
     except KeyboardInterrupt:
@@ -132,11 +137,15 @@ def _run_unless_passed(name: str, selection: str) -> None:
             current.append(Result(WHOLE_TARGET, "interrupted", reason="files changed while it ran"))
 
 
+def _environment() -> dict[str, str]:
+    """With these variables, a test fails if it lacks a program (`tests.support.project.programs`)."""
+    path = os.pathsep.join([str(PROGRAMS.resolve()), os.environ["PATH"], "/usr/sbin"])
+    return os.environ | {"CI": "true", "RELEASE_CHECK": "true", "PATH": path}
+
+
 def _run_make(name: str, arguments: str) -> int:
-    # With CI=true, a test fails if it lacks a program that `.ci/install-programs` provides.
-    programs = os.pathsep.join([str(Path("build/bin").resolve()), os.environ["PATH"], "/usr/sbin"])
     command = ["make", "--no-print-directory", name, f"ARGS={arguments}"]
-    process = subprocess.Popen(command, env=os.environ | {"CI": "true", "PATH": programs})
+    process = subprocess.Popen(command, env=_environment())
     try:
         return process.wait()
     except KeyboardInterrupt:

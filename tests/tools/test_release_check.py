@@ -38,6 +38,9 @@ class Project:
         self.path = path
         (path / "test_cases.py").write_text(CASES)
         (path / "Makefile").write_text(f"test releases:\n\t{sys.executable} -m pytest -q {pytest_options} $(ARGS)\n")
+        (path / ".ci").mkdir()
+        (path / ".ci/install-programs").write_text('#!/bin/sh\nmkdir -p "$1" && install /dev/null "$1/$2-programs"\n')
+        (path / ".ci/install-programs").chmod(0o755)
         (path / ".gitignore").write_text("ran\nbuild\n__pycache__\n")
         subprocess.run(["git", "init", "--quiet", path], check=True)
 
@@ -88,6 +91,14 @@ def test_results_count_only_for_the_files_and_the_selection_that_gave_them(tmp_p
     assert project.check("releases") == (True, "")
     assert project.check("test", in_teardown="pathlib.Path('source.py').touch()") == (False, "abc")
     assert project.check("releases", "--table") == (False, "")
+
+
+@pytest.mark.extended
+def test_programs_are_installed_and_a_missing_one_fails_the_check(tmp_path):
+    project = Project(tmp_path)
+    need = "from tests.support.project.programs import require_programs; require_programs('{}')".format
+    assert project.check("test", in_teardown=need("absent-program")) == (False, "abc")
+    assert project.check("test", in_teardown=need("all-programs")) == (True, "b")
 
 
 def test_a_torn_line_costs_only_its_own_result(tmp_path):

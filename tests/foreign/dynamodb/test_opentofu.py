@@ -14,7 +14,7 @@ import pytest
 
 from quorate.cli.main import run
 from tests.support.processes.local_clusters import three_nodes
-from tests.support.project.programs import find_program
+from tests.support.project.programs import find_program, stop_for_missing
 
 pytestmark = [pytest.mark.integration, pytest.mark.foreign, pytest.mark.needs("tofu")]
 
@@ -41,7 +41,7 @@ def run_tofu(folder: Path, endpoint: str, *arguments: str) -> str:
 def test_opentofu_applies_twice_without_drift(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     plugins = Path(str(find_program("tofu"))).resolve().parents[1] / "plugins"
     if not (provider := next(plugins.glob("*/hashicorp/aws"), None)):
-        pytest.skip("terraform-provider-aws is not installed beside tofu")
+        stop_for_missing("terraform-provider-aws is not installed beside tofu")
     code = Path(__file__).with_name("tables.tf").read_text()
     (tmp_path / "tables.tf").write_text(code.replace("hashicorp/aws", str(provider.relative_to(plugins))))
     with three_nodes() as cluster:

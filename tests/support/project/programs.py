@@ -1,14 +1,15 @@
 """Programs outside Python that some tests need.
 
 A test whose program is missing is skipped. With `CI=true` it fails instead, if `.ci/run` should have installed that
-program: a run that silently leaves out the dashboard or the comparison with Redis must not count as green.
+program: a run that silently leaves out the dashboard or the comparison with Redis must not count as green. In
+`make release-check`, any missing program fails its test.
 """
 
 from __future__ import annotations
 
 import os
 import shutil
-from typing import Final
+from typing import Final, NoReturn
 
 import pytest
 
@@ -56,4 +57,15 @@ def require_programs(*programs: str) -> None:
         if program in DEBIAN_PACKAGES:
             stop(f"{program} is not installed (on Debian: apt install {DEBIAN_PACKAGES[program]})")
     if missing:
-        pytest.skip(f"not installed: {', '.join(missing)}")
+        stop_for_missing(f"not installed: {', '.join(missing)}")
+
+
+def is_release_check() -> bool:
+    return os.environ.get("RELEASE_CHECK") == "true"
+
+
+def stop_for_missing(reason: str) -> NoReturn:
+    """Skip the running test for lack of software that CI does not install. In a release check, fail it."""
+    if is_release_check():
+        pytest.fail(reason)
+    pytest.skip(reason)

@@ -17,6 +17,7 @@ import yaml
 from quorate.cli.recovery.backup import create_command
 from quorate.server.addresses import parse_address
 from quorate.server.process import OPEN_FILES_WANTED
+from tests.support.project.programs import stop_for_missing
 from tests.unit.repository.manifests import Manifests, configuration_from_arguments
 
 ROOT: Final = Path(__file__).parents[3]
@@ -81,7 +82,7 @@ def test_a_worker_that_runs_out_of_memory_does_not_stop_the_unit() -> None:
     assert unit_setting("OOMPolicy") == "continue"
 
 
-@pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd-analyze is not installed")
+@pytest.mark.needs("systemd-analyze")
 def test_systemd_accepts_the_units(tmp_path: Path) -> None:
     for unit in (*DEPLOY.glob("*.service"), *DEPLOY.glob("*.timer")):
         (tmp_path / unit.name).write_text(unit.read_text().replace("/opt/quorate/bin/quorate", sys.executable))
@@ -158,7 +159,7 @@ def test_docker_compose_accepts_the_compose_file() -> None:
         if shutil.which(engine[0]) and not run_command(*engine, "version").returncode
     ]
     if not engines:
-        pytest.skip("docker compose is not installed")
+        stop_for_missing("docker compose is not installed")
     command = [*engines[0], "-f", str(COMPOSE_FILE), "config", "--quiet"]
     assert run_command(*command, QUORATE_SECRET="s", QUORATE_PASSWORD="p").returncode == 0
     assert "set it in deploy/.env" in run_command(*command).stderr, "without a password, nothing may start"

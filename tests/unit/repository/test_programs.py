@@ -15,6 +15,7 @@ FAIL_AND_SKIP_EXCEPTIONS = (pytest.fail.Exception, pytest.skip.Exception)
 def empty_path(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setenv("CI", "true")
+    monkeypatch.delenv("RELEASE_CHECK", raising=False)
 
 
 def outcome_of_need(*programs: str) -> str:
@@ -34,6 +35,11 @@ def test_a_missing_external_program_fails_a_test_only_in_ci(program: str, monkey
 
 def test_ci_skips_a_test_whose_program_it_does_not_install() -> None:
     assert outcome_of_need("etcd") == "Skipped"
+
+
+def test_any_missing_program_fails_a_release_check(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("RELEASE_CHECK", "true")
+    assert outcome_of_need("sidekiq") == "Failed"
 
 
 def test_an_external_program_is_found_under_its_alternative_name(tmp_path: Path) -> None:
