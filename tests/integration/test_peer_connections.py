@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 from quorate.adapters.transport import tcp
-from quorate.adapters.transport.tls import channel_of
+from quorate.adapters.transport.tls import channel_of, connect
 from quorate.base.members import Departed, Member
 from quorate.dynamo.quorum.messages import WriteReply
 from quorate.net.handshake import Handshake, Role
-from tests.support.protocols.peer_cluster import credentials, make_identity, make_member, member_id
+from tests.support.protocols.peer_cluster import ManualTime, credentials, make_identity, make_member, member_id
 from tests.support.protocols.transport_peers import (
     WAIT_SECONDS,
     Peer,
@@ -174,8 +174,8 @@ def test_a_delayed_connection_attempt_closes_no_connection_that_is_in_use(
 
         monkeypatch.setattr(tcp, "connect", connect)
         async with running_peers(low, high):
-            attempt = high.transport._dialers[1]._task
-            low.transport._dialers[2].set_eager(True)
+            attempt = high.transport.dialers[1]._task
+            low.transport.dialers[2].set_eager(True)
             for _ in range(lead_iterations):
                 await asyncio.sleep(0)
             healed.set()
@@ -215,4 +215,28 @@ def test_a_member_can_reconnect_from_another_address(run: Callable[[Any], None])
                 await high.until_connected(1)
                 assert peer_states(high.transport)[1]["address"] == elsewhere.peer_address
 
+    run(main())
+
+
+@pytest.mark.sources
+def test_a_dial_that_is_cancelled_just_after_its_tls_handshake_does_not_block_the_stop(
+    run: Callable[[Any], None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    opened = asyncio.Event()
+
+    async def connect_and_close_silently(*arguments: Any) -> None:
+        transport = await connect(*arguments)
+        transport.set_protocol(asyncio.Protocol())
+        transport.abort()
+        opened.set()
+        await asyncio.Event().wait()
+
+    async def main() -> None:
+        both = members_on_free_ports()
+        low, high = Peer(1, both, scheduler=ManualTime()), Peer(2, both)
+        async with running_peers(low, high), asyncio.timeout(WAIT_SECONDS):
+            await opened.wait()
+            await high.transport.stop()
+
+    monkeypatch.setattr(tcp, "connect", connect_and_close_silently)
     run(main())

@@ -403,9 +403,9 @@ def test_a_node_dials_all_members_only_while_its_ring_address_is_wrong(
             by_hand.advance(0)
             async with asyncio.timeout(WAIT_SECONDS):
                 await dialled.wait()
-            assert peer.transport._dialers[2].eager
+            assert peer.transport.dialers[2].eager
             peer.transport.set_members(both)
-            assert not peer.transport._dialers[2].eager
+            assert not peer.transport.dialers[2].eager
 
     run(main())
 

@@ -112,7 +112,7 @@ class TcpTransport:
         self._ready: dict[int, PeerConnection] = {}
         """The connection that carries messages to each connected member, by member number."""
         self._heartbeats = Heartbeats(identity.number, clock, scheduler, self._ready)
-        self._dialers: dict[int, Dialer] = {}
+        self.dialers: dict[int, Dialer] = {}
         self._dial_pacer = DialPacer()
         self._unauthenticated: dict[PeerConnection, None] = {}
         self._candidate_connections: dict[PeerConnection, None] = {}
@@ -178,9 +178,9 @@ class TcpTransport:
         self._tick_timer.cancel()
         self._heartbeats.stop()
         await self._listener.close()
-        for dialer in self._dialers.values():
+        for dialer in self.dialers.values():
             dialer.stop()
-        self._dialers.clear()
+        self.dialers.clear()
         for connection in list(self._open):
             connection.flush()
             connection.end(None, gracefully=True)
@@ -240,15 +240,15 @@ class TcpTransport:
         roster = self._roster
         dropped = roster.change(members, departed, lingering)
         changes = roster.changes
-        for number in [number for number in self._dialers if number not in roster.members]:
-            self._dialers.pop(number).stop()
+        for number in [number for number in self.dialers if number not in roster.members]:
+            self.dialers.pop(number).stop()
         for number in dropped:
             self._forget_peer(number)
             if roster.changes != changes:
                 return  # The handler's `on_disconnected` has called this method again, with newer members.
         for number, member in roster.members.items():
             self._counters_by_member.setdefault(number, PeerCounters())
-            dialer = self._dialers.get(number)
+            dialer = self.dialers.get(number)
             if dialer is not None:
                 dialer.member = member
                 dialer.set_eager(self._is_eager(member))
@@ -294,9 +294,9 @@ class TcpTransport:
         self._refusal_log.forget(_log_subject(number))
         self._ready[number] = connection
         self._displaced_since_ms = inf
-        if connection.dialled is None and number in self._dialers:
+        if connection.dialled is None and number in self.dialers:
             # Cancel this node's own dial: if it succeeded, it would replace this connection and fail its requests.
-            self._dialers[number].cancel_attempt()
+            self.dialers[number].cancel_attempt()
             for attempt in self._handshakes_with(number):
                 attempt.end(None)
         log.info("connected with %s (member %d, %s)", peer.name, number, connection.remote)
@@ -318,8 +318,8 @@ class TcpTransport:
             # Keep `_counters_by_member`: the next handshake compares this node's frame counts with the peer's.
             self._roster.forget_guest(number)
         led_to = connection.dialled.number if connection.dialled is not None else number
-        if (was_ready or connection.dialled is not None) and led_to in self._dialers:
-            self._dialers[led_to].connection_ended(self._clock.monotonic_ms() - connection.opened_ms, cause)
+        if (was_ready or connection.dialled is not None) and led_to in self.dialers:
+            self.dialers[led_to].connection_ended(self._clock.monotonic_ms() - connection.opened_ms, cause)
         if was_ready:
             self._notify_handler("on_disconnected", number)
         if connection.dialled is not None:
@@ -407,9 +407,9 @@ class TcpTransport:
             raise bind_error(self._bind_address, error) from error
 
     def _make_incoming_connection(self) -> asyncio.Protocol:
-        return self._connection(Role.ACCEPTOR, None)
+        return cast(asyncio.Protocol, self._connection(Role.ACCEPTOR, None))
 
-    def _connection(self, role: Role, dialled: Member | None) -> asyncio.Protocol:
+    def _connection(self, role: Role, dialled: Member | None) -> PeerConnection:
         """Create a connection with its handshake. `dialled` is None for an incoming one."""
         assert self._handler is not None
         handshake = Handshake(
@@ -423,10 +423,9 @@ class TcpTransport:
             self._handler.greet,
         )
         channel = self._tls.channel if role is Role.ACCEPTOR else b""
-        connection = PeerConnection(
+        return PeerConnection(
             self, handshake, self._handler, self._codec, self._clock, self._scheduler, dialled, channel
         )
-        return cast(asyncio.Protocol, connection)
 
     def _start_dialing(self, member: Member) -> None:
         eager = self._is_eager(member)
@@ -440,7 +439,7 @@ class TcpTransport:
             self._alternative_address,
             self._dial_pacer,
         )
-        self._dialers[member.number] = dialer
+        self.dialers[member.number] = dialer
         dialer.start()
 
     def _alternative_address(self, member: Member, failures: int) -> str:
@@ -467,7 +466,14 @@ class TcpTransport:
             return
         if self._is_cut_off or member.number in self._partitioned_members:
             raise ConnectionError("this node is cut off")
-        await connect(self._tls, partial(self._connection, Role.DIALER, member), host, port)
+        connection = self._connection(Role.DIALER, member)
+        try:
+            await connect(self._tls, lambda: cast(asyncio.Protocol, connection), host, port)
+        except asyncio.CancelledError:
+            # If TLS was ready before this task resumed, uvloop closes the socket without telling the connection.
+            if connection in self._open:
+                connection.connection_lost(None)
+            raise
 
     def _on_dial_failure(self, member: Member, cause: Exception) -> None:
         is_early = self._clock.monotonic_ms() - self.quiet.started_ms < PEERS_START_WITHIN_MS
@@ -481,7 +487,7 @@ class TcpTransport:
 
     def _forget_peer(self, number: int) -> None:
         """Stop dialling and disconnect the peer `number`, which the roster no longer admits."""
-        dialer = self._dialers.pop(number, None)
+        dialer = self.dialers.pop(number, None)
         if dialer is not None:
             dialer.stop()
         self._counters_by_member.pop(number, None)
@@ -551,7 +557,7 @@ class TcpTransport:
             return
         reason = str(cause or "closed before the handshake was done")
         if refusal is not None and refusal.code == RefusalCode.WRONG_IDENTITY and self._seed_addresses.addresses:
-            if connection.dialled is not None and refusal.answer is not None and refusal.number in self._dialers:
+            if connection.dialled is not None and refusal.answer is not None and refusal.number in self.dialers:
                 self._seed_addresses.saw(refusal.number, connection.remote)
             return
         refused_by_peer = refusal is not None and refusal.answer is None
