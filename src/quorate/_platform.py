@@ -39,6 +39,7 @@ _OWN_THREADS_FOLDER: Final = Path("/proc/self/task")
 _OWN_SCHEDULING_FILE: Final = Path("/proc/thread-self/schedstat")
 _NOT_SUPPORTED_ERRNOS: Final = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY})
 _PR_SET_PDEATHSIG: Final = 1
+_TCP_SYN_RECEIVED: Final = "03"
 _HUGE_PAGE_SETTINGS_FOLDER: Final = Path("/sys/kernel/mm/transparent_hugepage")
 _HUGE_PAGE_BYTES: Final = 2 << 20
 _HUGE_PAGES_MAX: Final = 64
@@ -510,6 +511,23 @@ def traffic_ages(descriptor: int) -> TrafficAges | None:
     # tcpi_last_data_sent, tcpi_last_data_recv, tcpi_last_ack_recv and tcpi_rtt
     sent_ms, data_ms, packet_ms, round_trip_us = struct.unpack_from("I4xII8xI", info, 44)
     return TrafficAges(float(sent_ms), float(data_ms), float(packet_ms), round_trip_us / 1000)
+
+
+def half_open_sources(port: int, tables: Path = Path("/proc/net")) -> set[str]:
+    """The IP addresses that try to connect to `port`, but miss the answers (proc_net(5)). Empty if that is unknown.
+
+    This reads a line for every socket of the machine, so call it rarely, and in a thread.
+    """
+    found = set()
+    for name, family in (("tcp", socket.AF_INET), ("tcp6", socket.AF_INET6)):
+        with suppress(OSError), (tables / name).open() as table:
+            for line in table:
+                _, local, remote, state, _, _, retransmissions, _ = line.split(maxsplit=7)
+                if state == _TCP_SYN_RECEIVED and local.endswith(f":{port:04X}") and int(retransmissions, 16):
+                    words = struct.iter_unpack(">I", bytes.fromhex(remote.partition(":")[0]))
+                    packed = b"".join(struct.pack("=I", word) for (word,) in words)
+                    found.add(socket.inet_ntop(family, packed).removeprefix("::ffff:"))
+    return found
 
 
 def _at_end_of_stream(descriptor: int) -> bool:

@@ -53,6 +53,8 @@ def test_a_refused_peer_receives_the_reason_and_both_sides_log_it_once(
             refused_by = await log.until("refused by n1")
             refused = await log.until("no handshake with")
             assert reason in refused and reason in refused_by
+            is_the_member = reason in ("wrong secret", "wire version")
+            assert high.transport.dialers[1].was_rejected_lately() == is_the_member
             attempts = 4
             for _ in range(attempts):
                 before = len(released)

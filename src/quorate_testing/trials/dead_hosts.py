@@ -51,6 +51,7 @@ class DeadHostsTrial(OneFaultTrial):
                 await self._sleep_until_change(_LOAD_BETWEEN_DEATHS_MS)
                 self._faulty = host
                 self._hosts.remove(host)
+                self._note(f"death of {host.name}")
                 await asyncio.to_thread(host.wipe)
                 self.faults["dead host"] += 1
                 await self._wait_for(partial(self._is_replaced, host), f"{host.name} was not replaced")

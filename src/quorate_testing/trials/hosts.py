@@ -19,6 +19,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from quorate.adapters.storage.high_water_mark import high_water_mark_file
 from quorate_testing.processes import LaunchError
 from quorate_testing.trials.namespaces import Namespaces
 
@@ -104,6 +105,12 @@ class Host:
         if code := self._process.wait(RECOVERY_S):
             raise LaunchError(f"a clean stop of {self.name} ended with the code {code}")
 
+    def lose_power(self) -> None:
+        """Kill all processes, and make the next start look like one after a reboot. The disk loses nothing."""
+        self.kill()
+        for store in self._data.rglob("store"):
+            high_water_mark_file(store).unlink(missing_ok=True)
+
     def wipe(self) -> None:
         self.kill()
         shutil.rmtree(self._data)
@@ -131,7 +138,14 @@ class Host:
 
 
 def new_hosts(
-    folder: Path, network: Namespaces, shape: Sequence[int], as_redis: bool, password: str, spares: Sequence[int] = ()
+    folder: Path,
+    network: Namespaces,
+    shape: Sequence[int],
+    as_redis: bool,
+    password: str,
+    spares: Sequence[int] = (),
+    *,
+    program: Sequence[str] = _QUORATE,
 ) -> list[Host]:
     """Prepare a host for each number of workers in `shape`, and then in `spares`."""
     ips = [network.address(number)[0] for number in range(1, len(shape) + 1)]
@@ -141,7 +155,7 @@ def new_hosts(
     for number, workers in enumerate([*shape, *spares], 1):
         ip = network.address(number)[0]
         name = f"h{number}"
-        command = _start_command(network, number, workers)
+        command = _start_command(network, number, workers, program)
         if number > len(shape):
             command += ["--join", peers, "--spare"]
         else:
@@ -150,7 +164,7 @@ def new_hosts(
     return hosts
 
 
-def _start_command(network: Namespaces, number: int, workers: int) -> list[str]:
+def _start_command(network: Namespaces, number: int, workers: int, program: Sequence[str] = _QUORATE) -> list[str]:
     name = f"h{number}"
-    command = [*network.launcher(number), *_QUORATE, "start", "--name", name, "--host", name]
+    command = [*network.launcher(number), *program, "start", "--name", name, "--host", name]
     return [*command, "--workers", str(workers), "--http-listen", f"{network.address(number)[0]}:7501"]

@@ -18,7 +18,7 @@ from quorate_testing.processes import WAIT_S, LaunchError
 from quorate_testing.sim.base.fault_lengths import fault_length_ms
 from quorate_testing.sim.base.history import Violation
 from quorate_testing.sim.base.random_streams import SeededRng, Streams
-from quorate_testing.sim.mixed.redis_port import UNKNOWN, Words
+from quorate_testing.sim.mixed.redis_port import NOT_DONE, UNKNOWN, Words, to_model_reply
 from quorate_testing.sim.one_fault.clients import CONFLICTS, FAULTS, STAYS_CUT_OFF_MS, Clients, Exchange, Key
 from quorate_testing.sim.one_fault.commands import comparable
 from quorate_testing.trials.admin_client import ask
@@ -134,12 +134,7 @@ class OneFaultTrial:
 
     async def _inject(self, kind: str, host: Host, length_ms: int) -> None:
         self.faults[kind] += 1
-        when = f"{time.strftime('%X', time.gmtime())}, {self.now_ms():.0f} ms"
-        with self._log.open("a") as log:
-            print(
-                f"{when}: {kind} of {host.name} for {length_ms} ms",
-                file=log,
-            )
+        self._note(f"{kind} of {host.name} for {length_ms} ms")
         if kind == "pause":
             host.signal_all(signal.SIGSTOP)
             await self._sleep_until_change(length_ms)
@@ -150,6 +145,10 @@ class OneFaultTrial:
             await asyncio.to_thread({"kill": host.kill, "restart": host.stop, "wipe": host.wipe}[kind])
             await self.sleep(length_ms)
             host.start()
+
+    def _note(self, event: str) -> None:
+        with self._log.open("a") as log:
+            print(f"{time.strftime('%X', time.gmtime())}, {self.now_ms():.0f} ms: {event}", file=log)
 
     async def _cut_off(self, host: Host, length_ms: int) -> None:
         def take_clients() -> None:
@@ -193,7 +192,11 @@ class OneFaultTrial:
         self._idle[host.ip, port].append((reader, writer))
         if host is self._unreachable:
             replies = [UNKNOWN] * len(pipeline)
-        return Exchange(f"{host.name}:{port}", was_healthy and host is not self._faulty, replies)
+        is_healthy = was_healthy and host is not self._faulty
+        for words, reply in zip(pipeline, replies, strict=True):
+            if is_healthy and to_model_reply(words, reply) in (UNKNOWN, NOT_DONE):
+                self._note(f"{' '.join(words[:2])} failed at {host.name}:{port}: {reply}")
+        return Exchange(f"{host.name}:{port}", is_healthy, replies)
 
     async def _connect(self, rng: SeededRng) -> tuple[Host, int, Connection]:
         """Return a connection to any worker that accepts one."""

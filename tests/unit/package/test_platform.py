@@ -14,7 +14,7 @@ from typing import Any, cast
 
 import pytest
 
-from quorate._platform import keep_alive, pass_as_files, peer_closed, sync_file, use_huge_pages
+from quorate._platform import half_open_sources, keep_alive, pass_as_files, peer_closed, sync_file, use_huge_pages
 
 
 def sync_with_failing_flush(code: int, folder: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]:
@@ -41,6 +41,19 @@ def test_a_file_system_without_full_sync_support_falls_back_to_fsync(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert sync_with_failing_flush(errno.ENOTSUP, tmp_path, monkeypatch) == ["fsync", "flush"]
+
+
+def test_only_repeatedly_answered_attempts_on_the_port_count_as_half_open(tmp_path: Path) -> None:
+    def row(source: str, port: int = 7601, state: int = 3, retransmissions: int = 1) -> str:
+        packed = socket.inet_pton(socket.AF_INET6 if ":" in source else socket.AF_INET, source)
+        words = "".join(f"{word:08X}" for word in memoryview(packed).cast("I"))
+        return f"0: 00000000:{port:04X} {words}:C000 {state:02X} 0:0 01:0 {retransmissions:08X} 0 0\n"
+
+    assert half_open_sources(7601, tmp_path) == set()
+    ignored = row("192.0.2.2", port=7401) + row("192.0.2.3", state=1) + row("192.0.2.4", retransmissions=0)
+    (tmp_path / "tcp").write_text(row("192.0.2.1") + ignored)
+    (tmp_path / "tcp6").write_text(row("2001:db8::1") + row("::ffff:192.0.2.5"))
+    assert half_open_sources(7601, tmp_path) == {"192.0.2.1", "192.0.2.5", "2001:db8::1"}
 
 
 def test_in_memory_file_contents_can_be_passed_through_pipes() -> None:

@@ -13,8 +13,10 @@ peers at the same time.
 from __future__ import annotations
 
 import asyncio
+import ssl
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
+from math import inf
 
 from quorate.base.errors import CallerError
 from quorate.base.limits import (
@@ -32,6 +34,9 @@ _BACKOFF_DOUBLINGS_MAX = (RECONNECT_DELAY_MAX_MS // RECONNECT_DELAY_MIN_MS).bit_
 _PACING_TICKS = 16
 _PACING_TICK_S = 0.001
 _CANDIDATE_BACKOFF_FACTOR = 20
+_REJECTIONS = (RefusalCode.WRONG_SECRET, RefusalCode.WIRE_VERSION, RefusalCode.STORE)
+"""The refusals that come from the dialled member itself, and not from another node at its address."""
+_REJECTION_KEPT_S = 4 * PEER_DIAL_BACK_INTERVAL_MS / 1000
 
 
 def reconnect_delay_ms(failures: int, random: float) -> float:
@@ -82,6 +87,7 @@ class Dialer:
     pacer: DialPacer = field(default_factory=DialPacer)
     """Shared by all dialers of a node."""
     _failures: int = 0
+    _rejected_s: float = -inf
     _task: asyncio.Task[None] | None = None
     _timer: Cancellable | None = None
     _stopped: bool = False
@@ -95,10 +101,23 @@ class Dialer:
 
     def set_eager(self, eager: bool) -> None:
         """Set whether to redial promptly, or only occasionally because the peer is expected to dial."""
-        if eager and not self.eager and self._timer is not None:
+        if eager and not self.eager:
+            self.hurry()
+        self.eager = eager
+
+    def hurry(self) -> None:
+        """Begin the next attempt now, if one is scheduled."""
+        if self._timer is not None:
             self._timer.cancel()
             self._timer = self.scheduler.call_later(0, self._start_attempt)
-        self.eager = eager
+
+    @property
+    def has_failed(self) -> bool:
+        return self._failures > 0
+
+    def was_rejected_lately(self) -> bool:
+        """True if the member answers, but one side does not accept the other's secret, certificate or version."""
+        return asyncio.get_running_loop().time() - self._rejected_s < _REJECTION_KEPT_S
 
     def stop(self) -> None:
         """Stop dialling, and cancel the current attempt."""
@@ -115,6 +134,8 @@ class Dialer:
     def connection_ended(self, lasted_ms: float, cause: Exception | None = None) -> None:
         """Schedule a new attempt after the connection has ended, whichever side had opened it."""
         self._failures = 0 if lasted_ms > RECONNECT_DELAY_MAX_MS else self._failures + 1
+        if isinstance(cause, HandshakeRefused) and cause.code in _REJECTIONS:
+            self._rejected_s = asyncio.get_running_loop().time()
         if isinstance(cause, HandshakeRefused) and cause.code == RefusalCode.NO_MEMBER:
             # A candidate that refuses slowly is starved. More handshakes would keep it from ever becoming a member.
             self._schedule_attempt(min(PEER_DIAL_BACK_INTERVAL_MS, _CANDIDATE_BACKOFF_FACTOR * lasted_ms))
@@ -165,6 +186,8 @@ class Dialer:
 
     def _on_attempt_failed(self, member: Member, error: Exception) -> None:
         self._failures += 1
+        if isinstance(error, ssl.SSLCertVerificationError):
+            self._rejected_s = asyncio.get_running_loop().time()
         if not self._stopped:
             self.on_failure(member, error)
         self._schedule_attempt()

@@ -121,6 +121,8 @@ class AutoReplaceReport(Struct, frozen=True):
 
     silent_ms: dict[str, int] = {}
     """For each disconnected member, the silence that counts towards the delay."""
+    living: list[str] = []
+    """The disconnected members that evidently still run."""
     is_blocked: bool = False
     refusal: str = ""
     """Why a plan that was due has not begun."""

@@ -74,6 +74,7 @@ def decide(situation: Situation) -> Decision:
     reason = (
         guard_one_host(situation, silent)
         or guard_unreached(situation, silent)
+        or guard_lifeless(situation, silent)
         or guard_steady(situation)
         or guard_survivors(situation, silent)
         or guard_buckets(situation.metadata, silent)
@@ -114,6 +115,13 @@ def guard_unreached(situation: Situation, silent: Sequence[MemberStatus]) -> str
     names = {one.name for one in silent}
     reaching = [one for one in situation.members if not names.isdisjoint(one.report.connected_to)]
     return f"it is still connected to {_names(situation, reaching)}" if reaching else ""
+
+
+def guard_lifeless(situation: Situation, silent: Sequence[MemberStatus]) -> str:
+    names = {one.name for one in silent}
+    if hearing := [one for one in situation.members if not names.isdisjoint(one.report.auto_replace.living)]:
+        return f"it still runs, but fails to connect with {_names(situation, hearing)}. Check its firewall and its log"
+    return ""
 
 
 def guard_steady(situation: Situation) -> str:

@@ -7,7 +7,7 @@ the reports, and proposes. If two members do, Paxos admits one plan. A healthy c
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -41,6 +41,8 @@ CHECK_INTERVAL_MS: Final = 1_000.0
 SURVEY_INTERVAL_MAX_MS: Final = 10_000.0
 RETRY_MAX_MS: Final = 60_000.0
 """The longest pause after a refused plan. Planning is costly in a large ring."""
+LIFE_CHECKS_PER_DELAY: Final = 10
+LIFE_CHECK_INTERVAL_MAX_MS: Final = 60_000.0
 
 
 class AutoReplacement(Component):
@@ -59,16 +61,22 @@ class AutoReplacement(Component):
         self._status = status
         self.audit: Callable[[str, str], None] = lambda command, result: None
         """Writes a line of the audit log. Set by the server."""
+        self.find_living: Callable[[Sequence[int]], Awaitable[list[int]]] | None = None
+        """Selects the disconnected members that show signs of life below the transport. Set by the server."""
+        self._living: list[int] = []
         self._absences = Absences()
         self._started_ms = node.ports.clock.monotonic_ms()
         self._is_blocked = False
         self._refusal = ""
         self._clock_task = node.ports.tasks.add("silent-hosts", self._count_silence)
+        self._life_task = node.ports.tasks.add("signs-of-life", self._check_life)
         self._task = node.ports.tasks.add("auto-replace", self._check)
         candidates.on_announcement = self._on_announcement
         self.on_ring()
 
     def on_ring(self) -> None:
+        if self._absences.silent_ms and self.find_living:
+            self._life_task.hurry()  # The delay may have become shorter.
         if self._view.metadata.used_auto_replace is not msgspec.UNSET:
             self._clock_task.hurry()  # A plan must restart the count, even if it is aborted before the next tick.
             self._task.wake()
@@ -107,6 +115,7 @@ class AutoReplacement(Component):
         states = [spare.state for spare in self._spares()]
         return AutoReplaceReport(
             silent_ms={names[one]: int(ms) for one, ms in self._absences.silent_ms.items() if one in names},
+            living=[names[one] for one in self._living if one in names],
             is_blocked=self._is_blocked,
             refusal=self._refusal,
             spares_ready=states.count("ready"),
@@ -146,8 +155,20 @@ class AutoReplacement(Component):
             return None
         connected = self._ports.transport.connected
         silent = {number: ms for number, ms in self._peers.disconnected.items() if not connected(number)}
-        self._absences.tick(self._ports.clock.monotonic_ms(), self._view.ring, silent)
+        now_ms = self._ports.clock.monotonic_ms()
+        # A spare that cannot connect must be given up, even if it runs.
+        joining = self._view.ring.transition.joining if self._view.ring.transition else ()
+        self._living = [number for number in self._living if number in silent and number not in joining]
+        self._absences.tick(now_ms, self._view.ring, silent | dict.fromkeys(self._living, now_ms))
+        if self._absences.silent_ms and self.find_living:
+            self._life_task.wake()
         return TICK_MS
+
+    async def _check_life(self) -> float | None:
+        silent = list(self._absences.silent_ms)
+        self._living = await self.find_living(silent) if silent and self.find_living else []
+        interval_ms = 1000 * self._view.metadata.auto_replace.delay_s / LIFE_CHECKS_PER_DELAY
+        return min(max(TICK_MS, interval_ms), LIFE_CHECK_INTERVAL_MAX_MS) if silent else None
 
     async def _check(self) -> float | None:
         if self._is_proposer():

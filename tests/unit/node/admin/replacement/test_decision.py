@@ -79,6 +79,7 @@ def test_the_best_fitting_spare_or_else_the_other_hosts_take_over(given, by):
         ({"workers": FIVE, "dead": (1, 2, 3)}, "several hosts"),
         ({"dead": (1,)}, "other workers"),
         ({"reports": {6: {"connected_to": ["host1.2"]}}}, "connected to host3.2"),
+        ({"reports": {6: {"auto_replace": AutoReplaceReport(living=["host1.2"])}}}, "still runs"),
         ({"reports": {6: {"version": "9"}}}, "upgrade"),
         ({"reports": {6: {"feature_level_max": FEATURE_LEVEL_MAX + 1}}}, "upgrade"),
         ({"reports": {6: {"state": "fenced"}}}, "host3.2 cannot store"),
