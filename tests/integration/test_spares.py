@@ -3,13 +3,15 @@
 import asyncio
 import json
 import shutil
-from contextlib import ExitStack, closing
+import time
+from contextlib import ExitStack, closing, suppress
 
 import pytest
+import redis
 
 from quorate_testing.trials.run import DEAD_HOSTS, Options, run_trial
 from tests.support.processes.cluster import free_base_port
-from tests.support.processes.hosts import ServiceHost
+from tests.support.processes.hosts import ServiceHost, running_hosts
 from tests.support.processes.settled import eventually
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
@@ -30,10 +32,7 @@ def test_a_spare_replaces_a_host_that_then_returns_and_becomes_the_next_spare(tm
                 one["name"] for one in json.loads(h1.cli("auto-replace", "--json"))["spares"] if one["state"] == "ready"
             ]
 
-        h1, h2, h3 = (
-            start(number, workers=workers, peers=peers, partitions=64, conflicts="none")
-            for number, workers in enumerate((1, 1, 2), 1)
-        )
+        h1, h2, h3 = (start(number, workers=2, peers=peers, partitions=64, conflicts="none") for number in (1, 2, 3))
         for host in (h1, h2, h3):
             host.wait_ready()
         h4 = start(4, workers=2, join=peers, spare=True)
@@ -41,6 +40,7 @@ def test_a_spare_replaces_a_host_that_then_returns_and_becomes_the_next_spare(tm
             client.pipeline().set("a", "old").set("b", "old").execute()
         eventually("the spare is listed", lambda: ready_spares() == ["h4"])
         assert "which need no join: h4" in h1.cli("members")
+        eventually("its health check says so", lambda: "as a spare" in h4.get("/readyz")[1])
         h4.process.terminate()
         h4.process.start()
         assert "auto-replace: off; spares: h4" in h1.cli("status")
@@ -58,7 +58,7 @@ def test_a_spare_replaces_a_host_that_then_returns_and_becomes_the_next_spare(tm
         h3.process.start()
         assert h3.process.wait_until_gone() == 0, "a service would be restarted"
         assert "--spare" in h3.process.log()
-        assert "(1 of 1 workers)" not in h3.process.log(), "the last worker to stop must not count as a ready host"
+        assert h3.process.log().count(" workers)") == 1, "only its first start may announce a ready host"
         shutil.rmtree(h3.data)
         start(3, workers=1, join=peers[:2], spare=True)
         eventually("h3 is a spare", lambda: ready_spares() == ["h3"])
@@ -67,6 +67,42 @@ def test_a_spare_replaces_a_host_that_then_returns_and_becomes_the_next_spare(tm
         h4.wait_ready()
         with h4.redis() as client:
             assert client.mget("a", "b") == [None, b"old"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("workers", [1, 2])
+def test_a_removed_host_serves_no_old_value_from_its_first_reply_on(tmp_path, workers):
+    kinds = ("siblings", "lww", "none")
+    keys = [f"{kind}:{number}" for kind in kinds for number in range(8)]
+    reads = [("KV.GET", key, *options) for key in keys for options in ((), ("R", 1), ("LOCAL",))]
+    with running_hosts(tmp_path, [workers] * 4) as hosts, ExitStack() as stack:
+        # The first address gets the lowest numbers, and so expects the others to dial it.
+        removed, other, *_ = sorted(hosts, key=lambda host: host.port)
+        writer = stack.enter_context(other.redis())
+        for kind in kinds:
+            other.cli("bucket", "set", kind, f"conflicts={kind}")
+        for key in keys:
+            writer.set(key, "outdated")
+        removed.process.terminate()
+        other.cli("auto-replace", "2s")
+        eventually("the host is gone", lambda: len(other.names("members")) == 3 * workers)
+        for key in keys:
+            writer.set(key, "current")
+
+        removed.process.start()
+        answered = set()
+        while removed.process.running:
+            with suppress(redis.ConnectionError), removed.redis(worker=1) as reader:
+                pipeline = reader.pipeline(transaction=False)
+                for words in reads:
+                    pipeline.execute_command(*words)
+                for words, reply in zip(reads, pipeline.execute(raise_on_error=False), strict=True):
+                    if not isinstance(reply, redis.ResponseError):
+                        assert "current" in str(reply) and "outdated" not in str(reply), words
+                        answered.add(words)
+                time.sleep(0.3)
+            time.sleep(0.01)
+        assert answered == set(reads)
 
 
 @pytest.mark.slow

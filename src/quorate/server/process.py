@@ -41,6 +41,7 @@ from quorate.adapters.metrics import Metrics, NodeFacts
 from quorate.adapters.runtime.system import LoopScheduler, SystemClock, SystemRng
 from quorate.adapters.runtime.threads import in_thread
 from quorate.adapters.storage.failures import damaged_store_error
+from quorate.adapters.transport.signs_of_life import find_living
 from quorate.adapters.transport.tcp import TcpTransport
 from quorate.api.http_server import HttpServer
 from quorate.api.resp.commands.native.relay import run_relayed
@@ -100,7 +101,7 @@ from quorate.server.runtime.output import EventWriter, configure_node_log
 from quorate.server.runtime.recorder import LoopLag, Recorder
 from quorate.server.runtime.stopping import wait_unless_stopped, watch_stop
 from quorate.server.runtime.supervision import Supervision
-from quorate.server.runtime.watched_node import WatchedNode, wait_for_peers
+from quorate.server.runtime.watched_node import WatchedNode, wait_for_current_ring, wait_for_peers
 from quorate.server.settings.own_addresses import with_derived_addresses
 from quorate.server.settings.reloading import ConfigurationReloader
 from quorate.server.settings.shared_addresses import configured_shared_addresses
@@ -315,6 +316,7 @@ class NodeProcess:
         transport.set_members(node.ring().members, node.ring().departed)
         await transport.start()
         await wait_for_peers(node, self._stopping)
+        await wait_for_current_ring(node, transport.dialers, self._stopping)
         await self._serve_clients(node, resp, http, listeners)
         recorder.stop()
         await transport.stop()
@@ -346,7 +348,7 @@ class NodeProcess:
                 }
                 ports += shared.values()
                 await stack.enter_async_context(link.serving(self.host_link, shared))
-            self._report_ready()
+            self._report_ready(node)
             await self._stopping.wait()
         await _stop_serving_clients(ports, resp, http, node)
 
@@ -453,6 +455,7 @@ class NodeProcess:
         if self._store is not None:
             node.disk_watch.measure_room = self._store.space().room
         transport.attach(node)
+        node.admin.auto_replace.find_living = partial(find_living, transport.dialers, self._standing.listen["peer"])
         self._tasks = node.ports.tasks
         return node
 
@@ -634,7 +637,7 @@ class NodeProcess:
         self._exit_code = 1
         self._stopping.set()
 
-    def _report_ready(self) -> None:
+    def _report_ready(self, node: Node) -> None:
         identity = self._standing.identity
         listen = self._standing.listen
         log.info(
@@ -652,6 +655,7 @@ class NodeProcess:
             data=str(self.directory.path),
             engine=identity.engine,
             **listen,
+            **({} if node.view.is_member else {"has_left": True}),
         )
 
     def _report_peers(self, node: Node) -> None:

@@ -94,14 +94,15 @@ class HostSupervisor(Supervisor):
 
     def _are_all_connected(self) -> bool:
         are_connected = self._gateway.workers.keys() <= self._children.keys() and super()._are_all_connected()
-        # The last worker of a removed host has no other to wait for.
-        return are_connected and not all(worker.has_left for worker in self._gateway.workers.values())
+        return are_connected and not all(child.has_left for child in self._running_children())
 
     def _add_missing_workers(self) -> None:
         for index in self._indexes:
             name = worker_name(self._host.name, index)
             if name not in self._gateway.workers and not self._host.is_retired(index):
-                self._gateway.workers[name] = WorkerHealth(name, is_joining=self._host.needs_join(index))
+                needs_join = self._host.needs_join(index)
+                is_spare = self._host.configuration.spare and not needs_join
+                self._gateway.workers[name] = WorkerHealth(name, is_joining=needs_join, is_spare=is_spare)
                 self._group.create_task(self._keep_running(index, self._gateway.workers[name]))
         higher = [index for index in self._indexes if index > self._host.workers]
         if surplus := [worker_name(self._host.name, index) for index in higher if not self._host.needs_join(index)]:

@@ -76,6 +76,8 @@ class Child:
         self.join_address = ""
         """While the node is waiting to join, the client address of a member that can accept it."""
         self.peers: set[str] = set()
+        self.has_left = False
+        """True if the node found at its start that it is no longer a member."""
         self.withholds = False
         """True if the node was removed, and has handed over all that it may. Its directory is not retired."""
         self.ended = asyncio.Event()
@@ -233,6 +235,7 @@ class Supervisor:
             match event.pop("event", None):
                 case "ready":
                     child.ready = True
+                    child.has_left = event.get("has_left", False)
                     child.listen = {what: event[what] for what in ("client", "http", "peer")}
                     self._print_event("node", **event)
                 case "waiting":

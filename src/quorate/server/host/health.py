@@ -22,11 +22,11 @@ class WorkerHealth:
     name: str
     is_joining: bool = False
     """True from when the worker needs `quorate join` until it is first ready. The host does not wait for it."""
+    is_spare: bool = False
+    """True if the worker joins without a command, when another host dies."""
     heartbeat: Heartbeat | None = None
     """The latest heartbeat, or None while the worker does not serve."""
     was_ready: bool = False
-    has_left: bool = False
-    """As in the latest heartbeat, also while the worker stops."""
     exits: int = 0
     recent_exits: int = 0
     """The exits since the worker last served for `WORKER_STABLE_S`."""
@@ -36,7 +36,6 @@ class WorkerHealth:
 
     def on_heartbeat(self, heartbeat: Heartbeat) -> None:
         self.heartbeat = heartbeat
-        self.has_left = heartbeat.has_left
         self._silent_s = 0
         if not heartbeat.lacking:
             self.was_ready = True
@@ -95,6 +94,8 @@ class WorkerHealth:
 
     def lacking(self) -> str:
         """The reason why the worker should get no clients; empty if it is ready."""
+        if self.heartbeat is None and self.is_joining and self.is_spare:
+            return "waiting as a spare; see `quorate auto-replace`"
         if self.heartbeat is None:
             return "waiting for `quorate join`" if self.is_joining else "starting, or waiting for its cluster"
         return self.heartbeat.lacking if self.is_responsive else "not responding"

@@ -1,14 +1,15 @@
-"""A node that reports its peer connections to its process, and a function that waits for the peers at startup."""
+"""A node that reports its peer connections to its process, and functions that wait for the peers at startup."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from quorate._process import collect_young_objects
+from quorate.adapters.transport.dialer import Dialer
 from quorate.base.feature_level import FEATURE_LEVEL_MIN
-from quorate.base.limits import RECONNECT_DELAY_MAX_MS
+from quorate.base.limits import HANDSHAKE_TIMEOUT_MS, RECONNECT_DELAY_MAX_MS
 from quorate.interface.store import Store
 from quorate.node.node import Node
 
@@ -70,4 +71,24 @@ async def wait_for_peers(node: Store, stopping: asyncio.Event, wait_s: float = P
         await asyncio.sleep(_POLL_S)
     ends_s = loop.time() + wait_s
     while node.level() < FEATURE_LEVEL_MIN and not stopping.is_set() and loop.time() < ends_s:  # noqa: ASYNC110
+        await asyncio.sleep(_POLL_S)
+
+
+async def wait_for_current_ring(node: Node, dialers: Mapping[int, Dialer], stopping: asyncio.Event) -> None:
+    """Wait until a restarted node has the ring of most other hosts, or of all that it can reach.
+
+    It may have been removed meanwhile. Then nobody dials it or holds hints for it, and it would serve its old copies
+    until its own slow dialers connect. A peer sends its ring before it counts as connected.
+    """
+    loop = asyncio.get_running_loop()
+    ends_s = loop.time() + HANDSHAKE_TIMEOUT_MS / 1000
+    view = node.view
+    while not (node.ports.engine.report.fresh or stopping.is_set()) and loop.time() < ends_s:
+        connected = set(filter(node.peers.connected, view.other_numbers))
+        untried = [dialer for number, dialer in dialers.items() if number not in connected and not dialer.has_failed]
+        is_storing_ring = node.rings.chain.ring.version > view.version
+        if not is_storing_ring and (not untried or view.other_hosts.is_majority(connected)):
+            return
+        for dialer in untried:
+            dialer.hurry()
         await asyncio.sleep(_POLL_S)
