@@ -101,9 +101,9 @@ def test_a_rolling_restart_removes_nobody(start):
     hosts = start()
     for host in hosts.members:
         host.stop()
-        time.sleep(DELAY_S / 3)
         host.start()
         hosts.wait_ready()
+    time.sleep(OVERDUE_S)
     hosts.check_that_nobody_was_removed()
 
 
@@ -150,11 +150,11 @@ def test_a_one_way_partition_removes_nobody_while_any_packet_of_the_host_arrives
 def test_jumps_of_the_clocks_remove_nobody(start):
     hosts = start()
     h1 = hosts.members[0]
-    h1.stop()
+    h1.signal_all(signal.SIGSTOP)  # On busy cores, a restart would use up the delay.
     hosts.wait_for_text("Unless h1 returns")
     hosts.set_clocks(hosts.all, DAY_MS)
     time.sleep(DELAY_S / 3)
-    h1.start()
+    h1.signal_all(signal.SIGCONT)
     hosts.check_that_nobody_was_removed()
     for offset_ms in (2 * DAY_MS, 0):
         hosts.set_clocks([h1], offset_ms)
