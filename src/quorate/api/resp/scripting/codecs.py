@@ -66,7 +66,7 @@ class Conversion:
         bulk."""
         kind = type(value)
         if kind is str:
-            return value.encode(*_UTF_8)
+            return value.encode() if value.isascii() else value.encode(*_UTF_8)
         if kind is int or kind is float:
             return float(value)
         if value is None or kind is bool:
@@ -87,10 +87,14 @@ class Conversion:
                 )
             return table
         self._count_bytes(_VALUE_BYTES * (1 + len(value)))
-        small: Any = [convert(item, depth) for item in (value if kind is list else value.values())]
-        if kind is dict:
-            keys = [key.encode(*_UTF_8) if type(key) is str else _validate_table_key(convert(key, 0)) for key in value]
-            small = dict(zip(keys, small))  # noqa: B905 - `strict` is slow
+        small: Any
+        if kind is list:
+            small = [convert(item, depth) for item in value]
+        else:
+            small = {}
+            for key, item in value.items():
+                is_ascii = type(key) is str and key.isascii()
+                small[key.encode() if is_ascii else _validate_table_key(convert(key, 0))] = convert(item, depth)
         return (
             small if self._converted_bytes - began < _BYTES_PER_LIMIT_CHECK else self._make_table(small, recursive=True)
         )

@@ -1,24 +1,28 @@
 -- Converts replies of commands to Lua values, and the value that a script returns to a reply.
 
-local find, sub, gsub, format = string.find, string.sub, string.gsub, string.format
-local type, next, rawget, tonumber, huge = type, next, rawget, tonumber, math.huge
+local find, match, sub, gsub, format = string.find, string.match, string.sub, string.gsub, string.format
+local type, next, ipairs, rawget, tonumber, huge = type, next, ipairs, rawget, tonumber, math.huge
 
 local DEPTH_MAX = 100
 local INFINITE = { inf = huge, ["-inf"] = -huge }
+local FREQUENT_VALUES = { [":0\r\n"] = 0, [":1\r\n"] = 1, ["$-1\r\n"] = false }
 
 -- Returns the Lua value of the reply that begins at `at`, and the position of the next reply.
 local function value_at(body, at)
-  local kind, stop = sub(body, at, at), find(body, "\r\n", at, true)
-  local line = sub(body, at + 1, stop - 1)
-  at = stop + 2
-  if kind == ":" then return tonumber(line), at end
+  local kind, line
+  kind, line, at = match(body, "^(.)(.-)\r\n()", at)
+  if kind == "$" then
+    if line == "-1" then return false, at end
+    local stop = at + line
+    return sub(body, at, stop - 1), stop + 2
+  end
+  if kind == ":" then return line + 0, at end
   if kind == "+" then return { ok = line }, at end
   if kind == "-" then return { err = line }, at end
   if kind == "_" then return nil, at end
   if kind == "," then return { double = INFINITE[line] or tonumber(line) }, at end
   local size = tonumber(line)
   if size < 0 then return false, at end
-  if kind == "$" then return sub(body, at, at + size - 1), at + size + 2 end
   local found = {}
   if kind == "*" then
     for place = 1, size do found[place], at = value_at(body, at) end
@@ -33,7 +37,7 @@ local function value_at(body, at)
 end
 
 local function bulk(text)
-  return "$" .. #text .. "\r\n" .. text .. "\r\n"
+  return format("$%d\r\n", #text) .. text .. "\r\n"
 end
 
 local function line(mark, text)
@@ -52,7 +56,7 @@ end
 
 local function field(content, name, kind)
   local value = rawget(content, name)
-  return type(value) == kind and value
+  return value and type(value) == kind and value
 end
 
 -- Encodes a table that stands for a single value, such as {ok = "OK"}. Returns nil for a collection.
@@ -95,14 +99,14 @@ local function encode(value, parts, resp3, booleans, depth)
         if map then encode(item, parts, resp3, booleans, depth + 1) end
       end
     else
-      while rawget(value, count + 1) ~= nil do
-        count = count + 1
-        encode(rawget(value, count), parts, resp3, booleans, depth + 1)
+      for index, item in ipairs(value) do
+        count = index
+        encode(item, parts, resp3, booleans, depth + 1)
       end
     end
     local mark = resp3 and members and (map and "%" or "~") or "*"
-    parts[place] = mark .. (map and not resp3 and 2 * count or count) .. "\r\n"
+    parts[place] = format("%s%d\r\n", mark, map and not resp3 and 2 * count or count)
   end
 end
 
-return { value_at = value_at, encode = encode }
+return { value_at = value_at, encode = encode, FREQUENT_VALUES = FREQUENT_VALUES }

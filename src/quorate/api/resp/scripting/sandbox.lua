@@ -106,37 +106,45 @@ local resp3 = false  -- The running script has called setresp(3).
 local commands_left, bytes_left = 0, 0  -- Counted here, because Python copies each argument, even a repeated one.
 local registered  -- While a library loads: the functions that it has registered, by name and in order.
 
-local function reply_to(arguments, count)
-  if count > FEW_ARGUMENTS then return call_store(resp3, arguments) end
-  if garbage("count") > ROOMY_KIB then return call_store(resp3, unpack(arguments, 1, count)) end
-  -- With this much free memory, a short reply fits. For a long one, Python makes room itself.
-  local reply, now = call_directly(resp3, unpack(arguments, 1, count))
-  if #reply > SHORT_BYTES then limit_memory() end
-  return reply, now
-end
+local value_at, FREQUENT_VALUES = replies.value_at, replies.FREQUENT_VALUES
 
-local function call(...)
-  local count = select("#", ...)
-  if count == 0 then return { err = "ERR Please specify at least one argument for this redis lib call" } end
-  if registered then error("redis.call cannot be used while a library loads", 0) end
-  local arguments = { ... }
-  for place = 1, count do
-    local argument = arguments[place]
-    local kind = type(argument)
-    if kind == "string" then
-      bytes_left = bytes_left - #argument
-    elseif kind == "number" then
-      arguments[place] = format("%.17g", argument)
-    else
-      return { err = "ERR Lua redis lib command arguments must be strings or integers" }
+-- Returns redis.call or redis.pcall, which differ only in what `fail` does with an error reply.
+local function command_caller(fail)
+  return function(...)
+    local arguments, count, size = { ... }, select("#", ...), 0
+    if count == 0 then return fail({ err = "ERR Please specify at least one argument for this redis lib call" }) end
+    if registered then error("redis.call cannot be used while a library loads", 0) end
+    for place = 1, count do
+      local argument = arguments[place]
+      local kind = type(argument)
+      if kind == "string" then
+        size = size + #argument
+      elseif kind == "number" then
+        local is_natural = argument > 0 and argument < 2 ^ 53 and argument % 1 == 0  -- "%d" is much faster.
+        arguments[place] = format(is_natural and "%d" or "%.17g", argument)
+      else
+        return fail({ err = "ERR Lua redis lib command arguments must be strings or integers" })
+      end
     end
+    commands_left, bytes_left = commands_left - 1, bytes_left - size
+    if bytes_left < 0 then sent_too_much() end
+    if commands_left < 0 or bytes_left < 0 then stop() end
+    local reply, now
+    if count > FEW_ARGUMENTS then
+      reply = call_store(resp3, arguments)
+    elseif garbage("count") > ROOMY_KIB then
+      reply = call_store(resp3, unpack(arguments, 1, count))
+    else  -- With this much free memory, a short reply fits. For a long one, Python makes room itself.
+      reply, now = call_directly(resp3, unpack(arguments, 1, count))
+      if #reply > SHORT_BYTES then limit_memory() end
+    end
+    if not now or now >= ask_at then check_time() end
+    local value = FREQUENT_VALUES[reply]
+    if value ~= nil then return value end
+    value = value_at(reply, 1)
+    if type(value) == "table" and value.err then return fail(value) end
+    return value
   end
-  commands_left = commands_left - 1
-  if bytes_left < 0 then sent_too_much() end
-  if commands_left < 0 or bytes_left < 0 then stop() end
-  local reply, now = reply_to(arguments, count)
-  if not now or now >= ask_at then check_time() end
-  return (replies.value_at(reply, 1))
 end
 
 local WRONG_ARGUMENTS = "ERR wrong number or type of arguments"
@@ -147,7 +155,8 @@ local redis = {
   log = function() end,
   set_repl = function() end,
   replicate_commands = function() return true end,
-  pcall = call,
+  call = command_caller(function(reply) error(reply, 0) end),
+  pcall = command_caller(function(reply) return reply end),
   status_reply = function(text) return type(text) == "string" and { ok = text } or { err = WRONG_ARGUMENTS } end,
   error_reply = function(text)
     if type(text) ~= "string" then return { err = WRONG_ARGUMENTS } end
@@ -166,11 +175,6 @@ local redis = {
     resp3 = version == 3
   end,
 }
-redis.call = function(...)
-  local reply = call(...)
-  if type(reply) == "table" and reply.err then error(reply, 0) end
-  return reply
-end
 
 redis.register_function = function(name, callback)
   if not registered then error("redis.register_function can only be called on FUNCTION LOAD command", 0) end

@@ -292,16 +292,18 @@ class LuaSandbox:
         """
         began = perf_counter()
         try:
-            reply = self._command_runner(list(given if type(given[0]) is bytes else given[0].values()), resp3)
+            reply = self._command_runner([*given] if type(given[0]) is bytes else [*given[0].values()], resp3)
         except Exception as error:
             reply = replies.error("ERR", f"an internal error has ended the command: {type(error).__name__}")
         now = perf_counter()
         if self._long_command_runner is None:  # Otherwise the command has run on another thread.
             self._lua_deadline += now - began
-        self._needs_steps = self._needs_steps or reply is NEEDS_STEPS or len(reply) > self._data_bytes_max
-        if len(reply) > self._data_bytes_max:
-            return replies.error("ERR", f"a script gets replies of at most {self._data_bytes_max // MIB} MiB"), now
-        if len(reply) > _SMALL_REPLY_BYTES:
+        if reply is NEEDS_STEPS:
+            self._needs_steps = True
+        elif len(reply) > _SMALL_REPLY_BYTES:
+            if len(reply) > self._data_bytes_max:
+                self._needs_steps = True
+                return replies.error("ERR", f"a script gets replies of at most {self._data_bytes_max // MIB} MiB"), now
             if self._long_command_runner is not None:
                 self._scale_memory_for(len(reply))
             self._set_memory_limit(self._state_bytes_max + _HEADROOM_BYTES)
