@@ -402,9 +402,11 @@ class _Batch:
             found = self._attempts.read_immediately(key, count, self._is_contended(key))
         if found is None or count > database.transaction_keys_max:
             return False
-        if self._held_bytes + size_of(found) > database.transaction_bytes_max:
+        size_bytes = size_of(found)
+        if self._held_bytes + size_bytes > database.transaction_bytes_max:
             return False
-        reads[key] = self._charge_read(found)
+        self._charge_memory(size_bytes)
+        reads[key] = found
         self._keys.append(key)
         return True
 

@@ -1,4 +1,4 @@
-"""The private copies of keys on which a transaction runs. Read `workspace` first, then `drafts`.
+"""The private copies of keys on which a transaction runs. Read `workspace` first, then `drafts` and `draft_puts`.
 
 Nothing here writes to the node: `data.transactions` commits what the drafts have recorded.
 """

@@ -1,58 +1,66 @@
-"""A draft records what a transaction has written to one key, and turns that into a single put.
-
-The put contains only what the commands wrote. It has no TTL unless a command set one, so the store treats the key's TTL
-exactly as if the commands had run alone.
-"""
+"""A draft records what a transaction has written to one key. `draft_puts` turns it into a single put."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from typing import Final
-
-import msgspec
 from msgspec.structs import replace
 
-from quorate.base.errors import CallerError
 from quorate.base.keyspace import key_hash
-from quorate.base.limits import CHANGES_MAX, CHANGES_PER_STEP_MAX, COLLECTION_READ_BYTES_MAX, ELEMENTS_MAX
+from quorate.base.limits import CHANGES_PER_STEP_MAX
 from quorate.base.steps import Divided
-from quorate.data.keys import Key
-from quorate.data.ttls import BUCKET, expiry_after, string_put
+from quorate.data.ttls import BUCKET, expiry_after
 from quorate.data.workspaces.element_list import ElementList
-from quorate.dynamo.requests import GetResult
-from quorate.dynamo.versions.record import Element, Elements, Record
-from quorate.values.collections.members import READ_TOO_LARGE_ERROR, Members, PagedMembers
-from quorate.values.elements.changes import ADOPT, ASSIGN, CLEAR, DELETE, EXCHANGE, REMOVE, Change
-from quorate.values.elements.elements import COUNTER, EXPIRY
-from quorate.values.expiry.fields import assignments
+from quorate.dynamo.requests import GetResult, Outcome, PutResult
+from quorate.dynamo.versions.record import Record
+from quorate.values.elements.changes import ASSIGN, CLEAR, EXCHANGE, Change
+from quorate.values.elements.elements import COUNTER, EXPIRY, value_elements
 from quorate.values.expiry.key_epochs import has_live_value
-from quorate.values.pages.layout import ELEMENT_BYTES, size_of
+from quorate.values.pages.layout import join_elements
+from quorate.values.pages.long_edits import build_tree_in_steps
 from quorate.values.pages.page_set import PageSet
 from quorate.values.plain.results import got, record_of
+from quorate.values.registers.register_values import RegisterValue
 from quorate.values.requests import PutRequest
-
-_READ_PER_STEP: Final = 2_048
-"""How many members or changes are processed between two pauses."""
+from quorate.values.versions.contexts import context_of
 
 
-class Draft(msgspec.Struct, frozen=True):
-    """A key's state inside a transaction. It is immutable, so a savepoint only has to keep the previous draft."""
+class Draft:
+    """A key's state inside a transaction. Each write makes a new draft, so a savepoint only keeps the previous one."""
 
-    record: Record | None
-    """The key as the next command sees it."""
-    written: bool = False
-    """True if the transaction has written the key."""
-    replaced: bool = False
-    """True if the transaction has replaced or deleted the key, so that neither its old value nor its TTL remains."""
-    changes: list[Change] | None = None
-    changed: int = 0
-    """How many items at the start of `changes` belong to this draft. Later drafts share the list, and append to it."""
-    expiry_ms: int = BUCKET
-    """The expiry that a command has set; `BUCKET` if none has."""
-    element_list: ElementList | None = None
-    """If set, this list holds the collection's elements, and `record` has only the TTL and a few of them."""
-    edits: int = 0
-    """How many edits of `element_list` belong to this draft."""
+    __slots__ = ("changed", "changes", "edits", "element_list", "expiry_ms", "record", "replaced", "written")
+
+    def __init__(self, record: Record | None, written: bool, replaced: bool, expiry_ms: int) -> None:
+        self.record = record
+        """The key as the next command sees it."""
+        self.written = written
+        """True if the transaction has written the key."""
+        self.replaced = replaced
+        """True if the key was absent, replaced or deleted, so that neither its old value nor its TTL remains."""
+        self.expiry_ms = expiry_ms
+        """The expiry that a command has set; `BUCKET` if none has."""
+        self.changes: list[Change] = []
+        self.changed = 0
+        """How many items at the start of `changes` belong to this draft. Later drafts append to the same list."""
+        self.element_list: ElementList | None = None
+        """If set, this list holds the collection's elements, and `record` has only the TTL and a few of them."""
+        self.edits = 0
+        """How many edits of `element_list` belong to this draft."""
+
+    def with_record(self, record: Record | None, element_list: ElementList | None) -> Draft:
+        draft = Draft(record, self.written, self.replaced, self.expiry_ms)
+        draft.changes = self.changes
+        draft.changed = self.changed
+        if element_list is not None:
+            draft.element_list = element_list
+            draft.edits = element_list.edits
+        return draft
+
+    def plain_assignments(self) -> tuple[Change, ...]:
+        """The changes, if they only assign a few different members of the collection that was read. Otherwise ()."""
+        if self.replaced or self.expiry_ms != BUCKET or self.changed > CHANGES_PER_STEP_MAX:
+            return ()
+        changes = self.changes[: self.changed]
+        names = {one.name for one in changes if one.action == ASSIGN and not one.conditions and one.name != COUNTER}
+        return tuple(changes) if len(names) == len(changes) else ()
 
     def read(self, key: bytes, now_ms: int) -> GetResult:
         found = got(self.record, key_hash(key), now_ms)
@@ -71,142 +79,58 @@ class Draft(msgspec.Struct, frozen=True):
 def draft_of(found: GetResult, now_ms: int) -> Draft:
     """Return a key's first draft. The key may have expired since it was read."""
     record = record_of(found)
-    return Draft(record, replaced=record is None or not has_live_value(record, now_ms))
+    return Draft(record, False, record is None or not has_live_value(record, now_ms), BUCKET)
 
 
-def next_draft(draft: Draft, request: PutRequest, record: Record | None, now_ms: int) -> Draft:
-    """Return the draft that follows `draft` after `request` has changed the key to `record`."""
+def moved_into_pages(draft: Draft, pages: PageSet, fanout: int) -> Divided[Draft]:
+    """Move the collection in `draft` into a tree of pages, in steps."""
+    record = draft.full_record()
+    if record is None:
+        return draft
+    values = value_elements(record.elements)
+    top = yield from build_tree_in_steps(pages, values, fanout)
+    elements = join_elements(record.elements[: -len(values)], [top])
+    return draft.with_record(Record(record.clock, record.siblings, elements), None)
+
+
+def apply_to_open_form(value: RegisterValue, request: PutRequest) -> PutResult | None:
+    """Apply the usual changes to a key without pages, or return None. `RegisterValue` does not open such a key,
+    because an open value ignores the limits on its size. A workspace has checked them."""
+    changes = request.changes
+    if value.fanout or not changes or changes[0].name == EXPIRY or request.condition or request.operation:
+        return None
+    outcomes: list[Outcome] = []
+    opened = value.opened()
+    after = None if opened is None else opened.after(changes, outcomes)
+    if after is None:
+        return None
+    value.write_open_value(after)
+    siblings = 0 if value.record is None else len(value.record.siblings)
+    return PutResult(context_of(value.record, key_hash(request.key)), siblings, tuple(outcomes))
+
+
+def next_draft(
+    before: Draft, request: PutRequest, record: Record | None, element_list: ElementList | None, now_ms: int
+) -> Draft:
+    """Return the draft that follows `before` after `request` has changed the key to `record`."""
     if record is None or not has_live_value(record, now_ms):
-        return Draft(record, written=True, replaced=True)
+        return Draft(record, True, True, BUCKET)
     if not request.changes:
-        expiry_ms = request.expiry_ms or expiry_after(request.ttl_ms, now_ms)
-        return Draft(record, written=True, replaced=True, expiry_ms=expiry_ms)
+        return Draft(record, True, True, request.expiry_ms or expiry_after(request.ttl_ms, now_ms))
+    draft = before.with_record(record, element_list)
+    draft.written = True
     edits: list[Change] = []
     for change in request.changes:
         if change.action in (CLEAR, EXCHANGE):
-            draft = Draft(record, replaced=True)
+            draft = Draft(record, True, True, BUCKET)
         elif change.name == EXPIRY:
             assert isinstance(change.value, int), "an expiry is a time"
-            draft = replace(draft, expiry_ms=change.value)
+            draft.expiry_ms = change.value
         else:
             edits.append(change)
-    changes = draft.changes or []
-    changes[draft.changed :] = edits  # Overwrite any changes that a savepoint has rolled back.
-    return replace(draft, record=record, written=True, changes=changes, changed=len(changes))
-
-
-def put_for_draft(
-    key: Key, draft: Draft, found: GetResult, now_ms: int, pages: Callable[[], PageSet], may_adopt: bool = False
-) -> Divided[PutRequest | None]:
-    """Return the put that changes `found` into the draft, or None if there is nothing to write.
-
-    `may_adopt` allows the put to install a prebuilt tree of pages, which only the put that decides the transaction may
-    do. Raises `PagesMissing`, or `CallerError` if one put cannot hold the changes.
-    """
-    after = got(draft.full_record(), 0, now_ms)
-    if not after.found:
-        return PutRequest(*key, changes=DELETE) if found.found else None
-    expiry_ms, done = draft.expiry_ms, (draft.changes or [])[: draft.changed][::-1]
-    if len(done) > CHANGES_PER_STEP_MAX:
-        yield
-        if (yield from _are_independent_changes(done)):  # Send them unchanged, which needs no lookups.
-            return PutRequest(*key, changes=(*(DELETE if draft.replaced else ()), *done, *_expiry_changes(expiry_ms)))
-        yield
-    if not draft.replaced:
-        changes = yield from _net_changes(done, _open_members(found, pages), _open_members(after, pages))
-        if changes is not None:
-            return PutRequest(*key, changes=(*changes, *_expiry_changes(expiry_ms)))
-        if expiry_ms == BUCKET:
-            expiry_ms = found.own_expiry_ms
-    if after.collection is None:
-        string = after.siblings[-1]
-        return string_put(key, string.value, string.content_type, expiry_ms, now_ms)
-    if may_adopt and draft.replaced and len(done) == 1 and done[0].action == ADOPT:
-        return PutRequest(*key, changes=(*DELETE, *done, *_expiry_changes(expiry_ms)))
-    assigned = yield from _assign_all_members(_open_members(after, pages))
-    return PutRequest(*key, changes=(*DELETE, *assigned, *_expiry_changes(expiry_ms)))
-
-
-def _assign_all_members(members: Members) -> Divided[list[Change]]:
-    if len(members) > ELEMENTS_MAX:
-        raise CallerError(f"a transaction can change at most {ELEMENTS_MAX} members of one collection; split it")
-    assigned: list[Change] = []
-    step, size_bytes = min(_READ_PER_STEP, members.chunk_members()), 0
-    for begin in range(0, len(members), step):
-        if begin:
-            yield
-        elements = members.slice(begin, begin + step)
-        size_bytes = _add_size_and_check(size_bytes, elements)
-        assigned += assignments(elements)
-    return assigned
-
-
-def _add_size_and_check(size_bytes: int, elements: Iterable[Element]) -> int:
-    size_bytes += size_of(elements)
-    if size_bytes > COLLECTION_READ_BYTES_MAX + ELEMENT_BYTES * ELEMENTS_MAX:
-        raise CallerError(READ_TOO_LARGE_ERROR)
-    return size_bytes
-
-
-def _open_members(found: GetResult, pages: Callable[[], PageSet]) -> Members:
-    if found.collection is None:
-        return Members()
-    return PagedMembers(pages(), found.collection) if found.collection.is_paged else Members(found.collection.elements)
-
-
-def _are_independent_changes(changes: list[Change]) -> Divided[bool]:
-    """True if the changes fit into one put, each names a different member, and none depends on the old value."""
-    names: set[bytes] = set()
-    for begin in range(0, len(changes), _READ_PER_STEP):
-        part = changes[begin : begin + _READ_PER_STEP]
-        names.update([change.name for change in part if change.action in (ASSIGN, REMOVE) and not change.conditions])
-        if not len(names) == begin + len(part) <= ELEMENTS_MAX:
-            return False
-        yield
-    return True
-
-
-def _net_changes(changes: list[Change], before: Members, after: Members) -> Divided[list[Change] | None]:
-    """Reduce `changes`, which are listed latest first, to their net effect. Returns None if the result does not fit
-    into one put."""
-    additions: list[Change] = []
-    names: set[bytes] = set()
-    for begin in range(0, len(changes), _READ_PER_STEP):
-        if begin:
-            yield
-        for change in changes[begin : begin + _READ_PER_STEP]:
-            if change.name == COUNTER:
-                additions.append(change)
-            else:
-                names.add(change.name)
-    additions.reverse()
-    if len(names) + len(additions) >= CHANGES_MAX or len(additions) > CHANGES_PER_STEP_MAX:
-        return None
-    if not after:
-        return additions
-    if len(names) > _READ_PER_STEP:
-        yield
-    edits: list[Change] = []
-    ordered, any_exists, size_bytes = sorted(names), False, 0
-    for begin in range(0, len(ordered), CHANGES_PER_STEP_MAX):
-        if begin:
-            yield
-        part = ordered[begin : begin + CHANGES_PER_STEP_MAX]
-        written = after.all_named(part)
-        if len(ordered) > len(part):  # Add up the sizes only if there are several parts. A read limits a single part.
-            size_bytes = _add_size_and_check(size_bytes, [element for elements in written for element in elements])
-        any_exists = any_exists or any(written) or any(before.all_named(part))
-        edits += [_element_change(elements, name) for name, elements in zip(part, written, strict=True)]
-    if names and not any_exists:
-        # Every added member was removed again. Rewrite one existing member, so that the transaction still aborts a
-        # WATCH and restarts the bucket's TTL.
-        return list(assignments(after.slice(0, 1)))
-    return edits
-
-
-def _element_change(found: Elements, name: bytes) -> Change:
-    return next(assignments(found)) if found else Change(REMOVE, name)
-
-
-def _expiry_changes(expiry_ms: int) -> tuple[Change, ...]:
-    return () if expiry_ms == BUCKET else (Change(ASSIGN, EXPIRY, expiry_ms),)
+    if draft.changed:
+        draft.changes[draft.changed :] = edits  # Overwrite any changes that a savepoint has rolled back.
+    else:
+        draft.changes = edits
+    draft.changed = len(draft.changes)
+    return draft

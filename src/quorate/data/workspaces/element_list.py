@@ -7,9 +7,8 @@ keeps the key alive.
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Set
-from operator import attrgetter
+from bisect import bisect_left
+from collections.abc import Set
 from typing import Final
 
 from quorate.base.limits import ELEMENTS_BYTES_MAX, ELEMENTS_MAX
@@ -22,7 +21,6 @@ from quorate.values.requests import PutRequest
 ELEMENTS_MIN: Final = 32
 """A collection with fewer elements is cheaper to copy than to edit in place."""
 _ELEMENT_OVERHEAD_BYTES: Final = 40
-_name: Final = attrgetter("name")
 
 
 def edited_names(request: PutRequest) -> frozenset[bytes] | None:
@@ -44,7 +42,8 @@ class ElementList:
     def __init__(self, record: Record, now_ms: int) -> None:
         self._cached_tuple: Elements | None = without_expired_fields(value_elements(record.elements), now_ms)
         self.elements = list(self._cached_tuple)
-        self._size_bytes = _size_of(self.elements)
+        self._names = [element.name for element in self.elements]
+        self._size_bytes = _size_of(self._cached_tuple)
         self._edited_names: list[bytes] = []
         self._replaced_elements: list[Elements] = []
         """The undo log: the elements that each edit replaced. `_edited_names` is a separate list, because a list of
@@ -68,9 +67,10 @@ class ElementList:
 
     def partial_record(self, record: Record, names: Set[bytes]) -> Record:
         other = next(element.name for element in self.elements if element.name not in names)
-        elements = [
-            element for name in sorted(names | {other}) for element in self.elements[self._slice_for_name(name)]
-        ]
+        elements: list[Element] = []
+        for name in sorted([other, *names]):
+            begin, end = self._span_of(name)
+            elements += self.elements[begin:end]
         return _with_values(record, tuple(elements))
 
     def take_edits(self, partial_record: Record, names: Set[bytes]) -> None:
@@ -92,13 +92,18 @@ class ElementList:
     def full_record(self, partial_record: Record) -> Record:
         return _with_values(partial_record, self.as_tuple())
 
-    def _slice_for_name(self, name: bytes) -> slice:
-        return slice(bisect_left(self.elements, name, key=_name), bisect_right(self.elements, name, key=_name))
+    def _span_of(self, name: bytes) -> tuple[int, int]:
+        names = self._names
+        begin = end = 0 if names and names[0] == name else bisect_left(names, name)
+        while end < len(names) and names[end] == name:
+            end += 1
+        return begin, end
 
     def _replace_elements(self, name: bytes, elements: Elements) -> Elements:
-        span = self._slice_for_name(name)
-        before = tuple(self.elements[span])
-        self.elements[span] = list(elements)
+        begin, end = self._span_of(name)
+        before = tuple(self.elements[begin:end])
+        self.elements[begin:end] = list(elements)
+        self._names[begin:end] = [name] * len(elements)
         self._size_bytes += _size_of(elements) - _size_of(before)
         self._cached_tuple = None
         return before
@@ -109,11 +114,10 @@ def _with_values(record: Record, values: Elements) -> Record:
     return Record(record.clock, record.siblings, heads + values)
 
 
-def _size_of(elements: Iterable[Element | Change]) -> int:
+def _size_of(elements: tuple[Element | Change, ...]) -> int:
     """Return an upper bound on the size that counts against `ELEMENTS_BYTES_MAX`."""
-    return sum(
-        [
-            len(one.name) + _ELEMENT_OVERHEAD_BYTES + (len(one.value) if isinstance(one.value, bytes) else 0)
-            for one in elements
-        ]
-    )
+    size_bytes = 0
+    for one in elements:
+        value = one.value
+        size_bytes += len(one.name) + _ELEMENT_OVERHEAD_BYTES + (len(value) if isinstance(value, bytes) else 0)
+    return size_bytes

@@ -82,9 +82,11 @@ def record_of(found: GetResult) -> Record | None:
     if collection is None:
         return Record(clock, found.siblings[-1:]) if found.siblings else None
     own = found.own_expiry_ms >= 0
-    lifetime = Expiry(collection.hidden_before, collection.expiry_ms, own, bool(collection.hidden_before))
+    since = collection.hidden_before or 1  # A record without a creation time has no open form.
+    lifetime = Expiry(since, collection.expiry_ms, own, bool(collection.hidden_before))
     names = (LATEST, EXPIRY) if own else (LATEST,)
-    heads = tuple([Element(name, *collection.elements[0].dot, collection.time, lifetime) for name in names])
+    first = collection.elements[0]
+    heads = tuple([Element(name, first.actor, first.counter, collection.time, lifetime) for name in names])
     marks = [
         Element(OBSERVED_RESET + place.to_bytes(4, "big"), *heads[0].dot, collection.time, replace(mark, reset=True))
         for place, mark in enumerate(collection.marks)

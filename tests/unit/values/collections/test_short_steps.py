@@ -159,7 +159,7 @@ def test_a_transaction_with_large_writes_of_several_keys_does_not_block_the_even
 def test_a_large_write_after_many_small_ones_in_a_transaction_does_not_block_the_event_loop(
     watch: PageCounter, monkeypatch: pytest.MonkeyPatch
 ):
-    monkeypatch.setattr("quorate.data.workspaces.drafts._READ_PER_STEP", 64)
+    monkeypatch.setattr("quorate.data.workspaces.draft_puts._READ_PER_STEP", 64)
     monkeypatch.setattr("quorate.data.workspaces.workspace.PAGE_FANOUT", 4)
     cluster = cluster_of("none", fanout=4)
     redis, counts = client(cluster, 1), watch(cluster)
@@ -188,7 +188,7 @@ def test_a_transaction_of_many_commands_does_not_block_the_event_loop(monkeypatc
     monkeypatch.setattr("quorate.api.resp.batches._COMMANDS_PER_STEP", 100)
     cluster = cluster_of("none", fanout=32)
     planned = calls_per_turn(cluster, monkeypatch, "quorate.api.resp.batches", "_key_usage_of")
-    looked_up = calls_per_turn(cluster, monkeypatch, "quorate.data.workspaces.drafts", "_element_change")
+    looked_up = calls_per_turn(cluster, monkeypatch, "quorate.data.workspaces.draft_puts", "_element_change")
     redis = client(cluster, 1)
     redis.call("HSET", "b:k", 0, 0)
     commands = [["HINCRBY", "b:k", number, 2] for number in range(600)] + [["INCR", "b:n"]] * 300
