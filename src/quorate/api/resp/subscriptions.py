@@ -31,6 +31,8 @@ SENTINEL_CHANNELS: Final = frozenset(
 )
 """The channels and patterns of Sentinel clients. Every user may subscribe. Only admins may publish, because a message
 can send clients, with their passwords, to any address."""
+_LIBRARIES_MAX: Final = 64
+_LIBRARY_BYTES_MAX: Final = 64
 _KEYSPACE_PREFIX: Final = b"__key"
 _EVENT_CHANNEL_PREFIXES: Final = (b"__keyspace@", b"__keyevent@", b"__keyspace*", b"__keyevent*", b"__key*")
 _MESSAGE_TYPES_BY_KIND: Final = (b"message", b"pmessage", b"smessage")
@@ -71,6 +73,7 @@ def bucket_of(kind: int, name: bytes) -> bytes:
 class ReceiverState(Protocol):
     account: Account
     resp3: bool
+    library: dict[bytes, str]
 
 
 class Receiver(Protocol):
@@ -80,6 +83,11 @@ class Receiver(Protocol):
     def state(self) -> ReceiverState: ...
 
     def push(self, body: bytes) -> bool: ...
+
+
+def library_of(connection: Receiver) -> bytes:
+    """Return the client's library, without the suffix in a name such as `go-redis(,go1.25)`."""
+    return connection.state.library.get(b"lib-name", "").partition("(")[0].encode()[:_LIBRARY_BYTES_MAX]
 
 
 class Subscriber:
@@ -153,10 +161,11 @@ class Subscriptions:
     def use_channels(self, channels: Channels) -> None:
         self.channels = channels
 
-    def has_sentinel_listeners(self) -> bool:
-        """True if a client may act on the events of a Sentinel."""
-        has_channel = any(name in self.subscribers[kind] for kind in (CHANNEL, PATTERN) for name in SENTINEL_CHANNELS)
-        return has_channel or bool(self._patterns.matching_patterns(b"+switch-master"))
+    def sentinel_libraries(self) -> list[bytes]:
+        """Return the libraries of the clients that may act on a Sentinel's events. An unnamed one is empty."""
+        names = [*SENTINEL_CHANNELS, *self._patterns.matching_patterns(b"+switch-master")]
+        found = [one for kind in (CHANNEL, PATTERN) for name in names for one in self.subscribers[kind].get(name, ())]
+        return sorted({library_of(one.connection) for one in found})[:_LIBRARIES_MAX]
 
     def new_patterns(self) -> Patterns:
         return Patterns()

@@ -105,7 +105,7 @@ class Notifications(Protocol):
         """Report that keys may change without an announcement, now or in the next seconds."""
 
     def ask(self, question: list[bytes], reply: Callable[[list[bytes] | Failure], None], member: int = 0) -> None:
-        """Send `question` to the front end of `member`, even if it seems to be down. 0 means all reachable ones."""
+        """Send `question` to the front end of `member`, even if it seems down or has left. 0 means all reachable."""
 
     def ask_reachable(
         self, members: Sequence[int] | None, question: list[bytes], reply: Callable[[list[bytes] | Failure], None]

@@ -128,7 +128,7 @@ class DatabaseClients(Bursts):
         server = machine.front_ends[-1]
         assert machine.node is not None and isinstance(server, RespServer)
         machine.node.consensus.groups.preferred_leader = server.sentinel.preferred_leader
-        if number == 1 and not server.subscriptions.has_sentinel_listeners():
+        if number == 1 and not server.subscriptions.sentinel_libraries():
             # A master that hands its role back pauses its clients only if one of them listens.
             self._ports.connect(number).send([("SUBSCRIBE", "+switch-master")], lambda replies: None)
         return connection

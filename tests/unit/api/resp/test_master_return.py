@@ -1,7 +1,9 @@
-"""A restarted node gets its databases back from their Sentinel master, and no command is lost or runs twice."""
+"""A Sentinel master hands its databases over after a restart or a plan, and no command is lost or runs twice."""
 
 import pytest
 
+from quorate.interface.membership import Join, Leave
+from tests.support.protocols.cluster_client import server_of
 from tests.unit.api.resp.three_servers import RedisServers
 
 pytestmark = pytest.mark.extended
@@ -90,6 +92,68 @@ def test_a_client_that_sends_and_closes_during_the_pause_is_served():
     client.send("INCR n")
     client.connection.eof_received()
     assert cluster.read("GET n") == b"1"
+
+
+@pytest.mark.parametrize(("library", "after_ms", "runs"), [("", 40, 1), ("redis-py", 0, 1), ("ioredis", 40, 0)])
+def test_a_connected_client_that_sends_and_closes_is_served_unless_it_may_resend(library, after_ms, runs):
+    cluster = Restarted()
+    client = cluster.client(cluster.deputy, f"CLIENT SETINFO LIB-NAME {library}" if library else "PING")
+    cluster.until_returned()
+    client.wait(after_ms)
+    client.send("INCR n")
+    client.connection.eof_received()
+    assert cluster.read("EXISTS n") == runs
+
+
+class Follower:
+    """Increments a counter as go-redis would: at a switch, it drops its connection and resends."""
+
+    def __init__(self, cluster, sentinel, database):
+        self.cluster, self.database, self.name = cluster, database, f"mymaster-db{database}"
+        self.sentinel = cluster.client(sentinel)
+        self.counts, self.masters = [], []
+        self.connect(self.sentinel.call(f"SENTINEL GET-MASTER-ADDR-BY-NAME {self.name}")[1])
+        self.sentinel.call("SUBSCRIBE +switch-master")
+
+    def connect(self, port):
+        self.masters.append(int(port) - 7400)
+        self.client = self.cluster.client(self.masters[-1], resp3=False)
+        self.client.send(f"SELECT {self.database}")
+
+    def step(self):
+        for reply in self.client.pushes(0):
+            self.counts += [reply] * (reply != b"OK")
+            self.client.send("INCR n")
+        for name, *_, port in [event[-1].decode().split() for event in self.sentinel.pushes(0)]:
+            if name == self.name:
+                self.client.connection.eof_received()
+                self.connect(port)
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("change", ["join", "leave", "leave of the Sentinel"])
+def test_a_plan_switches_masters_without_repeating_a_command(change):
+    cluster = RedisServers(size=4, anti_entropy=True, as_redis=True)
+    cluster.run_until(lambda: not any(node.lacking() for node in cluster.nodes.values()), "all nodes are ready")
+    master, other, *_ = [one.number for one in cluster.servers[1].topology.view().candidates]
+    followers = [Follower(cluster, master if "Sentinel" in change else other, one) for one in (0, 12, 13, 14, 15)]
+    cluster.world.run(500)
+    if change == "join":
+        cluster.wait_to_join(5)
+    cluster.begin(other, Join("n5") if change == "join" else Leave(f"n{master}"))
+    steps_left = 60
+    for _ in range(1_000):
+        cluster.world.run(25)
+        cluster.servers |= {one: server_of(cluster, one) for one in cluster.nodes if one not in cluster.servers}
+        for follower in followers:
+            follower.step()
+        steps_left -= cluster.nodes[other].ring().transition is None
+        if not steps_left:
+            break
+    assert any(len(one.masters) > 1 for one in followers)
+    for one in followers:
+        assert one.counts == list(range(1, len(one.counts) + 1)) != []
+        assert change == "join" or one.masters[-1] != master
 
 
 def test_a_blocked_client_pops_nothing_during_the_pause_and_keeps_waiting():

@@ -180,6 +180,10 @@ class MasterChoice:
         is_up = all(self._store.reachable(one.number) for one in host)
         return preferred.number if is_up and self._topology.view().spreads_databases else 0
 
+    def has_failed(self, number: int) -> bool:
+        """True if a peer is unreachable, or was not ready at its last probe."""
+        return not self._store.reachable(number) or (number in self._reports and not self._is_ready(number))
+
     def on_claim(self, claim: Claim) -> None:
         self._adopt_if_newer(claim)
         self.choose_master()

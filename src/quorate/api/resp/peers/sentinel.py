@@ -13,8 +13,16 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from quorate.api.resp.peers.former_masters import FormerMasters
 from quorate.api.resp.peers.master_choice import CLAIM_QUESTION, MAIN_GROUP, Claim, MasterChoice
-from quorate.api.resp.peers.master_return import LISTENERS_QUESTION, RETURN_QUESTION, MasterReturn
+from quorate.api.resp.peers.master_return import (
+    LISTENERS_QUESTION,
+    NOT_PAUSED_YET,
+    PAUSE_QUESTION,
+    PAUSED_NOTICE,
+    RETURN_QUESTION,
+    MasterReturn,
+)
 from quorate.api.resp.peers.replica_roles import ReplicaRoles
 from quorate.api.resp.peers.topology import Topology
 from quorate.api.resp.subscriptions import Subscriptions
@@ -69,8 +77,16 @@ class Sentinel:
         self._has_clients = False
         self._is_finishing = False
         self._probe_task = tasks.add("sentinel", self._tick)
+        self._former = FormerMasters(store, clock, self._announce_kept_names)
         self._return = MasterReturn(
-            store, subscriptions, pause, lambda: list(self._choices.values()), clock, scheduler, tasks
+            store,
+            subscriptions,
+            pause,
+            lambda: list(self._choices.values()),
+            self._former.release,
+            clock,
+            scheduler,
+            tasks,
         )
 
     def watch(self) -> None:
@@ -93,6 +109,11 @@ class Sentinel:
             self._announcers[suffix] = _Announcer(self._subscriptions)
             self._store.notifications.ask([*_NAME_IN_USE, suffix.encode()], lambda answers: None)
         return self.choice_of(DATABASE_BY_SUFFIX[suffix])
+
+    def kept_master(self, name: str) -> Member | None:
+        """Return the former master, if `name` must still lead to it."""
+        announcer = self._announcers.get(name.removeprefix(self.name))
+        return announcer.master if announcer is not None and announcer.is_kept else None
 
     def when_all_chosen(self, resume: Callable[[None], None]) -> None:
         """Call `resume` once the master of every database is up to date, or after a short time."""
@@ -124,7 +145,9 @@ class Sentinel:
 
     def keep_role(self) -> None:
         """Stay a master during a stop, until `resign`. At a switch, go-redis would resend the commands in flight."""
-        self._is_finishing = any(not one.is_down and one.other_master() is None for one in self._choices.values())
+        is_master = any(not one.is_down and one.other_master() is None for one in self._choices.values())
+        self._is_finishing = is_master or self._return.is_requested
+        self._return.is_stopping = True
 
     def resign(self) -> None:
         """Make all nodes switch now, so that none sends this node's clients back to it."""
@@ -137,11 +160,15 @@ class Sentinel:
     def answer(self, question: list[bytes]) -> list[bytes]:
         """Answer a peer's question that begins with SENTINEL."""
         if question == LISTENERS_QUESTION:
-            return [b"YES"] if self._subscriptions.has_sentinel_listeners() else []
+            return self._subscriptions.sentinel_libraries()
+        if question == PAUSE_QUESTION:
+            return NOT_PAUSED_YET if self._keeps_names() else []
         numbers = tuple(int(word) for word in question[2:] if word.isdigit() and len(word) < 19)
         if question[:2] == RETURN_QUESTION:
             if len(numbers) >= 2 and numbers[2:] in self._choices:
                 self._choices[numbers[2:]].on_claim(Claim(*numbers[:2]))
+        elif question[:2] == PAUSED_NOTICE and numbers:
+            self._former.release(numbers[0])
         elif question[:2] == CLAIM_QUESTION:
             if numbers in self._groups():
                 return self._watch_group(numbers).answer_probe()
@@ -155,6 +182,9 @@ class Sentinel:
         elif self._main.is_candidate():
             self._watch_group(MAIN_GROUP)
         return [] if self._is_ready_here() else [b"UNREADY"]
+
+    def _keeps_names(self) -> bool:
+        return self._is_finishing or self._return.request_pause()
 
     def _is_ready_here(self) -> bool:
         return not self._tasks.stopped and (self._is_finishing or not self._store.lacking())
@@ -187,6 +217,7 @@ class Sentinel:
             choice.tick()
         if any(choice.has_just_given_up for choice in self._choices.values()):
             self._disconnect_clients()  # Many clients ask for the master only when they reconnect.
+        self._announce_kept_names()
         self._return.begin_if_due()
         return _PROBE_INTERVAL_MS
 
@@ -194,7 +225,25 @@ class Sentinel:
         groups = self._groups()
         for suffix, announcer in self._announcers.items():
             if groups[DATABASE_BY_SUFFIX[suffix]] == choice.group:
-                announcer.announce(self.name + suffix, choice)
+                announcer.is_kept = self._must_keep(announcer.master, choice)
+                if not announcer.is_kept:
+                    announcer.announce(self.name + suffix, choice)
+                elif announcer.master is not None and announcer.master.number != self._store.self_number():
+                    self._former.ask_to_pause(announcer.master.number)
+
+    def _announce_kept_names(self) -> None:
+        for suffix in [suffix for suffix, announcer in self._announcers.items() if announcer.is_kept]:
+            self._announce(self.choice_of(DATABASE_BY_SUFFIX[suffix]))
+
+    def _must_keep(self, former: Member | None, choice: MasterChoice) -> bool:
+        """True if a name cannot follow `choice` yet, because its `former` master may be running commands."""
+        if former is None or (choice.master is not None and choice.master.number == former.number):
+            return False
+        if not self._has_clients or self._former.is_released(former.number):
+            return False
+        return (
+            self._keeps_names() if former.number == self._store.self_number() else not choice.has_failed(former.number)
+        )
 
 
 class _Announcer:
@@ -202,16 +251,18 @@ class _Announcer:
 
     def __init__(self, subscriptions: Subscriptions) -> None:
         self._subscriptions = subscriptions
-        self._master: Member | None = None
+        self.master: Member | None = None
+        self.is_kept = False
+        """True while the switch from `master` waits (`former_masters`)."""
         self._is_down = True
         self._replicas: list[Member] = []
 
     def announce(self, name: str, choice: MasterChoice) -> None:
         if choice.master is None:
             return
-        if self._master is not None:
-            self._announce_master(name, self._master, choice.master, choice.is_down)
-        self._master = choice.master
+        if self.master is not None:
+            self._announce_master(name, self.master, choice.master, choice.is_down)
+        self.master = choice.master
         self._is_down = choice.is_down
         if choice.ready is not None:
             self._announce_replicas(name, choice.master, choice.ready)

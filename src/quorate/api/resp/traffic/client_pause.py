@@ -2,31 +2,32 @@
 
 At a switch, some clients close their connections, and resend all unanswered commands. So none of those may have run.
 The pause finds the end of each pipeline as `last_pipelines` does, but buffers further input instead of ignoring it.
-A client that leaves after the switch loses that input. All others only notice a delay.
+It drops that input if the client leaves because of the switch. All others only notice a delay.
+
+A client that sends and closes, like `nc`, will not resend, so its input must run. TCP shows no difference between the
+two. So a close counts as leaving only if the client's library is known to resend, or if that library listens for
+switches and the input came before the switch or crossed it. `api.client_presence` judges every other close.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final, Protocol, cast
 
+from quorate.api.resp.subscriptions import Receiver, library_of
 from quorate.api.resp.traffic.client import Client
 from quorate.api.resp.traffic.connection_limit import ConnectionLimit
 from quorate.api.resp.traffic.last_pipelines import SILENT_POLLS, WithholdingTransport
 
 _PATIENT_POLLS: Final = 15
 """After this many polls, a client that never falls silent is paused between two commands."""
+_RESENDING_LIBRARIES: Final = (b"go-redis", b"ioredis", b"node-redis", b"Lettuce")
 
 
-class _State(Protocol):
-    library: dict[bytes, str]
-
-
-class _Identity(Protocol):
+class _Identity(Receiver, Protocol):
     """The part of `RespConnection` that shows what kind of client it serves."""
 
-    state: _State
     subscriber: object
 
 
@@ -47,12 +48,19 @@ class ClientPause:
         paused = [self._advance(one) for one in list(self._connections.values()) if not one.pipeline.unordered]
         return all(paused)
 
-    def on_switch(self) -> None:
-        """Note who may resend. A client that sends and closes, like `nc`, will not, so its commands must still run."""
+    def on_switch(self, listeners: Sequence[bytes]) -> None:
+        """Note who may resend. `listeners` has the libraries of the clients that will hear of the switch."""
+        libraries = {*_RESENDING_LIBRARIES, *listeners}
         clients = [one for one in self._connections.values() if one.flow.is_held and not one.stranger]
-        self._possible_leavers = [one for one in clients if not one.flow.presence.has_closed()]
+        self._possible_leavers = [
+            one for one in clients if _library(one) in libraries and not one.flow.presence.has_closed()
+        ]
 
     def drop_leavers(self) -> None:
+        # Input that begins after the first poll was sent in spite of the switch, unless its client has stalled.
+        self._possible_leavers = [
+            one for one in self._possible_leavers if one.flow.is_unanswered or _library(one) in _RESENDING_LIBRARIES
+        ]
         for client in self._possible_leavers:
             if client.open and client.flow.presence.closed_ms >= client.flow.connected_ms:
                 client.kill()
@@ -93,8 +101,11 @@ class ClientPause:
 
 def _resends_pipelines(client: Client) -> bool:
     """True if the client's library drops its connections at a switch, and resends even a partly answered pipeline."""
-    identity = cast(_Identity, client)
-    return identity.subscriber is None and identity.state.library.get(b"lib-name", "").startswith("go-redis")
+    return cast(_Identity, client).subscriber is None and _library(client) == b"go-redis"
+
+
+def _library(client: Client) -> bytes:
+    return library_of(cast(_Identity, client))
 
 
 def _send_withheld_byte(client: Client) -> None:

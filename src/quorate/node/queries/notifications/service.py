@@ -338,26 +338,27 @@ class NotificationService:
 
     def ask(self, question: list[bytes], reply: Callable[[list[bytes] | Failure], None], member: int = 0) -> None:
         if member:
-            self._ask_front_ends([member], lambda _: True, question, reply)
+            known = [*self._view.other_numbers, *(one.number for one in self._view.ring.departed)]
+            is_peer = member in known and member != self._ports.number
+            self._ask_front_ends([member] if is_peer else [], lambda _: True, question, reply)
         else:
             self.ask_reachable(None, question, reply)
 
     def ask_reachable(
         self, members: Sequence[int] | None, question: list[bytes], reply: Callable[[list[bytes] | Failure], None]
     ) -> None:
-        self._ask_front_ends(members, self._peers.usable, question, reply)
+        asked = [one for one in self._view.other_numbers if members is None or one in members]
+        self._ask_front_ends(asked, self._peers.usable, question, reply)
 
     def _ask_front_ends(
         self,
-        members: Sequence[int] | None,
+        asked: Sequence[int],
         is_needed: Callable[[int], bool],
         question: list[bytes],
         reply: Callable[[list[bytes] | Failure], None],
     ) -> None:
-        asked = [one for one in self._view.other_numbers if members is None or one in members]
-
         def done(answers: Answers) -> None:
-            if missing := [one for one in asked if one not in answers and is_needed(one)]:
+            if missing := [one for one in asked if one not in answers and one in self._view.names and is_needed(one)]:
                 reply(self._peers.failure("unavailable", "a node did not report its subscribers; try again", missing))
             else:
                 reply([word for _, answer in sorted(answers.items()) for word in answer.words])

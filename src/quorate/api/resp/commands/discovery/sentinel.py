@@ -41,7 +41,7 @@ async def _run_sentinel_command(call: Call, arguments: list[bytes]) -> bytes:
         case [b"MYID"]:
             found = server.topology.own_id()
         case [b"GET-MASTER-ADDR-BY-NAME", _]:
-            master = choice.named_master()
+            master = server.sentinel.kept_master(name) or choice.named_master()
             if master is None:
                 return replies.null_array(call.resp3)  # A null reply makes most clients ask their next Sentinel.
             found = list(map(str, split_address(master.client_address)))
@@ -88,8 +88,10 @@ async def _describe_databases(server: RespListener) -> list[dict[str, str]]:
 
 
 async def _list_replicas(call: Call, name: str, choice: MasterChoice) -> list[dict[str, str]]:
+    kept = call.server.sentinel.kept_master(name)
+    others = [one for one in choice.possible_replicas() if one != kept]
     replicas: list[Member] = await steps.Wait(
-        partial(call.server.sentinel.roles.announce_reader, call.state.address, choice.possible_replicas())
+        partial(call.server.sentinel.roles.announce_reader, call.state.address, others)
     )
     master = _describe_master(call.server, name, choice)
     link = {
@@ -118,7 +120,9 @@ def _describe_master(server: RespListener, name: str, choice: MasterChoice) -> d
     view = server.topology.view()
     master = choice.probable_master() if choice.is_deciding else choice.named_master()
     is_down = master is None if choice.is_deciding else choice.is_down
-    return _describe_member(master or choice.master or choice.candidates()[0], "master", is_down) | {
+    return _describe_member(
+        server.sentinel.kept_master(name) or master or choice.master or choice.candidates()[0], "master", is_down
+    ) | {
         "name": name,
         "role-reported": "master",
         "config-epoch": str(view.ring.version + choice.claim.epoch),
