@@ -39,6 +39,7 @@ def test_hosts_return_as_themselves_with_other_numbers_of_workers(tmp_path, way)
             return [(one["name"], one["host"]) for one in json.loads(h1.cli("members", "--json"))["candidates"]]
 
         eventually("its other worker waits", lambda: waiting() == [("h2.2", "h2")])
+        assert "restarting it" not in h2.process.log()
         h1.process.terminate()
         with h3.redis() as client:
             assert client.mget(keys) == [b"1"] * len(keys)

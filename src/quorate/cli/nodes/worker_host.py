@@ -4,7 +4,7 @@ Each worker is an ordinary `quorate start` with its own name, directory and cons
 a member in one of these ways:
 
     a new host                          founds a cluster of its workers, as `quorate up` does
-    --cluster FILE                      becomes the members n4.1, n4.2, … of that file, if the host is n4
+    --cluster FILE                      becomes the members n4.1, n4.2, … of that file; any others wait to join
     --join HOST:PORT                    each worker waits; `quorate join n4` adds all of them in one plan
     --peers HOST:PORT,…                 the workers of all these hosts found a cluster
     a worker that lost its directory    resumes its identity from the other workers' cluster file, and is refilled
@@ -300,8 +300,14 @@ class WorkerHost:
             return _of_first_worker(standing.listen, index), _of_first_worker(told, index)
         cluster = given_cluster(self.configuration) or read_cluster_file(self.directory.cluster_path)
         password = self.configuration.password or (cluster.password if cluster else "")
+        settings = self.configuration
+        if (outgrown := self._outgrown_cluster()) is not None:
+            index, member = next(iter(outgrown.workers.items()))
+            told = _of_first_worker({kind: getattr(member, f"{kind}_address") for kind in PORT_KINDS}, index)
+            unset = [kind for kind in PORT_KINDS if not getattr(settings, f"{kind}_listen")]
+            settings = replace(settings, **{f"{kind}_listen": told[kind] for kind in unset})
         try:
-            return addresses_of_new_node(self.configuration, password)
+            return addresses_of_new_node(settings, password)
         except StartupError as error:
             raise next(iter(errors), error) from None
 
@@ -330,6 +336,8 @@ class WorkerHost:
                 # The empty strings override `join` and `peers` in the configuration file.
                 return {"cluster": str(newest.path), "join": "", "peers": ""}
             return _added_worker_options(newest)
+        if (outgrown := self._outgrown_cluster()) is not None and index not in outgrown.workers:
+            return _added_worker_options(outgrown)
         if not given and not is_candidate:
             raise StartupError(
                 f"{worker_name(self.name, index)} is not a member yet, but the host's other workers are. Add --join "
@@ -347,7 +355,17 @@ class WorkerHost:
         if not files:
             return None
         path = max(files, key=lambda path: files[path].ring.version)
-        members = files[path].ring.members
+        return self._with_own_workers(path, files[path].ring.members)
+
+    def _outgrown_cluster(self) -> _KnownCluster | None:
+        """Return the file of `--cluster`, if that is the only way in, and has some but not all of the workers."""
+        configuration = self.configuration
+        if configuration.join or configuration.peers or (file := given_cluster(configuration)) is None:
+            return None
+        known = self._with_own_workers(Path(configuration.cluster), file.ring.members)
+        return known if known.workers and set(range(1, self.workers + 1)) - known.workers.keys() else None
+
+    def _with_own_workers(self, path: Path, members: list[Member]) -> _KnownCluster:
         indexes = {worker_name(self.name, index): index for index in _ALL_INDEXES}
         indexes[self.name] = 1  # The ring has that name until the worker has announced its new one.
         return _KnownCluster(path, members, {indexes[one.name]: one for one in members if one.name in indexes})

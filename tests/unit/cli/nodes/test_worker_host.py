@@ -202,6 +202,16 @@ def test_an_added_worker_joins_with_the_labels_and_next_ports_of_its_host(tmp_pa
     assert [host.needs_join(index) for index in host.indexes()] == [False, False, True]
 
 
+def test_a_worker_that_the_given_cluster_file_lacks_asks_to_join_at_its_first_start(tmp_path, made) -> None:
+    listen = listen_addresses()
+    host_in(tmp_path / "lost", made, workers=2, host="box", **listen)
+    host = host_in(tmp_path / "new", made, name="n1", workers=3, cluster=str(tmp_path / "lost" / "cluster.json"))
+    assert "--join" not in worker_options(host, 2)
+    added = worker_options(host, 3)
+    assert added["--host"] == "box" and listen["peer_listen"] in added["--join"].split(",")
+    assert port_of(added["--client-listen"]) == port_of(listen["client_listen"]) + 2
+
+
 def test_a_host_does_not_grow_onto_a_port_that_is_in_use(tmp_path, made) -> None:
     listen = listen_addresses()
     become_member(host_in(tmp_path, made, workers=2, new_cluster=True, **listen), 1)
