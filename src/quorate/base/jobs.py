@@ -2,12 +2,13 @@
 module derives the rate and the time left.
 
 The rate covers the last minute or so, up to the moment of the report. So it follows a change of load, and falls to
-zero if the job is stuck.
+zero if the job is stuck. In that first minute, only a near end is predicted, because many jobs begin with a trickle.
 """
 
 from __future__ import annotations
 
 from collections import deque
+from math import inf
 from typing import Final, Literal
 
 import msgspec
@@ -65,7 +66,14 @@ class Job:
         since_ms, done_then = self._samples[0]
         rate = 1000 * (self._done - done_then) / (now_ms - since_ms) if now_ms > since_ms else 0.0
         left_s = round((self._total - self._done) / rate, 1) if rate and self._total is not None else None
+        if left_s is not None and left_s > _horizon_s((now_ms - since_ms) / 1000):
+            left_s = None
         return JobReport(self._name, self._subject, self.unit, self._done, self._total, round(rate, 3), left_s)
+
+
+def _horizon_s(measured_s: float) -> float:
+    """How far a rate is extrapolated: 30 s after three seconds of work, and 15 minutes after thirty."""
+    return inf if 1000 * measured_s >= RATE_WINDOW_MS else measured_s * max(10.0, measured_s)
 
 
 class Walk:

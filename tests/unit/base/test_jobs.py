@@ -16,6 +16,11 @@ def test_a_resumed_job_does_not_count_earlier_work_as_speed():
     assert job_with([10] * 10, done=9_000).report(10_000).seconds_left == 90
 
 
+def test_a_slow_start_predicts_nothing_unless_it_lasts():
+    assert job_with([1] * 20).report(20_000).seconds_left is None
+    assert job_with([1] * 60).report(60_000).seconds_left == 9_940
+
+
 def test_the_rate_follows_a_slowdown():
     assert job_with([50] * 100 + [5] * 100).report(200_000).rate_per_s == 5
 

@@ -108,8 +108,8 @@ class TransferProgress(Component):
         job = self._jobs.find(name)
         if job is not None and job.rate_per_s and now_ms - transfer.logged_ms >= LOG_INTERVAL_MS:
             transfer.logged_ms = now_ms
-            figures = (job.done, job.total, job.unit, job.rate_per_s, job.seconds_left)
-            log.info("%s: %d of %d %s, %.0f a second, about %.0f s left", name, *figures)
+            left = "" if job.seconds_left is None else f", about {job.seconds_left:.0f} s left"
+            log.info("%s: %d of %d %s, %.0f a second%s", name, job.done, job.total, job.unit, job.rate_per_s, left)
 
     async def _ask_for_sizes(self, transfer: _Transfer) -> None:
         peers = [one for one in self._view.other_numbers if one not in transfer.answered and self._peers.usable(one)]
