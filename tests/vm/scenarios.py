@@ -66,7 +66,7 @@ def workers(cluster: Cluster) -> None:
         cluster.desk.run("kill -KILL $(head -1 /var/lib/quorate/h2.2/lock)")
         cluster.desk.run("time timeout 15 sh -c 'until curl -fs http://127.0.0.1:7502/readyz; do sleep 0.2; done'")
         cluster.desk.run(f"sed -i 's/^workers = 2/workers = 3/' {CONFIGURATION}; systemctl reload quorate")
-        cluster.operate("until quorate members | grep h2.3; do sleep 1; done; quorate join h2 --yes")
+        cluster.operate("until quorate members --workers | grep h2.3; do sleep 1; done; quorate join h2 --yes")
         cluster.desk.run("systemctl restart quorate; until curl -fs http://127.0.0.1:7500/readyz; do sleep 1; done")
     load.check_stored()
     cluster.h1.run(block("backup", "systemctl enable"))

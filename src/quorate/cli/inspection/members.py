@@ -7,11 +7,14 @@ from collections import Counter
 from typing import Any
 
 import click
+from rich.text import Text
 
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.inspection.problems import state_lines
+from quorate.cli.inspection.status_table import host_state_text
 from quorate.cli.output import regions
-from quorate.cli.output.tables import coloured_state, duration_text, show_document, show_line, show_table
+from quorate.cli.output.hosts import addresses_text, names_by_host, rows_by_host
+from quorate.cli.output.tables import duration_text, show_document, show_line, show_table
 from quorate.metadata.placement.regions import format_region
 from quorate.metadata.workers import by_host
 
@@ -25,19 +28,21 @@ _STAGE_DESCRIPTIONS = {
     1: "writes go to the old and new replicas, reads to the old",
     2: "writes go to the old and new replicas, reads to the new",
 }
+_workers_option = click.option("--workers", "all_workers", is_flag=True, help="Show every worker below its host.")
 
 
 @click.command("members", epilog="\b\nExamples:\n  quorate members\n  quorate members --json | jq '.candidates[].name'")
+@_workers_option
 @node_options
-def members_command(cluster: Cluster, as_json: bool) -> None:
-    """List the members, and the nodes that are waiting for `quorate join`.
+def members_command(cluster: Cluster, as_json: bool, all_workers: bool) -> None:
+    """List the hosts of the cluster, and those that are waiting for `quorate join`.
 
     "state" is the member's state as the node that answers sees it; "ring" is the ring version that the member uses.
     """
-    show_document(cluster.document("KV.MEMBERS"), as_json, _print_members)
+    show_document(cluster.document("KV.MEMBERS"), as_json, lambda found: _print_members(found, all_workers))
 
 
-def _print_members(document: dict[str, Any]) -> None:
+def _print_members(document: dict[str, Any], all_workers: bool) -> None:
     click.echo(f"ring version {document['ring_version']}")
     if "deciding_region" in document:
         show_line(f"deciding region: {format_region(document['deciding_region'])}")
@@ -47,28 +52,24 @@ def _print_members(document: dict[str, Any]) -> None:
     for member in members:
         if member["reason"]:
             reasons.setdefault((member["state"], member["reason"]), []).append(member["name"])
-    for line in state_lines(reasons):
+    everybody = [one["name"] for one in members]
+    for line in state_lines({reason: names_by_host(names, everybody) for reason, names in reasons.items()}):
         show_line(line)
     rows = [
-        (
-            one["name"],
-            coloured_state(one["state"]),
-            *regions.region_cell(one, region),
-            *_node_cells(one, _MEMBER_COLUMNS),
-        )
-        for one in members
+        (name, _state_cell(nodes), *regions.region_cell(nodes[0], region), *_cells(nodes, _MEMBER_COLUMNS))
+        for name, nodes in rows_by_host(members, all_workers)
     ]
     show_table(("node", "state", *region, *_MEMBER_COLUMNS), rows, by_importance=True)
     if document["candidates"]:
         click.echo("waiting for `quorate join NODE`:")
         rows = [
             (
-                one["name"],
-                *regions.region_cell(one, region),
-                *_node_cells(one, _CANDIDATE_COLUMNS),
-                _format_time_ago(one["heard_s_ago"]),
+                name,
+                *regions.region_cell(nodes[0], region),
+                *_cells(nodes, _CANDIDATE_COLUMNS),
+                _format_time_ago(max(one["heard_s_ago"] for one in nodes)),
             )
-            for one in document["candidates"]
+            for name, nodes in rows_by_host(document["candidates"], all_workers)
         ]
         show_table(("node", *region, *_CANDIDATE_COLUMNS, "heard of"), rows, by_importance=True)
     if spares := [one for one in document["candidates"] if one.get("spare")]:
@@ -78,8 +79,24 @@ def _print_members(document: dict[str, Any]) -> None:
         click.echo(f"{len(document['departed'])} members have left; --json lists their ids")
 
 
-def _node_cells(node: dict[str, Any], columns: tuple[str, ...]) -> list[object]:
-    return [None if (value := node[_FIELDS_BY_COLUMN.get(title, title)]) == "" else value for title in columns]
+def _state_cell(nodes: list[dict[str, Any]]) -> Text:
+    return host_state_text([one["state"] for one in nodes])
+
+
+def _cells(nodes: list[dict[str, Any]], columns: tuple[str, ...]) -> list[object]:
+    return [_cell(title, [one[_FIELDS_BY_COLUMN.get(title, title)] for one in nodes]) for title in columns]
+
+
+def _cell(title: str, values: list[Any]) -> object:
+    """Combine the `values` of a host's workers."""
+    if title == "owns":
+        return sum(values)
+    if title in ("clients", "peers"):
+        return addresses_text(values)
+    known = [one for one in dict.fromkeys(values) if one not in ("", None)]
+    if len(known) > 1:
+        return None if title in ("number", "id") else ", ".join(map(str, known))
+    return known[0] if known else None
 
 
 def _format_time_ago(seconds: float) -> str:
@@ -87,9 +104,10 @@ def _format_time_ago(seconds: float) -> str:
 
 
 @click.command("ring", epilog="\b\nExample:\n  quorate ring --json | jq .owners")
+@_workers_option
 @node_options
-def ring_command(cluster: Cluster, as_json: bool) -> None:
-    """Show the share of the ring that each node owns.
+def ring_command(cluster: Cluster, as_json: bool, all_workers: bool) -> None:
+    """Show the share of the ring that each host owns.
 
     While a change of membership is in progress, partitions and weights are shown as before → after. --json prints the
     whole ring, with the change under "transition".
@@ -98,10 +116,10 @@ def ring_command(cluster: Cluster, as_json: bool) -> None:
     if as_json:
         click.echo(json.dumps(ring))
         return
-    show_document(ring, as_json, print_ring)
+    show_document(ring, as_json, lambda found: print_ring(found, all_workers))
 
 
-def print_ring(ring: dict[str, Any]) -> None:
+def print_ring(ring: dict[str, Any], all_workers: bool = False) -> None:
     """Print a KV.RING document as a table. Each node's share is relative to its region. If a change is in progress, the
     table shows the shares after it."""
     transition = ring.get("transition")
@@ -124,16 +142,15 @@ def print_ring(ring: dict[str, Any]) -> None:
     for member in after["members"]:
         total[member.get("region", "")] += member["weight"]
     rows = []
-    for member in members:
-        number = member["number"]
-        tokens = owned[1][number]
-        fair = partitions * weights[1].get(number, 0) / max(1, total[member.get("region", "")])
+    for name, nodes in rows_by_host(members, all_workers):
+        numbers = [one["number"] for one in nodes]
+        tokens_before, tokens = (sum(side[number] for number in numbers) for side in owned)
+        host_weight = sum(weights[1].get(number, 0) for number in numbers)
+        fair = partitions * host_weight / max(1, total[nodes[0].get("region", "")])
         of_fair = f"{tokens / fair:.1%}" if fair else None
-        shares = _before_and_after(owned[0][number], tokens), f"{tokens / partitions:.1%}", of_fair
-        weight = _before_and_after(weights[0].get(number), weights[1].get(number))
-        rows.append(
-            (member["name"], *regions.region_cell(member, region), *shares, weight, *_node_cells(member, _RING_COLUMNS))
-        )
+        shares = _before_and_after(tokens_before, tokens), f"{tokens / partitions:.1%}", of_fair
+        weight = _cell("weight", [_before_and_after(weights[0].get(one), weights[1].get(one)) for one in numbers])
+        rows.append((name, *regions.region_cell(nodes[0], region), *shares, weight, *_cells(nodes, _RING_COLUMNS)))
     titles = ("node", *region, "partitions", "share", "of its fair share", "weight", *_RING_COLUMNS)
     show_table(titles, rows, by_importance=True)
 

@@ -44,7 +44,7 @@ def status_row(name: str, members: list[MemberStatus], health: Mapping[str, Peer
     reports = [member.report for member in members]
     row: Row = {
         "node": name,
-        "state": _reported_state_text(reports),
+        "state": host_state_text([one.state for one in reports]),
         "seen as": _worst_health_text([health[member.name] for member in members if member.name in health]),
         "live": _total_size_text([one.live_bytes for one in reports]),
         "dead": _total_size_text([one.dead_bytes for one in reports]),
@@ -93,14 +93,14 @@ def _slowest_latency_text(reports: list[NodeReport], kind: str) -> str | None:
     return f"{slowest_ms:.3g}" if slowest_ms < 100 else f"{slowest_ms:.0f}"
 
 
-def _reported_state_text(reports: list[NodeReport]) -> Text:
-    if len(reports) == 1:
-        return coloured_state(reports[0].state)
-    other = [one.state for one in reports if one.state != "up"]
-    up = len(reports) - len(other)
+def host_state_text(states: list[str]) -> Text:
+    if len(states) == 1:
+        return coloured_state(states[0])
+    other = [one for one in states if one != "up"]
+    up = len(states) - len(other)
     if not other:
         return coloured_state("up") + f" ({up} of {up})"
-    return coloured_state("degraded" if up else other[0]) + f" ({up} of {len(reports)} up)"
+    return coloured_state("degraded" if up else other[0]) + f" ({up} of {len(states)} up)"
 
 
 def _worst_health_text(peers: list[PeerHealth]) -> Text:

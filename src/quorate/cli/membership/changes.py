@@ -41,7 +41,6 @@ PLANS_MAX = 20
 """The most times that a command makes a plan. It needs a new one whenever the ring changes before the commit."""
 
 CHANGE_SEEN_WITHIN_S = 3.0
-_SHARE_FIELDS = ("owns_before", "owns_after", "copies_before", "copies_after")
 FLOWS_SHOWN_MAX = 20
 
 
@@ -358,15 +357,16 @@ def _plan_hosts(members: list[dict[str, Any]]) -> list[tuple[str, list[dict[str,
 
 def _print_members(members: list[dict[str, Any]]) -> None:
     owned = max(1, sum(member["owns_after"] for member in members))
-    size_fields = ("bytes_before", "bytes_after") if any(one.get("bytes_after") for one in members) else ()
+    # Copies of partitions mislead: a database that is kept together counts in full, even if it is empty.
+    has_sizes = any(one.get("bytes_after") for one in members)
+    fields = ("owns_before", "owns_after", *(("bytes_before", "bytes_after") if has_sizes else ()))
     rows = []
     for host, workers in _plan_hosts(members):
         weight = ", ".join(dict.fromkeys(str(one["weight"]) for one in workers))
-        before, after, *copies = (sum(one[field] for one in workers) for field in _SHARE_FIELDS)
-        sizes = [size_text(sum(one[field] for one in workers)) for field in size_fields]
-        rows.append((host, weight, before, after, f"{after / owned:.1%}", *copies, *sizes))
-    titles = ("node", "weight", "owns before", "after", "of all", "copies before", "after")
-    show_table((*titles, "data before", "after") if size_fields else titles, rows)
+        before, after, *sizes = (sum(one[field] for one in workers) for field in fields)
+        rows.append((host, weight, before, after, f"{after / owned:.1%}", *map(size_text, sizes)))
+    titles = ("node", "weight", "owns before", "after", "of all")
+    show_table((*titles, "data before", "after") if has_sizes else titles, rows)
 
 
 def _print_flows(node_flows: list[dict[str, Any]], members: list[dict[str, Any]]) -> None:

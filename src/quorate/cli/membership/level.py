@@ -11,6 +11,7 @@ from quorate.base.errors import CallerError
 from quorate.base.reply_codes import ReplyCode, code_of
 from quorate.cli.common.options import check_can_confirm, confirm, yes_option
 from quorate.cli.connections.link import Cluster, node_options
+from quorate.cli.output.hosts import names_by_host
 from quorate.cli.output.tables import names_text, show_document, show_line
 
 
@@ -22,7 +23,7 @@ def level_command() -> None:
 @level_command.command("show")
 @node_options
 def show_command(cluster: Cluster, as_json: bool) -> None:
-    """Show the feature level, and the highest level that each member supports."""
+    """Show the feature level, and the highest level that each host supports."""
     show_document(_send_level_command(cluster, "SHOW"), as_json, _print_levels)
 
 
@@ -60,7 +61,8 @@ def _print_levels(document: dict[str, Any]) -> None:
     for name, level in document["supported"].items():
         members.setdefault(level, []).append(name)
     for level, names in members.items():
-        show_line(f"{names_text(names)}: {'no answer' if level is None else f'up to level {level}'}")
+        hosts = names_by_host(names, list(document["supported"]))
+        show_line(f"{names_text(hosts)}: {'no answer' if level is None else f'up to level {level}'}")
     _print_majority_change(document)
 
 

@@ -17,9 +17,10 @@ from quorate.base.plain_text import printable, printable_line
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.connections.running_jobs import fetch_jobs, watch_jobs
+from quorate.cli.output.hosts import names_by_host
 from quorate.cli.output.jobs import job_bar, print_jobs, slowest_progress
 from quorate.cli.output.tables import duration_text, show_document, show_line, show_message, show_table, size_text
-from quorate.metadata.workers import by_host, split_worker_name
+from quorate.metadata.workers import split_worker_name
 
 WAITS_SHOWN_MAX = 20
 RANGES_LENGTH_MAX = 40
@@ -132,23 +133,15 @@ def _member_progress_row(member: dict[str, Any]) -> list[object]:
 
 def change_text(document: dict[str, Any]) -> str:
     """Describe the members or buckets that a plan changes, such as "n4 joins, n1 leaves"."""
-    parts = [f"{name} joins" for name in _host_names(document, "joining")]
-    parts += [f"{name} leaves" for name in _host_names(document, "leaving")]
+    members = [one["name"] for one in document.get("members", [])]
+    parts = [f"{name} joins" for name in names_by_host(document["joining"], members)]
+    parts += [f"{name} leaves" for name in names_by_host(document["leaving"], members)]
     buckets = document.get("buckets", [])
     changed = [change for change in buckets if not _only_moves(change)]
     parts += map(bucket_text, changed[:BUCKETS_SHOWN_MAX])
     if len(changed) > BUCKETS_SHOWN_MAX:
         parts.append("more buckets change")
     return ", ".join(parts) or ("databases or buckets move" if buckets else "weights, hosts or zones change")
-
-
-def _host_names(document: dict[str, Any], side: str) -> list[str]:
-    """Name the members on one side of a plan, by their host if all its workers are included."""
-    short = {name: name for name in document[side]}
-    for host, workers in by_host([one["name"] for one in document.get("members", [])], lambda name: (name, "")):
-        if all(name in short for name in workers):
-            short |= dict.fromkeys(workers, host)
-    return list(dict.fromkeys(short.values()))
 
 
 def _only_moves(change: dict[str, Any]) -> bool:

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from quorate.base.errors import CallerError
+from quorate.metadata.workers import by_host
 from quorate.net.address import join_address, split_address
 
 _HOST_NAME_FIELDS = ("name", "host", "client_address", "peer_address")
@@ -25,6 +26,25 @@ def host_lines(hosts: Sequence[tuple[str, Sequence[Mapping[str, str]]]]) -> list
         + "  ".join(f"{label} {addresses_text([listen[what] for listen in those])}" for what, label in labels.items())
         for name, those in hosts
     ]
+
+
+def rows_by_host(nodes: Sequence[dict[str, Any]], all_workers: bool) -> list[tuple[str, list[dict[str, Any]]]]:
+    """Return the label and the nodes of each row of a table: a host, and below it its workers if `all_workers`."""
+    rows = []
+    for host, workers in by_host(nodes, lambda one: (one["name"], one["host"])):
+        rows.append((host, workers))
+        if all_workers and len(workers) > 1:
+            rows += [(f"  {one['name']}", [one]) for one in workers]
+    return rows
+
+
+def names_by_host(names: Sequence[str], everybody: Sequence[str]) -> list[str]:
+    """Replace the `names` of workers by that of their host, if they are all its workers in `everybody`."""
+    short = {name: name for name in names}
+    for host, workers in by_host(everybody, lambda name: (name, "")):
+        if all(name in short for name in workers):
+            short |= dict.fromkeys(workers, host)
+    return list(dict.fromkeys(short.values()))
 
 
 def addresses_text(addresses: Sequence[str]) -> str:

@@ -56,7 +56,7 @@ def test_plan_only_shows_the_plan_and_changes_nothing(
     assert run_command(cluster, "join", "n4", "--plan-only") == 0
     out = capfd.readouterr().out
     rows = [line.split() for line in out.splitlines()]
-    assert ["n1", "1", "64", "48", "42.9%", "192", "144"] in rows
+    assert ["n1", "1", "64", "48", "42.9%"] in rows
     assert ["n1", "n4", "16"] in rows
     assert "plan p1: n4 joins (made for ring version 1)" in out
     assert (

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.cli.main import run
-from quorate.cli.output.hosts import common_domain, strip_common_domain
+from quorate.cli.output.hosts import common_domain, names_by_host, strip_common_domain
 from tests.support.project.sampling import examples
 from tests.unit.cli.scripted_node import ScriptedNode
 
@@ -116,6 +116,18 @@ def test_status_shows_each_node_on_one_line_of_80_characters(command: str, show:
     assert all("`" in line for line in too_long), "only commands to copy may be longer"
     assert f"Names are shown without {DOMAIN_SUFFIX}" in text
     assert "More columns in a wider window, or with --json: " in text
+
+
+def test_the_workers_of_a_host_share_a_line(show: Callable[..., str], monkeypatch: pytest.MonkeyPatch) -> None:
+    names = ["quorate-a.1", "quorate-a.2", "quorate-b.1", "quorate-b.2"]
+    members = [{**member, "name": name, "host": name[:-2]} for name, member in zip(names, MEMBERS, strict=False)]
+    members[3] |= {"state": "down", "reason": "connection lost"}
+    for command in (b"KV.MEMBERS", b"KV.RING"):
+        monkeypatch.setitem(DOCUMENT_BY_COMMAND[command], "members", members)
+    assert [row[:2] for row in rows_of(show("members"))] == [["quorate-b", "degraded"], ["quorate-a", "up"]]
+    assert [row[:2] for row in rows_of(show("ring"))] == [["quorate-a", "70"], ["quorate-b", "70"]]
+    assert "quorate-a.2" in show("members", 80, "--workers")
+    assert names_by_host(names[:3], names) == ["quorate-a", "quorate-b.1"]
 
 
 @pytest.mark.slow

@@ -26,7 +26,7 @@ from quorate.metadata.contents import without_secrets
 from quorate.metadata.messages import Candidacy, CandidacyReply
 from quorate.metadata.plans.removal_advice import names_for_command
 from quorate.metadata.secrets import node_id_of_key
-from quorate.metadata.workers import former_member, nodes_named, workers_of
+from quorate.metadata.workers import former_member, nodes_named, split_worker_name, workers_of
 from quorate.net.address import split_address
 from quorate.net.waits import run
 from quorate.node.admin.plans.reachable_members import find_reachable
@@ -98,9 +98,10 @@ class Candidates(Component):
             raise CallerError(f"{name} is already a member{if_member}")
         if not found:
             known = ", ".join(candidate.name for candidate in present) or "none"
+            host, _ = split_worker_name(name) or (name, 0)
             raise CallerError(
                 f"no node named '{name}' is waiting to join (waiting nodes: {known}); start it with `quorate start "
-                f"--name {quote_shell_word(name)} --data DIR --join {self._own_peer_address()}`"
+                f"--name {quote_shell_word(host)} --data DIR --join {self._own_peer_address()} --workers auto`"
             )
         return found
 
