@@ -18,6 +18,8 @@ NUMBER_BYTES_MAX: Final = 256
 _SMALL_INTEGER_END: Final = 1 << 60
 """Integers below this fit a machine word, so mypyc-compiled code compares them quickly."""
 _ASCII_ZERO: Final = 0x30
+_DECIMAL_MAX: Final = Decimal(FLOAT_MAX)
+"""A comparison with the float would convert its 309 digits each time."""
 
 
 def number_of(text: bytes) -> Number | None:
@@ -28,13 +30,13 @@ def number_of(text: bytes) -> Number | None:
         number = int(text)
         if text == b"%d" % number and -COUNT_MAX - 1 <= number <= COUNT_MAX:
             return number
-    if len(text) > NUMBER_BYTES_MAX or b"_" in text or text != text.strip():
+    if len(text) > NUMBER_BYTES_MAX or text.find(b"_") >= 0 or text != text.strip():
         return None
     try:
-        value = Decimal(float.fromhex(text.decode()) if b"x" in text.lower() else text.decode())
+        value = Decimal(float.fromhex(text.decode()) if text.lower().find(b"x") >= 0 else text.decode())
     except (ValueError, OverflowError, InvalidOperation):
         return None
-    return value if value.is_finite() and value.copy_abs() <= FLOAT_MAX else None
+    return value if value.is_finite() and value.copy_abs() <= _DECIMAL_MAX else None
 
 
 def total(numbers: Sequence[int | float | Decimal]) -> Number:
@@ -72,5 +74,5 @@ def refuse_overflow(number: Number) -> None:
         return
     if isinstance(number, int) and not -COUNT_MAX - 1 <= number <= COUNT_MAX:
         raise CallerError("increment or decrement would overflow")
-    if not -FLOAT_MAX <= number <= FLOAT_MAX:
+    if not isinstance(number, int) and number.copy_abs() > _DECIMAL_MAX:
         raise CallerError("increment would produce NaN or Infinity")

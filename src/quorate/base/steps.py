@@ -86,8 +86,12 @@ def finished(work: Generator[object, None, T]) -> T:
         return result
 
 
+class WouldWait(Exception):
+    """A coroutine that had to end at once has suspended, and was closed."""
+
+
 def run_synchronously(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine that never actually suspends, and return its result."""
+    """Run a coroutine that never actually suspends, and return its result. Raises `WouldWait`."""
     values: list[Any] = [None]
     try:
         while values:
@@ -95,4 +99,5 @@ def run_synchronously(coroutine: Coroutine[Any, Any, T]) -> T:
     except StopIteration as end:
         result: T = end.value
         return result
-    raise AssertionError("the coroutine does not wait")
+    coroutine.close()
+    raise WouldWait

@@ -36,6 +36,7 @@ from quorate.data.failures import Failed as Failed  # noqa: PLC0414
 from quorate.data.keys import Key, require_field_ttls, require_streams
 from quorate.data.rights import Need, require
 from quorate.data.workspaces import publications
+from quorate.data.workspaces.operations import done
 from quorate.data.workspaces.publications import Message
 from quorate.data.workspaces.workspace import Workspace
 from quorate.dynamo.requests import GetRequest, GetResult, PutReply, PutResult
@@ -66,11 +67,12 @@ from quorate.values.requests import PutRequest
 T = TypeVar("T")
 R = TypeVar("R", GetRequest, PutRequest, ExpiryRequest, KeysRequest, EntriesRequest, FeedRequest)
 Operation = Coroutine[Any, Any, T]
-"""A coroutine of the data layer. It may raise `Failed` or `CallerError`."""
+"""A coroutine of the data layer, or one that is done already (`data.workspaces.operations`). It may raise `Failed` or
+`CallerError`."""
 
 _ELEMENT_OVERHEAD_BYTES: Final = 100
 """The memory that one element of a collection takes, beyond its name and value."""
-_QUEUE_KINDS: Final = LIST + SORTED_SET + STREAM
+_QUEUE_KINDS: Final = frozenset([LIST, SORTED_SET, STREAM])
 _REPLICAS_OUTDATED: Final = Failure(
     "unavailable", "the replicas that answered are outdated for this key, so nothing was moved; try again"
 )
@@ -316,8 +318,14 @@ class Session:
         buckets = dict.fromkeys([bucket for bucket, _ in keys])
         return all(store.bucket_properties(one).serialised for one in buckets)
 
-    async def get(self, key: Key, r: int = 0, by_name: bool = False) -> GetResult:
+    def get(self, key: Key, r: int = 0, by_name: bool = False) -> Operation[GetResult]:
         """Read a key. Pass `by_name` if only single members will be looked up in it."""
+        if self.workspace is None or not self.workspace.at_leader:
+            return self._get(key, r, by_name)
+        require(self.account, Need.READ, key[0])
+        return done(self.workspace.reads[key])
+
+    async def _get(self, key: Key, r: int, by_name: bool) -> GetResult:
         require(self.account, Need.READ, key[0])
         r = r or self._options.r
         if not (r or self.may_use_lease):
@@ -361,6 +369,11 @@ class Session:
             raise Failed(_REPLICAS_OUTDATED)
         return found
 
+    @property
+    def at_leader(self) -> bool:
+        """True if the command runs on its leader's open keys, and so never waits."""
+        return self.workspace is not None and self.workspace.at_leader
+
     def open_value(self, key: Key) -> OpenValue | None:
         """Return the key's value if the command runs at its leader, and the value has an open form."""
         if self.workspace is None:
@@ -369,43 +382,14 @@ class Session:
             require(self.account, Need.READ, key[0])
         return self.workspace.open_value(key)
 
-    def put_at_leader(self, request: PutRequest) -> PutResult:
-        """Write without waiting. The client's node has dealt with deadlines, memory and the client's presence."""
-        workspace = self.workspace
-        assert workspace is not None, "a leader runs commands in a workspace"
-        if not self.account.everything:
-            require(self.account, Need.WRITE, request.bucket)
-        answer = workspace.apply(request)
-        if type(answer) is not PutResult:
-            raise Failed(answer)
-        key = (request.bucket, request.key)
-        if self.announces:
-            self.note(key, self._effects_at_leader(workspace, request, answer))
-        for change in request.changes:
-            if change.name[:1] in _QUEUE_KINDS and adds_data(change) and not request.condition:
-                self.pushed[key] = None
-                break
-        return answer
+    def put(self, request: PutRequest) -> Operation[PutResult]:
+        return done(put_at_leader(self, request)) if self.at_leader else self._put(request)
 
-    def _effects_at_leader(self, workspace: Workspace, request: PutRequest, result: PutResult) -> Sequence[bytes]:
-        interest = self.database.store.notifications.interest
-        if not interest:
-            return events.UNNAMED
-        effects = events.effects_of(request, result)
-        if interest & SUBSCRIBES and events.only_removes(effects):
-            key = (request.bucket, request.key)
-            left = workspace.open_value(key)
-            exists = workspace.reads[key].found if left is None else bool(left.kind)
-            effects += [] if exists else [events.DELETED]
-        return effects
-
-    async def put(self, request: PutRequest) -> PutResult:
-        if self.workspace is not None and self.workspace.at_leader:
-            return self.put_at_leader(request)
+    async def _put(self, request: PutRequest) -> PutResult:
         require(self.account, Need.WRITE, request.bucket)
         size = _size_of_request(request)
         if request.changes:
-            self._require_support(request)
+            _require_support(self.database.store, request)
             for _ in () if self.workspace is None or self.in_script else self.workspace.preparing(request):
                 await self.pause()
         request = self._with_options(request)
@@ -436,7 +420,7 @@ class Session:
             self.note((request.bucket, request.key), events.UNNAMED)
         # Let blocked clients pop the new elements. Skip this for a conditional put, which commits a transaction that
         # still holds its locks.
-        if request.changes and not request.condition and self._adds_to_awaited_key(request):
+        if request.changes and not request.condition and _adds_to_awaited_key(self.database.store, request):
             self.pushed[request.bucket, request.key] = None
             if self.workspace is None:
                 await self.await_waiters()
@@ -457,10 +441,6 @@ class Session:
             request = replace(request, lock_token=self.move.lock_token)
         return request
 
-    def _adds_to_awaited_key(self, request: PutRequest) -> bool:
-        is_awaited = self.database.store.transactions().watches.is_awaited((request.bucket, request.key))
-        return is_awaited and any(map(adds_data, request.changes))
-
     async def await_waiters(self) -> None:
         """Wait briefly for blocked clients to pop from the `pushed` keys. This mimics Redis, which serves blocked
         clients before it runs the next command."""
@@ -468,14 +448,6 @@ class Session:
         self.pushed.clear()
         if not 0 < self.left_ms() < 2 * PUSH_WAIT_MS:
             await self.database.store.transactions().watches.await_waiters(keys)
-
-    def _require_support(self, request: PutRequest) -> None:
-        """Raise if the put writes a stream or field TTLs to a bucket that does not support them. The session checks
-        this, and not each command, so that copies and imports are checked too."""
-        if writes_stream(request.changes):
-            require_streams(self.database.store, [(request.bucket, request.key)])
-        elif sets_field_ttls(request.changes):
-            require_field_ttls(self.database.store, (request.bucket, request.key))
 
     async def _record_put_effects(self, request: PutRequest, result: PutResult) -> None:
         key = (request.bucket, request.key)
@@ -576,6 +548,54 @@ class Session:
     def left_ms(self) -> int:
         """Return the milliseconds left of the client's time limit, or 0 if it has set none."""
         return max(1, ceil(self._deadline_ms - self.database.clock.monotonic_ms() - 1e-6)) if self._deadline_ms else 0
+
+
+def put_at_leader(session: Session, request: PutRequest) -> PutResult:
+    """Write without waiting. The client's node has dealt with deadlines, memory and the client's presence."""
+    workspace = session.workspace
+    assert workspace is not None, "a leader runs commands in a workspace"
+    if not session.account.everything:
+        require(session.account, Need.WRITE, request.bucket)
+    answer = workspace.apply(request)
+    if type(answer) is not PutResult:
+        raise Failed(answer)
+    key = (request.bucket, request.key)
+    if session.announces:
+        session.note(key, _effects_at_leader(session, workspace, request, answer))
+    for change in request.changes:
+        if change.name[:1] in _QUEUE_KINDS and adds_data(change) and not request.condition:
+            session.pushed[key] = None
+            break
+    return answer
+
+
+def _effects_at_leader(
+    session: Session, workspace: Workspace, request: PutRequest, result: PutResult
+) -> Sequence[bytes]:
+    interest = session.database.store.notifications.interest
+    if not interest:
+        return events.UNNAMED
+    effects = events.effects_of(request, result)
+    if interest & SUBSCRIBES and events.only_removes(effects):
+        key = (request.bucket, request.key)
+        left = workspace.open_value(key)
+        exists = workspace.reads[key].found if left is None else bool(left.kind)
+        effects += [] if exists else [events.DELETED]
+    return effects
+
+
+def _require_support(store: KeyStore, request: PutRequest) -> None:
+    """Raise if the put writes a stream or field TTLs to a bucket that does not support them. The session checks
+    this, and not each command, so that copies and imports are checked too."""
+    if writes_stream(request.changes):
+        require_streams(store, [(request.bucket, request.key)])
+    elif sets_field_ttls(request.changes):
+        require_field_ttls(store, (request.bucket, request.key))
+
+
+def _adds_to_awaited_key(store: KeyStore, request: PutRequest) -> bool:
+    is_awaited = store.transactions().watches.is_awaited((request.bucket, request.key))
+    return is_awaited and any(map(adds_data, request.changes))
 
 
 def failure_of(error: CallerError) -> Failure:

@@ -9,7 +9,8 @@ from typing import Any, Final, TypeVar
 
 from quorate.base.limits import ISOLATED_KEYS_MAX
 from quorate.base.steps import Divided
-from quorate.data.session import Session
+from quorate.data.session import Operation, Session
+from quorate.data.workspaces.operations import done
 
 T = TypeVar("T")
 U = TypeVar("U")
@@ -35,7 +36,7 @@ async def convert_slices(
     """Apply `convert` to each slice of `items`, and return the results. A long list is emptied slice by slice, because
     freeing all its items in one step would block the event loop too."""
     # A pause makes a leader decline, so it converts the keys and values of the largest atomic read in one step.
-    is_cheap_at_leader = step == ITEMS_PER_STEP and session.workspace is not None and session.workspace.at_leader
+    is_cheap_at_leader = step == ITEMS_PER_STEP and session.at_leader
     if len(items) <= (ISOLATED_KEYS_MAX if is_cheap_at_leader else step):
         return [convert(items)]
     parts = []
@@ -47,18 +48,25 @@ async def convert_slices(
     return parts
 
 
-async def map_in_steps(session: Session, items: list[T], convert: Callable[[list[T]], Iterable[U]]) -> list[U]:
+def map_in_steps(session: Session, items: list[T], convert: Callable[[list[T]], Iterable[U]]) -> Operation[list[U]]:
     """Apply `convert` to each slice like `convert_slices`, and concatenate the results."""
-    if len(items) <= ITEMS_PER_STEP:
-        return list(convert(items))
+    return done(list(convert(items))) if len(items) <= ITEMS_PER_STEP else _map_slices(session, items, convert)
+
+
+async def _map_slices(session: Session, items: list[T], convert: Callable[[list[T]], Iterable[U]]) -> list[U]:
     found: list[U] = []
     await convert_slices(session, items, lambda part: found.extend(convert(part)))
     return found
 
 
-async def collect_in_steps(session: Session, items: Iterator[T], step: int = ITEMS_PER_STEP) -> list[T]:
+def collect_in_steps(session: Session, items: Iterator[T], step: int = ITEMS_PER_STEP) -> Operation[list[T]]:
     """Build a list from `items`, with a pause after each `step` items."""
-    found = part = list(islice(items, step))
+    found = list(islice(items, step))
+    return done(found) if len(found) < step else _collect_rest(session, found, items, step)
+
+
+async def _collect_rest(session: Session, found: list[T], items: Iterator[T], step: int) -> list[T]:
+    part = found
     while len(part) == step:
         await session.pause()
         part = list(islice(items, step))

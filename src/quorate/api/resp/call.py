@@ -1,7 +1,8 @@
 """Connects Redis commands to the data layer.
 
-A data command is a coroutine: it parses its arguments, awaits an operation of `quorate.data`, and returns the encoded
-reply. The same coroutine runs alone, in a transaction and in a script. Only its session differs.
+A data command parses its arguments, runs an operation of `quorate.data`, and encodes the reply. Everyday commands are
+plain functions (`data.workspaces.operations`), and those with several steps are coroutines. The same function runs
+alone, in a transaction and in a script. Only its session differs.
 """
 
 from __future__ import annotations
@@ -98,9 +99,9 @@ class Call(Session):
             return self.state.key(name)
         return split_name(self.state.name_in(self.selected, name))
 
-    async def many_keys(self, names: list[bytes]) -> list[Key]:
+    def many_keys(self, names: list[bytes]) -> Operation[list[Key]]:
         """Convert many names to keys, with pauses for other requests."""
-        return await slices.map_in_steps(self, names, partial(map, self.key))
+        return slices.map_in_steps(self, names, partial(map, self.key))
 
     def reply(self, result: bytes | Failure) -> None:
         self.pending.fill(encode_result(result))
@@ -150,6 +151,11 @@ DataCommand = Callable[[Call, list[bytes]], Operation[bytes]]
 """Runs a command and returns its reply. It gets all arguments, starting with the name, after their count is checked."""
 
 
+async def started(run: DataCommand, call: Call, arguments: list[bytes]) -> bytes:
+    """Start a command inside a coroutine, so that it raises only when that is awaited."""
+    return await run(call, arguments)
+
+
 def encode_result(result: bytes | Failure) -> bytes:
     return result if isinstance(result, bytes) else replies.failure(result)
 
@@ -182,7 +188,7 @@ def handler_of(run: DataCommand, retries: bool = False) -> Handler:
     def handler(connection: RespConnection, arguments: list[bytes]) -> None:
         call = ClientCall(connection)
         call.command = arguments
-        call.run(until_served(call, run, arguments) if retries else run(call, arguments), call.reply)
+        call.run(until_served(call, run, arguments) if retries else started(run, call, arguments), call.reply)
 
     return handler
 
@@ -280,7 +286,7 @@ async def execute(call: Call, command: Command, arguments: list[bytes]) -> bytes
     assert command.run is not None
     call.command = arguments
     started_ms = call.database.clock.monotonic_ms()
-    return _counted_reply(call, command, await call.outcome(command.run(call, arguments)), started_ms)
+    return _counted_reply(call, command, await call.outcome(started(command.run, call, arguments)), started_ms)
 
 
 def execute_at_leader(call: Call, command: Command, arguments: list[bytes]) -> bytes:
@@ -288,7 +294,7 @@ def execute_at_leader(call: Call, command: Command, arguments: list[bytes]) -> b
     assert command.run is not None and isinstance(call.workspace, LeaderWorkspace)
     call.command = arguments
     started_ms = call.database.clock.monotonic_ms()
-    return _counted_reply(call, command, call.workspace.outcome(command.run(call, arguments)), started_ms)
+    return _counted_reply(call, command, call.workspace.outcome(command.run, call, arguments), started_ms)
 
 
 def _counted_reply(call: Call, command: Command, result: bytes | Failure, started_ms: float) -> bytes:

@@ -11,9 +11,11 @@ from typing import Any, TypeVar
 
 from quorate.base.errors import CallerError, StorageError
 from quorate.base.failure import Failure
+from quorate.base.steps import WouldWait, run_synchronously
 from quorate.data.failures import Failed
 from quorate.data.keys import Key
 from quorate.data.session import Operation, failure_of
+from quorate.data.workspaces.operations import Done
 from quorate.data.workspaces.publications import Effect
 from quorate.data.workspaces.workspace import RerunState, Workspace
 from quorate.dynamo.requests import GetRequest, GetResult
@@ -24,6 +26,8 @@ from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import LeaderKeys
 
 T = TypeVar("T")
+S = TypeVar("S")
+A = TypeVar("A")
 
 
 class _LeaderReads(Mapping[Key, GetResult]):
@@ -81,24 +85,19 @@ class LeaderWorkspace(Workspace):
         self.missing_listings.clear()
         self.missing_pages.clear()
 
-    def outcome(self, operation: Operation[T]) -> T | Failure:
+    def outcome(self, run: Callable[[S, A], Operation[T]], session: S, argument: A) -> T | Failure:
         """Run an operation, and return its result. If it fails, undo its writes, and return the failure."""
         savepoint = self._keys.savepoint()
         effects_before = len(self.after_commit)
-        values: list[Any] = [None]
         try:
-            while values:
-                operation.send(values.pop()).start(values.append)
-            operation.close()
-            failure = self._keys.decline()
-        except StopIteration as end:
-            result: T = end.value
+            operation: Any = run(session, argument)
+            result: T = operation.value if isinstance(operation, Done) else run_synchronously(operation)
             return result
         except Failed as error:
             failure = error.failure
         except CallerError as error:
             failure = failure_of(error)
-        except StorageError:  # A page is missing, and only the client's node can wait for it.
+        except (StorageError, WouldWait):  # Only the client's node can pause, or wait for a missing page.
             failure = self._keys.decline()
         self._keys.roll_back(savepoint)
         del self.after_commit[effects_before:]

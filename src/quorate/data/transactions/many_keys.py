@@ -27,7 +27,7 @@ from quorate.data.events import effects_of
 from quorate.data.fan_out import for_each, get_each
 from quorate.data.keys import Key, is_same_version, refuse_during_conversion, require_accepted
 from quorate.data.rights import Need, require
-from quorate.data.session import Failed, Operation, Session, raise_if_failure
+from quorate.data.session import Failed, Operation, Session, put_at_leader, raise_if_failure
 from quorate.data.transactions.at_leader import LeaderWorkspace
 from quorate.data.transactions.attempts import CONTENDED, Attempts
 from quorate.data.transactions.quotas import wait_for_room
@@ -133,7 +133,7 @@ async def write_all(session: Session, writes: Sequence[PutRequest]) -> int:
     keys = [(write.bucket, write.key) for write in writes]
     if isinstance(session.workspace, LeaderWorkspace):
         session.workspace.expect(keys)
-        return sum([session.put_at_leader(write).outcomes == (1,) for write in writes])
+        return sum([put_at_leader(session, write).outcomes == (1,) for write in writes])
     if session.workspace is None and session.database.store.quotas.full and writes and writes[0].changes != DELETE:
         await wait_for_room(session, keys)
     is_large_delete = _is_large(keys) and writes[0].changes == DELETE

@@ -103,7 +103,11 @@ def read_modify_write(
     def decorated(session: Session, key: Key, /, *arguments: P.args, **named: P.kwargs) -> Operation[T]:
         if session.workspace is not None:
             return operation(session, key, *arguments, **named)
-        return atomically_if_possible(session, [key], lambda inside: operation(inside, key, *arguments, **named))
+
+        async def body(inside: Session) -> T:
+            return await operation(inside, key, *arguments, **named)
+
+        return atomically_if_possible(session, [key], body)
 
     return decorated
 

@@ -4,7 +4,7 @@ lost."""
 from __future__ import annotations
 
 from quorate.data.keys import Key
-from quorate.data.session import Session
+from quorate.data.session import Operation, Session
 from quorate.data.ttls import BUCKET
 from quorate.data.types import elements
 from quorate.values.elements.changes import ADD, Change
@@ -12,11 +12,9 @@ from quorate.values.elements.elements import COUNTER
 from quorate.values.requests import PutRequest
 
 
-async def add(session: Session, key: Key, amount: float, expiry_ms: int = BUCKET) -> int | bytes:
+def add(session: Session, key: Key, amount: float, expiry_ms: int = BUCKET) -> Operation[int | bytes]:
     """Add `amount` to a counter. Returns the sum: an integer if `amount` is one, and otherwise decimal text."""
-    total = await elements.add(session, key, COUNTER, amount, expiry_ms=expiry_ms)
-    assert isinstance(total, (int, bytes))
-    return total
+    return elements.add(session, key, COUNTER, amount, expiry_ms=expiry_ms)
 
 
 def addition(key: Key, amount: int) -> PutRequest:

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from typing import Final, TypeVar
+from itertools import islice, repeat
+from operator import itemgetter
+from typing import Any, Final, TypeVar
 
 from xxhash import xxh3_64_intdigest
 
@@ -23,14 +25,15 @@ from quorate.base.limits import (
 )
 from quorate.data import built_trees, paged_reads, slices
 from quorate.data.keys import Key, check_element_name
-from quorate.data.session import Failed, Session, size_of
+from quorate.data.session import Failed, Operation, Session, put_at_leader, size_of
 from quorate.data.transactions import many_keys
 from quorate.data.ttls import BUCKET
-from quorate.dynamo.requests import GetResult, Outcome, Outcomes
+from quorate.data.workspaces.operations import chain, done, then
+from quorate.dynamo.requests import GetResult, Outcomes
 from quorate.storage.element_types import Elements, ElementValue
 from quorate.values.collections.edited_pages import EditedPages
 from quorate.values.collections.members import READ_TOO_LARGE_ERROR, Members, PagedMembers
-from quorate.values.elements.changes import ADD, ALWAYS, ASSIGN, DELETE, REMOVE, Change
+from quorate.values.elements.changes import ADD, ADDED, ALWAYS, ASSIGN, DELETE, REMOVE, Change
 from quorate.values.elements.elements import COUNTER, EXPIRY, LIST, STREAM, value_of, values
 from quorate.values.pages import layout
 from quorate.values.requests import PutRequest
@@ -43,6 +46,7 @@ TOO_LARGE: Final = f"these collections hold more than {COMMAND_BYTES_MAX} bytes;
 Member = tuple[bytes, ElementValue]
 """A member and its value."""
 
+_first: Final = itemgetter(0)
 _LOOKUPS_PER_STEP: Final = 256
 """How many members are looked up between two pauses. Each lookup may read a separate page."""
 _RANDOM_MEMBERS_MAX: Final = COLLECTION_READ_BYTES_MAX // layout.ELEMENT_BYTES
@@ -52,7 +56,7 @@ _RANDOM_MEMBERS_MAX: Final = COLLECTION_READ_BYTES_MAX // layout.ELEMENT_BYTES
 
 def check_type(found: GetResult, kinds: bytes) -> None:
     """Raise WRONGTYPE unless the key is absent or has one of these types. `COUNTER` stands for strings."""
-    if found.found and (COUNTER if found.collection is None else found.collection.elements[0].name[:1]) not in kinds:
+    if found.found and kinds.find(COUNTER if found.collection is None else found.collection.elements[0].name[:1]) < 0:
         raise Failed(WRONG_TYPE)
 
 
@@ -64,48 +68,64 @@ def members_at_leader(session: Session, key: Key, kinds: bytes, by_name: bool = 
     opened = session.open_value(key)
     if opened is None:
         return None
-    if opened.kind not in kinds:
+    if kinds.find(opened.kind) < 0:
         raise Failed(WRONG_TYPE)
     members = opened.members
     return members if by_name or not isinstance(members, EditedPages) or opened.kind in (LIST, STREAM) else None
 
 
-async def look(
+def look(
     session: Session, key: Key, kinds: bytes, reader: Callable[[Members], T], before_write: bool = False
-) -> T:
+) -> Operation[T]:
     """Read a collection, and apply `reader` to it. Only the pages that `reader` touches are loaded.
 
     `reader` runs again whenever pages had to be fetched, so it must have no side effects, and must not keep its
     argument.
     """
     if (members := members_at_leader(session, key, kinds)) is not None:
-        return reader(members)
+        return done(reader(members))
+    return _get_and_look(session, key, kinds, reader, before_write)
+
+
+async def _get_and_look(
+    session: Session, key: Key, kinds: bytes, reader: Callable[[Members], T], before_write: bool
+) -> T:
     found = await (session.get_before_write(key) if before_write else session.get(key))
     check_type(found, kinds)
     return await paged_reads.read_collection(session, key, found, reader)
 
 
-async def count_members(session: Session, key: Key, kind: bytes) -> int:
+def count_members(session: Session, key: Key, kind: bytes) -> Operation[int]:
     members = members_at_leader(session, key, kind, by_name=True)
-    return await look(session, key, kind, len) if members is None else len(members)
+    return look(session, key, kind, len) if members is None else done(len(members))
 
 
-async def open_members(session: Session, key: Key, kinds: bytes, before_write: bool = False) -> Members:
+def open_members(session: Session, key: Key, kinds: bytes, before_write: bool = False) -> Operation[Members]:
     """Open a collection for a read of several steps, each with `paged_reads.read_fetching_pages`. All steps see the
     same version."""
     if (members := members_at_leader(session, key, kinds)) is not None:
-        return members
+        return done(members)
+    return _get_members(session, key, kinds, before_write)
+
+
+async def _get_members(session: Session, key: Key, kinds: bytes, before_write: bool) -> Members:
     found = await (session.get_before_write(key) if before_write else session.get(key))
     check_type(found, kinds)
     return paged_reads.members_in(session, key, found)
 
 
-async def read(session: Session, key: Key, kind: bytes, convert: Callable[[Elements], Iterable[T]]) -> list[T]:
+def read(session: Session, key: Key, kind: bytes, convert: Callable[[Elements], Iterable[T]]) -> Operation[list[T]]:
     """Read a whole collection, and pass it through `convert` in chunks. Prefer `look` if a part is enough."""
+    return chain(open_members(session, key, kind), partial(_convert_members, session, convert))
+
+
+def _convert_members(
+    session: Session, convert: Callable[[Elements], Iterable[T]], members: Members
+) -> Operation[list[T]]:
+    if not isinstance(members, PagedMembers):
+        return done(list(convert(members.elements)))
     found: list[T] = []
-    members = await open_members(session, key, kind)
-    await paged_reads.for_each_chunk(session, members, lambda part: found.extend(convert(part)))
-    return found
+    return then(paged_reads.for_each_chunk(session, members, lambda part: found.extend(convert(part))), lambda _: found)
 
 
 async def get_all(session: Session, keys: Sequence[Key], kinds: bytes) -> list[GetResult]:
@@ -128,14 +148,18 @@ async def get_all(session: Session, keys: Sequence[Key], kinds: bytes) -> list[G
     return [results[key] for key in keys]
 
 
-async def look_up_members(
+def look_up_members(
     session: Session, key: Key, kind: bytes, members: Sequence[bytes], before_write: bool = False
-) -> list[Elements]:
+) -> Operation[list[Elements]]:
     """Look up each of these members. The result for an absent member is empty."""
     names = [kind + member for member in members]
     opened = members_at_leader(session, key, kind, by_name=True) if len(names) <= _LOOKUPS_PER_STEP else None
     if opened is not None:
-        return opened.all_named(names)
+        return done(opened.all_named(names))
+    return _get_named(session, key, kind, names, before_write)
+
+
+async def _get_named(session: Session, key: Key, kind: bytes, names: list[bytes], before_write: bool) -> list[Elements]:
     found = await (session.get_before_write(key) if before_write else session.get(key, by_name=True))
     check_type(found, kind)
     if len(names) <= _LOOKUPS_PER_STEP:
@@ -160,8 +184,12 @@ async def _look_up(
     return await paged_reads.read_in_parts(session, range(count), step, read, size_of_part)
 
 
-async def contains(session: Session, key: Key, kind: bytes, members: Sequence[bytes]) -> list[bool]:
-    return list(map(bool, await look_up_members(session, key, kind, members)))
+def contains(session: Session, key: Key, kind: bytes, members: Sequence[bytes]) -> Operation[list[bool]]:
+    return then(look_up_members(session, key, kind, members), _are_present)
+
+
+def _are_present(members: list[Elements]) -> list[bool]:
+    return [len(member) > 0 for member in members]
 
 
 async def random_members(
@@ -252,41 +280,63 @@ async def page(session: Session, key: Key, kind: bytes, after: bytes, count: int
 # Writing. A function that is given an `expiry_ms` also sets the key's expiry.
 
 
-async def assign(
+def assign(
     session: Session,
     key: Key,
     kind: bytes,
     members: Iterable[Member],
     conditions: int = ALWAYS,
     expiry_ms: int = BUCKET,
-) -> Outcomes:
+) -> Operation[Outcomes]:
     """Set members. The outcome of each is `ADDED`, `CHANGED`, `UNCHANGED`, or None if the conditions are not met."""
-    return await change(
-        session, key, await slices.collect_in_steps(session, _make_assignments(kind, members, conditions)), expiry_ms
-    )
+    return _change_each(session, key, ASSIGN, kind, iter(members), conditions, expiry_ms)
 
 
-def _make_assignments(kind: bytes, members: Iterable[Member], conditions: int) -> Iterator[Change]:
-    for member, value in members:
-        yield Change(ASSIGN, kind + member, value, conditions)
-
-
-async def remove(session: Session, key: Key, kind: bytes, members: Iterable[bytes], expiry_ms: int = BUCKET) -> int:
+def remove(
+    session: Session, key: Key, kind: bytes, members: Iterable[bytes], expiry_ms: int = BUCKET
+) -> Operation[int]:
     """Remove members, and return how many of them existed."""
-    changes = await slices.collect_in_steps(session, _make_removals(kind, members))
-    return (await change(session, key, changes, expiry_ms)).count(1)
+    return then(_change_each(session, key, REMOVE, kind, zip(members, repeat(None)), ALWAYS, expiry_ms), _count_removed)
 
 
-def _make_removals(kind: bytes, members: Iterable[bytes]) -> Iterator[Change]:
-    for member in members:
-        yield Change(REMOVE, kind + member)
+def _count_removed(outcomes: Outcomes) -> int:
+    return outcomes.count(1)
 
 
-async def add(
+def count_added(outcomes: Outcomes) -> int:
+    return outcomes.count(ADDED)
+
+
+def _change_each(
+    session: Session, key: Key, action: int, kind: bytes, members: Iterator[Member], conditions: int, expiry_ms: int
+) -> Operation[Outcomes]:
+    changes = _next_changes(action, kind, members, conditions)
+    if len(changes) < slices.ITEMS_PER_STEP:
+        return change(session, key, changes, expiry_ms)
+    return _change_many(session, key, changes, partial(_next_changes, action, kind, members, conditions), expiry_ms)
+
+
+def _next_changes(action: int, kind: bytes, members: Iterator[Member], conditions: int) -> list[Change]:
+    return [Change(action, kind + name, value, conditions) for name, value in islice(members, slices.ITEMS_PER_STEP)]
+
+
+async def _change_many(
+    session: Session, key: Key, changes: list[Change], more: Callable[[], list[Change]], expiry_ms: int
+) -> Outcomes:
+    part = changes
+    while len(part) == slices.ITEMS_PER_STEP:
+        await session.pause()
+        part = more()
+        changes += part
+    return await change(session, key, changes, expiry_ms)
+
+
+def add(
     session: Session, key: Key, name: bytes, amount: ElementValue, conditions: int = ALWAYS, expiry_ms: int = BUCKET
-) -> Outcome:
-    """Add `amount` to the number in the element `name`. Returns the sum, or None if the conditions are not met."""
-    return (await change(session, key, [Change(ADD, name, amount, conditions)], expiry_ms))[0]
+) -> Operation[Any]:
+    """Add `amount` to the number in the element `name`. Returns the outcome of an `ADD`, or None if the conditions are
+    not met."""
+    return then(change(session, key, [Change(ADD, name, amount, conditions)], expiry_ms), _first)
 
 
 async def replace(session: Session, key: Key, kind: bytes, members: list[Member], expiry_ms: int = BUCKET) -> int:
@@ -310,13 +360,22 @@ async def rewrite(session: Session, key: Key, kind: bytes, kept: list[Member]) -
     await replace(session, key, kind, kept, (await session.get(key)).own_expiry_ms)
 
 
-async def change(session: Session, key: Key, changes: Sequence[Change], expiry_ms: int = BUCKET) -> Outcomes:
+def change(session: Session, key: Key, changes: Sequence[Change], expiry_ms: int = BUCKET) -> Operation[Outcomes]:
     """Make all these changes in one write. Returns the outcome of each."""
+    if session.at_leader and expiry_ms == BUCKET:
+        return done(put_at_leader(session, _put_of(key, changes, expiry_ms)).outcomes)
+    return _send_changes(session, key, changes, expiry_ms)
+
+
+async def _send_changes(session: Session, key: Key, changes: Sequence[Change], expiry_ms: int) -> Outcomes:
+    outcomes = (await session.put(_put_of(key, changes, expiry_ms))).outcomes
+    return outcomes if expiry_ms == BUCKET else outcomes[:-1]
+
+
+def _put_of(key: Key, changes: Sequence[Change], expiry_ms: int) -> PutRequest:
     _check_size(changes)
-    if expiry_ms == BUCKET:
-        return (await session.put(PutRequest(key[0], key[1], changes=tuple(changes)))).outcomes
-    result = await session.put(PutRequest(*key, changes=(*changes, Change(ASSIGN, EXPIRY, expiry_ms))))
-    return result.outcomes[:-1]
+    with_ttl = tuple(changes) if expiry_ms == BUCKET else (*changes, Change(ASSIGN, EXPIRY, expiry_ms))
+    return PutRequest(key[0], key[1], changes=with_ttl)
 
 
 def _check_size(changes: Sequence[Change]) -> None:

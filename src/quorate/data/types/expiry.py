@@ -6,9 +6,10 @@ A value that is written concurrently with such a change keeps its own TTL.
 from __future__ import annotations
 
 from quorate.data.keys import Key, require_no_conflicts
-from quorate.data.session import Failed, Session
+from quorate.data.session import Failed, Operation, Session, put_at_leader
 from quorate.data.ttls import TTL_MS_MAX
 from quorate.data.types import elements, generic, strings
+from quorate.data.workspaces.operations import done, then
 from quorate.interface.store import ExpiryRequest
 from quorate.values.elements.changes import ALWAYS, ASSIGN, Change
 from quorate.values.elements.elements import EXPIRY
@@ -22,7 +23,7 @@ async def get(session: Session, key: Key) -> int | None:
     return None if value is None else value.expiry_ms
 
 
-async def expire_at(session: Session, key: Key, expiry_ms: int, conditions: int = ALWAYS) -> bool:
+def expire_at(session: Session, key: Key, expiry_ms: int, conditions: int = ALWAYS) -> Operation[bool]:
     """Set the key's expiry. A time in the past deletes the key. `conditions` apply to its current expiry.
 
     Returns whether the key exists and meets the conditions.
@@ -31,11 +32,12 @@ async def expire_at(session: Session, key: Key, expiry_ms: int, conditions: int 
         require_no_conflicts(session.store, [key])
     now_ms = session.now_ms()
     if expiry_ms <= now_ms and not conditions:
-        return bool(await generic.delete(session, [key]))
+        return then(generic.delete(session, [key]), bool)
     expiry_ms = max(1, min(expiry_ms, now_ms + TTL_MS_MAX))
-    if session.workspace is not None and session.workspace.at_leader and not conditions:
-        return session.put_at_leader(PutRequest(key[0], key[1], changes=(Change(ASSIGN, EXPIRY, expiry_ms),))).done
-    return await change(session, key, expiry_ms, conditions)
+    if session.at_leader and not conditions:
+        request = PutRequest(key[0], key[1], changes=(Change(ASSIGN, EXPIRY, expiry_ms),))
+        return done(put_at_leader(session, request).done)
+    return change(session, key, expiry_ms, conditions)
 
 
 async def change(session: Session, key: Key, expiry_ms: int, conditions: int = ALWAYS) -> bool:

@@ -20,6 +20,7 @@ from quorate.data.transactions import many_keys
 from quorate.data.transactions.runner import atomically_if_possible
 from quorate.data.ttls import BUCKET, NEVER, string_put
 from quorate.data.types import lists, strings
+from quorate.data.workspaces.operations import done, then
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, VALUE, Context
 from quorate.metadata.users import ADMIN_ACCOUNT
@@ -34,10 +35,9 @@ _DELETE_ATTEMPTS_MAX: Final = 100
 _DELETE_RETRY_MS: Final = 50
 
 
-async def type_of(session: Session, key: Key) -> str:
-    if (opened := session.open_value(key)) is not None:
-        return TYPE_NAMES.get(opened.kind, "none")
-    return type_in(await session.get(key))
+def type_of(session: Session, key: Key) -> Operation[str]:
+    opened = session.open_value(key) if session.at_leader else None
+    return then(session.get(key), type_in) if opened is None else done(TYPE_NAMES.get(opened.kind, "none"))
 
 
 def type_in(found: GetResult) -> str:
@@ -46,17 +46,23 @@ def type_in(found: GetResult) -> str:
     return "string" if found.siblings else "none"
 
 
-async def count_existing(session: Session, keys: Sequence[Key]) -> int:
+def count_existing(session: Session, keys: Sequence[Key]) -> Operation[int]:
     """Count the keys that exist. A key that is named twice counts twice."""
-    if len(keys) == 1 and (opened := session.open_value(keys[0])) is not None:
-        return 1 if opened.kind else 0
+    if len(keys) == 1:
+        return then(type_of(session, keys[0]), lambda name: int(name != "none"))
     exists: dict[Key, bool] = {}
-    await many_keys.read_all(session, keys, lambda key, found: exists.update({key: found.found}))
-    return sum([exists[key] for key in keys])
+    read = many_keys.read_all(session, keys, lambda key, found: exists.update({key: found.found}))
+    return then(read, lambda _: sum([exists[key] for key in keys]))
 
 
-async def delete(session: Session, keys: Sequence[Key]) -> int:
+def delete(session: Session, keys: Sequence[Key]) -> Operation[int]:
     """Delete keys, and return how many of them existed."""
+    if len(keys) == 1:
+        return then(session.put(PutRequest(*keys[0], changes=DELETE)), lambda result: result.outcomes.count(1))
+    return _delete_several(session, keys)
+
+
+async def _delete_several(session: Session, keys: Sequence[Key]) -> int:
     if len(keys) > ISOLATED_KEYS_MAX and session.workspace is None:
         distinct: dict[Key, None] = {}
         await slices.convert_slices(session, list(keys), lambda part: distinct.update(dict.fromkeys(part)))

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, TypeVar, cast
 
 from quorate.base.limits import ELEMENTS_BYTES_MAX, SHORT_NAME_BYTES_MAX
 from quorate.data import slices
 from quorate.data.keys import FIELD_TTLS_NEED, Key, require_no_conflicts
-from quorate.data.session import Session
+from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import atomically
 from quorate.data.ttls import BUCKET, NEVER
 from quorate.data.types import elements
+from quorate.data.workspaces.operations import chain, then
 from quorate.storage.element_types import Elements
 from quorate.values.elements.changes import ADDED, ASSIGN, IF_ABSENT, REMOVE, Change
 from quorate.values.elements.elements import HASH, value_of, values
@@ -32,13 +33,13 @@ Editor = Callable[[Fields, int], Iterator[T]]
 result for each requested name."""
 
 
-async def get(session: Session, key: Key, fields: Sequence[bytes]) -> list[bytes | None]:
-    named = await elements.look_up_members(session, key, HASH, fields)
-    return await slices.map_in_steps(session, named, _field_values)
+def get(session: Session, key: Key, fields: Sequence[bytes]) -> Operation[list[bytes | None]]:
+    named = elements.look_up_members(session, key, HASH, fields)
+    return chain(named, lambda found: slices.map_in_steps(session, found, _field_values))
 
 
-def _field_values(fields: list[Elements]) -> list[bytes | None]:
-    return [cast(bytes, value_of(field)) if field else None for field in fields]
+def _field_values(fields: list[Elements]) -> list[Any]:
+    return [value_of(field) if field else None for field in fields]
 
 
 async def get_with_ttls(session: Session, key: Key, names: Sequence[bytes]) -> Fields:
@@ -77,13 +78,13 @@ def _change_for_field(name: bytes, field: Field | None) -> Change:
     return Change(REMOVE, HASH + name) if field is None else ttls.assignment(HASH + name, *field)
 
 
-async def items(session: Session, key: Key) -> list[tuple[bytes, bytes]]:
-    return cast("list[tuple[bytes, bytes]]", await elements.read(session, key, HASH, values))
+def items(session: Session, key: Key) -> Operation[list[tuple[bytes, Any]]]:
+    return elements.read(session, key, HASH, values)
 
 
-async def assign(session: Session, key: Key, fields: Iterable[tuple[bytes, bytes]]) -> int:
+def assign(session: Session, key: Key, fields: Iterable[tuple[bytes, bytes]]) -> Operation[int]:
     """Set fields, and return how many of them are new."""
-    return (await elements.assign(session, key, HASH, fields)).count(ADDED)
+    return then(elements.assign(session, key, HASH, fields), elements.count_added)
 
 
 def make_assign_request(key: Key, field: bytes, value: bytes) -> PutRequest | None:
@@ -100,8 +101,6 @@ async def assign_if_absent(session: Session, key: Key, field: bytes, value: byte
     return ADDED in await elements.assign(session, key, HASH, [(field, value)], IF_ABSENT)
 
 
-async def add(session: Session, key: Key, field: bytes, amount: float, expiry_ms: int = BUCKET) -> int | bytes:
+def add(session: Session, key: Key, field: bytes, amount: float, expiry_ms: int = BUCKET) -> Operation[int | bytes]:
     """Add to the number in a field. Returns the sum, as `counters.add` does."""
-    total = await elements.add(session, key, HASH + field, amount, expiry_ms=expiry_ms)
-    assert isinstance(total, int | bytes)
-    return total
+    return elements.add(session, key, HASH + field, amount, expiry_ms=expiry_ms)

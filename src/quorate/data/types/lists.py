@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import count as count_from
+from operator import itemgetter
 from typing import Final, TypeVar, cast
 
 from quorate.base.errors import CallerError
@@ -21,9 +22,10 @@ from quorate.base.limits import CHANGES_MAX, ELEMENTS_MAX
 from quorate.data import paged_reads, slices
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.rights import Need, require
-from quorate.data.session import Session
+from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import atomically, read_modify_write
 from quorate.data.types import elements
+from quorate.data.workspaces.operations import chain, done, then
 from quorate.dynamo.versions.record import Element, Elements
 from quorate.values.collections.members import Members
 from quorate.values.elements.changes import ASSIGN, REMOVE, Change
@@ -42,13 +44,13 @@ _STEP_MAX: Final = 1 << 12
 """The largest gap that `name_between` leaves between a new name and the latest inserted one."""
 
 
-async def length(session: Session, key: Key) -> int:
-    return (await read_end(session, key, 0, True))[1]
+def length(session: Session, key: Key) -> Operation[int]:
+    return then(read_end(session, key, 0, True), itemgetter(1))
 
 
-async def get(session: Session, key: Key, index: int) -> bytes | None:
-    found = await _read_list_with(session, key, lambda members: _element_at(members, index))
-    return _value_of(found[0]) if found else None
+def get(session: Session, key: Key, index: int) -> Operation[bytes | None]:
+    found = _read_list_with(session, key, lambda members: _element_at(members, index))
+    return then(found, lambda one: _value_of(one[0]) if one else None)
 
 
 async def read_range(session: Session, key: Key, first: int = 0, last: int = -1) -> list[bytes]:
@@ -97,16 +99,19 @@ async def _search(
 
 
 @read_modify_write
-async def push(session: Session, key: Key, new: Sequence[bytes], left: bool, only_existing: bool = False) -> int:
+def push(session: Session, key: Key, new: Sequence[bytes], left: bool, only_existing: bool = False) -> Operation[int]:
     """Add elements at one end, one after the other. Returns the new length."""
-    found, length = await read_end(session, key, 1, left)
-    if only_existing and not found:
-        return 0
-    step = -1 if left else 1
-    end = _integer_position(found[0]) if found else LIST_MIDDLE + step * _POSITIONS_PER_MS * session.now_ms()
-    changes = map(_make_assignment, count_from(end + step, step), new)
-    await _write_changes(session, key, await slices.collect_in_steps(session, changes))
-    return length + len(new)
+
+    def add_beyond(end: tuple[Sequence[Element], int]) -> Operation[int]:
+        found, length = end
+        if only_existing and not found:
+            return done(0)
+        step = -1 if left else 1
+        place = _integer_position(found[0]) if found else LIST_MIDDLE + step * _POSITIONS_PER_MS * session.now_ms()
+        changes = slices.collect_in_steps(session, map(_make_assignment, count_from(place + step, step), new))
+        return then(chain(changes, partial(_write_changes, session, key)), lambda _: length + len(new))
+
+    return chain(read_end(session, key, 1, left), add_beyond)
 
 
 @read_modify_write
@@ -242,11 +247,10 @@ def require_list_support(session: Session, keys: Sequence[Key]) -> None:
     require_no_conflicts(session.store, keys, LISTS_ERROR_PREFIX)
 
 
-async def _read_list_with(session: Session, key: Key, reader: Callable[[Members], T]) -> T:
-    if (members := elements.members_at_leader(session, key, LIST)) is not None:
-        return reader(members)
-    require_list_support(session, [key])
-    return await elements.look(session, key, LIST, reader)
+def _read_list_with(session: Session, key: Key, reader: Callable[[Members], T]) -> Operation[T]:
+    if not session.at_leader:
+        require_list_support(session, [key])
+    return elements.look(session, key, LIST, reader)
 
 
 async def _open_list(session: Session, key: Key) -> tuple[Members, int]:
@@ -258,19 +262,22 @@ async def _open_list(session: Session, key: Key) -> tuple[Members, int]:
     return members, await paged_reads.read_fetching_pages(session.store, partial(len, members))
 
 
-async def read_end(session: Session, key: Key, count: int, left: bool) -> tuple[Sequence[Element], int]:
+def read_end(session: Session, key: Key, count: int, left: bool) -> Operation[tuple[Sequence[Element], int]]:
     """Return up to `count` elements from one end inwards, and the list's length."""
     found = () if session.workspace is None else session.workspace.edited_elements(key)
     if found and found[0].name[:1] == LIST:
         require(session.account, Need.READ, key[0])
-        return found[:count] if left else found[: -count - 1 : -1], len(found)
+        return done((found[:count] if left else found[: -count - 1 : -1], len(found)))
     if count > slices.ITEMS_PER_STEP:
-        members, size = await _open_list(session, key)
-        _check_count(min(count, size))
-        taken = await _read_elements(session, members, range(size)[:count] if left else range(size)[-count:])
-        return taken if left else taken[::-1], size
+        return _read_end_in_steps(session, key, count, left)
+    return _read_list_with(session, key, partial(_elements_at_end, count, left))
 
-    return await _read_list_with(session, key, partial(_elements_at_end, count, left))
+
+async def _read_end_in_steps(session: Session, key: Key, count: int, left: bool) -> tuple[Sequence[Element], int]:
+    members, size = await _open_list(session, key)
+    _check_count(min(count, size))
+    taken = await _read_elements(session, members, range(size)[:count] if left else range(size)[-count:])
+    return taken if left else taken[::-1], size
 
 
 def _elements_at_end(count: int, left: bool, members: Members) -> tuple[Elements, int]:
@@ -292,9 +299,8 @@ def _element_at(members: Members, index: int) -> Elements:
     return members.slice(place, place + 1) if place >= 0 else ()
 
 
-async def _write_changes(session: Session, key: Key, changes: list[Change]) -> None:
-    if changes:
-        await session.put(PutRequest(*key, changes=tuple(changes)))
+def _write_changes(session: Session, key: Key, changes: list[Change]) -> Operation[object]:
+    return session.put(PutRequest(key[0], key[1], changes=tuple(changes))) if changes else done(None)
 
 
 def _resolve_index_range(size: int, first: int, last: int) -> range:

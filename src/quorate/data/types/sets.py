@@ -3,25 +3,27 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence, Set
+from itertools import repeat
 
 from quorate.base.limits import CHANGES_PER_STEP_MAX
 from quorate.data import moves, slices
 from quorate.data.keys import Key, check_element_name
-from quorate.data.session import Session
+from quorate.data.session import Operation, Session
 from quorate.data.types import algebra, elements, in_place, pops
+from quorate.data.workspaces.operations import then
 from quorate.storage.element_types import Elements, ElementValue
 from quorate.values.collections.members import Members
-from quorate.values.elements.changes import ADDED, ASSIGN, Change
+from quorate.values.elements.changes import ASSIGN, Change
 from quorate.values.elements.elements import SET, values
 
 
-async def members(session: Session, key: Key) -> list[bytes]:
-    return await elements.read(session, key, SET, lambda part: [member for member, _ in values(part)])
+def members(session: Session, key: Key) -> Operation[list[bytes]]:
+    return elements.read(session, key, SET, lambda part: [member for member, _ in values(part)])
 
 
-async def add(session: Session, key: Key, members: Iterable[bytes]) -> int:
+def add(session: Session, key: Key, members: Iterable[bytes]) -> Operation[int]:
     """Add members, and return how many of them are new."""
-    return (await elements.assign(session, key, SET, [(member, None) for member in members])).count(ADDED)
+    return then(elements.assign(session, key, SET, zip(members, repeat(None))), elements.count_added)
 
 
 async def pop(session: Session, key: Key, count: int) -> list[bytes]:

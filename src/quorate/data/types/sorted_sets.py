@@ -14,11 +14,12 @@ from quorate.base.errors import CallerError
 from quorate.base.limits import CHANGES_MAX, CHANGES_PER_STEP_MAX, ELEMENTS_MAX
 from quorate.data import paged_reads, slices
 from quorate.data.keys import Key
-from quorate.data.session import Session
+from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import atomically_if_possible, read_modify_write
 from quorate.data.ttls import BUCKET
 from quorate.data.types import algebra, elements, in_place, pops
-from quorate.dynamo.requests import GetResult
+from quorate.data.workspaces.operations import chain, done, then
+from quorate.dynamo.requests import GetResult, Outcomes
 from quorate.storage.element_types import Elements, ElementValue
 from quorate.values.collections.members import Members, PagedMembers
 from quorate.values.collections.sorted_sets import Entry, PagedSortedSet, RangeBound, SortedSet
@@ -82,10 +83,15 @@ def as_sorted_set(found: Members) -> SortedSet:
     return PagedSortedSet(found) if isinstance(found, PagedMembers) else SortedSet(found.elements)
 
 
-async def assign(session: Session, key: Key, entries: Iterable[Entry], conditions: int = ALWAYS) -> tuple[int, int]:
+def assign(
+    session: Session, key: Key, entries: Iterable[Entry], conditions: int = ALWAYS
+) -> Operation[tuple[int, int]]:
     """Set scores. Returns how many members are new, and how many others have a new score."""
     members = ((member, encode_score(score)) for score, member in entries)
-    outcomes = await elements.assign(session, key, SORTED_SET, members, conditions)
+    return then(elements.assign(session, key, SORTED_SET, members, conditions), _count_added_and_changed)
+
+
+def _count_added_and_changed(outcomes: Outcomes) -> tuple[int, int]:
     return outcomes.count(ADDED), outcomes.count(CHANGED)
 
 
@@ -172,10 +178,13 @@ class Between(NamedTuple):
 Range = ByRank | Between
 
 
-async def read_range(session: Session, key: Key, chosen: Range, to_write: bool = False) -> list[Entry]:
+def read_range(session: Session, key: Key, chosen: Range, to_write: bool = False) -> Operation[list[Entry]]:
     """Read the entries in a range, in steps if it is long. With `to_write`, they must be few enough for one write."""
-    members = await elements.open_members(session, key, SORTED_SET, before_write=to_write)
-    return await read_range_of_open(session, members, chosen, to_write)
+
+    def read(members: Members) -> Operation[list[Entry]]:
+        return read_range_of_open(session, members, chosen, to_write) if members else done([])
+
+    return chain(elements.open_members(session, key, SORTED_SET, before_write=to_write), read)
 
 
 async def read_range_of_open(session: Session, members: Members, chosen: Range, to_write: bool = False) -> list[Entry]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -18,11 +19,12 @@ from quorate.base.limits import COMMAND_BYTES_MAX
 from quorate.base.reply_codes import VALUE_TOO_LARGE_ADVICE
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.rights import Need, require
-from quorate.data.session import Failed, Session
+from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions import many_keys
 from quorate.data.transactions.runner import atomically, read_modify_write
 from quorate.data.ttls import BUCKET, expiry_after, string_put
 from quorate.data.types import elements
+from quorate.data.workspaces.operations import then
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import Sibling
 from quorate.interface.store import KeyStore
@@ -61,8 +63,8 @@ def _string_in(session: Session, found: GetResult) -> bytes | None:
     return None if sibling is None else sibling.value
 
 
-async def get(session: Session, key: Key) -> bytes | None:
-    return _string_in(session, await session.get(key))
+def get(session: Session, key: Key) -> Operation[bytes | None]:
+    return then(session.get(key), partial(_string_in, session))
 
 
 async def get_many(session: Session, keys: Sequence[Key]) -> list[bytes | None]:

@@ -68,7 +68,7 @@ class ElementList:
     def partial_record(self, record: Record, names: Set[bytes]) -> Record:
         other = next(element.name for element in self.elements if element.name not in names)
         elements: list[Element] = []
-        for name in sorted([other, *names]):
+        for name in sorted(names | {other}):
             begin, end = self._span_of(name)
             elements += self.elements[begin:end]
         return _with_values(record, tuple(elements))

@@ -44,7 +44,6 @@ from quorate.values.elements.changes import (
 )
 from quorate.values.elements.elements import EXPIRY, has_data_elements
 from quorate.values.expiry.expired_records import expires_at_ms, tombstone_if_expired
-from quorate.values.expiry.key_epochs import holds_values
 from quorate.values.expiry.strings import resolve_expiry
 from quorate.values.pages.incremental_write import IncrementalWrite, NeedsSteps
 from quorate.values.pages.layout import roots_of
@@ -285,7 +284,7 @@ class RegisterValue:
         if len(changes) == 1 and changes[0].name == EXPIRY:
             return self._change_expiry(changes[0])
         before = self.record
-        if before is not None and not before.elements and changes == DELETE and holds_values(before):
+        if before is not None and changes == DELETE and _holds_a_string(before):
             self._replace_content(b"", "", TOMBSTONE, 0)
             return self._done_result((1,))
         outcomes = self._write_elements(changes)
@@ -346,6 +345,10 @@ class RegisterValue:
         record = self.record
         siblings = 0 if record is None else len(record.siblings)
         return PutResult(context_of(record, self._key_hash), siblings, outcomes)  # type: ignore[arg-type]
+
+
+def _holds_a_string(record: Record) -> bool:
+    return not record.elements and any(sibling.kind != TOMBSTONE for sibling in record.siblings)
 
 
 def _is_client_request(request: Request) -> bool:

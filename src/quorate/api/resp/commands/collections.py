@@ -14,8 +14,10 @@ from quorate.base.errors import CallerError
 from quorate.base.keyspace import canonical_name
 from quorate.base.limits import ELEMENTS_MAX
 from quorate.data.glob import Glob, compile_glob, matches
+from quorate.data.session import Operation
 from quorate.data.slices import ITEMS_PER_STEP
 from quorate.data.types import algebra, elements
+from quorate.data.workspaces.operations import then
 from quorate.values.elements.elements import HASH, values
 
 _SCAN_PAGE_MIN: Final = 128
@@ -24,23 +26,23 @@ _PATTERN_BYTES_MAX: Final = 1024
 
 
 def count_command(kind: bytes) -> DataCommand:
-    async def run(call: Call, arguments: list[bytes]) -> bytes:
-        return replies.integer(await elements.count_members(call, call.key(arguments[1]), kind))
+    def run(call: Call, arguments: list[bytes]) -> Operation[bytes]:
+        return then(elements.count_members(call, call.key(arguments[1]), kind), replies.integer)
 
     return run
 
 
 def contains_command(kind: bytes) -> DataCommand:
-    async def run(call: Call, arguments: list[bytes]) -> bytes:
-        (found,) = await elements.contains(call, call.key(arguments[1]), kind, arguments[2:])
-        return replies.integer(found)
+    def run(call: Call, arguments: list[bytes]) -> Operation[bytes]:
+        members = elements.look_up_members(call, call.key(arguments[1]), kind, arguments[2:])
+        return then(members, lambda found: replies.integer(1 if found[0] else 0))
 
     return run
 
 
 def remove_command(kind: bytes) -> DataCommand:
-    async def run(call: Call, arguments: list[bytes]) -> bytes:
-        return replies.integer(await elements.remove(call, call.key(arguments[1]), kind, arguments[2:]))
+    def run(call: Call, arguments: list[bytes]) -> Operation[bytes]:
+        return then(elements.remove(call, call.key(arguments[1]), kind, arguments[2:]), replies.integer)
 
     return run
 

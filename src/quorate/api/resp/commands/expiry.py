@@ -17,8 +17,10 @@ from quorate.api.resp.options import INTEGER_MAX, flag, parse_options
 from quorate.api.resp.traits import has_option, only_if
 from quorate.base.errors import CallerError
 from quorate.data.events import writes
+from quorate.data.session import Operation
 from quorate.data.ttls import BUCKET, NEVER, TTL_MS_MAX, expiry_after, ttl_until
 from quorate.data.types import expiry, strings
+from quorate.data.workspaces.operations import then
 from quorate.values.elements.changes import IF_ABSENT, IF_GREATER, IF_LESS, IF_PRESENT
 
 _GROUP: Final = "generic"
@@ -74,14 +76,14 @@ async def show_ttl(call: Call, arguments: list[bytes], shown: Callable[[int, int
 def _make_expire_command(unit_ms: int, absolute: bool) -> DataCommand:
     most = INTEGER_MAX // unit_ms
 
-    async def run(call: Call, arguments: list[bytes]) -> bytes:
+    def run(call: Call, arguments: list[bytes]) -> Operation[bytes]:
         key = call.key(arguments[1])
         conditions = _parse_expire_conditions(arguments[3:]) if len(arguments) > 3 else 0
         amount = parse_integer(arguments[2], "the TTL", -most, most, beyond=invalid_ttl_message(arguments[0]))
         expiry_ms = unit_ms * amount + (0 if absolute else call.now_ms())
         if expiry_ms > INTEGER_MAX:
             raise CallerError(invalid_ttl_message(arguments[0]))
-        return replies.integer(await expiry.expire_at(call, key, expiry_ms, conditions))
+        return then(expiry.expire_at(call, key, expiry_ms, conditions), replies.integer)
 
     return run
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 from quorate.api.arguments import Convert, content_type, integer_option, parse_integer
@@ -13,13 +14,14 @@ from quorate.api.resp.options import INTEGER_MAX, flag, parse_database_number, p
 from quorate.api.resp.traits import CONDITIONS_NEED, for_target
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import split_name
-from quorate.data import slices
 from quorate.data.events import RENAMES, stores, writes
 from quorate.data.keys import Key
+from quorate.data.session import Operation
 from quorate.data.ttls import BUCKET
 from quorate.data.typed import dumps
 from quorate.data.types import generic, sorting
 from quorate.data.types.lists import LISTS_ERROR_PREFIX
+from quorate.data.workspaces.operations import chain, then
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 
 _GROUP: Final = "generic"
@@ -40,20 +42,16 @@ _ENCODINGS_BY_TYPE: Final = {
 """The encoding that OBJECT reports for each type: the one that Redis uses for large values of that type."""
 
 
-async def exists(call: Call, arguments: list[bytes]) -> bytes:
-    names = arguments[1:]
-    keys = await call.many_keys(names) if len(names) > slices.ITEMS_PER_STEP else [call.key(name) for name in names]
-    return replies.integer(await generic.count_existing(call, keys))
+def exists(call: Call, arguments: list[bytes]) -> Operation[bytes]:
+    return then(chain(call.many_keys(arguments[1:]), partial(generic.count_existing, call)), replies.integer)
 
 
-async def type_(call: Call, arguments: list[bytes]) -> bytes:
-    return b"+%b\r\n" % (await generic.type_of(call, call.key(arguments[1]))).encode()
+def type_(call: Call, arguments: list[bytes]) -> Operation[bytes]:
+    return then(generic.type_of(call, call.key(arguments[1])), lambda name: b"+%b\r\n" % name.encode())
 
 
-async def del_(call: Call, arguments: list[bytes]) -> bytes:
-    names = arguments[1:]
-    keys = await call.many_keys(names) if len(names) > slices.ITEMS_PER_STEP else [call.key(name) for name in names]
-    return replies.integer(await generic.delete(call, keys))
+def del_(call: Call, arguments: list[bytes]) -> Operation[bytes]:
+    return then(chain(call.many_keys(arguments[1:]), partial(generic.delete, call)), replies.integer)
 
 
 async def copy(call: Call, arguments: list[bytes]) -> bytes:

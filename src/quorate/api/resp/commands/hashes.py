@@ -26,9 +26,11 @@ from quorate.api.resp.traits import CONDITIONS_NEED, Pops
 from quorate.base.errors import CallerError
 from quorate.data.events import BY_TYPE, Events, removes, writes
 from quorate.data.keys import FIELD_TTLS_NEED
+from quorate.data.session import Operation
 from quorate.data.ttls import NEVER
 from quorate.data.types import hashes
 from quorate.data.types.hashes import Field, Fields
+from quorate.data.workspaces.operations import chain, then
 from quorate.values.elements.elements import HASH
 from quorate.values.expiry.fields import EXPIRY_MS_MAX
 
@@ -47,40 +49,43 @@ _EXPIRE_CONDITIONS: Final[dict[bytes, Callable[[int, int], bool]]] = {
 }
 
 
-async def hset(call: Call, arguments: list[bytes]) -> bytes:
+def hset(call: Call, arguments: list[bytes]) -> Operation[bytes]:
+    return then(_assign_fields(call, arguments), replies.integer)
+
+
+def hmset(call: Call, arguments: list[bytes]) -> Operation[bytes]:
+    return then(_assign_fields(call, arguments), lambda _: replies.OK)
+
+
+def _assign_fields(call: Call, arguments: list[bytes]) -> Operation[int]:
     if len(arguments) % 2:
         name = arguments[0].decode().lower()
         raise CallerError(f"wrong number of arguments for '{name}' command")
     fields = zip(arguments[2::2], arguments[3::2])  # noqa: B905 - checked above, and `strict` is slow
-    return replies.integer(await hashes.assign(call, call.key(arguments[1]), fields))
-
-
-async def hmset(call: Call, arguments: list[bytes]) -> bytes:
-    await hset(call, arguments)
-    return replies.OK
+    return hashes.assign(call, call.key(arguments[1]), fields)
 
 
 async def hsetnx(call: Call, arguments: list[bytes]) -> bytes:
     return replies.integer(await hashes.assign_if_absent(call, call.key(arguments[1]), arguments[2], arguments[3]))
 
 
-async def hincrby(call: Call, arguments: list[bytes], parse: Callable[[bytes], float] = parse_int64) -> bytes:
-    total = await hashes.add(call, call.key(arguments[1]), arguments[2], parse(arguments[3]))
-    return replies.encode(total, call.resp3)
+def hincrby(call: Call, arguments: list[bytes], parse: Callable[[bytes], float] = parse_int64) -> Operation[bytes]:
+    added = hashes.add(call, call.key(arguments[1]), arguments[2], parse(arguments[3]))
+    return then(added, lambda total: replies.encode(total, call.resp3))
 
 
-async def hget(call: Call, arguments: list[bytes]) -> bytes:
-    (value,) = await hashes.get(call, call.key(arguments[1]), arguments[2:])
-    return replies.optional(value, call.resp3)
+def hget(call: Call, arguments: list[bytes]) -> Operation[bytes]:
+    found = hashes.get(call, call.key(arguments[1]), arguments[2:])
+    return then(found, lambda values: replies.optional(values[0], call.resp3))
 
 
-async def hmget(call: Call, arguments: list[bytes]) -> bytes:
-    return await _encode_values(call, await hashes.get(call, call.key(arguments[1]), arguments[2:]))
+def hmget(call: Call, arguments: list[bytes]) -> Operation[bytes]:
+    return chain(hashes.get(call, call.key(arguments[1]), arguments[2:]), partial(_encode_values, call))
 
 
-async def _encode_values(call: Call, found: list[bytes | None]) -> bytes:
+def _encode_values(call: Call, found: list[bytes | None]) -> Operation[bytes]:
     replies.check_size(found)
-    return await long_replies.array(call, found, lambda value: replies.optional(value, call.resp3))
+    return long_replies.array(call, found, lambda value: replies.optional(value, call.resp3))
 
 
 async def hstrlen(call: Call, arguments: list[bytes]) -> bytes:
@@ -88,8 +93,8 @@ async def hstrlen(call: Call, arguments: list[bytes]) -> bytes:
     return replies.integer(len(value or b""))
 
 
-async def hgetall(call: Call, arguments: list[bytes]) -> bytes:
-    return await long_replies.fields(call, await hashes.items(call, call.key(arguments[1])))
+def hgetall(call: Call, arguments: list[bytes]) -> Operation[bytes]:
+    return chain(hashes.items(call, call.key(arguments[1])), partial(long_replies.fields, call))
 
 
 async def hkeys(call: Call, arguments: list[bytes]) -> bytes:

@@ -13,7 +13,9 @@ from quorate.api.resp.options import INTEGER_MAX, parse_options
 from quorate.api.resp.traits import Pops
 from quorate.base.errors import CallerError
 from quorate.data.events import moves, removes, writes
+from quorate.data.session import Operation
 from quorate.data.types import lists, queues
+from quorate.data.workspaces.operations import then
 from quorate.values.elements.elements import LIST
 
 _GROUP: Final = "list"
@@ -39,8 +41,8 @@ async def _parse_list_index(call: Call, arguments: list[bytes]) -> int:
 
 
 def _make_push_command(left: bool, only_existing: bool) -> DataCommand:
-    async def run(call: Call, arguments: list[bytes]) -> bytes:
-        return replies.integer(await lists.push(call, call.key(arguments[1]), arguments[2:], left, only_existing))
+    def run(call: Call, arguments: list[bytes]) -> Operation[bytes]:
+        return then(lists.push(call, call.key(arguments[1]), arguments[2:], left, only_existing), replies.integer)
 
     return run
 
@@ -84,8 +86,8 @@ async def linsert(call: Call, arguments: list[bytes]) -> bytes:
     return replies.integer(await lists.insert(call, key, arguments[3], arguments[4], where == b"AFTER"))
 
 
-async def llen(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.integer(await lists.length(call, call.key(arguments[1])))
+def llen(call: Call, arguments: list[bytes]) -> Operation[bytes]:
+    return then(lists.length(call, call.key(arguments[1])), replies.integer)
 
 
 async def lindex(call: Call, arguments: list[bytes]) -> bytes:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 from quorate.api.resp import long_replies, pops, replies
@@ -19,19 +20,21 @@ from quorate.api.resp.commands.collections import (
 from quorate.api.resp.traffic.pipeline import ADDS_MEMBERS, REMOVES_MEMBERS
 from quorate.api.resp.traits import Pops
 from quorate.data.events import removes, stores, writes
+from quorate.data.session import Operation
 from quorate.data.types import algebra, elements, sets
 from quorate.data.types.algebra import Operator
+from quorate.data.workspaces.operations import chain, then
 from quorate.values.elements.elements import SET
 
 _GROUP: Final = "set"
 
 
-async def sadd(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.integer(await sets.add(call, call.key(arguments[1]), arguments[2:]))
+def sadd(call: Call, arguments: list[bytes]) -> Operation[bytes]:
+    return then(sets.add(call, call.key(arguments[1]), arguments[2:]), replies.integer)
 
 
-async def smembers(call: Call, arguments: list[bytes]) -> bytes:
-    return await long_replies.members(call, await sets.members(call, call.key(arguments[1])))
+def smembers(call: Call, arguments: list[bytes]) -> Operation[bytes]:
+    return chain(sets.members(call, call.key(arguments[1])), partial(long_replies.members, call))
 
 
 async def smismember(call: Call, arguments: list[bytes]) -> bytes:

@@ -30,8 +30,10 @@ from quorate.data import slices
 from quorate.data.events import Events, pops_from_named_end, removes, stores, writes
 from quorate.data.failures import Failed
 from quorate.data.keys import refuse_during_conversion
+from quorate.data.session import Operation
 from quorate.data.types import sorted_sets
 from quorate.data.types.algebra import Operator
+from quorate.data.workspaces.operations import chain, then
 from quorate.values.collections.sorted_sets import Entry, RangeBound
 from quorate.values.elements.changes import IF_ABSENT, IF_GREATER, IF_LESS, IF_PRESENT
 from quorate.values.elements.elements import SORTED_SET
@@ -39,6 +41,7 @@ from quorate.values.elements.rescoring import Aggregate, total
 
 _GROUP: Final = "sorted-set"
 _ZADD_CONDITIONS: Final = {b"NX": IF_ABSENT, b"XX": IF_PRESENT, b"GT": IF_GREATER, b"LT": IF_LESS}
+_ZADD_OPTIONS: Final = frozenset([*_ZADD_CONDITIONS, b"CH", b"INCR"])
 _COUNT_OPTION: Final[dict[bytes, Convert]] = {
     b"COUNT": integer_option("COUNT", 1, INTEGER_MAX, "count should be greater than 0")
 }
@@ -70,11 +73,11 @@ def parse_score(text: bytes, problem: str = "value is not a valid float") -> flo
     return infinity
 
 
-async def _members_reply(call: Call, entries: list[Entry], with_scores: bool) -> bytes:
+def _members_reply(call: Call, entries: list[Entry], with_scores: bool) -> Operation[bytes]:
     """Encode members, optionally with their scores. If `entries` is long, the list is emptied as it is encoded."""
     if not with_scores:
-        return await long_replies.array(call, entries, lambda entry: replies.bulk(entry[1]))
-    return await long_replies.pairs(call, entries, lambda entry: b"".join(_encode_member_and_score(*entry, call.resp3)))
+        return long_replies.array(call, entries, lambda entry: replies.bulk(entry[1]))
+    return long_replies.pairs(call, entries, lambda entry: b"".join(_encode_member_and_score(*entry, call.resp3)))
 
 
 def pairs_reply(entries: Sequence[Entry], resp3: bool) -> bytes:
@@ -86,12 +89,12 @@ def _encode_member_and_score(number: float, member: bytes, resp3: bool) -> tuple
     return replies.bulk(member), replies.double(number, resp3)
 
 
-async def zadd(call: Call, arguments: list[bytes]) -> bytes:
+def zadd(call: Call, arguments: list[bytes]) -> Operation[bytes]:
     """ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member …]"""
     conditions = 0
     options = set()
     at = 2
-    while at < len(arguments) and (option := arguments[at].upper()) in (*_ZADD_CONDITIONS, b"CH", b"INCR"):
+    while at < len(arguments) and (option := arguments[at].upper()) in _ZADD_OPTIONS:
         conditions |= _ZADD_CONDITIONS.get(option, 0)
         options.add(option)
         at += 1
@@ -106,12 +109,11 @@ async def zadd(call: Call, arguments: list[bytes]) -> bytes:
     if b"INCR" in options:
         if len(given) > 2:
             raise CallerError("INCR option supports a single increment-element pair")
-        return _encode_optional_score(
-            await sorted_sets.add(call, key, given[1], parse_score(given[0]), conditions), call.resp3
-        )
-    entries = await slices.collect_in_steps(call, zip(map(parse_score, given[::2]), given[1::2], strict=True))
-    added, changed = await sorted_sets.assign(call, key, entries, conditions)
-    return replies.integer(added + changed if b"CH" in options else added)
+        added = sorted_sets.add(call, key, given[1], parse_score(given[0]), conditions)
+        return then(added, lambda score: _encode_optional_score(score, call.resp3))
+    entries = zip(map(parse_score, given[::2]), given[1::2])  # noqa: B905 - checked above, and `strict` is slow
+    assigned = sorted_sets.assign(call, key, entries, conditions)
+    return then(assigned, lambda counts: replies.integer(sum(counts) if b"CH" in options else counts[0]))
 
 
 async def zincrby(call: Call, arguments: list[bytes]) -> bytes:
@@ -246,10 +248,10 @@ def _parse_range(arguments: list[bytes], known: Names, implied: Names) -> tuple[
 
 
 def _range_command(name: str, summary: str, known: Names, implied: Names = ()) -> Command:
-    async def run(call: Call, arguments: list[bytes]) -> bytes:
+    def run(call: Call, arguments: list[bytes]) -> Operation[bytes]:
         chosen, with_scores = _parse_range(arguments[2:], known, implied)
-        found = await sorted_sets.read_range(call, call.key(arguments[1]), chosen)
-        return await _members_reply(call, found, with_scores)
+        found = sorted_sets.read_range(call, call.key(arguments[1]), chosen)
+        return chain(found, lambda entries: _members_reply(call, entries, with_scores))
 
     return on_key(name, run, 4, USUAL_ARGUMENTS_MAX, summary, READ, _GROUP)
 

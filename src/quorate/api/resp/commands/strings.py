@@ -21,16 +21,18 @@ from quorate.base.errors import CallerError
 from quorate.data import slices
 from quorate.data.events import Events, writes
 from quorate.data.keys import Key
+from quorate.data.session import Operation
 from quorate.data.ttls import TTL_MS_MAX
 from quorate.data.types import counters, generic, strings, subsequences
+from quorate.data.workspaces.operations import then
 from quorate.values.elements.changes import ALWAYS, IF_ABSENT, IF_PRESENT
 
 _GROUP: Final = "string"
 _LCS_MATCHES_PER_STEP: Final = 512
 
 
-async def get(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.optional(await strings.get(call, call.key(arguments[1])), call.resp3)
+def get(call: Call, arguments: list[bytes]) -> Operation[bytes]:
+    return then(strings.get(call, call.key(arguments[1])), lambda value: replies.optional(value, call.resp3))
 
 
 async def mget(call: Call, arguments: list[bytes]) -> bytes:
@@ -172,11 +174,11 @@ _SET_OPTIONS: Final[dict[bytes, Convert]] = {
 }
 
 
-async def increment(call: Call, arguments: list[bytes], sign: int) -> bytes:
+def increment(call: Call, arguments: list[bytes], sign: int) -> Operation[bytes]:
     amount = sign * (parse_int64(arguments[2]) if len(arguments) > 2 else 1)
     if amount > INTEGER_MAX:
         raise CallerError("decrement would overflow")
-    return replies.encode(await counters.add(call, call.key(arguments[1]), amount), call.resp3)
+    return then(counters.add(call, call.key(arguments[1]), amount), lambda total: replies.encode(total, call.resp3))
 
 
 async def incrbyfloat(call: Call, arguments: list[bytes]) -> bytes:

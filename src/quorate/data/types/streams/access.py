@@ -14,10 +14,11 @@ from quorate.base.limits import COLLECTION_READ_BYTES_MAX
 from quorate.base.steps import Divided
 from quorate.data import paged_reads, slices
 from quorate.data.keys import Key, require_streams
-from quorate.data.session import Session
+from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import atomically
 from quorate.data.types import elements
 from quorate.data.types.streams.stored import ID_MAX, Entry, Id, Stream
+from quorate.data.workspaces.operations import done, then
 from quorate.values.collections.members import READ_TOO_LARGE_ERROR
 from quorate.values.elements.elements import STREAM
 
@@ -91,10 +92,25 @@ async def update(session: Session, key: Key, function: StreamFunction[T]) -> T:
 
 async def _update(key: Key, function: StreamFunction[T], session: Session) -> T:
     result, stream = await _run_on_stream(session, key, function)
-    if changes := stream.changes():
-        await elements.change(session, key, changes)
+    return await _store_changes(session, key, result, stream)
+
+
+def _store_changes(session: Session, key: Key, result: T, stream: Stream) -> Operation[T]:
+    def on_stored(_: object) -> T:
         session.note(key, stream.effects)
-    return result
+        return result
+
+    changes = stream.changes()
+    return then(elements.change(session, key, changes), on_stored) if changes else done(result)
+
+
+def update_briefly(session: Session, key: Key, function: Callable[[Stream], T]) -> Operation[T]:
+    """Like `update`, for a function that needs no steps."""
+    members = elements.members_at_leader(session, key, STREAM) if session.at_leader else None
+    if members is None:
+        return update(session, key, function)
+    stream = Stream(members, session.now_ms())
+    return _store_changes(session, key, function(stream), stream)
 
 
 async def remove_in_steps(session: Session, key: Key, step: StreamFunction[tuple[int, bool]]) -> int:

@@ -70,6 +70,8 @@ def trim(stream: Stream, how: TrimOptions, added: Id | None = None) -> tuple[int
 
     `added` is the entry that the same command has added, which the stream's counts do not include yet.
     """
+    if how.length is not None and stream.length_bound() < how.length:
+        return 0, False
     new = [] if added is None else [added]
     length = stream.length() + len(new)
     if how.length is not None:

@@ -139,6 +139,10 @@ class Stream:
         """Count the entries up to and including the id `last`."""
         return self._count_up_to_id(STREAM_ENTRY, last)
 
+    def length_bound(self) -> int:
+        """Return an upper bound on the number of entries, which needs no page."""
+        return len(self._members)
+
     def fields(self, entry_id: Id) -> list[bytes] | None:
         return self._get(STREAM_ENTRY + _encode_id(entry_id))
 

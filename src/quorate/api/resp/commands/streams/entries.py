@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from typing import Final
 
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, on_key
@@ -19,9 +20,14 @@ from quorate.api.resp.options import parse_int64
 from quorate.base.errors import CallerError
 from quorate.base.steps import Divided
 from quorate.data.events import removes, writes
+from quorate.data.keys import Key
+from quorate.data.session import Operation
 from quorate.data.types.streams import access, entries
 from quorate.data.types.streams.entries import NewId, TrimOptions
 from quorate.data.types.streams.stored import ID_PART_MAX, INVALID_ID_ERROR, Id, Stream, each, parse_id
+from quorate.data.workspaces.operations import chain, done
+
+_ANY_ID: Final = NewId()
 
 
 def _parse_trim_options(arguments: list[bytes], adds: bool) -> tuple[TrimOptions | None, bool, int]:
@@ -58,20 +64,21 @@ def _parse_trim_options(arguments: list[bytes], adds: bool) -> tuple[TrimOptions
         raise CallerError("syntax error, XTRIM must be called with a trimming strategy")
     if limit is not None and (trim is None or not trim.approximate):
         raise CallerError("syntax error, LIMIT cannot be used without the special ~ option")
-    return trim and trim._replace(limit=limit or 0), creates, at
+    return trim._replace(limit=limit) if trim and limit else trim, creates, at
 
 
 def _parse_trim(name: bytes, threshold: bytes, approximate: bool) -> TrimOptions:
     if name == b"MINID":
         return TrimOptions(None, parse_id(threshold), approximate, 0)
-    if parse_int64(threshold) < 0:
+    length = parse_int64(threshold)
+    if length < 0:
         raise CallerError("The MAXLEN argument must be >= 0.")
-    return TrimOptions(parse_int64(threshold), 0, approximate, 0)
+    return TrimOptions(length, 0, approximate, 0)
 
 
 def _parse_new_id(text: bytes) -> NewId:
     if text == b"*":
-        return NewId()
+        return _ANY_ID
     if text.endswith(b"-*"):
         if not text[:-2].isdigit():
             raise CallerError(INVALID_ID_ERROR)
@@ -80,15 +87,15 @@ def _parse_new_id(text: bytes) -> NewId:
     return NewId(found >> 64, found & ID_PART_MAX)
 
 
-async def xadd(call: Call, arguments: list[bytes]) -> bytes:
+def xadd(call: Call, arguments: list[bytes]) -> Operation[bytes]:
     """XADD key [options] id field value [field value …]"""
     trim, creates, at = _parse_trim_options(arguments, adds=True)
-    wanted = _parse_new_id(arguments[at]) if at < len(arguments) else NewId()
+    wanted = _parse_new_id(arguments[at]) if at < len(arguments) else _ANY_ID
     key = call.key(arguments[1])
     fields = arguments[at + 1 :]
     if not fields or len(fields) % 2:
         raise CallerError("wrong number of arguments for 'xadd' command")
-    if wanted == NewId(0, 0):
+    if wanted.ms == 0 and wanted.sequence == 0:
         raise CallerError("The ID specified in XADD must be greater than 0-0")
 
     def add(stream: Stream) -> tuple[Id | None, bool]:
@@ -97,11 +104,17 @@ async def xadd(call: Call, arguments: list[bytes]) -> bytes:
         added = entries.add(stream, wanted, fields)
         return added, trim is not None and entries.trim(stream, trim, added)[1]
 
-    added, more = await access.update(call, key, add)
-    if more and trim is not None:
-        call.progress = "the entry was added, but trimming the stream did not finish"
-        await access.remove_in_steps(call, key, lambda stream: entries.trim(stream, trim))
-    return replies.null(call.resp3) if added is None else id_reply(added)
+    def finish(result: tuple[Id | None, bool]) -> Operation[bytes]:
+        reply = replies.null(call.resp3) if result[0] is None else id_reply(result[0])
+        return _trim_rest(call, key, trim, reply) if result[1] and trim is not None else done(reply)
+
+    return chain(access.update_briefly(call, key, add), finish)
+
+
+async def _trim_rest(call: Call, key: Key, trim: TrimOptions, reply: bytes) -> bytes:
+    call.progress = "the entry was added, but trimming the stream did not finish"
+    await access.remove_in_steps(call, key, lambda stream: entries.trim(stream, trim))
+    return reply
 
 
 async def xtrim(call: Call, arguments: list[bytes]) -> bytes:
