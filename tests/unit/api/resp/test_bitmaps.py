@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.net.codec import encode_messages
+from tests.support.clusters import paged_cluster
 from tests.support.scenarios.isolated_sessions import Clients
 
 
@@ -18,6 +20,17 @@ def test_concurrent_bitmap_writes_keep_all_bits_and_the_ttl() -> None:
         client.send(("BITOP", "OR", "bits", "bits", "none"), ("BITFIELD", "bits", "SET", "u1", 24 + number, 1))
     assert [client.replies(3_000)[1] for client in everyone] == [[0]] * 6
     assert everyone[0].call("BITCOUNT", "bits") == 30
+
+
+def test_changes_of_a_large_bitmap_send_it_only_once_to_each_follower() -> None:
+    cluster = paged_cluster.cluster_of("none")
+    paged_cluster.client(cluster, 1).call("SETBIT", "b:k", 8 * 1_200_000, 1)
+    cluster.world.run(500)
+    sent: list[int] = []
+    cluster.drops = lambda sender, target, message: sent.append(len(encode_messages(message)))
+    assert paged_cluster.client(cluster, 2).multi([("SETBIT", "b:k", bit, 1) for bit in range(7)]) == [0] * 7
+    cluster.world.run(500)
+    assert sum(sent) < 2.5 * 1_200_000
 
 
 def test_an_always_writable_bucket_refuses_bitmap_commands_that_could_lose_a_bit() -> None:
