@@ -343,3 +343,28 @@ def test_a_collection_at_its_size_limit_refuses_only_writes_that_grow_it(
     assert (
         redis.call("EXPIRE", "b:k", 100) == redis.call("SREM", "b:k", 0) == redis.call("SADD", "b:k", "one more") == 1
     )
+
+
+def _has_pages_after(conflicts: Conflicts, commands: list[tuple[Any, ...]]) -> bool:
+    cluster = cluster_of(conflicts, fanout=NodeOptions().page_fanout)
+    redis = client(cluster, 1)
+    for name, *arguments in commands:
+        assert not isinstance(redis.call(name, "b:k", *arguments), Exception)
+    cluster.world.run(200)
+    return bool(page_keys_at(cluster, 1))
+
+
+@both_bucket_kinds
+@pytest.mark.parametrize(
+    ("fields", "value_bytes", "changes", "is_expected"),
+    [(100, 200, 0, False), (100, 200, 1, True), (10, 200, 20, False), (2, 9_000, 10, False), (2, 9_000, 20, True)],
+)
+def test_small_changes_move_a_medium_hash_into_pages(conflicts, fields, value_bytes, changes, is_expected):
+    commands = [("HSET", *field_arguments(range(fields), "v" * value_bytes))]
+    commands += [("HSET", "seen", number) for number in range(changes)]
+    assert _has_pages_after(conflicts, commands) == is_expected
+
+
+def test_a_short_queue_of_large_jobs_stays_in_its_record():
+    push = ("LPUSH", "j" * 1_000)
+    assert not _has_pages_after("none", [push] * 10 + [push, ("RPOP",)] * 6)
