@@ -1,11 +1,14 @@
 """Measure the throughput of Celery, RQ and BullMQ, and a blocked worker's wake-up time, on Quorate and on Redis.
 
     python -m benchmarks.other_stores.job_queues [--nodes 3] [--rounds 3] [--jobs 200] [--wakes 500] [--other PYTHON]
-        [--profile] [QUEUE ...]
+        [--at-once 1,17] [--profile] [QUEUE ...]
 
 It runs a cluster with `--as-redis`, and a Redis that syncs its log once a second. On Quorate, each of three workers
 uses a different node, and the worker that is timed does not use its producer's node. The servers take turns, so that a
 change in the machine's speed affects all alike. The table has the medians of the rounds. BullMQ needs `npm`.
+
+Each queue runs with 3 and with 51 concurrent jobs. In the first case the producer adds one job at a time, and in the
+second 51. The *leader* is the node that has used the most processor time.
 """
 
 from __future__ import annotations
@@ -49,6 +52,13 @@ class Server(NamedTuple):
         return [int(address.rpartition(":")[2]) for address in self.addresses[:3]]
 
 
+class Round(NamedTuple):
+    jobs_per_s: float
+    nodes_ms: float
+    """The processor time of all nodes for one job."""
+    leader_ms: float
+
+
 @contextmanager
 def redis_server(folder: Path) -> Iterator[int]:
     """Run Redis, and yield its port. Falls back to redis-check-rdb, which is the same binary as redis-server."""
@@ -87,23 +97,25 @@ def wake_times_ms(ports: list[int], count: int) -> list[float]:
 
 
 @contextmanager
-def running_job_queue(program: str, ports: list[int]) -> Iterator[JobQueue]:
+def running_job_queue(program: str, ports: list[int], at_once: int = 1) -> Iterator[JobQueue]:
     command = [sys.executable, str(PROGRAMS / program)] if program.endswith(".py") else bullmq_command()
-    with tempfile.TemporaryDirectory() as folder, closing(JobQueue(command, ports, Path(folder))) as queue:
+    with tempfile.TemporaryDirectory() as folder, closing(JobQueue(command, ports, Path(folder), at_once)) as queue:
         queue.warm_up(len(set(ports)))
+        queue.add(at_once * len(ports))  # Open all connections.
+        queue.wait_for_jobs()
         yield queue
         if queue.errors():
             raise SystemExit(queue.logs())
 
 
-def run_jobs(queue: JobQueue, jobs: int, pids: list[int]) -> tuple[float, float]:
-    """Run `jobs` jobs. Return the jobs per second, and the milliseconds of processor time that `pids` used per job."""
-    began_s, used_s = time.perf_counter(), sum(map(cpu_s, pids))
+def run_jobs(queue: JobQueue, jobs: int, pids: list[int]) -> Round:
+    began_s, before_s = time.perf_counter(), {pid: cpu_s(pid) for pid in pids}
     queue.add(jobs)
     queue.wait_for_jobs()
     rate = jobs / (time.perf_counter() - began_s)
     time.sleep(SETTLE_S if pids else 0)
-    return rate, 1000 * (sum(map(cpu_s, pids)) - used_s) / jobs
+    used_ms = [1000 * (cpu_s(pid) - before_s[pid]) / jobs for pid in pids]
+    return Round(rate, sum(used_ms), max(used_ms, default=0))
 
 
 def run_and_count_jobs(queue: JobQueue, jobs: int) -> int:
@@ -111,15 +123,16 @@ def run_and_count_jobs(queue: JobQueue, jobs: int) -> int:
     return jobs
 
 
-def measure(title: str, servers: dict[str, Server], options: argparse.Namespace) -> list[str]:
-    """Measure the job queue `title` on all servers, and return its row of the results table."""
+def measure(title: str, at_once: int, servers: dict[str, Server], options: argparse.Namespace) -> list[list[str]]:
+    """Measure the job queue `title` on all servers, and return its rows of the results table."""
     program, factor = QUEUES[title]
     jobs = factor * options.jobs
     with ExitStack() as stack:
         # Start Redis's workers first. Their warm-up waits for only one of them, as they share a port, so the other two
         # finish starting while Quorate's workers warm up.
         queues = {
-            name: stack.enter_context(running_job_queue(program, servers[name].ports)) for name in reversed(servers)
+            name: stack.enter_context(running_job_queue(program, servers[name].ports, at_once))
+            for name in reversed(servers)
         }
         rounds = [
             {name: run_jobs(queues[name], jobs, server.pids) for name, server in servers.items()}
@@ -130,14 +143,14 @@ def measure(title: str, servers: dict[str, Server], options: argparse.Namespace)
             profile(
                 f"{title}, one job", ours.addresses, ours.pids, partial(run_and_count_jobs, queues["Quorate"], jobs)
             )
-    rates = {name: statistics.median(one[name][0] for one in rounds) for name in servers}
-    job_ms = {name: statistics.median(one[name][1] for one in rounds) for name in servers}
-    for name, rate in rates.items():
-        each = ", ".join(f"{one[name][0]:.0f}" for one in rounds)
-        ratio = "" if name == "Quorate" else f" Quorate reaches {rates['Quorate'] / rate:.2f} of the median."
-        cost = f", at {job_ms[name]:.1f} ms of processor time each" if job_ms[name] else ""
-        say(f"{title} on {name}: {each} jobs a second{cost}.{ratio}")
-    return [title, *(f"{rate:,.0f}" for rate in rates.values()), f"{job_ms['Quorate']:.1f}"]
+    rows = []
+    for name, server in servers.items():
+        own, concurrent = [one[name] for one in rounds], at_once * len(server.ports)
+        each = ", ".join(f"{one.jobs_per_s:.0f}" for one in own)
+        say(f"{title} with {concurrent} concurrent jobs on {name}: {each} jobs a second")
+        rate, *times_ms = map(statistics.median, zip(*own, strict=True))
+        rows.append([title, str(concurrent), name, f"{rate:,.0f}", *(f"{one:.2f}" if one else "" for one in times_ms)])
+    return rows
 
 
 def main() -> None:
@@ -148,6 +161,7 @@ def main() -> None:
     parser.add_argument(
         "--jobs", type=int, default=200, help="jobs in a round of RQ; the others run five times as many"
     )
+    parser.add_argument("--at-once", default="1,17", help="concurrent jobs of each worker, for each measurement")
     parser.add_argument("--wakes", type=int, default=500, help="how often to time a blocked worker")
     parser.add_argument("--other", metavar="PYTHON", help="also measure the release that this interpreter has")
     parser.add_argument("--profile", action="store_true", help="show where the processor time goes; needs perf")
@@ -162,8 +176,11 @@ def main() -> None:
         for name, server in servers.items():
             cuts = statistics.quantiles(wake_times_ms(server.ports, options.wakes), n=100)
             say(f"{name}: a blocked worker has its job after {cuts[49]:.2f} ms (p99: {cuts[98]:.2f} ms)")
-        rows = [measure(title, servers, options) for title in options.queues]
-    say_table(["jobs a second", *servers, "Quorate's processor time for a job, ms"], rows)
+        rows = []
+        for title in options.queues:
+            for at_once in options.at_once.split(","):
+                rows += measure(title, int(at_once), servers, options)
+    say_table(["queue", "concurrent jobs", "server", "jobs a second", "all nodes, ms a job", "leader, ms a job"], rows)
 
 
 if __name__ == "__main__":

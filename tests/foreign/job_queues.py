@@ -3,6 +3,7 @@
 A program has two arguments, a role and a port. With `work`, it runs jobs, and appends "NUMBER PORT" for each to the
 file `$JOBS_FILE`. With `add`, it adds a job for each number on its input, and prints "accepted" or why it failed.
 If `$JOBS_SENTINELS` lists addresses, it asks these Sentinels for a node, with the password `$JOBS_PASSWORD`.
+The programs of Celery, RQ and BullMQ run or add `$JOBS_AT_ONCE` jobs at a time.
 """
 
 from __future__ import annotations
@@ -33,24 +34,38 @@ def bullmq_command() -> list[str]:
 class JobQueue:
     """A producer and one worker for each of the `ports`, all started by `command`. The producer uses the first port."""
 
-    def __init__(self, command: Sequence[str | Path], ports: Sequence[int], folder: Path) -> None:
+    def __init__(self, command: Sequence[str | Path], ports: Sequence[int], folder: Path, at_once: int = 1) -> None:
+        """Each worker runs `at_once` jobs at a time. Above 1, the producer adds as many at a time as all workers run,
+        and `accepted` is exact only if there are no `failures`."""
         self.accepted: list[int] = []
         """The numbers of the jobs that the queue has accepted."""
         self.failures: list[str] = []
         self._folder = folder
         self._jobs_file = folder / "jobs"
         self._jobs_file.touch()
-        self._workers = [self._start([*command, "work", str(port)], f"worker{at}") for at, port in enumerate(ports)]
-        self._producer = self._start([*command, "add", str(ports[0] if ports else 0)], "producer", subprocess.PIPE)
+        self._workers = [
+            self._start([*command, "work", str(port)], f"worker{at}", at_once) for at, port in enumerate(ports)
+        ]
+        adding = at_once * len(ports) if at_once > 1 else 1
+        self._producer = self._start(
+            [*command, "add", str(ports[0] if ports else 0)], "producer", adding, subprocess.PIPE
+        )
 
-    def _start(self, command: list[str | Path], name: str, pipe: int | None = None) -> subprocess.Popen[str]:
+    def _start(
+        self, command: list[str | Path], name: str, at_once: int, pipe: int | None = None
+    ) -> subprocess.Popen[str]:
         with (self._folder / f"{name}.log").open("wb") as log:
             return subprocess.Popen(
                 command,
                 stdin=pipe or subprocess.DEVNULL,
                 stdout=pipe or log,
                 stderr=log,
-                env={**os.environ, "JOBS_FILE": str(self._jobs_file), "C_FORCE_ROOT": "1"},
+                env={
+                    **os.environ,
+                    "JOBS_FILE": str(self._jobs_file),
+                    "JOBS_AT_ONCE": str(at_once),
+                    "C_FORCE_ROOT": "1",
+                },
                 text=True,
                 start_new_session=True,  # Workers start child processes.
             )

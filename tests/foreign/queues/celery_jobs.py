@@ -2,12 +2,14 @@
 
 import os
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from celery import Celery
 
 role, port = sys.argv[1:]
 password = os.environ.get("JOBS_PASSWORD", "")
+at_once = int(os.environ.get("JOBS_AT_ONCE", "1"))
 app = Celery("jobs")
 if sentinels := os.environ.get("JOBS_SENTINELS"):
     app.conf.broker_url = ";".join(f"sentinel://:{password}@{address}" for address in sentinels.split(","))
@@ -27,12 +29,19 @@ def record(number):
         file.write(f"{number} {port}\n")
 
 
+def add(number):
+    try:
+        record.delay(number)
+        os.write(1, b"accepted\n")
+    except Exception as error:
+        os.write(1, f"failed: {error!r}\n".encode())
+
+
 if role == "work":
-    app.worker_main(["--quiet", "worker", "--concurrency=1", f"--hostname={os.getpid()}@test", "--loglevel=WARNING"])
+    options = [f"--concurrency={at_once}", f"--hostname={os.getpid()}@test", "--loglevel=WARNING"]
+    app.worker_main(["--quiet", "worker", *options])
 else:
-    for line in sys.stdin:
-        try:
-            record.delay(int(line))
-            print("accepted", flush=True)
-        except Exception as error:
-            print(f"failed: {error!r}", flush=True)
+    app.conf.broker_pool_limit = max(app.conf.broker_pool_limit, at_once)
+    with ThreadPoolExecutor(at_once) as pool:
+        for line in sys.stdin:
+            pool.submit(add, int(line))
