@@ -19,6 +19,7 @@ from tests.foreign.job_queues import PROGRAMS, JobQueue
 from tests.releases.contents import Contents
 from tests.releases.deployment import PASSWORD
 from tests.releases.installed import CURRENT, PREVIOUS, SECOND
+from tests.support.processes.audited_queue import AuditedQueue
 from tests.support.processes.settled import eventually
 
 NODES = (1, 2, 3)
@@ -139,6 +140,31 @@ def test_celery_loses_no_job_in_a_rolling_upgrade(nodes, tmp_path, monkeypatch):
             queue.wait_for_jobs()
             assert sorted(number for number, _ in queue.runs()) == queue.accepted and not queue.failures
     assert nodes.level() == FEATURE_LEVEL_MAX
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("leader_first", [True, False], ids=["leader first", "leader last"])
+def test_no_command_is_lost_or_repeated_in_a_rolling_upgrade(nodes, leader_first):
+    def restart(node, kill):
+        with queue.outage(node):
+            nodes.stop(node, kill=kill)
+            queue.wait_for_progress()
+            nodes.start(releases[node], node)
+        queue.wait_for_progress()
+
+    nodes.found(PREVIOUS, len(NODES))
+    nodes.run(PREVIOUS, "bucket", "set", "--defaults", "conflicts=none", "--yes")
+    releases = dict.fromkeys(NODES, PREVIOUS)
+    with AuditedQueue(nodes.redis, NODES) as queue:
+        queue.wait_for_progress()
+        leader = queue.leader()
+        for node in sorted(NODES, key=lambda node: node == leader, reverse=leader_first):
+            releases[node] = CURRENT
+            restart(node, kill=False)
+            restart(queue.leader(), kill=True)
+        nodes.run(CURRENT, "level", "raise", "--yes")
+        queue.wait_for_progress()
+    queue.check()
 
 
 @pytest.mark.slow
