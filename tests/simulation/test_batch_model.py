@@ -1,4 +1,4 @@
-"""The model of batches and waiting pops keeps its guarantees, and violates one if any rule is removed."""
+"""The model of batches and blocking pops keeps its guarantees, and violates one if any rule is removed."""
 
 from __future__ import annotations
 
@@ -34,8 +34,6 @@ SCENARIOS_BY_BUG = {
     bugs.InquiryLeavesNoFence: (PIPELINE_SCENARIO, "took effect twice"),
     bugs.RunsOlderBatches: (PIPELINE_SCENARIO, "took effect twice"),
     bugs.PlanDropsRecords: (PIPELINE_SCENARIO, "took effect twice"),
-    bugs.HeldPopSkipsLookUp: (QUEUE_SCENARIO, "element was lost"),
-    bugs.KeepsRefusedPop: (QUEUE_SCENARIO, "element was lost"),
     bugs.AnnouncesAtLeader: (PIPELINE_SCENARIO, "announced twice"),
     bugs.DoesNotRequeue: (QUEUE_SCENARIO, "element was lost"),
     bugs.RequeuesDelivered: (QUEUE_SCENARIO, "element was duplicated"),

@@ -139,7 +139,7 @@ class RunBatch(_Step, frozen=True, tag=15):
     batch: Body
     """The encoded `values.transactions.protocol.Batch`."""
     may_wait: bool = False
-    """True if the batch holds a blocking pop, which may wait at the leader for an element."""
+    """Ignored. A node of 0.14 sets it for a blocking pop."""
 
 
 VerdictStep = Check | Abort | Conclude

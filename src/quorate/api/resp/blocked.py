@@ -1,8 +1,6 @@
 """Runs a blocking command: it tries once, and then waits in a queue for each of its keys
 (`data.waiting`).
 
-A pop's first attempt may wait briefly at the leader of its keys (`node.consistent.groups.waiting_pops`).
-
 As in Redis, the connection runs no other command until the reply, and the command does not wait in a transaction or
 script. It needs a `conflicts=none` bucket, where each element goes to one client.
 
@@ -258,8 +256,6 @@ class BlockedClient:
         sent = SentAttempt(self._call, pop, program, partial(self._on_leader_result, pop, keys))
         if program.take is None:
             sent.keys = self._request.keys
-        else:
-            sent.may_wait = self._may_wait_at_leader()
         sent.send(False)
 
     def _program_for(self, keys: list[Key]) -> Program | None:
@@ -292,12 +288,6 @@ class BlockedClient:
         if taken is None:
             self._versions_by_key = dict(zip(keys, ran.seen, strict=True))
         self._on_attempt(taken)
-
-    def _may_wait_at_leader(self) -> bool:
-        server = self._server
-        ends_ms = self._deadline_ms
-        has_time = ends_ms is None or ends_ms - server.clock.monotonic_ms() > limits.POP_WAIT_MS
-        return has_time and not self._has_waited and server.pops_in_flight <= limits.WAITING_POPS_MAX
 
     async def _take_in_transaction(self, keys: list[Key], call: Call) -> Taken | None:
         workspace = call.workspace

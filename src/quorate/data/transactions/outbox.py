@@ -20,7 +20,7 @@ from quorate.base.admission.limit import ABANDONED
 from quorate.base.admission.presence import Presence
 from quorate.base.admission.pressure import Pressure, retry_delay_ms
 from quorate.base.failure import Failure
-from quorate.base.ports import Clock
+from quorate.base.ports import Cancellable, Clock
 from quorate.data.database import Database
 from quorate.data.keys import Key
 from quorate.data.transactions.in_doubt import InDoubtCommit
@@ -33,6 +33,11 @@ PROGRAM_WRITES: Final = 1
 PROGRAM_COMMITS: Final = 2
 """The kinds of program: read-only, writing, or writing several keys with a sync (`PROGRAM_COMMITS`). Each kind is
 batched separately, because replies to writes must be stored, and only commits should wait for the disk."""
+
+_BATCHES_PER_GROUP: Final = 2
+_GATHER_MS_MAX: Final = 10.0
+"""With that many batches unanswered, a group's next lone programs gather until one is answered, or for this long. A
+batch costs a leader as much as several commands."""
 
 _TOO_LATE: Final = Failure("overloaded", "the command reached its leader too late; try again")
 
@@ -56,9 +61,6 @@ class Submission:
         """How long to keep asking about an unknown outcome."""
         self.group: Group = ()
         """The replica group of the keys, if the caller has just looked it up."""
-        self.may_wait = False
-        """True for a blocking pop. If it is alone in its batch, the leader may hold the batch until an element
-        arrives."""
 
     def on_result(self, result: Result) -> None:
         raise NotImplementedError
@@ -71,9 +73,13 @@ class Submission:
         """True if the command still waits for the outcome of a batch that was sent `age_ms` ago and got no answer."""
         return age_ms < self.resolve_ms or (is_only_slow and self.presence.is_served)
 
+    def may_await_pause(self) -> bool:
+        """True if the program should wait for the end of a backup's pause, instead of running on this node."""
+        return self.kind != PROGRAM_READS
+
     def is_patient(self) -> bool:
         """True if the command's client still waits, without a deadline."""
-        return not (self.has_ended or self.may_wait) and self.presence.is_served
+        return not self.has_ended and self.presence.is_served
 
     def end(self, result: Result) -> None:
         if not self.has_ended:
@@ -157,6 +163,15 @@ class _Batch:
         return any(one.kind != PROGRAM_READS and one.presence.gave_up() for _, taken in self.parts for one in taken)
 
 
+class _Window:
+    """The recent unanswered batches of one group and kind, and the sequences that wait for one of them."""
+
+    def __init__(self) -> None:
+        self.batches: list[_Batch] = []
+        self.sequences: list[Sequence] = []
+        self.timer: Cancellable | None = None
+
+
 class Outbox:
     """Collects this node's programs into batches, and sends each batch to its group's leader."""
 
@@ -169,6 +184,7 @@ class Outbox:
         """The sequences whose next programs may be sent."""
         self._held_sequences: list[Sequence] = []
         """The sequences that wait for the end of a backup's pause."""
+        self._windows: dict[tuple[Group, int], _Window] = {}
         self._is_flush_scheduled = False
         self._free_slots = list(range(limits.BATCHES_MAX))
         """A heap of the slot numbers that no unanswered batch uses. Each slot stores its replies in a separate key, so
@@ -201,15 +217,42 @@ class Outbox:
                 continue
             name = (part.group, part.kind)
             batch = batches.get(name)
+            window = self._windows.get(name)
             if sequence.needs_own_batch:
                 sequence.needs_own_batch = False
                 self._send_batch(part)
+            elif batch is None and part.count == 1 and window is not None and len(window.batches) >= _BATCHES_PER_GROUP:
+                sequence.waiting.extendleft(reversed(part.parts[0][1]))
+                window.sequences.append(sequence)
+                if window.timer is None:
+                    window.timer = self._database.scheduler.call_later(_GATHER_MS_MAX, partial(self._on_slow, name))
             elif batch is None or not _try_add_to_batch(part, batch, bytes_max):
                 batches[name] = part
                 if batch is not None:
                     self._send_batch(batch)
         for full in batches.values():
             self._send_batch(full)
+
+    def _on_slow(self, name: tuple[Group, int]) -> None:
+        """Stop counting a window's batches. They may be waiting for a disk, a lock or a distant leader."""
+        self._release(self._windows.pop(name))
+
+    def _release(self, window: _Window) -> None:
+        if window.timer is not None:
+            window.timer.cancel()
+            window.timer = None
+            self._ready_sequences.extendleft(reversed(window.sequences))
+            window.sequences = []
+            self._flush_soon()
+
+    def _leave_window(self, batch: _Batch) -> None:
+        name = (batch.group, batch.kind)
+        window = self._windows.get(name)
+        if window is not None and batch in window.batches:
+            window.batches.remove(batch)
+            self._release(window)
+            if not window.batches:
+                del self._windows[name]
 
     def _take_next_part(self, sequence: Sequence, bytes_max: int) -> _Batch | None:
         """Take the first programs of a sequence that can share a batch. If the first cannot be sent, hold, decline or
@@ -244,7 +287,7 @@ class Outbox:
         such programs would read the same versions, conflict when the pause ends, and then lock their keys."""
         first = sequence.waiting[0]
         batches = self.batches
-        if first.kind == PROGRAM_READS or not first.is_patient() or not batches.is_paused_for(first.keys):
+        if not (first.may_await_pause() and first.is_patient() and batches.is_paused_for(first.keys)):
             return False
         self._held_sequences.append(sequence)
         if len(self._held_sequences) == 1:
@@ -265,8 +308,8 @@ class Outbox:
             programs.append([one.program for one in taken])
             for one in taken:
                 uses.append((one.keys[0], one.kind != PROGRAM_READS))
-        waits = batch.count == 1 and batch.parts[0][1][0].may_wait
-        request, close = self.batches.label_batch(batch.group, slot, programs, uses, waits)
+        self._windows.setdefault((batch.group, batch.kind), _Window()).batches.append(batch)
+        request, close = self.batches.label_batch(batch.group, slot, programs, uses)
         batch.sent_ms = self.clock.monotonic_ms()
         self._database.store.put(request, partial(self._on_answer, batch, slot, request, close), batch.gave_up)
 
@@ -306,6 +349,7 @@ class Outbox:
 
     def _end_batch(self, batch: _Batch, slot: int, close: Callable[[], None], result: PutResult | Failure) -> None:
         close()
+        self._leave_window(batch)
         heappush(self._free_slots, slot)
         if self._ready_sequences:
             self._flush_soon()

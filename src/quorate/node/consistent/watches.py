@@ -86,13 +86,7 @@ class Watches:
             self._open.pop(watch.number, None)
 
     def is_awaited(self, key: KeyName) -> bool:
-        return (
-            key in self._awaited_keys and self._announcement_age_ms(key) < 2 * _WATCH_KEPT_MS
-        ) or self.has_waiting_pop(key)
-
-    def has_waiting_pop(self, key: KeyName) -> bool:
-        waiting = self._groups.executor.waiting_pops
-        return bool(waiting.pops) and waiting.oldest_pop_for(self._storage_key(key)) is not None
+        return key in self._awaited_keys and self._announcement_age_ms(key) < 2 * _WATCH_KEPT_MS
 
     async def await_waiters(self, keys: Sequence[KeyName]) -> None:
         await together(self._wait_until_served(*self._locate(key)) for key in keys[: limits.FAN_OUT_REQUESTS_MAX])
@@ -209,7 +203,6 @@ class _Watchers:
             self._watches_by_key.setdefault(key, {})[watch] = entry
             self._count += 1
             self._task.wake(_WATCH_KEPT_MS)
-            self._groups.executor.waiting_pops.on_watched(key)
         self.check_soon(key)
 
     def when_served(self, key: bytes, reply: _Reply) -> None:

@@ -83,7 +83,7 @@ def is_repeatable(step: Step | None) -> bool:
 
 def may_wait(step: Step | None) -> bool:
     """True if a healthy leader may delay its answer to this step."""
-    return step.may_wait if type(step) is RunBatch else type(step) is Reserve
+    return type(step) is Reserve
 
 
 def is_speculative(request: object) -> bool:
@@ -264,13 +264,12 @@ class LeaderBatches(Protocol):
         """True if a program that writes several keys of `bucket` waits for a sync, whatever its `durability`."""
 
     def label_batch(
-        self, group: Group, slot: int, batch: Batch, uses: Sequence[tuple[KeyName, bool]], waits: bool
+        self, group: Group, slot: int, batch: Batch, uses: Sequence[tuple[KeyName, bool]]
     ) -> tuple[PutRequest, Callable[[], None]]:
         """Build the put that sends a batch to the leader. It is numbered for retries, as in `Transactions.label`.
         No other unanswered batch may have this `slot`.
 
-        `uses` lists each program's first key, and whether it may write. `waits` is True if the batch is a single
-        blocking pop.
+        `uses` lists each program's first key, and whether it may write.
         """
 
     def serve_programs(self, begin: BeginBatch, publisher: Publisher) -> None: ...
@@ -283,10 +282,6 @@ class KeyWatches(Protocol):
 
     def is_awaited(self, key: KeyName) -> bool:
         """True if a client of any node has recently been blocked in a pop from this key."""
-
-    def has_waiting_pop(self, key: KeyName) -> bool:
-        """True if this node leads the key's group and holds a blocked pop of the key, to serve after the running
-        batch."""
 
     async def await_waiters(self, keys: Sequence[KeyName]) -> None:
         """Wait until the pops that are blocked on these keys have been retried on the keys' current values, for at most

@@ -116,24 +116,8 @@ class PlanDropsRecords(Protocol):
             yield after._replace(decided=frozenset(one for one in after.decided if not isinstance(one[1], Completion)))
 
 
-class HeldPopSkipsLookUp(Protocol):
-    """Breaks rule 6: resumes a waiting pop without looking up its completion record again."""
-
-    def resume_pop(self, state: State) -> Iterator[State]:
-        for request in sorted(state.held):
-            yield self.run(state._replace(held=state.held - {request}), request, None, False)
-
-
-class KeepsRefusedPop(Protocol):
-    """Breaks rule 6: refuses a waiting pop when its sender disconnects, but keeps the pop waiting, so it can still
-    run."""
-
-    def drop_pop(self, state: State) -> Iterator[State]:
-        return (after._replace(held=state.held) for after in super().drop_pop(state))
-
-
 class AnnouncesAtLeader(Protocol):
-    """Breaks rule 7: announces events whenever the leader sends a reply, so a retry announces them twice."""
+    """Breaks rule 6: announces events whenever the leader sends a reply, so a retry announces them twice."""
 
     def on_reply(self, state: State, request: Request, reply: Reply) -> State:
         written = [program for program, outcome in reply if isinstance(outcome, Program)]
@@ -143,14 +127,14 @@ class AnnouncesAtLeader(Protocol):
 
 
 class DoesNotRequeue(Protocol):
-    """Breaks rule 7: drops a popped element if its client has disconnected, instead of returning it to the list."""
+    """Breaks rule 6: drops a popped element if its client has disconnected, instead of returning it to the list."""
 
     def deliver(self, state: State, pop: Program, element: Program) -> State:
         return state if pop.connection in state.closed else super().deliver(state, pop, element)
 
 
 class RequeuesDelivered(Protocol):
-    """Breaks rule 7: requeues an element, and still passes it to the client."""
+    """Breaks rule 6: requeues an element, and still passes it to the client."""
 
     def deliver(self, state: State, pop: Program, element: Program) -> State:
         return super().deliver(state, pop, element)._replace(delivered=sorted_with_programs(state.delivered, [element]))

@@ -1,4 +1,4 @@
-"""The rules of batches and waiting pops. Each step of `Protocol` yields the states that may follow a state.
+"""The rules of batches and blocking pops. Each step of `Protocol` yields the states that may follow a state.
 
 1. The *sender*, the clients' node, has at most one batch in flight per connection. A *program* is one command. If the
    leader declines a program, the sender runs it before it sends the connection's next one.
@@ -8,8 +8,7 @@
 4. A retry, or an inquiry about the outcome, leaves a completion record even if it writes nothing. That fences off
    earlier attempts.
 5. A batch key keeps the record of its latest batch, and refuses older batches. The record moves with the key.
-6. A blocking pop that finds nothing may wait at the leader. When it resumes, it looks up its completion record again.
-7. The sender announces a program's events when it gets the result, and requeues an element whose client has left.
+6. The sender announces a program's events when it gets the result, and requeues an element whose client has left.
 
 A request may be delayed indefinitely, which also models its loss. The sender accepts only the reply to its latest
 attempt, so an early timeout models a lost or late reply.
@@ -93,8 +92,6 @@ class State(NamedTuple):
     """The client connections that have closed."""
     # The network and the groups
     in_flight: frozenset[Request] = frozenset()
-    held: frozenset[Request] = frozenset()
-    """The blocking pops that are waiting at the leader."""
     undecided: tuple[Entry, ...] = ()
     decided: frozenset[tuple[str, Any]] = frozenset()
     # The history, which only the checks read
@@ -147,7 +144,7 @@ class Protocol:
     def steps(self) -> list[Step]:
         """Return all steps. They need not check `faults_left`, because the search drops states where it is negative."""
         sender = [self.send, self.time_out, self.run_declined, self.requeue, self.close_connection]
-        return [*sender, self.arrive, self.resume_pop, self.drop_pop, self.decide, self.take_over, self.split]
+        return [*sender, self.arrive, self.decide, self.take_over, self.split]
 
     # --- the sender ---
 
@@ -183,7 +180,7 @@ class Protocol:
         """On a timeout, retry a batch or ask for its outcome. If a reply could still come, this counts as a fault."""
         answers = {entry.answer[0] for entry in state.undecided if entry.answer}
         for request in sorted(state.unanswered):
-            after = state.after_fault() if request in state.in_flight | state.held | answers else state
+            after = state.after_fault() if request in state.in_flight | answers else state
             for is_inquiry in (True,) if request.is_inquiry else (False, True):
                 again = request._replace(attempt=request.attempt + 1, is_inquiry=is_inquiry)
                 yield after._replace(
@@ -240,19 +237,9 @@ class Protocol:
     def arrive(self, state: State) -> Iterator[State]:
         """Deliver any request in flight to the leader."""
         for request in sorted(state.in_flight):
-            yield from self.serve(state._replace(in_flight=state.in_flight - {request}), request, may_hold=True)
+            yield from self.serve(state._replace(in_flight=state.in_flight - {request}), request)
 
-    def resume_pop(self, state: State) -> Iterator[State]:
-        """Run a waiting pop again, because its list was written or its time is up."""
-        for request in sorted(state.held):
-            yield from self.serve(state._replace(held=state.held - {request}), request, may_hold=False)
-
-    def drop_pop(self, state: State) -> Iterator[State]:
-        """Refuse a waiting pop, because the connection to its sender was interrupted."""
-        for request in sorted(state.held):
-            yield self.on_reply(state.after_fault()._replace(held=state.held - {request}), request, refusal(request))
-
-    def serve(self, state: State, request: Request, may_hold: bool) -> Iterator[State]:
+    def serve(self, state: State, request: Request) -> Iterator[State]:
         """Handle a request at the leader: ignore an outdated one, repeat a stored reply, or run the batch."""
         record = state.latest().get(request.batch_key, Completion())
         if self.is_superseded(request, record):
@@ -262,11 +249,11 @@ class Protocol:
         elif request.is_inquiry:
             yield self.conclude(state, request, {}, None)
         else:
-            yield self.run(state, request, None, may_hold)
+            yield self.run(state, request, None)
             if state.faults_left:
                 yield self.conclude(state.after_fault(), request, {}, None)  # A fault: the leader fails to load a key.
                 for stop in product(programs_of(request), (DECLINED, NEXT_BATCH)):
-                    yield self.run(state.after_fault(), request, stop, False)
+                    yield self.run(state.after_fault(), request, stop)
 
     def is_superseded(self, request: Request, record: Completion) -> bool:
         return (request.number, request.attempt) < (record.number, record.attempt)
@@ -274,7 +261,7 @@ class Protocol:
     def answer_again(self, state: State, request: Request, reply: Reply) -> State:
         return self.append(state, Entry(state.group_of(request.batch_key), (), (), (request, reply)))
 
-    def run(self, state: State, request: Request, stop: Stop, may_hold: bool) -> State:
+    def run(self, state: State, request: Request, stop: Stop) -> State:
         values, reply = state.latest(), []
         written: dict[str, Programs] = {}
         for sequence in request.sequences:
@@ -289,8 +276,6 @@ class Protocol:
                     written[program.key] = values[program.key]
                 elif self.ends_sequence(outcome):
                     break
-        if may_hold and not request.attempt and reply[0][0].action == BLOCKING_POP and reply[0][1] == EMPTY:
-            return state._replace(held=state.held | {request})
         return self.conclude(state, request, written, tuple(reply))
 
     def may_use(self, state: State, request: Request, key: str) -> bool:
@@ -333,7 +318,7 @@ class Protocol:
 
     def take_over(self, state: State) -> Iterator[State]:
         """Change the leader of a group."""
-        groups = {entry.group for entry in state.undecided} | {state.group_of(one.batch_key) for one in state.held}
+        groups = {entry.group for entry in state.undecided}
         for group in sorted(groups):
             yield from self.end_term(state, group)
 
@@ -344,12 +329,11 @@ class Protocol:
 
     def end_term(self, state: State, group: str) -> Iterator[State]:
         """Change the group's leader. The new one keeps any prefix of the undecided entries, but sends no replies for
-        them. The waiting pops are sent to it again."""
+        them."""
         if not state.faults_left:
             return
-        pops = {request for request in state.held if state.group_of(request.batch_key) == group}
         others = tuple(entry for entry in state.undecided if entry.group != group)
-        after = state.after_fault()._replace(undecided=others, held=state.held - pops, in_flight=state.in_flight | pops)
+        after = state.after_fault()._replace(undecided=others)
         yield after
         for entry in state.log_of(group):
             yield (after := self.apply(after, entry))

@@ -64,6 +64,20 @@ def test_the_puts_of_many_clients_share_a_batch(client):
     assert cluster.count_sent(ForwardPut) <= 5
 
 
+@pytest.mark.parametrize("delay_ms", [4, 200])
+def test_commands_gather_behind_unanswered_batches_but_not_for_long(client, monkeypatch, delay_ms):
+    cluster = client.cluster
+    clients = [cluster.client(2) for _ in range(12)]
+    monkeypatch.setitem(cluster.delay_ms, 1, delay_ms)
+    cluster.sent.clear()
+    for one in clients:
+        one.send(f"RPUSH trickle{delay_ms} a")
+        cluster.world.run(0.25)
+    cluster.world.run(15)
+    assert cluster.count_sent(ForwardPut) == 3
+    assert [one.reply() for one in clients] == list(range(1, 13))
+
+
 @pytest.mark.sources
 def test_only_a_declined_program_gets_a_session_on_its_clients_node(client, monkeypatch):
     sessions = []

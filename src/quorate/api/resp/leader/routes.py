@@ -184,7 +184,7 @@ class _SentPop(_SentCommand):
         self._pop.attempt.is_at_leader = True
 
     def may_await_pause(self) -> bool:
-        return False
+        return not self.is_alone
 
     def is_abandoned(self) -> bool:
         return self._has_left()

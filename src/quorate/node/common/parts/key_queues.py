@@ -46,8 +46,6 @@ class WaitingRequest:
         """For a command or script that runs at a group's leader: how many times it has waited for its keys
         (`node.consistent.groups.programs`).
         """
-        self.waits_until_ms = 0.0
-        """The time at which a blocking pop stops waiting for elements (`node.consistent.groups.waiting_pops`)."""
         self.has_first_region_lease = False
         """True if this node holds the key's cross-region lease for this request
         (`node.available.leases.first_region`)."""

@@ -127,9 +127,6 @@ class BatchRun:
             self._run_program(program)
             self._keys.drop_program()
 
-    def has_only_read(self) -> bool:
-        return self._has_run and not (self._keys.has_written or self._keys.unloaded)
-
     def conclude(self, request: PutRequest) -> tuple[PutResult, list[KeyWrite]]:
         """Return the result of the batch's put, and the keys that the batch has read or written."""
         keys = self._keys

@@ -124,7 +124,6 @@ class Group:
         if leader is None:
             return
         leader.has_ended = True
-        self._executor.waiting_pops.on_term_ended()
         if leader.records or (leader.first and self.tail.stable < self.tail.last.step):
             self._executor.use_new_actors()
         held = [*self._uncopied_replies, *self._unpublished_replies, *leader.held()]

@@ -114,7 +114,7 @@ class WriteRepeatPolicy(RepeatById):
         """True if this node takes over from a silent leader, and leaves it to the sender to repeat the write."""
         self.is_repeatable = self.is_repeatable or self._is_numbered
         self.may_take_over = may_lead and self.is_repeatable
-        # A lock request or a blocked pop may wait at the leader. That wait must not mark the leader as slow, or the
+        # A lock request may wait at the leader. That wait must not mark the leader as slow, or the
         # request to unlock would be sent to another replica.
         self.target_may_wait = may_wait(step)
         self.measures_load = not self.target_may_wait

@@ -372,7 +372,6 @@ class Groups:
         self._schedule_group_check()
 
     def on_disconnected(self, member: int) -> None:
-        self.executor.waiting_pops.on_disconnected(member)
         for group in list(self.groups.values()):
             if group.leader is not None and not group.leader.is_connected():
                 group.step_down()

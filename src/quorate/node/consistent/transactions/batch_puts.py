@@ -95,7 +95,7 @@ class BatchPuts:
         return self._node.storage.registers.syncs_commits_in(bucket)
 
     def label_batch(
-        self, group: Group, slot: int, batch: Batch, uses: Sequence[tuple[KeyName, bool]], waits: bool
+        self, group: Group, slot: int, batch: Batch, uses: Sequence[tuple[KeyName, bool]]
     ) -> tuple[PutRequest, Callable[[], None]]:
         traffic = self._node.load.traffic
         for (bucket, key), writes in uses:
@@ -107,7 +107,7 @@ class BatchPuts:
         traffic.countdown += 1
         used = next((key for key, writes in uses if writes), uses[0][0])
         holder = self._batch_keys.beside(in_live_epoch(self._node, used), group, slot)
-        step = RunBatch(_encode(batch), may_wait=waits)
+        step = RunBatch(_encode(batch))
         request, close = self._label(PutRequest(*holder, step=step))
         return request, self._backup_pause.counted(close)
 

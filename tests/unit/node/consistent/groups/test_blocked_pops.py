@@ -1,13 +1,9 @@
-"""A blocked pop waits briefly at the leader, and is served in the same log entry as the push that wakes it."""
+"""A push that arrives just after a blocking pop reaches one worker, whatever fails meanwhile."""
 
 from __future__ import annotations
 
 import pytest
 
-from quorate.base.limits import POP_WAIT_MS
-from quorate.node.consistent.messages import KeyChanged, WatchKey
-from quorate.replica.registers.messages import Accept
-from quorate.values.requests import ForwardPut
 from tests.unit.node.consistent.groups.group_cluster import GROUP, group_cluster
 
 JOB = [b"b:jobs", b"job"]
@@ -25,15 +21,6 @@ def cluster_with_workers(*nodes, command=("BLPOP", "b:jobs", 0), apart_ms=2):
     return cluster, workers
 
 
-def test_a_push_and_its_blocked_pop_share_one_log_entry():
-    cluster, (worker,) = cluster_with_workers(2)
-    assert cluster.client(3).call("RPUSH", "b:jobs", "job") == 1
-    assert worker.reply() == JOB
-    messages = [message for _, _, message in cluster.sent]
-    assert [type(message) for message in messages] == [ForwardPut, ForwardPut, Accept, Accept]
-    assert [len(message.entries) for message in messages[2:]] == [1, 1]
-
-
 @pytest.mark.parametrize(
     ("pop", "push", "reply"),
     [
@@ -42,11 +29,11 @@ def test_a_push_and_its_blocked_pop_share_one_log_entry():
         ("BLMOVE b:jobs c:taken LEFT LEFT 0", "RPUSH b:jobs job", b"job"),
     ],
 )
-def test_the_leader_serves_every_kind_of_blocked_pop_without_key_watch_messages(pop, push, reply):
+def test_a_transaction_wakes_every_kind_of_blocked_pop(pop, push, reply):
     cluster, (worker,) = cluster_with_workers(2, command=pop.split())
     assert cluster.client(1).multi([push.split(), ("INCR", "c:y")]) == [1, 1]
     assert worker.reply() == reply
-    assert cluster.client(3).call("EXISTS", "b:jobs") == 0 and not cluster.count_sent(WatchKey | KeyChanged)
+    assert cluster.client(3).call("EXISTS", "b:jobs") == 0
 
 
 @pytest.mark.parametrize("apart_ms", [1, 3, 6])
@@ -58,10 +45,9 @@ def test_workers_are_served_in_order_of_arrival(apart_ms, pause_ms):
     assert [worker.reply()[1] for worker in workers] == [b"a", b"b", b"c"]
 
 
-def test_an_expired_blocked_pop_from_a_silent_node_takes_no_element():
+def test_a_blocked_pop_from_a_silent_node_takes_no_element():
     cluster, _ = cluster_with_workers(2)
     cluster.drops = lambda sender, target, message: 2 in (sender, target)
-    cluster.world.run(POP_WAIT_MS)
     cluster.client(3).call("RPUSH", "b:jobs", "job")
     assert cluster.client(3).call("LPOP", "b:jobs") == b"job"
 
