@@ -435,6 +435,8 @@ class BlockedClient:
         self._pop = None
 
     def _leave_all_queues(self) -> None:
+        if not (self._wait_queues or self._queues_with_turn or self._queues_to_join or self._queues_to_leave):
+            return
         serving = {queue.key: (queue, True) for queue in self._queues_with_turn}
         self._queues_to_leave.update(
             {queue.key: (queue, False) for queue in self._wait_queues if queue.key not in serving} | serving

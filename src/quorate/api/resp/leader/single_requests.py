@@ -1,4 +1,4 @@
-"""Sends a single get or put to the leader, for a fast-path command (`commands.plain`) in an ordered pipeline.
+"""Sends a single get or put to the leader, for a plain GET or SET (`commands.plain`) in an ordered pipeline.
 
 The leader applies the request, and needs no session or coroutine. If the request fails, the leader declines it, and the
 client's node then runs it normally to get the error.
