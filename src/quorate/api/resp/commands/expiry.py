@@ -142,6 +142,7 @@ COMMANDS = [
         consensus=_IF_CONDITIONAL,
         events=writes("g", b"expire"),
         is_one_put=True,
+        joins_batches=True,
     ),
     on_key(
         "pexpire",
@@ -154,6 +155,7 @@ COMMANDS = [
         is_short=True,
         consensus=_IF_CONDITIONAL,
         is_one_put=True,
+        joins_batches=True,
     ),
     on_key(
         "expireat",
@@ -165,6 +167,7 @@ COMMANDS = [
         _GROUP,
         consensus=_IF_CONDITIONAL,
         is_one_put=True,
+        joins_batches=True,
     ),
     on_key(
         "pexpireat",
@@ -176,9 +179,19 @@ COMMANDS = [
         _GROUP,
         consensus=_IF_CONDITIONAL,
         is_one_put=True,
+        joins_batches=True,
     ),
     on_key(
-        "persist", persist, 2, 2, "Remove a key's TTL", WRITE, _GROUP, events=writes("g", b"persist"), is_one_put=True
+        "persist",
+        persist,
+        2,
+        2,
+        "Remove a key's TTL",
+        WRITE,
+        _GROUP,
+        events=writes("g", b"persist"),
+        is_one_put=True,
+        joins_batches=True,
     ),
     on_key(
         "getex",

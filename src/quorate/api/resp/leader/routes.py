@@ -5,8 +5,9 @@ which keeps their order. A command that the leader declines runs on this node, s
 
 Any other command on `conflicts=none` keys travels without a sequence, unless it is a single request to the store:
 - A read of one key is a get. It needs no leader, and a large reply can be built in steps.
-- A write that `is_one_put` joins a batch only if it is likely to have company there, because a batch also writes its
-  completion record. Without `as_redis` it never does: such puts run concurrently, and their key's queue orders them.
+- A write that `is_one_put` stays a put, because a batch also writes its completion record. With `as_redis`, a change
+  of members, a counter or a TTL joins a batch if it is likely to have company there. Without it, such puts of one
+  pipeline run concurrently, and only their key's queue orders them.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from quorate.api.resp.leader.messages import Program, Ran
 from quorate.api.resp.leader.programs import ARGUMENTS_MAX, SentProgram
 from quorate.api.resp.leader.script_programs import SentScript
 from quorate.api.resp.pops import LOCKED_IN_DOUBT_MS, NonBlockingPop, Requeueable, may_miss_reply
-from quorate.api.resp.traffic.pipeline import PendingReply
+from quorate.api.resp.traffic.pipeline import CHANGES, PendingReply
 from quorate.api.resp.traits import Pops
 from quorate.base import limits, steps
 from quorate.base.errors import CallerError
@@ -56,6 +57,7 @@ class Route:
         self._is_one_get = command.script is None and (self.only_reads or "sources" in command.traits)
         self._is_one_put = command.traits.get("is_one_put", "order" in command.traits)
         self.is_always_one_put = self._is_one_put is True and command.on_one_key
+        self._joins_batches = command.traits.get("joins_batches", command.kind > CHANGES)
         self._find_patterns = command.traits.get("find_patterns")
         self._arguments_max = (
             limits.ISOLATED_KEYS_MAX + 1 if self.only_reads and command.last_key < 0 else ARGUMENTS_MAX
@@ -66,7 +68,8 @@ class Route:
         self.may_travel_alone = not (command.name.startswith("kv.") or (self.only_reads and command.on_one_key))
 
     def alone(self, connection: RespConnection, arguments: list[bytes]) -> None:
-        is_busy = connection.pipeline.is_ordered and connection.server.queue.in_flight >= _BUSY_REQUESTS_MIN
+        may_join = self._joins_batches and connection.pipeline.is_ordered
+        is_busy = may_join and connection.server.queue.in_flight >= _BUSY_REQUESTS_MIN
         if is_busy or not self.is_always_one_put:
             keys = self.keys_of(connection, arguments)
             if keys and self._belongs_in_batch(connection, keys, arguments, is_busy):
