@@ -17,7 +17,7 @@ from functools import partial
 from typing import Final
 
 from quorate.api.resp import replies
-from quorate.api.resp.call import Call, DataCommand, until_served
+from quorate.api.resp.call import Call, DataCommand
 from quorate.api.resp.command import Command
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.leader.messages import Program, Ran
@@ -144,9 +144,7 @@ class _SentCommand(SentProgram):
         self.pending.fill(ran.replies[0])
 
     def on_declined(self) -> None:
-        call = self.new_call()
-        call.command = self._arguments
-        call.run(until_served(call, self._route.run, self._arguments), call.reply)
+        self.run_here(self._route.run, self._arguments)
 
     def on_failed(self, failure: Failure) -> None:
         recovery = self._route.recovery
@@ -157,13 +155,15 @@ class _SentCommand(SentProgram):
             call.run(recovery(call, self._arguments, failure), call.reply)
 
 
-class _SentPop(_SentCommand):
+class _SentPop(SentProgram):
     """A pop that does not block. Its elements are requeued if the client has gone (`pops`)."""
 
     def __init__(
         self, connection: RespConnection, pending: PendingReply, keys: list[Key], route: Route, arguments: list[bytes]
     ) -> None:
-        super().__init__(connection, pending, keys, route, arguments)
+        super().__init__(connection, pending, keys, Program(None, (), arguments), False)
+        self._route = route
+        self._arguments = arguments
         self._has_left: Callable[[], bool] = partial(may_miss_reply, connection, connection.clock_ms)
         self._pop: NonBlockingPop[Requeueable] | None = None
         self._reply = b""
@@ -183,7 +183,7 @@ class _SentPop(_SentCommand):
             self.keys = []  # On this node, a pop checks the new rights.
 
     def _begin(self) -> None:
-        self._pop = NonBlockingPop(self.connection.state, self.keys, self._has_left, self._deliver)
+        self._pop = NonBlockingPop(self.connection.state, self.keys, self._has_left, self._on_settled)
         self._pop.attempt.is_at_leader = True
 
     def may_await_pause(self) -> bool:
@@ -206,7 +206,7 @@ class _SentPop(_SentCommand):
             self._pop.attempt.end()
             self._pop = None
         if self.pending.body is None:  # After a long doubt, the client has its reply already.
-            super().on_declined()
+            self.run_here(self._route.run, self._arguments)
 
     def on_failed(self, failure: Failure) -> None:
         if self._pop is None:
@@ -214,7 +214,7 @@ class _SentPop(_SentCommand):
         else:
             self._pop.on_result(failure)
 
-    def _deliver(self, result: Requeueable | Failure | None) -> None:
+    def _on_settled(self, result: Requeueable | Failure | None) -> None:
         if isinstance(result, Failure) and result.kind == "unknown":
             self.connection.store.notifications.doubt()
         self.pending.fill(replies.failure(result) if isinstance(result, Failure) else self._reply)

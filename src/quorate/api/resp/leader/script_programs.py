@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from quorate.api.resp.call import until_served
 from quorate.api.resp.command import Command
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.leader.messages import Program, Ran
-from quorate.api.resp.leader.programs import SentTransaction
+from quorate.api.resp.leader.programs import SentProgram
 from quorate.api.resp.listener import RespListener
 from quorate.api.resp.scripting import host_cache
 from quorate.api.resp.scripting.sandbox import digest_of
@@ -19,7 +18,7 @@ from quorate.data.session import Operation
 from quorate.data.transactions.outbox import PROGRAM_READS
 
 
-class SentScript(SentTransaction):
+class SentScript(SentProgram):
     """An EVAL, EVALSHA or FCALL. After a leader has declined a script, its calls stay on this node for a while."""
 
     def __init__(
@@ -31,6 +30,7 @@ class SentScript(SentTransaction):
         arguments: list[bytes],
     ) -> None:
         super().__init__(connection, pending, keys, Program(None, (), arguments), "write" not in command.flags)
+        self.begin_transaction()
         self.has_script = True
         self._command = command
         self._arguments = arguments
@@ -86,7 +86,7 @@ class SentScript(SentTransaction):
         name = b"EVALSHA_RO" if self.kind == PROGRAM_READS else b"EVALSHA"
         self.work.command = [name, self._digest, *self._arguments[2:]]
 
-    def deliver(self, ran: Ran) -> None:
+    def on_ran(self, ran: Ran) -> None:
         self.pending.fill(ran.replies[0])
 
     def on_declined(self) -> None:
@@ -99,9 +99,7 @@ class SentScript(SentTransaction):
                 server.scripts.declined_ms[self._digest] = now_ms
                 server.store.publish(SCRIPT_CHANNEL, source, True)  # The leader may have lacked the script.
         assert self._command.run is not None
-        call = self.new_call()
-        call.command = self._arguments
-        call.run(until_served(call, self._command.run, self._arguments), call.reply)
+        self.run_here(self._command.run, self._arguments)
 
 
 async def load_script(server: RespListener, body: bytes) -> bytes:

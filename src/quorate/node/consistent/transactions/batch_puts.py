@@ -29,6 +29,7 @@ from quorate.values.transactions.protocol import (
     Publisher,
 )
 
+CACHED_BUCKETS_MAX: Final = 4_096
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
@@ -74,7 +75,7 @@ class BatchPuts:
         bucket = view.bucket(view.bucket_epochs.live(name) if view.has_bucket_epochs else name)
         if not bucket.serialised or bucket.converting or bucket.read_only:
             return ()
-        if view.version != self._ring_version:
+        if view.version != self._ring_version or len(self._only_groups) >= CACHED_BUCKETS_MAX:
             self._ring_version = view.version
             self._only_groups = {}
         group = self._only_groups.get(bucket)
