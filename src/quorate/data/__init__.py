@@ -1,6 +1,7 @@
 """The data layer, which defines what commands mean, independent of any protocol.
 
-An operation is a coroutine whose first argument is a `Session`:
+An operation is a coroutine, or a function that returns one (`workspaces.operations`).
+Its first argument is a `Session`:
 
     session = Session(Database(node, clock, scheduler, rng.random))
     session.run(counters.add(session, (b"visits", b"home"), 1), print)
