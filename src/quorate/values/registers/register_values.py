@@ -294,6 +294,8 @@ class RegisterValue:
 
     def opened(self) -> OpenValue | None:
         """Return the value in its open form, or None if it has none, as a string or an expired key."""
+        if self.record is not None and _holds_a_string(self.record):
+            return None
         version = NextVersion(self.record, self.pages, self.next_event, self._clock.wall_ms(), self._rules.ttl_ms)
         return open_value(version)
 
