@@ -205,7 +205,7 @@ SERIES: tuple[Series, ...] = (
              "Connections closed before they had authenticated, because there were too many.",
              "Growing: something opens connections and does not use them. Check who can reach the ports."),
     _counter("quorate_published_messages_dropped_total", "published_messages_dropped",
-             "Published messages that were not sent, because a node receives too slowly or a leader was replaced."),
+             "Published messages that were not sent, because a node receives too slowly, or they are too large."),
     _counter("quorate_subscribers_dropped_total", "subscribers_dropped",
              "Subscribers disconnected because they did not read their messages."),
     _counter("quorate_forwards_total", "forwards", "Requests forwarded to a replica, because this node is not one.",

@@ -30,9 +30,9 @@ class Outbox:
     def between(self, after: Ballot, last: int) -> list[Outgoing]:
         return self.entries[bisect_right(self.entries, after, key=_ballot) : self._count_up_to(last)]
 
-    def first_after(self, ballot: Ballot) -> Ballot | None:
+    def first_after(self, ballot: Ballot) -> Outgoing | None:
         at = bisect_right(self.entries, ballot, key=_ballot)
-        return self.entries[at].ballot if at < len(self.entries) else None
+        return self.entries[at] if at < len(self.entries) else None
 
     def cut_after(self, number: int) -> None:
         del self.entries[self._count_up_to(number) :]

@@ -182,6 +182,19 @@ def test_a_stalled_leader_neither_delays_nor_repeats_its_successors_messages(del
     assert room.texts() == []
 
 
+def test_a_returning_leader_keeps_its_messages_for_a_node_that_it_reaches_late() -> None:
+    room = Room()
+    room.world.run(3_000)
+    room.kill(LEADER)
+    room.cut(LEADER, 3)
+    room.restart(LEADER)
+    assert room.start(LEADER, multi("a")).reply()[0] == 2
+    assert room.subscriber.pushes(800) == []
+    room.heal()
+    room.start(LEADER, multi("b")).reply()
+    assert room.texts() == ["a", "b"]
+
+
 def test_a_subscriber_that_leaves_a_crashed_leader_gets_no_message_again() -> None:
     room = Room()
     before = room.client(LEADER, "SUBSCRIBE room")
@@ -196,7 +209,7 @@ def test_a_subscriber_that_leaves_a_crashed_leader_gets_no_message_again() -> No
 @pytest.mark.parametrize(("subscription", "text"), [("SUBSCRIBE room", "b"), ("SUBSCRIBE __keyevent@0__:incrby", "n")])
 def test_a_write_is_answered_early_if_only_its_own_node_has_subscribers(subscription: str, text: str) -> None:
     room = Room(subscription)
-    room.world.run(500)  # A node that has just started sends to all members.
+    room.world.run(500)  # At first, a node acts as if it had stalled, and sends to all members.
     room.start(3, multi("a")).reply()
     room.subscriber.pushes(20)
     room.holds = messages_of(Accepted)

@@ -19,14 +19,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from quorate.base.limits import SCRIPT_DATA_BYTES_MAX
+from quorate.base.limits import RECONNECT_DELAY_MAX_MS, SCRIPT_DATA_BYTES_MAX
 from quorate.dynamo.requests import PutResult
 from quorate.interface.notifications.messages import Stamp
 from quorate.interface.notifications.protocol import CommitOutlet
 from quorate.net.codec import encode_messages
 from quorate.node.common.context import NodeContext
 from quorate.node.common.requests.forward import Forwarder
-from quorate.node.consistent.groups.leader import Leader, Reply, answer_request
+from quorate.node.consistent.groups.leader import LARGE_TAIL_BYTES, Leader, Reply, answer_request
 from quorate.replica.registers.messages import Accept
 from quorate.replica.registers.outbox import Outgoing
 from quorate.replica.registers.tail import Tail, is_same_term
@@ -39,6 +39,7 @@ from quorate.values.transactions.protocol import Publication, Publisher, is_repe
 
 _PUBLICATION_BYTES_MAX: Final = 2 * SCRIPT_DATA_BYTES_MAX
 """A whole tail must fit in one message."""
+_RECONNECT_MS: Final = 2 * RECONNECT_DELAY_MAX_MS
 
 
 def is_new(request: PutRequest, value: RegisterValue) -> bool:
@@ -103,6 +104,12 @@ class GroupPublisher:
             served = [member for member in early if leader is not None and leader.has_accepted(member, one.ballot)]
             self._outlet.send(one.publication.parts, self._stamp(one), served)
 
+    def repeat(self) -> None:
+        """Publish the unconfirmed entries again, for a node that has just connected."""
+        for one in self._tail.outbox.between(self._confirmed, self._sent.step):
+            if one.ballot <= self._sent:
+                self._outlet.send(one.publication.parts, self._stamp(one), ())
+
     def on_accept(self, message: Accept) -> None:
         """Serve this follower's own subscribers, before it passes on the early replies of writes that publish."""
         own = self._node.ports.number
@@ -135,11 +142,20 @@ class GroupPublisher:
         first = tail.outbox.first_after(self._confirmed)
         if first is None:
             return tail.last.step
-        if first.step <= tail.applied and first <= self._sent and not self._is_confirming:
+        is_due = first.ballot.step <= tail.applied and first.ballot <= self._sent
+        if is_due and not self._is_confirming and not self._awaits_connections(first):
             self._is_confirming = True
             on_delivered = partial(self._on_delivered, self._sent)
             self._outlet.when_delivered(0, partial(self._node.ports.scheduler.call_soon, on_delivered))
-        return first.step - 1
+        return first.ballot.step - 1
+
+    def _awaits_connections(self, first: Outgoing) -> bool:
+        """True if a peer may be about to connect. After a start or stall, a leader can commit before it reaches all."""
+        lost_ms = self._node.peers.disconnected
+        if not lost_ms or self._tail.size_bytes > LARGE_TAIL_BYTES:
+            return False
+        apart_ms = self._node.ports.clock.monotonic_ms() - max(lost_ms.values())
+        return max(apart_ms, self._stamp(first).age_ms) < _RECONNECT_MS
 
     def _on_delivered(self, last: Ballot) -> None:
         self._confirmed = last
