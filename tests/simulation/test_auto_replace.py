@@ -9,6 +9,7 @@ from quorate.base.feature_level import LEVEL_0_14
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.transition import Stage
+from quorate.interface.store import ExpiryRequest
 from quorate.metadata.contents import quorums
 from quorate.metadata.placement.joint import JointPlacements
 from quorate.metadata.plans.advance import may_advance
@@ -137,6 +138,27 @@ def test_a_spare_that_dies_while_it_joins_blocks_nothing(stage, as_redis):
     hosts.wait(lambda: all(hosts.machines[one].up for one in hosts.workers("s1")))
     hosts.each(hosts.kill, "s1")
     hosts.wait_for_hosts("s2", "host2", "host3")
+
+
+def test_changes_of_a_ttl_do_not_need_the_dead_host_when_the_ring_changes():
+    hosts = Hosts(spares=0)
+    hosts.call(hosts.last.node.admin.set_bucket, b"b", {"strict": "true"})
+    hosts.each(hosts.kill, "host1")
+    hosts.sleep(DELAY_S)
+    replies = []
+
+    def persist(key, reply=None):
+        replies.append(reply)
+        hosts.loop.after_ms(
+            0.1, lambda: hosts.last.node.change_expiry(ExpiryRequest(b"b", key, 0), partial(persist, key))
+        )
+
+    for key in KEYS:
+        persist(key)
+    for delay_s in range(100, 104):
+        hosts.call(hosts.machines[3].node.admin.auto_replace.set_delay, delay_s)
+    assert hosts.counters()["requests_begun_again"]
+    assert [one for one in replies if isinstance(one, Failure)] == []
 
 
 def test_a_spare_whose_disk_fills_is_given_up():

@@ -26,7 +26,7 @@ from quorate.base.steps import Wait, run
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.put_operation import NewRecord, PutOperation
 from quorate.dynamo.quorum.put_plan import plan_put, plan_record
-from quorate.dynamo.requests import GetResult, PutReply, PutResult
+from quorate.dynamo.requests import GetReply, GetRequest, GetResult, PutReply, PutResult
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.interface.store import ExpiryRequest, ExpiryResult
@@ -132,7 +132,13 @@ class ExpiryOperation:
             r = 1
         get = self._node.new_get(bucket, placement, key, r, self._left_ms())
         get.tally.needed_for_absence = min(r, bucket.properties.r_before_write)
+        get.restart = self._read_again
         return get
+
+    def _read_again(self, request: GetRequest, reply: GetReply, limit: Limit) -> None:
+        """After a ring change, a replica coordinates the read, so this node's own answer no longer adds to r."""
+        r = self._node.view.bucket(self._request.bucket).properties.r_before_write
+        self._node.coordinator.restart_get(replace(request, r=r), reply, limit)
 
     def _needs_replica(self, record: Record) -> bool:
         """True if the change deletes the key, or gives a string an expiry. Such a change needs an answer from an
