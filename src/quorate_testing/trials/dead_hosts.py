@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
 
-from quorate_testing.processes import WAIT_S, LaunchError
+from quorate_testing.processes import WAIT_S
 from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.mixed.redis_port import Words
 from quorate_testing.sim.one_fault.clients import Exchange
 from quorate_testing.trials.admin_client import ask
 from quorate_testing.trials.dialogues import exchange
-from quorate_testing.trials.hosts import RECOVERY_S, Host, new_hosts
+from quorate_testing.trials.hosts import Host, new_hosts
 from quorate_testing.trials.namespaces import Namespaces
 from quorate_testing.trials.one_fault import Connection, OneFaultTrial
 
@@ -92,10 +92,3 @@ class DeadHostsTrial(OneFaultTrial):
         finally:
             writer.close()
         return not self._keys
-
-    async def _wait_for(self, condition: Callable[[], Awaitable[bool]], problem: str) -> None:
-        ends_ms = self.now_ms() + 1000 * RECOVERY_S
-        while not await condition():
-            if self.now_ms() > ends_ms:
-                raise LaunchError(problem)
-            await self.sleep(1_000)

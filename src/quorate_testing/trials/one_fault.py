@@ -9,7 +9,7 @@ import signal
 import subprocess
 import time
 from collections import Counter, defaultdict
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
@@ -24,7 +24,7 @@ from quorate_testing.sim.one_fault.commands import comparable
 from quorate_testing.trials.admin_client import ask
 from quorate_testing.trials.dialogues import exchange
 from quorate_testing.trials.ground import Skipped
-from quorate_testing.trials.hosts import Host, new_hosts
+from quorate_testing.trials.hosts import RECOVERY_S, Host, new_hosts
 from quorate_testing.trials.namespaces import Namespaces
 
 REDIS_PROGRAMS: Final = ("redis-server-7.4", "redis-server")
@@ -114,6 +114,20 @@ class OneFaultTrial:
         address = f"{self._hosts[0].ip}:7401"
         for name in CONFLICTS:
             await ask(address, self._password, "KV.BUCKET", name, f"conflicts={name}", timeout_s=WAIT_S)
+        await self._wait_for(self._is_converted, "the bucket `none` was not converted")
+
+    async def _is_converted(self) -> bool:
+        """On busy cores, `KV.BUCKET` replies while the conversion still runs."""
+        addresses = [f"{host.ip}:{port}" for host in self._hosts for port in host.client_ports()]
+        found = [await ask(one, self._password, "KV.BUCKET", "none", timeout_s=WAIT_S) for one in addresses]
+        return all(one["conflicts"] == "none" for one in found)
+
+    async def _wait_for(self, condition: Callable[[], Awaitable[bool]], problem: str) -> None:
+        ends_ms = self.now_ms() + 1000 * RECOVERY_S
+        while not await condition():
+            if self.now_ms() > ends_ms:
+                raise LaunchError(problem)
+            await self.sleep(1_000)
 
     async def _wait_ready(self) -> None:
         for host in self._hosts:
