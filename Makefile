@@ -23,7 +23,7 @@
 #   make instructions  fail if a request needs over 5% more instructions than in 0.13.0 (ARGS=--last: the last release)
 #   make sim       simulate 2,000 clusters with faults (`make sim-quick`: 100 short ones)
 #   make trials    inject faults into real processes
-#   make vm        follow the operator's manual under systemd, in a virtual machine and two containers (as root)
+#   make vm        follow the operator's manual under systemd, in a virtual machine and containers (as root)
 #   make lock      update the lock files after a change of pyproject.toml (ARGS=--upgrade: and all that it leaves open)
 #   make sbom      list all packages that a node needs in build/sbom.json (CycloneDX)
 #   make clean     remove what was built; data stays

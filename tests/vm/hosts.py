@@ -67,7 +67,7 @@ class Host(abc.ABC):
         copy_tree(image, self.root)
         copy_tree(folder / "ssh", self.root / "root/.ssh")
         # Debian's installer maps a host's own name to 127.0.1.1.
-        others = "".join(f"10.0.0.{other} h{other}\n" for other in (1, 2, 3) if other != number)
+        others = "".join(f"10.0.0.{other} h{other}\n" for other in (1, 2, 3, 4) if other != number)
         files = {
             "hostname": self.name,
             "hosts": f"127.0.0.1 localhost\n127.0.1.1 {self.name}\n{others}",

@@ -16,6 +16,8 @@ from tests.vm.images import FOLDER, wheel_installation
 from tests.vm.load import Load
 from tests.vm.manual import block
 
+SCENARIOS = ("install", "upgrade", "workers", "spare")
+
 
 def install(cluster: Cluster, minutes: float) -> None:
     """Take a new cluster through its first day."""
@@ -71,6 +73,32 @@ def workers(cluster: Cluster) -> None:
     load.check_stored()
     cluster.h1.run(block("backup", "systemctl enable"))
     back_up_by_timer(cluster.h1)
+
+
+def spare(cluster: Cluster) -> None:
+    """Under the shipped unit, a spare waits across a reload and a reboot, and replaces a host, which stays down."""
+    h4 = cluster.hosts.pop()
+    try:
+        cluster.start_services(workers=2)
+    finally:
+        cluster.hosts.append(h4)
+    h4.run(block("hosts", "useradd"))
+    cluster.desk.run(f"scp -p /etc/quorate/secrets {CONFIGURATION} h4:/etc/quorate/")
+    h4.run(f"sed -i 's/^peers = /spare = true\\njoin = /' {CONFIGURATION}; systemctl enable --now quorate")
+    waits = "until curl -s http://127.0.0.1:7500/readyz | grep 'as a spare'; do sleep 1; done"
+    h4.run(f"{waits}; systemctl reload quorate; sleep 3; {waits}")
+    h4.reboot()
+    h4.run(waits)
+    cluster.operate("quorate auto-replace 20s; quorate put carts alice full")
+    cluster.h1.cut_power()
+    cluster.wait_until_ready(h4)
+    cluster.operate("until quorate status; do sleep 5; done; quorate auto-replace off")
+    h4.run("systemctl restart quorate")
+    cluster.wait_until_ready(h4)
+    assert "full" in cluster.operate("quorate get carts alice --node h4:7400")
+    cluster.h1.power_on()
+    cluster.h1.wait_for_boot()
+    cluster.h1.run("while systemctl -q is-active quorate; do sleep 1; done; journalctl -b -u quorate | grep -e --spare")
 
 
 def renew_certificate(cluster: Cluster) -> None:
@@ -134,6 +162,8 @@ def run_scenario(name: str, options: argparse.Namespace) -> None:
     create_ssh_key(folder)
     image = FOLDER / ("previous" if name == "upgrade" else "current")
     kinds = [Container if options.containers else VirtualMachine, Container, Container]
+    if name == "spare":
+        kinds.append(Container)
     cluster = Cluster([kind(number, image, folder) for number, kind in enumerate(kinds, 1)])
     try:
         cluster.power_on()
@@ -141,6 +171,8 @@ def run_scenario(name: str, options: argparse.Namespace) -> None:
             upgrade(cluster)
         elif name == "workers":
             workers(cluster)
+        elif name == "spare":
+            spare(cluster)
         else:
             install(cluster, options.minutes)
         check_no_crash(cluster)
@@ -158,13 +190,13 @@ def run_scenario(name: str, options: argparse.Namespace) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--only", choices=["install", "upgrade", "workers"], help="Run one scenario.")
+    parser.add_argument("--only", choices=SCENARIOS, help="Run one scenario.")
     parser.add_argument("--minutes", type=float, default=10, help="Duration of the steady load.")
     parser.add_argument("--containers", action="store_true", help="Make h1 a container too, which is much faster.")
     parser.add_argument("--hold", action="store_true", help="After a failure, open a debugger while the hosts run.")
     options = parser.parse_args()
     create_network()
-    for name in [options.only] if options.only else ["install", "upgrade", "workers"]:
+    for name in [options.only] if options.only else SCENARIOS:
         run_scenario(name, options)
 
 
