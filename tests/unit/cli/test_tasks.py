@@ -27,8 +27,8 @@ def status():
     cluster.nodes[2].storage.trees.rebuild(0)
     jobs = cluster.nodes[2].ports.tasks.jobs
     jobs.update("restore", 0, 9_100, subject="\x1b[2J")
-    cluster.world.run(100)
-    jobs.update("restore", 100, 9_100, subject="\x1b[2J")
+    cluster.world.run(1_000)  # A shorter measurement predicts no end.
+    jobs.update("restore", 1_000, 9_100, subject="\x1b[2J")
     document = cluster.call(cluster.nodes[1].admin.status).document
     older = document["members"][2]["report"]
     del older["tasks"]
@@ -73,5 +73,5 @@ def test_commands_list_long_jobs(status, capfd, command):
     }
     with closing(ScriptedNode(lambda sent: encode_json_reply(replies.get(sent[0], status)))) as node:
         run([command, "--node", node.address])
-    (row,) = [line for line in capfd.readouterr().out.splitlines() if "100 of 9,100" in line]
-    assert "n2" in row and "/s" in row and "9 s" in row and "\x1b" not in row
+    (row,) = [line for line in capfd.readouterr().out.splitlines() if "1,000 of 9,100" in line]
+    assert "n2" in row and "/s" in row and "8 s" in row and "\x1b" not in row
