@@ -7,6 +7,9 @@ longer makes sense and fails with its reason.
 A node proposes one change at a time. If it has voted for a ring that is never decided, it eventually proposes that ring
 itself, because the proposer may have failed.
 
+A node skips its retries while a rival is collecting votes. A random backoff alone is not enough: after an outage, every
+member proposes a plan's next stage, and between regions each one's ring would arrive after the next one's ballot.
+
 The number and the duration of attempts are bounded. A change ends as done, not done, or unknown.
 """
 
@@ -47,6 +50,7 @@ from quorate.metadata.paxos.protocol import (
     Reason,
     Refusal,
     Reply,
+    RingId,
     RingValue,
 )
 from quorate.metadata.plans.succession import check_succession
@@ -103,6 +107,9 @@ class RingDecisions(Component):
         self._attempt_number = 0
         self._undecided_ring: RingValue | None = None
         self._unfinished_since_ms = 0.0
+        self._rival_base: RingId | None = None
+        """The ring on whose successor another member last asked this node to vote, at `_rival_asked_ms`."""
+        self._rival_asked_ms = 0.0
         node.ports.tasks.add("unfinished-ring-votes", self._check_periodically, CHECK_INTERVAL_MS)
 
     # --- proposing ---
@@ -214,11 +221,15 @@ class RingDecisions(Component):
         request.attempts += 1
         self._attempt_number += 1
         attempt = self._attempt_number
-        round_trip_ms = self._peers.patience_ms(self._view.other_numbers)
-        self._ports.scheduler.call_later(
-            ATTEMPT_TIMEOUT_MS + ATTEMPT_ROUND_TRIPS * round_trip_ms, lambda: self._on_timeout(attempt)
-        )
+        self._ports.scheduler.call_later(self._attempt_timeout_ms(), lambda: self._on_timeout(attempt))
         return attempt
+
+    def _attempt_timeout_ms(self) -> float:
+        return ATTEMPT_TIMEOUT_MS + ATTEMPT_ROUND_TRIPS * self._peers.patience_ms(self._view.other_numbers)
+
+    def _is_rival_collecting_votes(self) -> bool:
+        age_ms = self._ports.clock.monotonic_ms() - self._rival_asked_ms
+        return self._rival_base == self._ring_chain.ring.id and age_ms < self._attempt_timeout_ms()
 
     def _succeed_once_stored(self, request: _ChangeRequest, ring: RingValue) -> None:
         """Report that `request` succeeded, as soon as this node has stored a ring that includes the change."""
@@ -330,7 +341,13 @@ class RingDecisions(Component):
             return
 
         def again() -> None:
-            if self._current_change is request and self._proposer is None:
+            if self._current_change is not request or self._proposer is not None:
+                return
+            # The last attempt is always made, because it also finds out whether a rival has decided the change.
+            if self._is_rival_collecting_votes() and not soon and request.attempts + 1 < ATTEMPTS_MAX:
+                request.attempts += 1
+                self._retry_change(request)
+            else:
                 self._attempt_change(request)
 
         self._ports.scheduler.call_later(0.0 if soon else delay_ms, again)
@@ -397,6 +414,8 @@ class RingDecisions(Component):
                 answer = replace(answer, reason=Reason.OUTBID)
             self._ports.transport.send(member, answer)
 
+        if isinstance(message, Accept) and member != self._ports.number:
+            self._rival_base, self._rival_asked_ms = message.base, self._ports.clock.monotonic_ms()
         chain = self._ring_chain
         held = chain.on_prepare(member, message) if isinstance(message, Prepare) else chain.on_accept(member, message)
         self._rings.make_durable(held, reply)

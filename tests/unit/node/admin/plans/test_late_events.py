@@ -13,7 +13,7 @@ from quorate.metadata.current_ring import RING_REQUEST_INTERVAL_MS as RING_ASK_I
 from quorate.metadata.messages import StandingAsk
 from quorate.metadata.paxos.ledger import Memory
 from quorate.metadata.paxos.proposer import ATTEMPT_TIMEOUT_MS, ATTEMPTS_MAX, BACKOFF_MAX_MS
-from quorate.metadata.paxos.protocol import Announcement, RecoveryAnswer, RingAsk
+from quorate.metadata.paxos.protocol import Accept, Announcement, RecoveryAnswer, RingAsk
 from quorate.net.messages import PeerMessage
 from quorate.node.admin.plans.departure import HANDOVER_STALL_MS, LINGER_MIN_MS
 from quorate.node.admin.plans.driver import LEAVER_WAIT_MS
@@ -203,3 +203,18 @@ def test_a_leaving_member_exits_but_keeps_its_data_if_the_handover_stalls(
             transmit(*late)
     cluster.run_until(lambda: cluster.ended == [4], "it ends", 2 * HANDOVER_STALL_MS)
     assert bool(cluster.held(4)) is not heard
+
+
+def test_rival_proposers_decide_a_ring_although_it_travels_slowly() -> None:
+    cluster = MembershipCluster(12)
+    transmit = cluster.transmit
+
+    def slow(sender: int, target: int, message: PeerMessage) -> None:
+        cluster.world.at(700 if isinstance(message, Accept) else 40, lambda: transmit(sender, target, message))
+
+    cluster.transmit = slow
+    results: list[Admin | Failure] = []
+    for number, node in cluster.nodes.items():
+        node.admin.set_bucket(b"b", {"ttl": f"{number}"}, results.append)
+    cluster.run_until(lambda: bool(results), "the others let one proposer finish", 5_000)
+    assert isinstance(results[0], Admin)
