@@ -150,13 +150,17 @@ def test_kv_putpart_accepts_only_the_context_of_the_first_part() -> None:
 
 @pytest.mark.parametrize(("conflicts", "kind"), [one for one in EVERY_TYPE if one[0] == "none"])
 @pytest.mark.parametrize("members", [20, 300])
-def test_kv_putpart_in_multi_replies_unchecked_for_a_large_part(conflicts: str, kind: str, members: int) -> None:
+def test_kv_putpart_in_multi_replies_ok_only_if_it_checks_the_context(conflicts: str, kind: str, members: int) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     part = put_first_part(cluster, "b:k", members, kind=kind)[1]
     is_small_enough_for_the_leader = members == 20
     reply = b"OK" if is_small_enough_for_the_leader else b"UNCHECKED"
     assert cluster.call(1, f"MULTI; EXISTS b:k; {part}; EXEC") == [1, reply]
     assert f'"{2 * members}-0"'.encode() in cluster.call(1, "KV.GET b:k")[1][0][0]
+    if is_small_enough_for_the_leader:
+        cluster.call(1, "DEL b:k")
+        put_first_part(cluster, "b:k", members, kind=kind)
+        assert NOT_CONTINUED_ERROR in str(cluster.call(1, f"MULTI; EXISTS b:k; {part}; EXEC")[1])
 
 
 @each_bucket_kind

@@ -23,6 +23,7 @@ from quorate.values.elements.changes import (
     REQUIRE_ABSENT,
     REQUIRE_CONTINUED,
     REQUIRE_UNCHANGED,
+    UNKNOWN_CREATION_TIME,
     Change,
     guards_whole_key,
 )
@@ -76,7 +77,7 @@ def _require_same_collection(buffer: EditBuffer, time: int) -> Outcome:
         raise CallerError(NOT_CONTINUED_ERROR)
     # Old records, and copies made by a transaction, have no creation time. Return None to show that the check was
     # not possible.
-    return CONTINUED if since else None
+    return CONTINUED if since > UNKNOWN_CREATION_TIME else None
 
 
 def _refuse_if_changed_since_read(buffer: EditBuffer, change: Change, elements: list[Element]) -> None:

@@ -190,6 +190,8 @@ DELETE: Final = (Change(CLEAR, b""),)
 ONLY_IF_ABSENT: Final = Change(REQUIRE_ABSENT, b"")
 CONTINUED: Final = b""
 """The outcome of an `only_if_continued` guard that has passed."""
+UNKNOWN_CREATION_TIME: Final = 1
+"""The creation time in a transaction's copy of a key. It is not 0, because such a record has no open form."""
 NOT_CONTINUED_ERROR: Final = (
     "this collection has expired, or clients have removed or replaced it, since its first part was written. The key "
     "may hold only some of its members; import the whole collection again to replace it"

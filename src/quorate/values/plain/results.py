@@ -14,6 +14,7 @@ from quorate.values.crdt.sums import (
     totals_in,
     without_reset_increments,
 )
+from quorate.values.elements.changes import UNKNOWN_CREATION_TIME
 from quorate.values.elements.elements import (
     COUNTER,
     EXPIRY,
@@ -82,7 +83,7 @@ def record_of(found: GetResult) -> Record | None:
     if collection is None:
         return Record(clock, found.siblings[-1:]) if found.siblings else None
     own = found.own_expiry_ms >= 0
-    since = collection.hidden_before or 1  # A record without a creation time has no open form.
+    since = collection.hidden_before or UNKNOWN_CREATION_TIME
     lifetime = Expiry(since, collection.expiry_ms, own, bool(collection.hidden_before))
     names = (LATEST, EXPIRY) if own else (LATEST,)
     first = collection.elements[0]
