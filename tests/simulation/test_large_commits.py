@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from quorate.net.waits import pause
-from quorate.node.consistent.groups import large_commits
+from quorate.node.consistent.groups import commits
+from quorate.node.consistent.transactions import one_round
 from quorate.node.consistent.transactions.batch_puts import BatchPuts
-from quorate.node.consistent.transactions.one_round import OneRoundCommits
 from quorate.replica.registers import tail, tail_store
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.run import run
@@ -18,10 +18,10 @@ pytestmark = [pytest.mark.slow, pytest.mark.sources]
 @pytest.fixture(autouse=True)
 def every_commit_is_large(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(BatchPuts, "group_for", lambda self, keys: ())
-    monkeypatch.setattr(OneRoundCommits, "one_round_put", lambda self, request: None)
-    monkeypatch.setattr(large_commits, "KEYS_MIN", 2)
-    monkeypatch.setattr(large_commits, "CHANGES_PER_STEP_MAX", 2)
-    monkeypatch.setattr(large_commits, "pause", lambda ports, delay_ms: pause(ports, 1))
+    monkeypatch.setattr(one_round, "_fits_one_step", lambda request: False)
+    monkeypatch.setattr(one_round, "_LARGE_KEYS_MIN", 2)
+    monkeypatch.setattr(commits, "CHANGES_PER_STEP_MAX", 2)
+    monkeypatch.setattr(commits, "pause", lambda ports, delay_ms: pause(ports, 1))
     monkeypatch.setattr(tail, "LARGE_ENTRY_KEYS", 1)
     monkeypatch.setattr(tail_store, "_RECORDS_PER_STEP", 1)
 

@@ -122,7 +122,7 @@ class CommitAll(_Step, frozen=True, tag=13):
 
 
 class CommitLarge(_Step, frozen=True, tag=16):
-    """Like `CommitAll`, but the leader takes steps (`node.consistent.groups.large_commits`)."""
+    """Like `CommitAll`, but the leader pauses between short steps."""
 
     puts: Body
     ticket: Hash = 0

@@ -66,8 +66,7 @@ class TransactionCluster(MembershipCluster):
     def use_intents(self, node: int) -> None:
         """Make the node commit with intents, as if its transactions spanned several replica groups."""
         self.run_here(node)
-        self.nodes[node].transactions()._one_round.one_round_put = lambda request: None
-        self.nodes[node].transactions()._one_round.large_put = AsyncMock(return_value=None)
+        self.nodes[node].transactions()._one_round.one_round_put = AsyncMock(return_value=None)
 
     def send_steps_by(self, node: int, put: Callable[[PutRequest, Any], None]) -> None:
         """Send the steps of the node's transactions through `put`. A compiled coordinator cannot be patched

@@ -312,4 +312,4 @@ def a_sequence_passes_a_declined_command(patches: Patches) -> None:
     WHY_THESE_OPTIONS,
 )
 def one_round_commits_ignore_their_reads(patches: Patches) -> None:
-    patches.replace(commits, "_refusal", lambda puts, writes, locked: None)
+    patches.replace(commits.GroupCommit, "_refusal", lambda self: None)

@@ -1,160 +1,277 @@
-"""Commits a transaction in one round, if all its keys are in one group.
+"""Commits a transaction as one log entry, if all its keys are in one group.
 
-The commit is a put of the transaction's first key, the *primary*, whose step `CommitAll` contains the puts of the
-other keys. So it is forwarded and repeated like any write, and the primary's completion record makes it run only once.
-The leader checks every key's version, and puts all the new records into one entry.
+The commit is a put of the transaction's first key, the *primary*, whose step contains the puts of the other keys. So it
+is forwarded and repeated like any write, and the primary's completion record makes it run only once.
+
+The leader reads the keys, checks their versions, and runs the puts. None of that changes a key, until the executor
+appends all records together. That takes one write for each key, where intents take two.
+
+A commit of thousands of keys (`CommitLarge`) pauses between short steps, and is refused if another request writes one
+of its keys meanwhile. It leaves anything unusual to intents: a slow disk, keys that must be loaded, a plan, or a new
+leader. The voters apply its entry in steps too.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Final
 
 import msgspec
 from msgspec.structs import replace
-from xxhash import xxh3_64_intdigest
 
-from quorate.base.errors import CallerError
+from quorate.base.errors import CallerError, Overloaded, StorageError
 from quorate.base.failure import Failure
-from quorate.base.keyspace import bucket_of_storage_key, storage_key
-from quorate.base.limits import ONE_ROUND_RECORDS_BYTES_MAX
+from quorate.base.keyspace import storage_key
+from quorate.base.limits import CHANGES_PER_STEP_MAX, ONE_ROUND_KEYS_MAX, ONE_ROUND_RECORDS_BYTES_MAX
+from quorate.base.steps import run_synchronously
 from quorate.dynamo.requests import Outcome, PutResult
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
+from quorate.net.waits import Wait, pause, wait_ignoring_errors
 from quorate.node.common.buckets.live_buckets import LiveBuckets
 from quorate.node.common.context import NodeContext
-from quorate.node.consistent.groups.key_writes import KeyWrite
-from quorate.node.consistent.proposals import may_have_dropped_completion
-from quorate.replica.registers.tail import Tail
+from quorate.node.common.pages.incremental_writes import precompute_write
+from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.node.consistent.groups.commit_checks import (
+    is_outdated,
+    log_position_hash,
+    may_commit_together,
+    passes_gate,
+)
+from quorate.node.consistent.groups.key_writes import KeyWrite, mark_transaction
+from quorate.node.consistent.groups.leader import Leader
+from quorate.node.consistent.lock_table import LockTable
 from quorate.values.elements.changes import are_well_formed
-from quorate.values.plain.operations import OUTCOME_FORGOTTEN
-from quorate.values.registers.register_values import RegisterValue, Result
-from quorate.values.requests import Delivery, PutRequest
-from quorate.values.step_types import CommitAll, Validate
-from quorate.values.transactions.intents import Blocked
-from quorate.values.versions.contexts import context_of
+from quorate.values.pages.incremental_write import NeedsSteps
+from quorate.values.pages.layout import is_paged
+from quorate.values.registers.register_values import Result
+from quorate.values.requests import PutRequest
+from quorate.values.step_types import CommitAll, CommitLarge, Validate
 
 NEEDS_INTENTS: Final = PutResult(EMPTY_CONTEXT, 0, (-1,), False)
 """The reply to a commit that cannot be done in one round, and must store a pending write (*intent*) in each key first.
 Any other refusal of a commit lists the positions of the keys that have changed.
 """
+KEYS_MAX: Final = 16_384
+"""Sending and storing the entry cannot pause, which limits its size."""
+_PAGED_KEYS_MAX: Final = 64
+"""The new pages of all large collections are stored in the last step."""
+_AT_A_TIME_MAX: Final = 4
+_BYTES_PER_CHANGE: Final = 1_024
+"""Handling this much of a record takes about as long as one change."""
+_ROOM_POLL_MS: Final = 5
 
-_decode_puts: Final = msgspec.msgpack.Decoder(list[PutRequest]).decode
-
-
-def decode_other_puts(node: NodeContext, live_buckets: LiveBuckets, commit: PutRequest) -> dict[bytes, PutRequest]:
-    """Decode a commit's puts other than the primary's, by storage key. A `Validate` put only checks a version."""
-    assert type(commit.step) is CommitAll
-    try:
-        puts = _decode_puts(commit.step.puts)
-    except msgspec.DecodeError as error:
-        raise CallerError(f"a commit cannot be decoded: {error}") from error
-    return puts_by_key(node, live_buckets, puts)
-
-
-def puts_by_key(node: NodeContext, live_buckets: LiveBuckets, puts: list[PutRequest]) -> dict[bytes, PutRequest]:
-    view, found = node.view, {}
-    for put in puts:
-        if not are_well_formed(put.changes):
-            raise CallerError("a commit contains invalid changes")
-        key = storage_key(node.place(view.bucket(put.bucket), put.bucket, put.key)[0], put.bucket, put.key)
-        found[key] = live_buckets.without_outdated_context(put) if view.has_bucket_epochs else put
-    return found
+_decode_put: Final = msgspec.msgpack.Decoder(PutRequest).decode
+_split_puts: Final = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 
 
-def log_position_hash(tail: Tail) -> int:
-    """Return a nonzero hash that identifies the log's last entry. It changes with every write, change of leader and
-    ring change.
-    """
-    return xxh3_64_intdigest(msgspec.msgpack.encode(tail.last)) >> 1 | 1
+class _NeedsIntents(Exception):
+    pass
 
 
-def may_commit_together(node: NodeContext, live_buckets: LiveBuckets, key: bytes) -> bool:
-    """False if a leader cannot use `key` with other keys now, for example during a conversion or on a full disk."""
-    bucket = node.view.bucket_of(key)
-    if not bucket.serialised or bucket.converting:
-        return False
-    has_ended = node.view.has_bucket_epochs and live_buckets.has_ended(bucket_of_storage_key(key))
-    return not (has_ended or node.read_only_mode.no_growth_reason)
+class GroupCommit:
+    """One attempt to prepare a commit."""
 
+    def __init__(
+        self,
+        node: NodeContext,
+        live_buckets: LiveBuckets,
+        lock_table: LockTable,
+        leader: Leader,
+        one: WaitingRequest,
+        begin: Callable[[bytes, PutRequest], KeyWrite | None],
+    ) -> None:
+        """`begin` prepares a key for its put, or returns None if the leader cannot use that key without a wait. Raises
+        `CallerError`."""
+        self._node = node
+        self._live_buckets = live_buckets
+        self._lock_table = lock_table
+        self._leader = leader
+        self.waiting = one
+        self._step: CommitAll | CommitLarge = one.request.step
+        self.takes_steps = type(self._step) is CommitLarge
+        self._begin_key_write = begin
+        self.decoded_puts = {} if self.takes_steps else dict(self._decode_puts())
+        """The other keys' puts by storage key, unless they are decoded in steps. A `Validate` only checks a version."""
+        self._puts: list[PutRequest] = []
+        self._samples: dict[tuple[bytes, bool], tuple[bytes, PutRequest]] = {}
+        """For each bucket, one key that is written and one that is only read. The bucket's rules may change."""
+        self._outdated_keys: set[bytes] = set()
+        self._work_in_step = 0
+        self.writes: list[KeyWrite] = []
+        """The keys, with the primary first. They may be appended only if `result` is done."""
+        self.result: PutResult | Failure = NEEDS_INTENTS
 
-def passes_gate(node: NodeContext, puts: dict[bytes, PutRequest]) -> bool:
-    """False if a bucket refuses one of a commit's other puts. With intents, that put then gets its own error."""
-    return all(node.gate.refusal(node.view.bucket(put.bucket), put.bucket, put, False) is None for put in puts.values())
+    def run(self, primary: KeyWrite) -> None:
+        """Prepare a commit that takes no steps. Raises `StorageError`, `Overloaded`."""
+        self.result = run_synchronously(self._prepare(primary))
 
+    def start(self, primary: KeyWrite, then: Callable[[GroupCommit], None]) -> None:
+        """Prepare a commit that takes steps. The `writes` are valid only while `then` runs."""
+        observers = self._leader.tail.write_observers
+        observer = self._outdated_keys.add
 
-def result_without_running(
-    node: NodeContext, ring_version: int, delivery: Delivery | None, primary: RegisterValue
-) -> Result | Blocked | None:
-    """Return the result of a commit or program that has already run, or cannot run now. None if it must run."""
-    if delivery is None:
-        return Failure("caller", "a commit has no sequence number, so a retry of it could not be recognised")
-    if may_have_dropped_completion(node.view, ring_version, delivery):
-        return OUTCOME_FORGOTTEN
-    earlier = primary.earlier(delivery)
-    if earlier is None and primary.pending is not None and primary.pending.intent is not None:
-        return Blocked(primary.pending.intent, None)
-    return earlier
+        def end(_: None) -> None:
+            observers.remove(observer)
+            then(self)
 
+        observers.append(observer)
+        is_admitted = len(observers) <= _AT_A_TIME_MAX
+        wait_ignoring_errors(self._node.ports, self._prepare_in_steps(primary, is_admitted)).start(end)
 
-def apply_all(
-    node: NodeContext,
-    ring_version: int,
-    commit: PutRequest,
-    others: dict[bytes, PutRequest],
-    writes: list[KeyWrite],
-    locked: list[bytes],
-    refusal: PutResult | None,
-) -> tuple[Result | Blocked, list[KeyWrite]]:
-    """Run a commit on `writes`, the primary first. Returns its result, and the writes that take effect.
+    async def _prepare_in_steps(self, primary: KeyWrite, is_admitted: bool) -> None:
+        try:
+            await self._pause(0)
+            if is_admitted:
+                self.result = await self._prepare(primary)
+        except (_NeedsIntents, StorageError, Overloaded, CallerError):
+            self.result = NEEDS_INTENTS  # The key that caused an error then reports it.
 
-    `locked` are the keys that other transactions have locked. A `refusal` becomes the result, unless an earlier attempt
-    at this commit has already run.
-    """
-    primary, delivery = writes[0].value, commit.delivery
-    if (earlier := result_without_running(node, ring_version, delivery, primary)) is not None:
-        return earlier, writes[:1]
-    assert delivery is not None
-    if sum([write.size_bytes for write in writes]) > ONE_ROUND_RECORDS_BYTES_MAX:
-        refusal = NEEDS_INTENTS
-    puts = [replace(commit, step=None, delivery=None), *others.values()]
-    result = refusal or _refusal(puts, writes, locked) or _run_puts(puts, writes)
-    is_done = isinstance(result, PutResult) and result.done
-    if is_done or delivery.attempt:
-        primary.complete(delivery, commit, result)
-    return result, writes if is_done else writes[:1]
-
-
-def _refusal(puts: list[PutRequest], writes: list[KeyWrite], locked: list[bytes]) -> PutResult | None:
-    changed: list[Outcome] = []
-    for position, (put, write) in enumerate(zip(puts, writes, strict=True)):
-        if write.key in locked or is_outdated(put, write.value):
-            changed.append(position)
-    return PutResult(EMPTY_CONTEXT, 0, tuple(changed), False) if changed else None
-
-
-def is_outdated(put: PutRequest, value: RegisterValue) -> bool:
-    """True if another transaction holds the key, or if it has changed since the transaction of `put` read it."""
-    if value.pending is not None and value.pending.intent is not None:
-        return True
-    if not put.condition:
-        return False
-    value.delete_if_expired()
-    return put.context is None or put.context.clock != context_of(value.record).clock
-
-
-def _run_puts(puts: list[PutRequest], writes: list[KeyWrite]) -> PutResult | Failure:
-    """Run a commit's puts. The put of the first key (the *primary*) runs last, because that key's record is stored even
-    if the commit fails.
-    """
-    outcomes: list[Outcome] = []
-    for position in [*range(1, len(puts)), 0]:
-        put = puts[position]
-        if type(put.step) is Validate:
-            continue
-        result = writes[position].value.apply(put)
-        if isinstance(result, Failure):
-            return result
+    async def _prepare(self, primary: KeyWrite) -> PutResult | Failure:
+        if self._has_log_moved():
+            return _refusal_for([])
+        if not await self._read_keys(primary):
+            return NEEDS_INTENTS
+        result = self._refusal() or await self._run_puts()
         if not (isinstance(result, PutResult) and result.done):
-            return PutResult(EMPTY_CONTEXT, 0, (position,), False)
-        if not put.condition:
-            outcomes.append(result.outcomes[0] if result.outcomes else None)
-    return PutResult(EMPTY_CONTEXT, 0, tuple(outcomes))
+            return result
+        commit = self.waiting.request
+        primary.value.complete(commit.delivery, commit, result)
+        if self._step.is_traced:
+            mark_transaction([write for write in self.writes if write.value.dot is not None])
+        if not self.takes_steps:
+            return result
+        await self._encode_records()
+        await self._pause(0)
+        while not self._leader.has_room:
+            await self._pause(_ROOM_POLL_MS)
+        return NEEDS_INTENTS if self._node.storage.registers.frozen else self._refusal() or result
+
+    def _has_log_moved(self) -> bool:
+        """True if the commit depends on a position in the log, and the log no longer ends there."""
+        step = self._step
+        if not isinstance(step, CommitAll) or not step.log_position:
+            return False
+        return bool(self._leader.records) or step.log_position != log_position_hash(self._leader.tail)
+
+    def _decode_puts(self) -> Iterable[tuple[bytes, PutRequest]]:
+        view = self._node.view
+        try:
+            for encoded in _split_puts(self._step.puts):
+                put: PutRequest = _decode_put(encoded)
+                if not are_well_formed(put.changes):
+                    raise CallerError("a commit contains invalid changes")
+                partition = self._node.place(view.bucket(put.bucket), put.bucket, put.key)[0]
+                key = storage_key(partition, put.bucket, put.key)
+                yield key, self._live_buckets.without_outdated_context(put) if view.has_bucket_epochs else put
+        except msgspec.DecodeError as error:
+            raise CallerError(f"a commit cannot be decoded: {error}") from error
+
+    async def _read_keys(self, primary: KeyWrite) -> bool:
+        """Read each key, and check its version. Returns False if the commit needs intents."""
+        self._add_key(replace(self.waiting.request, step=None, delivery=None), primary)
+        size_bytes = primary.size_bytes
+        for key, put in self._decode_puts() if self.takes_steps else self.decoded_puts.items():
+            write = self._begin_key_write(key, put)
+            if write is None or size_bytes > ONE_ROUND_RECORDS_BYTES_MAX or len(self.writes) == KEYS_MAX:
+                return False
+            self._samples[put.bucket, put.step is None] = (key, put)
+            if not self._add_key(put, write) and self.takes_steps:
+                break
+            size_bytes += write.size_bytes
+            if self._fills_step(write, 0):
+                await self._pause(0)
+        return size_bytes <= ONE_ROUND_RECORDS_BYTES_MAX
+
+    def _add_key(self, put: PutRequest, write: KeyWrite) -> bool:
+        """Returns False if the key has changed since the transaction read it."""
+        self._puts.append(put)
+        self.writes.append(write)
+        if is_outdated(put, write.value):
+            self._outdated_keys.add(write.key)
+        return write.key not in self._outdated_keys
+
+    def _refusal(self) -> PutResult | None:
+        """Check the buckets' rules, and the keys' versions and locks. All of them may change during a pause."""
+        node = self._node
+        primary = self.writes[0].key
+        checked = self.decoded_puts
+        if self.takes_steps:
+            checked = {primary: self._puts[0], **dict(self._samples.values())}
+        are_usable = all(may_commit_together(node, self._live_buckets, key) for key in [primary, *checked])
+        if not (are_usable and passes_gate(node, checked)):
+            return NEEDS_INTENTS
+        changed = [
+            position
+            for position, write in enumerate(self.writes)
+            if write.key in self._outdated_keys or self._lock_table.is_locked_by_other(write.key, self._step.ticket)
+        ]
+        return _refusal_for(changed[:ONE_ROUND_KEYS_MAX]) if changed else None
+
+    async def _run_puts(self) -> PutResult | Failure:
+        """The result has the outcome of each unconditional put, with the primary's last."""
+        outcomes: list[Outcome] = []
+        for position in [*range(1, len(self.writes)), 0]:
+            put = self._puts[position]
+            write = self.writes[position]
+            if type(put.step) is Validate:
+                continue
+            result = await self._run_put_in_steps(put, write) if self.takes_steps else write.value.apply(put)
+            if isinstance(result, Failure):
+                return NEEDS_INTENTS if self.takes_steps else result
+            if not (isinstance(result, PutResult) and result.done):
+                return _refusal_for([position])
+            if not put.condition:
+                outcomes.append(result.outcomes[0] if result.outcomes else None)
+            if self._fills_step(write, len(put.changes)):
+                await self._pause(0)
+        return PutResult(EMPTY_CONTEXT, 0, tuple(outcomes))
+
+    # --- steps ---
+
+    async def _pause(self, delay_ms: float) -> None:
+        node = self._node
+        self._work_in_step = 0
+        await pause(node.ports, delay_ms)
+        has_ended = self._leader.has_ended or self._leader.term.ring_version != node.view.version
+        is_late = self.waiting.answered or self.waiting.limit.left_ms() <= 0
+        if has_ended or is_late or node.view.ring.transition is not None or node.storage.cold_reads.is_on:
+            raise _NeedsIntents
+
+    def _fills_step(self, write: KeyWrite, changes: int) -> bool:
+        """Count the work on one key, and return True if a pause is due."""
+        self._work_in_step += 1 + changes + write.size_bytes // _BYTES_PER_CHANGE
+        return self.takes_steps and self._work_in_step >= CHANGES_PER_STEP_MAX
+
+    async def _run_put_in_steps(self, put: PutRequest, write: KeyWrite) -> Result:
+        value = write.value
+        marker = write.events.marker
+        value.pages.requires_steps = bool(value.fanout)
+        try:
+            return value.apply(put)
+        except NeedsSteps as error:
+            incremental = error.incremental
+            rules = error.rules
+        # Repeat the put with the same actor, or it would not match the precomputed write.
+        write.events.minted = 0 if write.events.marker == marker else write.events.marker
+        write.events.marker = marker
+        precompute = partial(precompute_write, self._node, value.pages, incremental, rules, self.waiting)
+        failure: Failure | None = await Wait(precompute)
+        value.pages.requires_steps = False
+        return failure or value.apply(put)
+
+    async def _encode_records(self) -> None:
+        size_bytes = paged_keys = 0
+        for write in self.writes:
+            if not write.encode_ahead(self._node):
+                raise _NeedsIntents
+            size_bytes += len(write.body)
+            paged_keys += bool(write.body) and is_paged(write.value.record)
+            if size_bytes > ONE_ROUND_RECORDS_BYTES_MAX or paged_keys > _PAGED_KEYS_MAX:
+                raise _NeedsIntents
+            if self._fills_step(write, 0):
+                await self._pause(0)
+
+
+def _refusal_for(positions: list[int]) -> PutResult:
+    return PutResult(EMPTY_CONTEXT, 0, tuple(positions), False)

@@ -9,7 +9,7 @@ from quorate.base.keyspace import storage_key
 from quorate.dynamo.ring.view import BucketView
 from quorate.node.common.buckets.live_buckets import LiveBuckets
 from quorate.node.common.context import NodeContext
-from quorate.node.consistent.groups.commits import may_commit_together
+from quorate.node.consistent.groups.commit_checks import may_commit_together
 from quorate.node.consistent.groups.leader import Leader
 from quorate.values.intent_types import KeyName
 

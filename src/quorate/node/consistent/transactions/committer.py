@@ -109,12 +109,9 @@ class Committer:
             return
         if node.view.has_bucket_epochs:
             request = await self._in_live_epochs(request)
-        if (put := self._one_round.one_round_put(request)) is not None:
-            reply(await self._backup_pause.outside(partial(self._one_round.commit, request, put)))
-            return
         primary = primary_of(await convert_in_slices(node, request.writes, _candidates_for_primary))
-        if (put := await self._one_round.large_put(request, primary)) is not None:
-            result = await self._backup_pause.outside(partial(self._one_round.commit_large, request, put))
+        if (put := await self._one_round.one_round_put(request, primary)) is not None:
+            result = await self._backup_pause.outside(partial(self._one_round.try_commit, request, put))
             if result is not None:
                 reply(result)
                 return

@@ -18,7 +18,7 @@ from quorate.base.keyspace import ALL_BUCKETS, DEFAULT_BUCKET
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.net.waits import run
 from quorate.node.common.context import NodeContext
-from quorate.node.consistent.groups.commits import log_position_hash
+from quorate.node.consistent.groups.commit_checks import log_position_hash
 from quorate.node.consistent.groups.service import Groups
 from quorate.node.consistent.transactions.backup_pause import BackupPause
 from quorate.node.consistent.transactions.one_round import OneRoundCommits

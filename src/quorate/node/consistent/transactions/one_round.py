@@ -16,20 +16,21 @@ from quorate.dynamo.requests import PutResult
 from quorate.net.waits import pause
 from quorate.node.common.buckets.live_buckets import is_replaced_bucket_failure
 from quorate.node.common.context import NodeContext
-from quorate.node.consistent.groups import large_commits
-from quorate.node.consistent.groups.commits import NEEDS_INTENTS
+from quorate.node.consistent.groups.commits import KEYS_MAX, NEEDS_INTENTS
 from quorate.node.consistent.groups.service import Groups
 from quorate.node.consistent.transactions.steps import StepResult, send
 from quorate.values.elements.changes import IF_UNCHANGED, adopts_tree, is_long, long_write_ms
 from quorate.values.intent_types import KeyName
 from quorate.values.requests import PutRequest
 from quorate.values.step_types import CommitAll, CommitLarge, Validate
-from quorate.values.transactions.protocol import CommitRequest, CommitResult, Group, primary_of
+from quorate.values.transactions.protocol import CommitRequest, CommitResult, Group
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _RETRY_MS: Final = 50
 _REFUSED_PRIMARIES_MAX: Final = 1_024
 _PUTS_PER_STEP: Final = 1_024
+_LARGE_KEYS_MIN: Final = 64
+_LARGE_PUTS_BYTES_MAX: Final = 4 * limits.MIB
 _RETRY_WITH_INTENTS: Final = CommitResult(False)
 
 
@@ -37,6 +38,18 @@ def _validations(request: CommitRequest) -> Iterator[PutRequest]:
     """Yield a put that checks the version of each key that was only read."""
     for key, seen in request.reads.items():
         yield PutRequest(*key, context=seen, condition=IF_UNCHANGED, step=Validate())
+
+
+def _fits_one_step(request: CommitRequest) -> bool:
+    if len(request.writes) + len(request.reads) > limits.ONE_ROUND_KEYS_MAX:
+        return False
+    return not any(is_long(write.changes) or adopts_tree(write.changes) for write in request.writes if write.changes)
+
+
+def _may_take_steps(request: CommitRequest, primary: PutRequest) -> bool:
+    if not _LARGE_KEYS_MIN <= len(request.writes) + len(request.reads) <= KEYS_MAX:
+        return False
+    return not adopts_tree(primary.changes) and all(write.condition for write in request.writes)
 
 
 class OneRoundCommits:
@@ -69,45 +82,31 @@ class OneRoundCommits:
             found.add(self._groups.voters_of(node.place(bucket, name, key)[1]))
         return found.pop() if len(found) == 1 else ()
 
-    def one_round_put(self, request: CommitRequest) -> PutRequest | None:
+    async def one_round_put(self, request: CommitRequest, primary: PutRequest) -> PutRequest | None:
         """The put that commits `request` in one round, or None if that needs intents."""
-        node = self._node
-        if len(request.writes) + len(request.reads) > limits.ONE_ROUND_KEYS_MAX:
+        fits_one_step = _fits_one_step(request)
+        may_take_steps = _may_take_steps(request, primary)
+        if not (fits_one_step or may_take_steps) or (primary.bucket, primary.key) in self._refused_primaries:
             return None
-        primary = primary_of(request.writes)
-        if self._refused_primaries and (primary.bucket, primary.key) in self._refused_primaries:
+        bytes_max = _LARGE_PUTS_BYTES_MAX if may_take_steps else limits.ONE_ROUND_WRITES_BYTES_MAX
+        puts = await self._encode_other_puts(request, primary, min(bytes_max, self._node.ports.options.value_bytes_max))
+        if puts is None:
             return None
-        others = [write for write in request.writes if write is not primary]
-        others += _validations(request)
-        for write in request.writes:
-            if write.changes and (is_long(write.changes) or adopts_tree(write.changes)):
-                return None
-        if not self.group_of([(put.bucket, put.key) for put in [primary, *others]]):
-            return None
-        puts = _encode(others)
-        if len(puts) > min(limits.ONE_ROUND_WRITES_BYTES_MAX, node.ports.options.value_bytes_max):
-            return None
-        step = CommitAll(ticket=request.ticket, puts=puts, is_traced=request.is_traced)
-        return replace(primary, step=step, publication=request.publication)
+        if not may_take_steps or (fits_one_step and len(puts) <= limits.ONE_ROUND_WRITES_BYTES_MAX):
+            small = CommitAll(puts, request.ticket, is_traced=request.is_traced)
+            return replace(primary, step=small, publication=request.publication)
+        changes = len(request.reads) + sum([1 + len(write.changes) for write in request.writes])
+        timeout_ms = min(long_write_ms(self._node.ports.options.request_timeout_ms, changes), limits.COMMIT_MS_MAX)
+        large = CommitLarge(puts, request.ticket, request.is_traced)
+        return replace(primary, timeout_ms=timeout_ms, step=large, publication=request.publication)
 
-    def on_intents_used(self, primary: PutRequest) -> None:
-        """Let the next commit with this primary key try one round again."""
-        self._refused_primaries.discard((primary.bucket, primary.key))
-
-    async def large_put(self, request: CommitRequest, primary: PutRequest) -> PutRequest | None:
-        """The put for a commit that its leader prepares in steps, or None if that needs intents."""
-        node = self._node
-        count = len(request.writes) + len(request.reads)
-        if not large_commits.KEYS_MIN <= count <= large_commits.KEYS_MAX:
-            return None
-        if adopts_tree(primary.changes) or not all(write.condition for write in request.writes):
-            return None
+    async def _encode_other_puts(self, request: CommitRequest, primary: PutRequest, room_bytes: int) -> bytes | None:
+        """Returns None if the puts do not fit, or are not all in one group with the primary."""
         group = self.group_of([(primary.bucket, primary.key)])
-        if not group or (primary.bucket, primary.key) in self._refused_primaries:
+        if not group:
             return None
         others = chain([write for write in request.writes if write is not primary], _validations(request))
         encoded: list[msgspec.Raw] = []
-        room_bytes = min(large_commits.PUTS_BYTES_MAX, node.ports.options.value_bytes_max)
         while part := list(islice(others, _PUTS_PER_STEP)):
             if self.group_of([(put.bucket, put.key) for put in part]) != group:
                 return None
@@ -116,13 +115,15 @@ class OneRoundCommits:
                 room_bytes -= len(encoded[-1])
                 if room_bytes < 0:
                     return None
-            await pause(node.ports, 0)
-        changes = count + sum([len(write.changes) for write in request.writes])
-        timeout_ms = min(long_write_ms(node.ports.options.request_timeout_ms, changes), limits.COMMIT_MS_MAX)
-        step = CommitLarge(_encode(encoded), request.ticket, request.is_traced)
-        return replace(primary, timeout_ms=timeout_ms, step=step, publication=request.publication)
+            if len(encoded) >= _PUTS_PER_STEP:
+                await pause(self._node.ports, 0)
+        return _encode(encoded)
 
-    async def commit_large(self, request: CommitRequest, put: PutRequest) -> CommitResult | Failure | None:
+    def on_intents_used(self, primary: PutRequest) -> None:
+        """Let the next commit with this primary key try one round again."""
+        self._refused_primaries.discard((primary.bucket, primary.key))
+
+    async def try_commit(self, request: CommitRequest, put: PutRequest) -> CommitResult | Failure | None:
         """Like `commit`. Returns None if the caller should go on with intents, which saves running a long script again.
         A commit that the caller has numbered cannot go on, because its number is used up."""
         result = await self.commit(request, put)
@@ -166,5 +167,6 @@ class OneRoundCommits:
             return _RETRY_WITH_INTENTS
         written = [(write.bucket, write.key) for write in request.writes]
         keys = [primary, *[key for key in written if key != primary], *request.reads]
-        refused = [key for position, key in enumerate(keys) if position in answer.outcomes]
+        positions = set(answer.outcomes)
+        refused = [key for position, key in enumerate(keys) if position in positions]
         return CommitResult(False, refused=[(bucket_name(bucket), key) for bucket, key in refused])

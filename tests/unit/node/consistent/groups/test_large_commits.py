@@ -6,13 +6,13 @@ import pytest
 
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.net.waits import pause
-from quorate.node.consistent.groups import key_writes, large_commits
+from quorate.node.consistent.groups import commits, key_writes
 from quorate.replica.registers.messages import Accept
 from quorate.replica.registers.tail import LARGE_ENTRY_KEYS
 from quorate.values.registers.registers import decode_register
 from tests.unit.node.consistent.groups.group_cluster import GROUP, group_cluster
 
-pytestmark = pytest.mark.extended
+pytestmark = [pytest.mark.extended, pytest.mark.sources]
 
 COUNT = 270
 LUA = """
@@ -28,7 +28,7 @@ return redis.call('SET', 'b:note', ARGV[2], 'EX', 1000)
 @pytest.fixture(autouse=True)
 def slow_steps(monkeypatch):
     """Make each step take virtual time, so that other events can fall between two."""
-    monkeypatch.setattr(large_commits, "pause", lambda ports, delay_ms: pause(ports, 10))
+    monkeypatch.setattr(commits, "pause", lambda ports, delay_ms: pause(ports, 10))
 
 
 def start_script(cluster, note=b"note"):
@@ -109,7 +109,7 @@ def test_a_large_script_takes_effect_once(event):
 def test_intents_take_over_without_another_run_of_the_script(cause, monkeypatch):
     cluster = group_cluster()
     if cause == "too many bytes":
-        monkeypatch.setattr(large_commits, "ONE_ROUND_RECORDS_BYTES_MAX", 1_000)
+        monkeypatch.setattr(commits, "ONE_ROUND_RECORDS_BYTES_MAX", 1_000)
     note = key_writes._ENCODED_PLACEHOLDER if cause == "placeholder in a value" else b"note"
     assert start_script(cluster, note).reply() == b"OK"
     assert cluster.counter("large_commits") == cluster.counter("transaction_retries") == 0
