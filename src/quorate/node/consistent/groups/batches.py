@@ -105,7 +105,7 @@ class BatchRun:
         # Limit the size of the replies that will be stored in the batch key. They must fit there, because a reply may
         # be the only copy of a popped element.
         is_stored = bool(changed) or keys.has_written or keys.publication is not None or self._delivery.attempt > 0
-        read_bytes_max = ONE_ROUND_RECORDS_BYTES_MAX if keys.reads.ahead else ONE_ROUND_WRITES_BYTES_MAX
+        read_bytes_max = ONE_ROUND_RECORDS_BYTES_MAX if keys.opener.ahead else ONE_ROUND_WRITES_BYTES_MAX
         if self._replies_bytes + len(reply) > (BATCH_REPLIES_BYTES_MAX if is_stored else read_bytes_max):
             keys.postpone()
             return None
@@ -128,7 +128,7 @@ class BatchRun:
             self._keys.drop_program()
 
     def conclude(self, request: PutRequest) -> tuple[PutResult, list[KeyWrite]]:
-        """Return the result of the batch's put, and the keys that the batch has read or written."""
+        """Return the result of the batch's put, and the keys that the batch may have written."""
         keys = self._keys
         is_valid, writes = not keys.unloaded and keys.close_values(), keys.used()
         result, holder = PutResult(EMPTY_CONTEXT, 0, tuple(self._outcomes)), writes[0].value

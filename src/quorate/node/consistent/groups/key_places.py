@@ -49,11 +49,6 @@ class KeyPlaces:
             node.key_uses.note(place.key)
         return place
 
-    def storage_key(self, leader: Leader, name: KeyName) -> bytes:
-        """Like `find`, but returns only the storage key, or b""."""
-        place = self.find(leader, name)
-        return b"" if place is None else place.key
-
     def _look_up(self, leader: Leader, name: KeyName) -> Place | None:
         node = self._node
         view = node.view
