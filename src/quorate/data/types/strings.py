@@ -106,10 +106,10 @@ async def get_range(session: Session, key: Key, first: int, last: int) -> bytes:
     return value[first : last + 1]
 
 
-async def put(session: Session, key: Key, value: bytes, ttl_ms: int = BUCKET, condition: int = ALWAYS) -> bool:
+def put(session: Session, key: Key, value: bytes, ttl_ms: int = BUCKET, condition: int = ALWAYS) -> Operation[bool]:
     """Replace whatever the key holds. Returns whether the `condition`, `IF_ABSENT` or `IF_PRESENT`, was met."""
     _check_write_allowed(session, key, value, condition != ALWAYS)
-    return (await session.put(PutRequest(*key, value, ttl_ms=ttl_ms, condition=condition))).done
+    return then(session.put(PutRequest(*key, value, ttl_ms=ttl_ms, condition=condition)), lambda result: result.done)
 
 
 async def put_many(session: Session, values: Mapping[Key, bytes]) -> None:

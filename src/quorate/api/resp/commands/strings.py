@@ -4,17 +4,23 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
-from xxhash import xxh3_64_hexdigest
-
-from quorate.api.arguments import Convert, parse_integer
+from quorate.api.arguments import parse_integer
 from quorate.api.resp import long_replies, pops, replies
 from quorate.api.resp.call import Call, on_key, on_keys
 from quorate.api.resp.command import BULK_ARGUMENTS_MAX, READ, USUAL_ARGUMENTS_MAX, WRITE, Command
 from quorate.api.resp.commands import plain
-from quorate.api.resp.commands.expiry import expiry_of, invalid_ttl_message, ttl_of, ttl_options
-from quorate.api.resp.options import INTEGER_MAX, flag, parse_finite_float, parse_int64, parse_options, split_clauses
+from quorate.api.resp.commands.expiry import invalid_ttl_message
+from quorate.api.resp.commands.string_arguments import (
+    COMPARISON_OPTIONS,
+    parse_increment,
+    parse_plain_set,
+    parse_set,
+    parse_value_condition,
+    value_digest,
+)
+from quorate.api.resp.options import INTEGER_MAX, parse_finite_float, parse_int64, parse_options, split_clauses
 from quorate.api.resp.traffic.pipeline import INCREMENTS, SETS
 from quorate.api.resp.traits import CONDITIONS_NEED, Pops, has_option, lacks_option, only_if
 from quorate.base.errors import CallerError
@@ -25,7 +31,7 @@ from quorate.data.session import Operation
 from quorate.data.ttls import TTL_MS_MAX
 from quorate.data.types import counters, generic, strings, subsequences
 from quorate.data.workspaces.operations import then
-from quorate.values.elements.changes import ALWAYS, IF_ABSENT, IF_PRESENT
+from quorate.values.elements.changes import IF_ABSENT
 
 _GROUP: Final = "string"
 _LCS_MATCHES_PER_STEP: Final = 512
@@ -51,40 +57,18 @@ async def getrange(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def digest(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.optional(_value_digest(await strings.get(call, call.key(arguments[1]))), call.resp3)
+    return replies.optional(value_digest(await strings.get(call, call.key(arguments[1]))), call.resp3)
 
 
-def _value_digest(value: bytes | None) -> bytes | None:
-    return None if value is None else xxh3_64_hexdigest(value).encode()
-
-
-async def set_(call: Call, arguments: list[bytes]) -> bytes:
+def set_(call: Call, arguments: list[bytes]) -> Operation[bytes]:
     key = call.key(arguments[1])
-    options = parse_options(arguments, 3, _SET_OPTIONS)
-    now_ms = call.now_ms()
-    ttl_ms = ttl_of(options, now_ms)
-    expiry_ms = expiry_of(options, now_ms)
-    given = [name for name in (*_SET_CONDITIONS, *_COMPARISON_OPTIONS) if name in options]
-    if len(given) > 1:
-        raise CallerError(f"syntax error: {given[0].decode()} and {given[1].decode()} cannot be combined")
-    condition = _SET_CONDITIONS.get(given[0], ALWAYS) if given else ALWAYS
-    chosen = strings.SetOptions(
-        ttl_ms, b"KEEPTTL" in options, condition, _parse_value_condition(options), b"GET" in options, expiry_ms
-    )
-    result = await strings.put_with_options(call, key, arguments[2], chosen)
-    return replies.OK if result is True else replies.optional(None if result is False else result, call.resp3)
+    if ttl_ms := parse_plain_set(arguments):
+        return then(strings.put(call, key, arguments[2], ttl_ms), lambda _: replies.OK)
 
+    def encode(result: bool | bytes | None) -> bytes:
+        return replies.OK if result is True else replies.optional(None if result is False else result, call.resp3)
 
-def _parse_value_condition(options: dict[bytes, Any]) -> strings.ValueCondition | None:
-    """Return the test of the current value that IFEQ, IFNE, IFDEQ or IFDNE requests, if any."""
-    name = next((name for name in _COMPARISON_OPTIONS if name in options), None)
-    if name is None:
-        return None
-    wanted = options[name]
-    equal = name.endswith(b"EQ")
-    if name.startswith(b"IFD"):
-        return lambda value: bool(_value_digest(value) == wanted.lower()) == equal
-    return lambda value: bool(value == wanted) == equal
+    return then(strings.put_with_options(call, key, arguments[2], parse_set(arguments, call.now_ms())), encode)
 
 
 async def setnx(call: Call, arguments: list[bytes]) -> bytes:
@@ -127,7 +111,7 @@ async def getdel(call: Call, arguments: list[bytes]) -> bytes:
 
 async def delex(call: Call, arguments: list[bytes]) -> bytes:
     """DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]"""
-    test = _parse_value_condition(parse_options(arguments, 2, _COMPARISON_OPTIONS))
+    test = parse_value_condition(parse_options(arguments, 2, COMPARISON_OPTIONS))
     key = call.key(arguments[1])
     return replies.integer(await (generic.delete(call, [key]) if test is None else strings.delete_if(call, key, test)))
 
@@ -165,19 +149,8 @@ async def lcs(call: Call, arguments: list[bytes]) -> bytes:
     return replies.pairs([replies.bulk(b"matches"), runs, replies.bulk(b"len"), replies.integer(length)], call.resp3)
 
 
-_SET_CONDITIONS: Final = {b"NX": IF_ABSENT, b"XX": IF_PRESENT}
-_COMPARISON_OPTIONS: Final[dict[bytes, Convert]] = dict.fromkeys((b"IFDEQ", b"IFDNE", b"IFEQ", b"IFNE"), bytes)
-_SET_OPTIONS: Final[dict[bytes, Convert]] = {
-    **_COMPARISON_OPTIONS,
-    **ttl_options(b"set"),
-    **dict.fromkeys((b"KEEPTTL", b"GET", *_SET_CONDITIONS), flag),
-}
-
-
 def increment(call: Call, arguments: list[bytes], sign: int) -> Operation[bytes]:
-    amount = sign * (parse_int64(arguments[2]) if len(arguments) > 2 else 1)
-    if amount > INTEGER_MAX:
-        raise CallerError("decrement would overflow")
+    amount = parse_increment(arguments, sign)
     return then(counters.add(call, call.key(arguments[1]), amount), lambda total: replies.encode(total, call.resp3))
 
 
@@ -231,7 +204,7 @@ COMMANDS = [
         consensus=only_if(has_option(3, b"NX", b"XX", b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE")),
         events=_events_of_set,
         grows=True,
-        is_one_put=lacks_option(3, b"KEEPTTL", *_COMPARISON_OPTIONS),
+        is_one_put=lacks_option(3, b"KEEPTTL", *COMPARISON_OPTIONS),
     ),
     on_key(
         "setnx",
