@@ -1,10 +1,11 @@
 """Run steady applications for an hour, and check that disk, memory, metadata and processor time level off.
 
-    python -m benchmarks.large_data.soak [--rate N] [--plot soak.png] [--json soak.jsonl]
+    python -m benchmarks.large_data.soak [--workers N] [--rate N] [--plot soak.png] [--json soak.jsonl]
     python -m benchmarks.large_data.soak --cache siblings|lww|none [--value-bytes N]
 
-Both start real nodes with `--as-redis` and default settings. The last node is killed after a twentieth of the run, and
-stays down for a twelfth: five minutes of an hour. Errors are printed with each sample, and the run goes on.
+Both start real nodes as `quorate up --as-redis` does, with a new cluster's defaults. The last host is killed after a
+twentieth of the run, and stays down for a twelfth: five minutes of an hour. Errors are printed with each sample, and
+the run goes on.
 
 The first runs a cache, a rate limiter, sessions, a Celery queue, and tests that flush a database and create tables.
 Each average may be at most 10% higher in the last quarter than in the third. Tombstones accumulate for the first 20
@@ -48,7 +49,8 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--minutes", type=float, default=60, help="duration of the run")
     parser.add_argument("--rate", type=float, help=f"operations a second (default: {RATE_DEFAULT}, or 2 MB of cache)")
     parser.add_argument("--cache", choices=("siblings", "lww", "none"), help="run only a cache, in this kind of bucket")
-    parser.add_argument("--nodes", type=int, default=3, choices=(1, 2, 3), help="size of the cluster; 3 has the outage")
+    parser.add_argument("--nodes", type=int, default=3, choices=(1, 2, 3), help="number of hosts; 3 has the outage")
+    parser.add_argument("--workers", type=int, default=1, help="workers of each host")
     parser.add_argument("--ttl", type=int, default=60, help="TTL of each cached value, in seconds")
     parser.add_argument("--value-bytes", type=int, default=2_000, help="size of each cached value")
     parser.add_argument("--window", type=float, default=10, help="seconds between samples")
@@ -77,7 +79,8 @@ def run_soak(options: argparse.Namespace) -> list[Sample]:
     with suppress(KeyboardInterrupt), ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="quorate-soak-")))
         lines = stack.enter_context((options.json or folder / "samples.jsonl").open("w", buffering=1))
-        nodes = stack.enter_context(running_cluster(options.data or folder / "data", options.nodes, as_redis=True))
+        data = options.data or folder / "data"
+        nodes = stack.enter_context(running_cluster(data, options.nodes, as_redis=True, workers=options.workers))
         workloads = prepare_cache(nodes, options) if options.cache else prepare_applications(nodes, options, stack)
         for workload in workloads:
             workload.start()
@@ -107,7 +110,7 @@ def prepare_cache(nodes: Nodes, options: argparse.Namespace) -> list[Workload]:
 def prepare_applications(nodes: Nodes, options: argparse.Namespace, stack: ExitStack) -> list[Workload]:
     rate_per_s = options.rate or RATE_DEFAULT
     first = nodes.address()
-    second = nodes.address(min(2, options.nodes))
+    second = nodes.address(min(2, options.nodes) * options.workers)
     worker = applications.CeleryWorker(second)
     stack.callback(worker.stop)
     return [
@@ -125,14 +128,16 @@ def take_samples(nodes: Nodes, workloads: list[Workload], options: argparse.Name
     windows = round(60 * options.minutes / options.window)
     sampler = Sampler(nodes, workloads, options.window)
     sampler.take(0)
+    third_host = [member.number for member in nodes.members[2 * options.workers :]]
     began_s = time.monotonic()
     for window in range(1, windows + 1):
         time.sleep(max(0, began_s + window * options.window - time.monotonic()))
         yield sampler.take(time.monotonic() - began_s)
-        if options.nodes == 3 and window == math.ceil(OUTAGE_BEGINS * windows):
-            nodes.kill(3)
-        if options.nodes == 3 and window == math.ceil(OUTAGE_ENDS * windows):
-            nodes.node(3).start()
+        if window == math.ceil(OUTAGE_BEGINS * windows):
+            nodes.kill(*third_host)
+        if window == math.ceil(OUTAGE_ENDS * windows):
+            for number in third_host:
+                nodes.node(number).start()
 
 
 class Sampler:

@@ -27,10 +27,11 @@ WAIT_S = 600.0
 
 
 class Nodes(ProcessCluster):
-    """The processes of a local cluster, numbered from 1 to `count`, which listen on loopback."""
+    """The processes of a local cluster, numbered from 1, which listen on loopback. `count` is the number of hosts."""
 
     def __init__(self, path: Path, count: int, engine: Any, grace_s: int | None = None, **settings: Any) -> None:
-        self.plan = plan_cluster(path, count, free_base_port(count), engine, grace_s=grace_s, **settings)
+        port = free_base_port(count * settings.get("workers", 1))
+        self.plan = plan_cluster(path, count, port, engine, grace_s=grace_s, **settings)
         super().__init__(self.plan.cluster.ring.members, self._make_process)
 
     def _make_process(self, member: Member) -> NodeProcess:
