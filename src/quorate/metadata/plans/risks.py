@@ -73,6 +73,9 @@ def find_risks(metadata: ClusterMetadata, placements: JointPlacements) -> list[R
     for name, quorum in quorums.items():
         if (name != DEFAULTS and quorum == quorums[DEFAULTS]) or bucket_display_name(name) in refused:
             continue
+        has_default_quorum = replace(quorum, pinned_to=quorums[DEFAULTS].pinned_to) == quorums[DEFAULTS]
+        if has_default_quorum and any(risk.bucket is None for risk in found):
+            continue  # The warning about the defaults covers all Redis databases.
         scheme = quorum.scheme
         if scheme not in crowds:
             crowds[scheme] = max(

@@ -50,6 +50,13 @@ def test_each_durability_risk_is_named_with_its_remedy() -> None:
     )
 
 
+def test_databases_with_the_default_quorum_share_one_warning() -> None:
+    table = BucketTable()
+    for name in (b"db1", b"db2"):
+        table = table.changed(name, {"conflicts": "none", "placement": "together"})
+    assert [bucket for bucket, _, _ in risks_found(metadata_with_hosts("aaa", table))] == [None]
+
+
 def test_following_the_suggested_remedy_removes_a_durability_risk() -> None:
     for table in (BucketTable(1), BucketTable(defaults=BucketSettings(w=1))):
         present = metadata_with_hosts("abc", table)
