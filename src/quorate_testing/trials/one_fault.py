@@ -11,6 +11,7 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -21,7 +22,7 @@ from quorate_testing.sim.base.random_streams import SeededRng, Streams
 from quorate_testing.sim.mixed.redis_port import NOT_DONE, UNKNOWN, Words, to_model_reply
 from quorate_testing.sim.one_fault.clients import CONFLICTS, FAULTS, STAYS_CUT_OFF_MS, Clients, Exchange, Key
 from quorate_testing.sim.one_fault.commands import comparable
-from quorate_testing.trials.admin_client import ask
+from quorate_testing.trials.admin_client import Unavailable, ask
 from quorate_testing.trials.dialogues import exchange
 from quorate_testing.trials.ground import Skipped
 from quorate_testing.trials.hosts import RECOVERY_S, Host, new_hosts
@@ -111,10 +112,20 @@ class OneFaultTrial:
         for host in self._hosts:
             host.start()
         await self._wait_ready()
-        address = f"{self._hosts[0].ip}:7401"
         for name in CONFLICTS:
-            await ask(address, self._password, "KV.BUCKET", name, f"conflicts={name}", timeout_s=WAIT_S)
+            await self._wait_for(partial(self._create_bucket, name), f"the bucket `{name}` was refused")
         await self._wait_for(self._is_converted, "the bucket `none` was not converted")
+
+    async def _create_bucket(self, name: str) -> bool:
+        """False if the change was refused. It needs every member, and on busy cores one may answer too late."""
+        address = f"{self._hosts[0].ip}:7401"
+        try:
+            await ask(address, self._password, "KV.BUCKET", name, f"conflicts={name}", timeout_s=WAIT_S)
+        except Unavailable as error:
+            if "nothing was changed" not in str(error):
+                raise
+            return False
+        return True
 
     async def _is_converted(self) -> bool:
         """On busy cores, `KV.BUCKET` replies while the conversion still runs."""
