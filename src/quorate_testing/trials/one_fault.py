@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from quorate.base.errors import Unavailable
 from quorate_testing.processes import WAIT_S, LaunchError
 from quorate_testing.sim.base.fault_lengths import fault_length_ms
 from quorate_testing.sim.base.history import Violation
@@ -22,7 +23,7 @@ from quorate_testing.sim.base.random_streams import SeededRng, Streams
 from quorate_testing.sim.mixed.redis_port import NOT_DONE, UNKNOWN, Words, to_model_reply
 from quorate_testing.sim.one_fault.clients import CONFLICTS, FAULTS, STAYS_CUT_OFF_MS, Clients, Exchange, Key
 from quorate_testing.sim.one_fault.commands import comparable
-from quorate_testing.trials.admin_client import Unavailable, ask
+from quorate_testing.trials.admin_client import ask
 from quorate_testing.trials.dialogues import exchange
 from quorate_testing.trials.ground import Skipped
 from quorate_testing.trials.hosts import RECOVERY_S, Host, new_hosts
