@@ -24,8 +24,6 @@ PASSWORD = "living-hosts"
 PROGRAM = (sys.executable, str(Path(__file__).with_name("shifted_host.py")))
 DELAY_S = 30
 OVERDUE_S = DELAY_S + 12
-HALF_OPEN_S = 63
-"""How long Linux keeps a half-open connection, which is a sign of life."""
 DAY_MS = 86_400_000
 
 
@@ -101,12 +99,11 @@ def start(tmp_path):
 
 def test_a_rolling_restart_removes_nobody(start):
     hosts = start()
-    hosts.ask("KV.AUTOREPLACE", "SET", str(2 * DELAY_S))  # On busy cores, a start can take all of the usual delay.
     for host in hosts.members:
         host.stop()
         host.start()
         hosts.wait_ready()
-    time.sleep(DELAY_S + OVERDUE_S)
+    time.sleep(OVERDUE_S)
     hosts.check_that_nobody_was_removed()
 
 
@@ -146,7 +143,7 @@ def test_a_one_way_partition_removes_nobody_while_any_packet_of_the_host_arrives
         hosts.outlast_delay_and_heal()
         hosts.check_that_nobody_was_removed()
     hosts.cut((1, 2), (1, 3))
-    time.sleep(HALF_OPEN_S + DELAY_S)  # The previous cut may have left one.
+    time.sleep(DELAY_S)
     eventually("the host that nobody hears is replaced", lambda: "h4" in hosts.workers())
 
 

@@ -42,7 +42,6 @@ migrated nodes' level."""
     [pytest.param(one, marks=() if one == CLUSTER_IN_CI else pytest.mark.slow) for one in CLUSTER_ORIGINS],
     ids=str,
 )
-@pytest.mark.timeout(900)
 def test_a_cluster_of_each_release_keeps_its_data_when_it_is_stopped_and_upgraded(nodes, origin):
     """n4 is stopped first and misses writes, and n3 is killed."""
     release = origin.release
@@ -124,7 +123,6 @@ def check_old_node_is_kept_out(nodes, node, release):
     [pytest.param(one, marks=() if one.release == one.founder else pytest.mark.slow) for one in CLUSTER_ORIGINS],
     ids=str,
 )
-@pytest.mark.timeout(900)
 def test_this_version_reads_the_data_directories_exports_and_backups_of_each_release(nodes, origin):
     """The old node is killed, and so are the first attempts to migrate its directory."""
     release = origin.release

@@ -280,12 +280,6 @@ def test_nothing_is_stored_before_the_feature_level_is_raised():
     ids=["all faults", "one fault"],
 )
 def test_hosts_are_replaced_under_load(options):
-    """Other faults often forbid a replacement, and any change of the code changes in which seeds they do."""
-    replacing_seeds = 0
-    for seed in range(1, 21):
-        outcome = run(seed, options)
-        assert outcome.ok, (seed, outcome.violations)
-        replacing_seeds += "auto_replacements" in outcome.reached
-        if seed >= 6 and replacing_seeds >= 2:
-            break
-    assert replacing_seeds >= 2
+    outcomes = [run(seed, options) for seed in range(1, 7)]
+    assert [(one.seed, one.violations) for one in outcomes if not one.ok] == []
+    assert sum("auto_replacements" in one.reached for one in outcomes) >= 2

@@ -11,11 +11,9 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
-from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from quorate.base.errors import Unavailable
 from quorate_testing.processes import WAIT_S, LaunchError
 from quorate_testing.sim.base.fault_lengths import fault_length_ms
 from quorate_testing.sim.base.history import Violation
@@ -113,20 +111,10 @@ class OneFaultTrial:
         for host in self._hosts:
             host.start()
         await self._wait_ready()
-        for name in CONFLICTS:
-            await self._wait_for(partial(self._create_bucket, name), f"the bucket `{name}` was refused")
-        await self._wait_for(self._is_converted, "the bucket `none` was not converted")
-
-    async def _create_bucket(self, name: str) -> bool:
-        """False if the change was refused. It needs every member, and on busy cores one may answer too late."""
         address = f"{self._hosts[0].ip}:7401"
-        try:
+        for name in CONFLICTS:
             await ask(address, self._password, "KV.BUCKET", name, f"conflicts={name}", timeout_s=WAIT_S)
-        except Unavailable as error:
-            if "nothing was changed" not in str(error):
-                raise
-            return False
-        return True
+        await self._wait_for(self._is_converted, "the bucket `none` was not converted")
 
     async def _is_converted(self) -> bool:
         """On busy cores, `KV.BUCKET` replies while the conversion still runs."""
