@@ -136,7 +136,8 @@ def test_a_cut_between_regions_that_heals_unevenly_removes_nobody(start):
 
 def test_a_one_way_partition_removes_nobody_while_any_packet_of_the_host_arrives(start):
     hosts = start()
-    for links in ([(1, 2)], [(2, 1)], [(2, 1), (3, 1)], [(1, 2), (3, 1)]):
+    # A cut towards h1 leaves half-open connections, which are signs of life for a minute. So those cuts come first.
+    for links in ([(2, 1)], [(2, 1), (3, 1)], [(1, 2), (3, 1)], [(1, 2)]):
         hosts.cut(*links)
         if len(links) > 1:
             hosts.wait_for_text("it still runs")
