@@ -21,7 +21,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from tests.release_check.journal import WHOLE_TARGET, Journal, Result
+from tests.release_check.journal import TEST_FILES, WHOLE_TARGET, Journal, Result
 from tests.release_check.table import format_table
 
 
@@ -29,28 +29,30 @@ class Target(NamedTuple):
     """A target of the Makefile."""
 
     runs_pytest: bool = True
-    reads_pages: bool = True
-    """If False, its results outlast changes of the manual."""
+    ignores: tuple[str, ...] = ()
+    """Patterns of files whose changes do not start it over. `Journal` still repeats a changed test file."""
     optional_because: str = ""
     """If set, it runs only when it is named."""
 
 
+_TESTS_AND_PAGES: Final = (TEST_FILES, "**/*.md", "docs/**")
+_TESTS_AND_NOTES: Final = (TEST_FILES, "docs/internals/**", "docs/images/**", "CHANGELOG.md", "CONTRIBUTING.md")
 TARGETS: Final = {
     "static": Target(runs_pytest=False),
     "site": Target(runs_pytest=False),
-    "macos": Target(reads_pages=False),
+    "macos": Target(ignores=_TESTS_AND_PAGES),
     "test": Target(),
     "test-extended": Target(),
-    "releases": Target(reads_pages=False),
-    "test-compiled": Target(reads_pages=False),
-    "test-slow-virtual": Target(reads_pages=False),
-    "test-slow-processes": Target(),
-    "foreign": Target(),
-    "lowest": Target(reads_pages=False),
-    "sim": Target(runs_pytest=False, reads_pages=False, optional_because="searches fresh seeds"),
-    "trials": Target(runs_pytest=False, reads_pages=False, optional_because="searches fresh seeds"),
-    "fuzz": Target(runs_pytest=False, reads_pages=False, optional_because="searches fresh seeds"),
-    "instructions": Target(runs_pytest=False, reads_pages=False, optional_because="needs valgrind"),
+    "releases": Target(ignores=_TESTS_AND_PAGES),
+    "test-compiled": Target(ignores=_TESTS_AND_PAGES),
+    "test-slow-virtual": Target(ignores=_TESTS_AND_PAGES),
+    "test-slow-processes": Target(ignores=_TESTS_AND_NOTES),
+    "foreign": Target(ignores=_TESTS_AND_NOTES),
+    "lowest": Target(ignores=_TESTS_AND_PAGES),
+    "sim": Target(runs_pytest=False, ignores=_TESTS_AND_PAGES, optional_because="searches fresh seeds"),
+    "trials": Target(runs_pytest=False, ignores=_TESTS_AND_PAGES, optional_because="searches fresh seeds"),
+    "fuzz": Target(runs_pytest=False, ignores=_TESTS_AND_PAGES, optional_because="searches fresh seeds"),
+    "instructions": Target(runs_pytest=False, ignores=_TESTS_AND_PAGES, optional_because="needs valgrind"),
     "vm": Target(runs_pytest=False, optional_because="needs root, and boots a virtual machine"),
 }
 FOLDER: Final = Path("build/release-check")
@@ -102,7 +104,7 @@ def _journal_of(name: str, selection: str) -> Journal:
     """Return the journal for the checkout as it is now. Uncommitted files count, unless git ignores them."""
     settings = [os.environ.get(variable) for variable in ("SAMPLE_SEED", "QUORATE_PURE")]
     digest = sha256(repr([sys.version, selection, *settings]).encode())
-    excluded = [] if TARGETS[name].reads_pages else [":!*.md", ":!docs"]
+    excluded = [f":(exclude,glob){pattern}" for pattern in TARGETS[name].ignores]
     listing = subprocess.check_output(
         ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard", *excluded]
     )

@@ -94,6 +94,20 @@ def test_results_count_only_for_the_files_and_the_selection_that_gave_them(tmp_p
 
 
 @pytest.mark.extended
+def test_a_changed_test_file_repeats_only_its_own_tests(tmp_path):
+    project = Project(tmp_path)
+    other = tmp_path / "tests/test_other.py"
+    other.parent.mkdir()
+    other.write_text("def test_other(): open('ran', 'a').write('x')")
+    assert project.check("releases") == (True, "abcx")
+    other.write_text("def test_other(): open('ran', 'a').write('y')")
+    assert project.check("releases", "--table") == (False, "")
+    assert project.check("releases") == (True, "y")
+    (tmp_path / "tests/helper.py").touch()
+    assert project.check("releases") == (True, "abcy")
+
+
+@pytest.mark.extended
 def test_programs_are_installed_and_a_missing_one_fails_the_check(tmp_path):
     project = Project(tmp_path)
     need = "from tests.support.project.programs import require_programs; require_programs('{}')".format
