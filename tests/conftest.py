@@ -63,7 +63,7 @@ def pytest_itemcollected(item: pytest.Function) -> None:
 @pytest.hookimpl(tryfirst=True)  # Add the markers before `-m` selects tests by them.
 def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
     for item in unsampled_cases(items, pin_sample_seed()):
-        item.add_marker("slow")
+        item.add_marker("extended" if item.get_closest_marker("cheap_cases") else "slow")
     if COMPILED:  # Skip the tests that patch sources, because a compiled module cannot be patched.
         skip = pytest.mark.skip(reason="replaces what is compiled; run with QUORATE_PURE=1")
         for item in items:

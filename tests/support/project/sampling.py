@@ -1,4 +1,4 @@
-"""Chooses which of a test's cases and examples run with the test's own tier, and which only in `make test-slow`."""
+"""Chooses which of a test's cases and examples run with the test's own tier, and which only in a later one."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def pin_sample_seed() -> str:
 
 
 def unsampled_cases(items: list[pytest.Function], seed: str) -> Iterator[pytest.Function]:
-    """Yield the parametrized cases that are not in this run's sample, and so run only in the slow tier.
+    """Yield the parametrized cases that are not in this run's sample, and so run in a later tier.
 
     The marker `sample(n)` keeps n cases of a test. In tests/guarantees nearly every case builds its own cluster, so a
     test there keeps only one case, unless it is marked `every_case`.
