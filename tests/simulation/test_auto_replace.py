@@ -280,6 +280,7 @@ def test_nothing_is_stored_before_the_feature_level_is_raised():
     ids=["all faults", "one fault"],
 )
 def test_hosts_are_replaced_under_load(options):
-    outcomes = [run(seed, options) for seed in range(1, 7)]
+    """Other faults often forbid a replacement, and any change of the code changes in which seeds they do."""
+    outcomes = [run(seed, options) for seed in range(1, 25)]
     assert [(one.seed, one.violations) for one in outcomes if not one.ok] == []
-    assert sum("auto_replacements" in one.reached for one in outcomes) >= 2
+    assert sum("auto_replacements" in one.reached for one in outcomes) >= 4
