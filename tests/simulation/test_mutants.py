@@ -88,6 +88,7 @@ SEEDS_BY_MUTANT = {
     "members-out-of-reach-are-not-asked": 120_005,
     "no-floor-after-a-lost-machine": 120_001,
     "nobody-looks-at-the-clock": 120_002,
+    "nobody-stands-in": 120_001,
     "nodes-never-keep-siblings-again": 120_004,
     "one-region-confirms-a-collection": 120_004,
     "one-replica-judges-a-condition": 120_002,

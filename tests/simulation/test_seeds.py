@@ -51,9 +51,10 @@ def test_no_request_fails_in_a_simulation_without_faults(seed: int) -> None:
     assert outcome.operations["get ok"] > 40 and outcome.operations["put ok"] > 60
 
 
-@pytest.mark.parametrize("seed", tiers(range(3), extended=1))
+@pytest.mark.parametrize("seed", tiers([0, 1, 2, 120_000, 120_003], extended=1))
 def test_with_one_node_down_at_a_time_no_request_is_refused(seed: int) -> None:
-    """This is the guarantee that sloppy quorums exist for (SOSP 2007, §4.6)."""
+    """This is the guarantee that sloppy quorums exist for (SOSP 2007, §4.6). The last two seeds have unequal hosts, and
+    regions."""
     outcome = run(seed, SimOptions(seconds=20, clients=5, faults=(ONE_DOWN,)))
     assert outcome.violations == []
     assert outcome.faults[ONE_DOWN] >= 1 and outcome.operations["put ok"] > 100

@@ -1,8 +1,8 @@
 """The availability check: writes must succeed while one node at a time is killed or paused.
 
-A running node never refuses a sloppy put with W=1. If there are more fallbacks than failed nodes, a healthy node does
-not refuse a larger W either (SOSP 2007, §4.6). An unknown outcome is not a refusal, because the coordinator may be the
-node that failed.
+A running node never refuses a sloppy put with W=1. A healthy node does not refuse a larger W either (SOSP 2007, §4.6),
+if its region has running nodes on W hosts: copies count only there, and only once for each host. An unknown outcome is
+not a refusal, because the coordinator may be the node that failed.
 """
 
 from __future__ import annotations
@@ -30,8 +30,7 @@ class Availability:
         was sent."""
         if failure.kind not in ("unavailable", "overloaded"):
             return []
-        enough = len(self._cluster.machines) - 1 >= self._cluster.defaults.n + 1
-        if w == 1 or (enough and was_sound and self.is_healthy(node)):
+        if w == 1 or (w <= self._count_running_hosts(node) and was_sound and self.is_healthy(node)):
             return [
                 Violation(
                     Check.AVAILABILITY,
@@ -39,3 +38,9 @@ class Availability:
                 )
             ]
         return []
+
+    def _count_running_hosts(self, node: int) -> int:
+        """Count the hosts in the region of `node` that have a member other than the victim."""
+        region = self._cluster.machines[node].own.region
+        running = [one for one in self._cluster.ring.members if one.number != self.victim]
+        return len({one.host for one in running if one.region == region})
