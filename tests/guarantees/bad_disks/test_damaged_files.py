@@ -497,7 +497,8 @@ def test_the_log_repair_leaves_an_intact_log_of_many_blocks_unchanged(folder: Pa
     engine = RocksDbEngine(path, lambda callback: None)
     for size in sizes:
         engine.write([(Space.DATA, b"k", b"\x05" * size)])
-    for log in (*(path / "rocksdb").glob("*.log"), *(path / "rocksdb").glob("MANIFEST-*")):
+    # Only the current manifest: RocksDB deletes its first one in the background.
+    for log in (*(path / "rocksdb").glob("*.log"), manifest_of(path / "rocksdb")):
         content = log.read_bytes()
         assert fix_blocking_records(log) == [] and log.read_bytes() == content
         assert complete_records_bytes(log) == len(content)
