@@ -24,7 +24,7 @@ SEEDS_BY_MUTANT = {
     "a-merge-ignores-trees-of-marks": 1,
     "deleted-elements-return-with-a-sketch": 8,
     "a-reset-counts-increments-again": 8,
-    "a-write-after-the-expiry-deletes-the-old-value": 1,
+    "a-write-after-the-expiry-deletes-the-old-value": 45,
     "expiry-is-not-decided": 1,
     "the-buckets-ttl-does-not-restart": 1,
     "an-append-undoes-an-expire": 28,
