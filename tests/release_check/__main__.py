@@ -36,7 +36,7 @@ class Target(NamedTuple):
 
 
 _TESTS_AND_PAGES: Final = (TEST_FILES, "**/*.md", "docs/**")
-_TESTS_AND_NOTES: Final = (TEST_FILES, "docs/internals/**", "docs/images/**", "CHANGELOG.md", "CONTRIBUTING.md")
+_TESTS_AND_NOTES: Final = (TEST_FILES, "docs/internals/**", "docs/images/**", "*.md")
 TARGETS: Final = {
     "static": Target(runs_pytest=False),
     "site": Target(runs_pytest=False),
