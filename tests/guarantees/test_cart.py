@@ -13,6 +13,8 @@ from tests.support.clusters.outcome_cluster import KEY, WRITABLE, execute, kind_
 from tests.support.protocols.cluster_client import session_of
 from tests.support.scenarios.collecting import GRACE_HOURS, OPTIONS, collect_tombstones
 
+pytestmark = pytest.mark.cheap_cases
+
 
 def split(cluster: MembershipCluster, replicas: int) -> list[int]:
     """Cut off two nodes, of which `replicas` are replicas of `KEY`, and return them."""

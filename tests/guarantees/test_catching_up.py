@@ -15,6 +15,8 @@ from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.protocols.cluster_client import call
 from tests.support.scenarios.indexed_bucket import KEYS, create_index, fill_bucket, put
 
+pytestmark = pytest.mark.cheap_cases
+
 AWAY = 5
 
 

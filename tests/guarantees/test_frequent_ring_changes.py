@@ -25,7 +25,7 @@ from tests.support.scenarios.collecting import (
     sweep,
 )
 
-pytestmark = pytest.mark.extended
+pytestmark = [pytest.mark.extended, pytest.mark.cheap_cases]
 
 KEYS = [b"k%d" % number for number in range(20)]
 CONSENSUS = BucketProperties(conflicts="none", strict=True)

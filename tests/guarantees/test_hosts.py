@@ -12,6 +12,8 @@ from quorate.values.requests import PutRequest
 from tests.support.clusters import small_cluster
 from tests.support.scenarios.planted_bugs import caught
 
+pytestmark = pytest.mark.cheap_cases
+
 
 @pytest.fixture(autouse=True)
 def two_workers_on_each_host(monkeypatch):

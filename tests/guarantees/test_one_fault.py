@@ -10,6 +10,8 @@ from tests.support.clusters.stalls import freeze, pause, start
 from tests.support.protocols.cluster_client import session_of
 from tests.support.scenarios.planted_bugs import caught
 
+pytestmark = pytest.mark.cheap_cases
+
 ALWAYS_WRITABLE = ["siblings", "lww"]
 
 

@@ -20,6 +20,8 @@ from tests.support.clusters.membership_cluster import KEYS, MembershipCluster
 from tests.support.clusters.small_cluster import SmallCluster, member
 from tests.support.scenarios.collecting import GRACE_HOURS
 
+pytestmark = pytest.mark.cheap_cases
+
 # --- Hints are delivered without traffic. Compare riak_core#154, riak_kv#847.
 
 

@@ -36,6 +36,8 @@ from tests.support.processes.cluster import Cluster as RealCluster
 from tests.support.scenarios.planted_bugs import caught
 from tests.support.scenarios.steps import add_sibling, record_at
 
+pytestmark = pytest.mark.cheap_cases
+
 # --- A store that has lost writes begins a new epoch. Compare riak_kv#679.
 
 

@@ -27,6 +27,8 @@ from tests.support.scenarios.links import EU, US, between_regions, two_regions
 from tests.support.scenarios.planted_bugs import caught
 from tests.support.scenarios.steps import record_at
 
+pytestmark = pytest.mark.cheap_cases
+
 # --- A pop, a counter reset or a write with a context keeps an expired value whose TTL another region extended.
 
 

@@ -42,6 +42,8 @@ from tests.support.disks.damage import (
 )
 from tests.support.processes.cluster import QUORATE, NodeProcess, clusters, free_base_port, run_cli
 
+pytestmark = pytest.mark.cheap_cases
+
 # --- The files that identify a node, and its log. Compare riak_core#190, riak_kv#1120.
 
 

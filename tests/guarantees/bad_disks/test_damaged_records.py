@@ -26,6 +26,8 @@ from tests.support.scenarios.collecting import (
 )
 from tests.support.scenarios.steps import configure_bucket
 
+pytestmark = pytest.mark.cheap_cases
+
 # --- Each stored object is corrupted and truncated at every offset. Compare bitcask#212, riak_kv#1120.
 
 

@@ -34,6 +34,8 @@ from tests.support.processes.settled import eventually
 from tests.support.scenarios.collecting import OPTIONS
 from tests.support.scenarios.steps import configure_bucket
 
+pytestmark = pytest.mark.cheap_cases
+
 # --- A failed write or sync makes the node read-only until it restarts. Compare riak_kv PR1717.
 
 

@@ -55,6 +55,8 @@ from tests.support.processes.cluster import MakeCluster
 from tests.support.protocols.peer_cluster import credentials, make_identity, make_member
 from tests.support.protocols.resp_session import Session, command
 
+pytestmark = pytest.mark.cheap_cases
+
 # --- A parser takes memory in proportion to what has arrived, and not to what was announced. Compare scylladb PR4620,
 # CVE-2021-32675.
 

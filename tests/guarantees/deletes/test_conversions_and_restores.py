@@ -44,6 +44,8 @@ from tests.support.scenarios.planted_bugs import caught
 from tests.support.scenarios.steps import isolate
 from tests.unit.compat.old_cluster import migrate_members, undecided_at
 
+pytestmark = pytest.mark.cheap_cases
+
 # --- Increments and members that have expired with a concurrent string stay expired when that string is dropped.
 
 

@@ -15,7 +15,7 @@ from tests.support.clusters.redis_cluster import RedisCluster
 from tests.support.scenarios.commands import each_always_writable_kind
 from tests.support.scenarios.planted_bugs import caught
 
-pytestmark = pytest.mark.extended
+pytestmark = [pytest.mark.extended, pytest.mark.cheap_cases]
 
 OPTIONS = NodeOptions(expired_kept_ms=2_400, page_fanout=4)
 DELETED_MS = 6_000

@@ -17,6 +17,8 @@ from tests.support.scenarios.counted_members import heal_and_converge, increment
 from tests.support.scenarios.links import DELAY_MS, EU, US, between_regions, two_regions
 from tests.support.scenarios.steps import record_at
 
+pytestmark = pytest.mark.cheap_cases
+
 # --- HyperLogLogs.
 
 

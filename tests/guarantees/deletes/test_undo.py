@@ -20,7 +20,7 @@ from tests.support.protocols.user_examples import PASSWORD, user
 from tests.support.scenarios.bucket_commands import count_stored_records
 from tests.support.scenarios.collecting import QUIET_MS, collect_tombstones, lose_hints
 
-pytestmark = pytest.mark.extended
+pytestmark = [pytest.mark.extended, pytest.mark.cheap_cases]
 BOTH_KINDS = pytest.mark.parametrize("conflicts", ["siblings", "none"])
 
 

@@ -33,6 +33,8 @@ from tests.support.clusters.small_cluster import SmallCluster, member
 from tests.support.scenarios.planted_bugs import caught
 from tests.support.scenarios.steps import add_members
 
+pytestmark = pytest.mark.cheap_cases
+
 # --- A restored member does not vote until the members that could remember its earlier votes have answered.
 
 

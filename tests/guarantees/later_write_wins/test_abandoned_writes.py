@@ -10,6 +10,8 @@ from tests.support.clusters.small_cluster import messages_of, no_messages
 from tests.support.clusters.stalls import pause, start
 from tests.support.protocols.cluster_client import ClusterClient
 
+pytestmark = pytest.mark.cheap_cases
+
 WRITES = [
     *["SET b:k old", "DEL b:k", "APPEND b:k old", "PEXPIRE b:k 1", "MSET b:k old b:j old", "KV.PUT b:k old"],
     *["RENAME b:k b:j", "GET b:k; SET b:k old", "MULTI; SET b:k old; SET b:j old; EXEC"],

@@ -10,6 +10,8 @@ from quorate.values.versions.algebra import sync
 from tests.support.clusters.stalls import start
 from tests.support.protocols.cluster_client import session_of
 
+pytestmark = pytest.mark.cheap_cases
+
 EXPIRED = ["SET b:k 1 PX 50", "wait"]
 EDITS = ["APPEND b:k 2", "SETRANGE b:k 0 3", "SET b:k 4 KEEPTTL"]
 REMOVALS = ["GETDEL b:k", "DEL b:k", "RENAME b:k b:other", "PEXPIRE b:k -1"]

@@ -34,6 +34,8 @@ from tests.support.scenarios.commands import each_always_writable_kind
 from tests.support.scenarios.planted_bugs import caught
 from tests.support.scenarios.steps import configure_bucket, read_and_delete
 
+pytestmark = pytest.mark.cheap_cases
+
 # --- A put is ordered after every write that was acknowledged before it began.
 
 

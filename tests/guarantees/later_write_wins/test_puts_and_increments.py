@@ -26,6 +26,8 @@ from tests.support.scenarios.planted_bugs import caught
 from tests.support.scenarios.races import RandomRaces
 from tests.support.scenarios.steps import third_replica_of
 
+pytestmark = pytest.mark.cheap_cases
+
 # --- The replies and the final value fit one serial order.
 
 

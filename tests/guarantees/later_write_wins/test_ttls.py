@@ -27,6 +27,8 @@ from tests.support.scenarios.commands import each_always_writable_kind, each_buc
 from tests.support.scenarios.planted_bugs import caught
 from tests.support.scenarios.steps import record_at
 
+pytestmark = pytest.mark.cheap_cases
+
 # --- A change of the TTL makes no new version of the value.
 
 

@@ -30,6 +30,8 @@ from tests.support.protocols.resp_session import Session, command
 from tests.support.scenarios.pop_faults import TAKES, change_after_each_prepare, popped_values_in_error
 from tests.unit.api.resp.outages import KEY, Outage
 
+pytestmark = pytest.mark.cheap_cases
+
 # --- A pop in an always-writable bucket gets no answer from its coordinator.
 
 

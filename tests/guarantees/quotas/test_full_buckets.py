@@ -10,7 +10,7 @@ from tests.support.clusters.redis_cluster import RedisCluster
 from tests.support.clusters.table_cluster import TABLE, Refused, TableCluster, item
 from tests.support.protocols.cluster_client import call, server_of, session_of
 
-pytestmark = pytest.mark.extended
+pytestmark = [pytest.mark.extended, pytest.mark.cheap_cases]
 
 FILL = f"SET b:big {'x' * 30_000}; wait 2500; PING"
 each_kind = pytest.mark.parametrize("conflicts", ["siblings", "lww", "none"])

@@ -27,6 +27,8 @@ from tests.support.scenarios.counted_members import (
 )
 from tests.support.scenarios.long_commands import put_at_coordinator
 
+pytestmark = pytest.mark.cheap_cases
+
 # --- Puts of a collection, and of its parts.
 
 

@@ -21,6 +21,8 @@ from tests.support.scenarios.importing import (
     run_import,
 )
 
+pytestmark = pytest.mark.cheap_cases
+
 SET = "application/vnd.quorate.set+json"
 RECREATIONS = ["DEL @; SADD @ new", "PEXPIRE @ 5; wait 10; SADD @ new", f'KV.PUT @ ["new"] TYPE {SET}']
 
