@@ -234,9 +234,9 @@ def test_the_suggested_commands_succeed_if_a_region_or_one_of_its_nodes_is_absen
     cluster.stock()
     cluster.kill(5)
     cluster.world.run(POSSIBLY_LOST_MS + 1_000)
-    assert awaited_nodes_report(cluster)["remedy"].startswith("run `quorate replace n5"), (
-        "without it, us has too few nodes"
-    )
+    start, replace = re.findall(r"`quorate ([^`]+)`", awaited_nodes_report(cluster)["remedy"])
+    assert start.startswith("start ") and "--region us" in start
+    assert replace.startswith("replace n5 "), "without it, us has too few nodes"
     refused = plan_refusal(cluster, Leave("n5", stopped=True))
     assert "only 2 would remain in us" in refused
     cluster.kill(2)
