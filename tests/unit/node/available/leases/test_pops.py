@@ -135,7 +135,7 @@ def test_workers_in_all_regions_get_each_job_once_without_delaying_producers() -
     cluster.call(1, on_key("ZADD @ " + " ".join(f"{job} {job}" for job in range(100)) + "; wait 500; PING"))
     workers = {node: send(cluster, node, on_key("ZPOPMIN @")) for node in cluster.nodes}
     jobs: dict[int, list[bytes]] = {node: [] for node in workers}
-    for step in range(100):
+    for step in range(130):  # The set is in pages, and its lease visits all regions in about 110 steps.
         producer = send(cluster, 1 + step % 9, on_key(f"ZADD @ 5000 new{step}"))
         cluster.world.run(60)
         assert producer.replies() == [1]
