@@ -28,6 +28,8 @@ from tests.support.disks.damage import ram_folder
 from tests.support.disks.live_copies import copy_at_rest
 from tests.unit.adapters.damaged_files import damage_file
 
+pytestmark = pytest.mark.cheap_cases
+
 KEYS = [b"\0\1key %04d" % number for number in range(600)]
 SEEDED_RANDOM = random.Random(1)
 TABLE_FILE_CONTENTS: list[dict[bytes, bytes | None]] = [

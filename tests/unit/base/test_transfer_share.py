@@ -6,6 +6,8 @@ import pytest
 
 from quorate.base.admission.transfers import DISK_REST_MS, STEP_COUNTED_MAX_MS, TransferShare
 
+pytestmark = pytest.mark.cheap_cases
+
 
 def busy_percentage(share: TransferShare, step_ms: float, percent: int) -> float:
     """The percentage of ten seconds in which steps run."""

@@ -21,6 +21,8 @@ from tests.support.clusters.membership_cluster import KEYS, MembershipCluster
 from tests.support.clusters.small_cluster import member
 from tests.support.scenarios.collecting import GRACE_HOURS, QUIET_MS, collect_tombstones, put_and_delete
 
+pytestmark = pytest.mark.cheap_cases
+
 ANY_COMMAND_PATTERN = "force|replace|leave"
 
 

@@ -18,6 +18,8 @@ from quorate.cli.connections.link import Link, reply_error
 from quorate.cli.main import COMMANDS, run
 from tests.unit.cli.scripted_node import ScriptedNode
 
+pytestmark = pytest.mark.cheap_cases
+
 ONE_VALUE_REPLY = b"*2\r\n$3\r\nctx\r\n*1\r\n*4\r\n$5\r\nhello\r\n$10\r\ntext/plain\r\n:1500000000000\r\n:0\r\n"
 TWO_SIBLINGS_REPLY = b"".join(
     (

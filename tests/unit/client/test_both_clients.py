@@ -24,6 +24,8 @@ from tests.support.protocols.client_fakes import (
 )
 from tests.support.protocols.client_flavours import LONG_TIMEOUT_MS, connected_client, repeat_if_stalled
 
+pytestmark = pytest.mark.cheap_cases
+
 Scenario = Callable[[Any, FakeCluster], Awaitable[None]]
 
 

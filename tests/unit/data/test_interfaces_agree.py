@@ -30,6 +30,8 @@ from tests.support.clusters.small_cluster import SmallCluster
 from tests.support.protocols.cluster_client import ClusterClient, server_of
 from tests.support.protocols.fake_store import FakeScheduler
 
+pytestmark = pytest.mark.cheap_cases
+
 Words = list[str]
 ROUND_MS = 5_000
 TOLERANCE_MS = 1_000

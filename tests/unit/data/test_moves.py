@@ -14,6 +14,8 @@ from tests.support.clusters.redis_cluster import RedisCluster
 from tests.support.protocols.cluster_client import session_of
 from tests.support.protocols.resp_session import Session
 
+pytestmark = pytest.mark.cheap_cases
+
 
 @pytest.fixture(params=["siblings", "lww"])
 def cluster(request: pytest.FixtureRequest) -> RedisCluster:

@@ -8,6 +8,8 @@ from tests.support.clusters.small_cluster import SmallCluster
 from tests.support.clusters.transaction_cluster import TransactionCluster
 from tests.support.protocols.cluster_client import ClusterClient, server_of
 
+pytestmark = pytest.mark.cheap_cases
+
 
 def client_of(conflicts: str) -> ClusterClient:
     """Return a client of a cluster with the buckets `b` and `timed`, which has a `ttl`."""

@@ -6,6 +6,8 @@ import pytest
 
 from tests.support.clusters.redis_cluster import RedisCluster
 
+pytestmark = pytest.mark.cheap_cases
+
 LARGE_INTEGER = 2**60
 
 

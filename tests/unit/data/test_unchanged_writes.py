@@ -8,6 +8,8 @@ from tests.support.clusters.redis_cluster import RedisCluster
 from tests.support.protocols.cluster_client import session_of
 from tests.support.protocols.resp_session import command
 
+pytestmark = pytest.mark.cheap_cases
+
 MERGING_COMMANDS = ["SADD @ a", "HSET @ a 1", "ZADD @ 1 a", "INCRBY @ 0", "SETRANGE @ 0 a", "PFADD @ a", "PFMERGE @"]
 BITMAP_COMMANDS = ["SETBIT @ 3 1", "BITFIELD @ SET u4 0 5"]
 

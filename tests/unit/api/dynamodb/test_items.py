@@ -8,6 +8,8 @@ import pytest
 
 from tests.support.clusters.table_cluster import TABLE, Refused, TableCluster, index, item, value, values
 
+pytestmark = pytest.mark.cheap_cases
+
 KEY = item(pk="k")
 INITIAL_ATTRIBUTES = {
     "n": 5,

@@ -14,6 +14,8 @@ from quorate.data.tables.completions import Attempt
 from tests.support.clusters.table_cluster import TABLE, Document, TableCluster, index, item, values
 from tests.unit.api.dynamodb.requests import BUCKET, call_redis, stream_options
 
+pytestmark = pytest.mark.cheap_cases
+
 KEYS = [str(number) for number in range(12)]
 REQUEST_BUILDERS: dict[str, Callable[[str], tuple[str, Document]]] = {
     "put": lambda key: ("PutItem", {"Item": item(pk=key, n=1)}),

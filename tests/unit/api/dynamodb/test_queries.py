@@ -17,6 +17,8 @@ from quorate.values.indexes.declarations import IndexChange
 from tests.support.clusters.table_cluster import TABLE, Refused, TableCluster, index, item, values
 from tests.support.scenarios.steps import configure_bucket
 
+pytestmark = pytest.mark.cheap_cases
+
 SORT_KEYS = {
     "N": ["-1000", "-10.5", "-10", "-1", "-0.01", "0", "0.01", "1", "1.5", "10", "100"],
     "S": ["\0", "a", "a\0", "a\0b", "a\x01", "ab", "b", "{x}", "\uffff", "😀"],

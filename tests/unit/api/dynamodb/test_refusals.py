@@ -8,6 +8,8 @@ import pytest
 
 from tests.support.clusters.table_cluster import TABLE, Refused, TableCluster, definition, index, item, values
 
+pytestmark = pytest.mark.cheap_cases
+
 KEY = {"TableName": TABLE, "Key": item(pk="a", sk="b")}
 OVERSIZED_NAME = "n" * 65_536
 UPDATE_REQUEST = {**KEY, "UpdateExpression": "SET g = :v"}

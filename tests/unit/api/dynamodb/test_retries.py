@@ -17,6 +17,8 @@ from tests.support.clusters.table_cluster import TABLE, Document, TableCluster, 
 from tests.support.scenarios.planted_bugs import caught
 from tests.unit.api.dynamodb.requests import increment_entry
 
+pytestmark = pytest.mark.cheap_cases
+
 HEADERS_BY_SDK = {
     "most": {"amz-sdk-invocation-id": "{id}", "amz-sdk-request": "ttl=20260101T000000Z; attempt={attempt}; max=10"},
     "php and android": {"aws-sdk-invocation-id": "{id}", "aws-sdk-retry": "{retries}/50"},

@@ -13,6 +13,8 @@ from quorate.metadata.users import User
 from tests.support.protocols.http_session import KEY, Session, run
 from tests.support.protocols.user_examples import PASSWORD, SHOP_USER, basic_auth_header, make_password_hash, user
 
+pytestmark = pytest.mark.cheap_cases
+
 JSON_CONTENT_TYPE = "application/json"
 
 

@@ -14,6 +14,8 @@ from tests.support.clusters.transaction_cluster import bypass_leaders
 from tests.support.protocols.user_examples import PASSWORD, SHOP_USER, user
 from tests.support.scenarios.isolated_sessions import Client, Clients
 
+pytestmark = pytest.mark.cheap_cases
+
 KEY = "carts:jobs"
 DONE_KEY = "carts:done"
 BLOCKING_POPS: dict[str, tuple[Any, ...]] = {

@@ -12,6 +12,8 @@ from tests.support.clusters.redis_cluster import RedisCluster, flatten, hold_bac
 from tests.support.protocols.resp_session import Session
 from tests.support.scenarios.pop_faults import TAKES, faults_of, start_pop_in_doubt
 
+pytestmark = pytest.mark.cheap_cases
+
 
 def time_out(client: Session) -> None:
     """Close the connection, as a Redis client library does on a timeout. The node sees only the end of the input."""

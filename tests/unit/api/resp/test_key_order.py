@@ -14,6 +14,8 @@ from quorate.dynamo.requests import GetRequest
 from quorate.values.requests import PutRequest
 from tests.support.protocols.resp_session import Session, command
 
+pytestmark = pytest.mark.cheap_cases
+
 KEYS = ("a", "default:a", "b", "b:c")
 
 

@@ -9,6 +9,8 @@ from quorate.api.resp.commands import ALL_COMMANDS
 from quorate.base.limits import KEY_BYTES_MAX
 from tests.support.protocols.resp_session import Session, command, parse_replies
 
+pytestmark = pytest.mark.cheap_cases
+
 COMMANDS_ON_KEYS = [found for found in ALL_COMMANDS.values() if found.first_key and not found.count_at]
 
 

@@ -19,6 +19,8 @@ from quorate.node.queries.notifications.expiries import ROW_KEY_PREFIX
 from quorate.node.queries.notifications.service import LEASE_MS
 from tests.unit.api.resp.three_servers import Client, RedisServers
 
+pytestmark = pytest.mark.cheap_cases
+
 BOTH_KINDS = pytest.mark.parametrize("conflicts", ["siblings", "none"])
 
 

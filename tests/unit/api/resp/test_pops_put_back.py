@@ -32,6 +32,8 @@ from tests.support.clusters.redis_cluster import (
 from tests.support.protocols.resp_session import Session
 from tests.support.scenarios.pop_faults import faults_of
 
+pytestmark = pytest.mark.cheap_cases
+
 POP_CASES = [("SADD @", "{}", "SPOP @", "SCARD @"), ("ZADD @", "1 {}", "ZPOPMIN @", "ZCARD @")]
 
 

@@ -18,6 +18,8 @@ from tests.support.protocols.resp_session import Session, command
 from tests.support.protocols.user_examples import PASSWORD, SHOP_USER, as_argument, make_password_hash, user
 from tests.unit.api.resp.user_sessions import OPERATOR_COMMANDS, key_commands, session_of
 
+pytestmark = pytest.mark.cheap_cases
+
 ROUTING_COMMANDS = {
     ("KV.RING",),
     ("KV.CLUSTER",),

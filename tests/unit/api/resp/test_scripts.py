@@ -15,6 +15,8 @@ from quorate.dynamo.ring.buckets import BucketProperties
 from tests.support.protocols.user_examples import PASSWORD, user
 from tests.support.scenarios.isolated_sessions import Clients
 
+pytestmark = pytest.mark.cheap_cases
+
 INCREMENT_SCRIPT = (
     "local n = redis.call('GET', KEYS[1]) or 0 redis.call('SET', KEYS[1], n + ARGV[1]) return tonumber(n) + ARGV[1]"
 )

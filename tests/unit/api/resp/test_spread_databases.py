@@ -15,6 +15,8 @@ from quorate.node.upkeep.repair.bootstrap import PlanBootstrap
 from tests.support.protocols.cluster_client import ClusterClient, server_of
 from tests.unit.api.resp.three_servers import RedisServers
 
+pytestmark = pytest.mark.cheap_cases
+
 NAMES = [f"{prefix.decode()}k" for prefix in PREFIXES]
 
 

@@ -13,6 +13,8 @@ from quorate.values.registers.read_leases import GRANT_MS
 from tests.support.clusters.transaction_cluster import TransactionCluster
 from tests.support.scenarios.isolated_sessions import Client, Clients
 
+pytestmark = pytest.mark.cheap_cases
+
 SHORT_WAIT_MS = 40
 """Virtual time that is enough for many messages, and much less than any polling interval."""
 POPPED_JOB_REPLY = [b"jobs", b"a"]

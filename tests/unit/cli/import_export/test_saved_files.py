@@ -19,6 +19,8 @@ from quorate.cli.import_export.csv_header import Layout
 from quorate.cli.import_export.rows import Row, open_rows
 from quorate.cli.import_export.saved_files import open_import_file
 
+pytestmark = pytest.mark.cheap_cases
+
 ROWS = [{"sku": "a1", "city": "Köln"}, {"sku": "b2", "city": "Oslo"}]
 CSV_TEXT = "sku,city\na1,Köln\nb2,Oslo\n"
 JSON_LINES_TEXT = "".join(json.dumps(row, ensure_ascii=False) + "\n" for row in ROWS)

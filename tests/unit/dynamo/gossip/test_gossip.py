@@ -37,6 +37,8 @@ from tests.support.clusters.gossip_cluster import (
     states_in,
 )
 
+pytestmark = pytest.mark.cheap_cases
+
 TWO_MEMBERS = members(1, 2)
 
 

@@ -27,6 +27,8 @@ from quorate.net.messages import PeerMessage, Status
 from quorate.values.requests import PutRequest
 from tests.support.clusters.small_cluster import SmallCluster
 
+pytestmark = pytest.mark.cheap_cases
+
 KEYS = [b"k%d" % number for number in range(8)]
 ALWAYS_BATCH = NodeOptions(batch_requests_min=1)
 

@@ -11,6 +11,8 @@ from quorate.dynamo.requests import GetRequest, GetResult
 from quorate.net.requests import TICK_MS
 from tests.support.clusters.small_cluster import SmallCluster
 
+pytestmark = pytest.mark.cheap_cases
+
 RETRY_MS = NodeOptions().retry_ms
 TIMER_SLACK_MS = 2 * TICK_MS + 1
 """A timer may fire late by the granularity of the timer wheel, but never early."""

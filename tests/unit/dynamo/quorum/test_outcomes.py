@@ -36,6 +36,8 @@ from tests.support.clusters.small_cluster import messages_to, no_messages
 from tests.support.protocols.resp_session import command
 from tests.support.scenarios.collecting import GRACE_HOURS, OPTIONS, collect_tombstones
 
+pytestmark = pytest.mark.cheap_cases
+
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", WRITABLE)

@@ -9,6 +9,8 @@ from quorate.values.crdt.messages import PartialWrite
 from tests.support.clusters.redis_cluster import RedisCluster
 from tests.support.scenarios.planted_bugs import caught
 
+pytestmark = pytest.mark.cheap_cases
+
 # Each case lists what the coordinator holds, the write that it misses, and the command that must fail.
 REFUSED_WRITE_CASES = [
     ("EXISTS b:k", "KV.PUT b:k text TYPE text/plain", "HSET b:k a 1"),

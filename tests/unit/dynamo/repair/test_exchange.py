@@ -37,6 +37,8 @@ from tests.support.clusters.exchange_cluster import (
 )
 from tests.support.clusters.small_cluster import SmallCluster
 
+pytestmark = pytest.mark.cheap_cases
+
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("seed", range(6))

@@ -29,6 +29,8 @@ from tests.support.clusters.bootstrap_cluster import (
 from tests.support.clusters.exchange_cluster import put_raw, stored_bodies, stored_key
 from tests.support.clusters.small_cluster import SmallCluster
 
+pytestmark = pytest.mark.cheap_cases
+
 
 def acknowledged_by_two(cluster: SmallCluster, first: int, second: int, third: int, key: bytes = b"k") -> None:
     """Make a put that `first` and `second` acknowledge, and that `third` gets neither directly nor as a hint."""

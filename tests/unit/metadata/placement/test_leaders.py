@@ -7,6 +7,8 @@ import pytest
 
 from tests.unit.metadata.placement.shapes import Shape
 
+pytestmark = pytest.mark.cheap_cases
+
 
 @pytest.mark.parametrize(("hosts", "workers"), [(4, 1), (5, 1), (6, 1), (12, 1), (4, 8), (5, 8), (10, 10)])
 def test_equal_members_lead_nearly_equal_shares(hosts, workers):

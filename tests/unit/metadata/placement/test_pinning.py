@@ -11,6 +11,8 @@ from quorate.metadata.plans.plan import plan_align, plan_join
 from quorate.metadata.plans.succession import abort_plan, plan_with_bucket_table, started
 from tests.unit.metadata.placement.shapes import Shape, copies, stored
 
+pytestmark = pytest.mark.cheap_cases
+
 
 @pytest.mark.parametrize(("hosts", "workers"), [(4, 1), (3, 2), (3, 4), (3, 8), (3, 16), (5, 8)])
 def test_new_clusters_spread_their_databases_and_their_leaders_evenly(hosts, workers):

@@ -12,6 +12,8 @@ from tests.support.clusters.exchange_cluster import plant_record
 from tests.support.clusters.redis_cluster import RedisCluster
 from tests.support.protocols.cluster_client import ClusterClient, server_of
 
+pytestmark = pytest.mark.cheap_cases
+
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])

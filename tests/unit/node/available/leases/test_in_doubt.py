@@ -47,6 +47,8 @@ from tests.support.scenarios.pop_faults import (
     work_through_faults,
 )
 
+pytestmark = pytest.mark.cheap_cases
+
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("creation", "take", "wanted"), TAKES)

@@ -15,6 +15,8 @@ from tests.support.clusters.redis_cluster import RedisCluster, drop, on_key, rep
 from tests.support.protocols.resp_session import Session
 from tests.support.scenarios.pop_faults import popped_values_in_error, start_pop_in_doubt
 
+pytestmark = pytest.mark.cheap_cases
+
 
 def cut_off_with_prepare(cluster: RedisCluster) -> Session:
     """Start a GETDEL at `fallback`, and isolate that node between the prepare and the removal. Returns its client."""

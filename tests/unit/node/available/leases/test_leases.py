@@ -31,6 +31,8 @@ from tests.support.clusters.redis_cluster import (
     tagged_cluster,
 )
 
+pytestmark = pytest.mark.cheap_cases
+
 
 @pytest.fixture
 def cluster() -> RedisCluster:

@@ -41,6 +41,8 @@ from tests.support.scenarios.element_changes import (
     set_field,
 )
 
+pytestmark = pytest.mark.cheap_cases
+
 
 def test_hashes_sets_sorted_sets_and_counters_can_be_written_and_read() -> None:
     cluster = SmallCluster()

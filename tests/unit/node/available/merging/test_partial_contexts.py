@@ -7,6 +7,8 @@ import pytest
 from quorate.values.crdt.sums import CONTEXT_SUMS_MAX
 from tests.support.clusters.redis_cluster import RedisCluster
 
+pytestmark = pytest.mark.cheap_cases
+
 # Each makes a hash whose context cannot carry the total of the field `a`, which is 120.
 HASH_SETUP_COMMANDS = {
     "large": "HINCRBY b:k a 120; HSET b:k " + " ".join(f"f{number} v" for number in range(CONTEXT_SUMS_MAX + 1)),

@@ -26,6 +26,8 @@ from tests.support.clusters.redis_cluster import (
 )
 from tests.support.scenarios.pop_faults import work_through_faults
 
+pytestmark = pytest.mark.cheap_cases
+
 COUNTER_RESET_COMMANDS = ["GETSET @ 0", "SET @ 0 GET", "SET @ 0 GET EX 900", "SET @ 0 KEEPTTL GET"]
 NO_INCREMENTS = [("DEL @", None), ("SET @ a", b"a"), ("SET @ 5", b"5"), ("INCRBY @ 5; SET @ 7", b"7")]
 

@@ -21,6 +21,8 @@ from quorate.values.versions.contexts import context_of
 from tests.support.clusters.transaction_cluster import TRANSFER, TransactionCluster
 from tests.support.protocols.fake_store import FakeClock
 
+pytestmark = pytest.mark.cheap_cases
+
 
 def appended_log_entries(cluster):
     """The entries with writes that the leader has sent to one follower."""

@@ -12,6 +12,8 @@ from quorate.values.requests import PutRequest
 from tests.support.clusters.register_cluster import register_cluster
 from tests.support.clusters.small_cluster import SmallCluster, messages_to, no_messages
 
+pytestmark = pytest.mark.cheap_cases
+
 KEY = b"{t}k"
 LISTING_REQUESTS = [
     KeysRequest(b"b", b"{t}", values=True),
