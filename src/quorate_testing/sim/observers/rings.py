@@ -13,7 +13,7 @@ from itertools import product
 
 import msgspec
 
-from quorate.base.keyspace import bucket_of_storage_key
+from quorate.base.keyspace import bucket_name, bucket_of_storage_key
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.schemes import Quorum
 from quorate.dynamo.ring.transition import StagedRing, Transition
@@ -60,7 +60,7 @@ class KnownRing(msgspec.Struct):
 
     def quorum(self, stored_key: bytes) -> Quorum:
         """Return n, r and w of the key's bucket."""
-        return self.quorums.get(bucket_of_storage_key(stored_key), self.quorums[DEFAULTS])
+        return self.quorums.get(bucket_name(bucket_of_storage_key(stored_key)), self.quorums[DEFAULTS])
 
     def r(self, stored_key: bytes) -> int:
         """Return the number of replicas that a read of the key needs now."""
