@@ -136,7 +136,7 @@ class CollectedTombstones:
                 early = f"dead since {since_ms}, the horizon is {horizon_ms}" if since_ms else "which lives"
                 self.violations.append(Violation(Check.TOMBSTONES, f"n{member} dropped {sibling} of {key!r}, {early}"))
             # While a clock runs ahead, a sibling that a put has just replaced can seem old enough to be collected.
-            is_replaced = bool(replaced and covers(replaced, sibling.dot)) and sibling.kind != TOMBSTONE
+            is_replaced = bool(replaced and covers(replaced, sibling.dot)) and not _is_latest_tombstone(sibling, new)
             if since_ms <= horizon_ms and not is_replaced:
                 bucket = bucket_of_storage_key(key)
                 self.latest_collected_ms[bucket] = max(since_ms, self.latest_collected_ms.get(bucket, 0))
@@ -229,6 +229,12 @@ class CollectedTombstones:
     def excuses(self, key: bytes, dot: Dot, until_us: int) -> bool:
         """True if a record that covered `dot` was collected by `until_us`, so a read is allowed to miss `dot`."""
         return any(time_us <= until_us and covers(clock, dot) for time_us, clock in self.removals.get(key, ()))
+
+
+def _is_latest_tombstone(sibling: Sibling, kept: Record | None) -> bool:
+    """True for a tombstone, unless `kept` has a later one."""
+    later = [one for one in kept.siblings if one.time > sibling.time] if kept is not None else []
+    return sibling.kind == TOMBSTONE and not any(one.kind == TOMBSTONE for one in later)
 
 
 def _is_conflict_resolution(old: Record, new: Record) -> bool:
