@@ -88,7 +88,8 @@ class ChannelSimulation:
             streams=streams,
             trace=self.trace,
             observer=self.observer,
-            options=NodeOptions(anti_entropy_interval_ms=0),
+            # A killed node needs repair before the tombstones that it missed can go.
+            options=NodeOptions() if options.leaks else NodeOptions(anti_entropy_interval_ms=0),
             layout=Layout(32, workers, regions=sizes if len(sizes) > 1 else (), distances_ms=(40.0, 20.0, 50.0)),
             level=options.level,
             may_upgrade=True,

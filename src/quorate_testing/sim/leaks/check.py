@@ -45,6 +45,7 @@ REQUEST_LIMIT_MS: Final = 60_000
 def check_leaks(cluster: Cluster) -> list[Violation]:
     """Empty a healthy cluster, and return a violation for each kind of row or table that does not shrink."""
     cluster.rings.on_newest.clear()  # Some workloads write keys whenever the ring changes.
+    _end_workload(cluster)
     for machine in cluster.machines.values():
         machine.clock.match_wall_rate()  # Leases allow more drift than the removal of tombstones, which then waits.
     _run(cluster, AWAKE_MS)
@@ -65,6 +66,18 @@ def check_leaks(cluster: Cluster) -> list[Violation]:
         Violation("leak", f"{kind} keeps {sizes[kind]} entries in an emptied cluster, and may keep {allowed[kind]}")
         for kind in sorted(sizes - allowed)
     ]
+
+
+def _end_workload(cluster: Cluster) -> None:
+    """Disconnect the subscribers that a workload has left, and start the nodes that it killed last."""
+    for number in cluster.awaited_members():
+        machine = cluster.machines[number]
+        if machine.process is None or not machine.up:
+            cluster.start(number)
+            continue
+        for server in machine.front_ends:
+            for connection in server.connections.values() if isinstance(server, RespServer) else ():
+                machine.process.call_soon(connection.kill)
 
 
 def _largest_sizes(cluster: Cluster) -> Counter[str]:
