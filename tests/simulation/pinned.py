@@ -75,6 +75,7 @@ PINNED = (
     Pinned(912_002, SimOptions(), "a redirected hint need not reach a region that is starting to store its bucket"),
     Pinned(920_013, WITH_HOSTS, "a value that a put replaces while a clock runs ahead is not a collected tombstone"),
     Pinned(920_026, WITH_HOSTS, "the operator can replace a lost member of a region that has joined later"),
+    Pinned(1_230_129, SimOptions(workload="transactions", seconds=10), "a read under way survives a lower n"),
     Pinned(920_151, WITH_HOSTS, "a forced ring begins a plan that nobody has committed"),
     *(
         Pinned(

@@ -328,7 +328,8 @@ class Session:
     async def _get(self, key: Key, r: int, by_name: bool) -> GetResult:
         require(self.account, Need.READ, key[0])
         r = r or self._options.r
-        if not (r or self.may_use_lease):
+        avoids_lease = not (r or self.may_use_lease)
+        if avoids_lease:
             r = r_without_lease(self.store.bucket_properties(key[0]))
         request = GetRequest(*key, r, self.left_ms())
         answer: GetResult | Failure
@@ -344,7 +345,8 @@ class Session:
                 await self._drop_expired_fields(key, by_name)
                 answer = await steps.Wait(partial(self.store.get, request))
             if type(answer) is Failure:
-                answer = await self.retry(self.store.get, request, answer)
+                again = partial(_get_without_lease, self.store) if avoids_lease else self.store.get
+                answer = await self.retry(again, request, answer)
         return raise_if_failure(answer)
 
     async def _drop_expired_fields(self, key: Key, only_some: bool) -> None:
@@ -612,6 +614,11 @@ def send_write(send: Callable[[Any, Any, GaveUp], None], gave_up: GaveUp, reques
 
 async def _give_up() -> bool:
     return False
+
+
+def _get_without_lease(store: KeyStore, request: GetRequest, reply: Callable[[GetResult | Failure], None]) -> None:
+    """Choose r anew, because the bucket's n may have been lowered since the last attempt."""
+    store.get(replace(request, r=r_without_lease(store.bucket_properties(request.bucket))), reply)
 
 
 def _may_resend(request: Any, failure: Failure) -> bool:

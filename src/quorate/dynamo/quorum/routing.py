@@ -51,6 +51,8 @@ class Routing:
     def get(self, get: Get) -> None:
         """Read a key from r replicas. This node coordinates if it is a replica, and otherwise forwards the get to
         one."""
+        if get.r > get.bucket.n and get.limit.ends_ms:  # It was admitted before n was lowered.
+            get.r = get.bucket.n
         refusal = self.refusal("r", get.r, get.bucket.n)
         if refusal is not None:
             get.reply(self.load.count_failed_get(refusal))

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
+from quorate.base.admission.limit import CLIENT, FORMER_LEADER, PEER, Limit
+from quorate.dynamo.quorum.jobs import Get
 from quorate.dynamo.quorum.messages import Read
+from quorate.dynamo.requests import GetRequest
 from quorate.replica.registers.messages import Accept, GroupMessage
-from quorate.values.registers.read_leases import GRANT_MS, LEASE_MS
+from quorate.values.registers.read_leases import GRANT_MS, LEASE_MS, r_without_lease
 from tests.support.clusters.transaction_cluster import TransactionCluster
 from tests.unit.node.consistent.groups.group_cluster import GROUP, leaders_of
 
@@ -188,3 +193,17 @@ def test_a_flush_shows_only_after_the_lease_of_a_leader_that_is_cut_off(witness)
     else:
         cluster.run_until(lambda: cluster.run(cluster.other, ("GET", "b:x")) is None)
     assert cluster.run(cluster.leader, ("GET", "b:x")) != b"old"
+
+
+@pytest.mark.parametrize("origin", [CLIENT, PEER, FORMER_LEADER])
+def test_a_read_that_avoids_the_lease_survives_a_lower_n(origin):
+    """Such a read names the bucket's r, and may be routed again under a later ring."""
+    cluster = LeaseCluster()
+    request = GetRequest(b"b", b"x", r_without_lease(cluster.bucket_view().properties))
+    assert cluster.run(1, ("KV.BUCKET", "b", "n=1", "r=1", "w=1"))
+    cluster.run_until(lambda: all(node.view.bucket(b"b").n == 1 for node in cluster.nodes.values()))
+    (number,) = Get(cluster.bucket_view(), request, print, Limit(cluster.nodes[1].ports.clock)).placement.read_replicas
+    node = cluster.nodes[number]
+    result = cluster.call(lambda reply: node.get(request, reply, Limit(node.ports.clock, origin, 1_000)))
+    assert [one.value for one in result.siblings] == [b"old"]
+    assert cluster.call(partial(node.get, request)).kind == "caller", "a client's own r is still checked"
