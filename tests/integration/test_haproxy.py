@@ -232,7 +232,7 @@ def test_hosts_grow_and_shrink_under_load_and_spread_their_connections(tmp_path:
     fourth = ServiceHost(tmp_path, "h4", ports[3], workers=4, join=peers)
 
     def join(host: ServiceHost) -> None:
-        eventually("the workers wait", lambda: f"join {host.name} --node" in host.process.log())
+        eventually("the workers wait", lambda: "to add them all" in host.process.log())
         hosts[0].cli("join", host.name, "--yes")
         host.wait_ready(workers=4)
 
