@@ -118,6 +118,8 @@ def test_a_transcript_can_be_limited_to_some_subjects() -> None:
     assert "n1 disk  metadata" in disk and "→" not in disk
     unknown = invoke("--seed", "3", "--trace", "--about", "carts:nokey", *QUICK_RUN_ARGUMENTS)
     assert isinstance(unknown.exception, CallerError) and "carts:key0" in str(unknown.exception)
+    without_keys = invoke("--workload", "one-fault", "--trace", "--about", "lww:k1")
+    assert isinstance(without_keys.exception, CallerError)
 
 
 @pytest.mark.sources

@@ -171,6 +171,8 @@ def keys_about(simulation: AnySimulation, about: str) -> list[tuple[bytes, bytes
     if not about:
         return []
     known = simulation.names()
+    if not known:
+        raise CallerError("this workload's transcript cannot be limited to a key; leave out --about")
     found = [
         name for name in known if (name == split_name(about.encode()) if ":" in about else name[1] == about.encode())
     ]
