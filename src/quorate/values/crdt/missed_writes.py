@@ -202,6 +202,10 @@ class UncorrectedWrite:
             for change in changes
         )
 
+    def _is_own(self, dot: Dot) -> bool:
+        """True for each dot of the first event. It has further ones for shards, TTLs and copies in an expired epoch."""
+        return dot[0] == self.dot[0] and self.dot[1] <= dot[1] <= self.sent.clock.get(dot[0], 0)
+
     def _has_element(self, record: Record, name: bytes) -> bool:
         return any(element.dot == self.dot for element in elements_of(record.elements, name))
 
@@ -236,7 +240,7 @@ class UncorrectedWrite:
         places = {element_sort_key(element) for element in written}
         replaced = [element for element in replaced if element_sort_key(element) not in places]
         elements = sorted(
-            [element for element in record.elements if element.dot != self.dot] + replaced, key=element_sort_key
+            [element for element in record.elements if not self._is_own(element.dot)] + replaced, key=element_sort_key
         )
         siblings = [one for one in record.siblings if one.dot != self.dot]
         siblings += [one for one in self.built_on.siblings if one.dot not in [kept.dot for kept in self.sent.siblings]]
@@ -282,7 +286,7 @@ class UncorrectedWrite:
         events = [(element.dot, element.time) for element in elements]
         if change.action == CLEAR:
             events += [(one.dot, one.time) for one in record.siblings]
-        return [(dot, time) for dot, time in events if dot != self.dot and not covers(self.built_on.clock, *dot)]
+        return [(dot, time) for dot, time in events if not (self._is_own(dot) or covers(self.built_on.clock, *dot))]
 
     def _choose_outcomes(
         self,
