@@ -30,6 +30,14 @@ def test_a_write_needs_acknowledgements_from_workers_on_two_hosts(down, is_ackno
     assert {isinstance(cluster.put(1, b"%d" % key, b"v"), PutResult) for key in range(30)} == {is_acknowledged}
 
 
+def test_two_fallbacks_on_two_hosts_accept_a_write_whichever_hosts_its_replicas_have():
+    cluster = small_cluster.SmallCluster(size=8)
+    for number in 2, 4, 5, 6, 7, 8:
+        cluster.kill(number)
+    cluster.world.run(2_000)
+    assert {type(cluster.put(node, b"%d" % key, b"v")) for key in range(60) for node in (1, 3)} == {PutResult}
+
+
 def test_a_batched_write_does_not_use_a_fallback_on_its_own_host():
     cluster = small_cluster.SmallCluster(size=6, options=NodeOptions(batch_requests_min=1))
     keys = [key for key in (b"%d" % n for n in range(20)) if 1 in cluster.preference_list(key)[0]]

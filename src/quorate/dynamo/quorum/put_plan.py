@@ -91,7 +91,10 @@ def _build_plan(
             if spans_hosts(placement.read_replicas, peers.hosts)
             else []
         )
-        own_replica = [*beside, *to_replace, *placement.read_replicas][0]
+        # Another fallback on a replica's host can stand in only for that replica, so leave it that one.
+        fallback_hosts = {peers.hosts.get(one) for one in placement.fallbacks if peers.usable(one)}
+        unclaimed = [one for one in to_replace if peers.hosts.get(one) not in fallback_hosts]
+        own_replica = [*beside, *unclaimed, *to_replace, *placement.read_replicas][0]
         to_replace = [member for member in to_replace if member != own_replica]
     hinted: dict[int, int] = {}
     without_fallback: list[int] = []
