@@ -15,6 +15,7 @@ from functools import partial
 from typing import Any, Final
 
 from quorate.base.databases import DATABASES
+from quorate.base.limits import KIB
 from quorate.base.options import NodeOptions
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate_testing.sim.base.fault_lengths import fault_length_ms
@@ -41,6 +42,8 @@ DELIVERY_MS_MAX: Final = 2_000
 FAULT_STEPS: Final = 120
 LEADER_PAUSE_MS_MAX: Final = 5_000
 SETTLING_MS_MAX: Final = 120_000
+LARGE_MESSAGES_BYTES_PER_S: Final = 1e6
+"""The bandwidth between regions that large messages need. A full link may drop messages."""
 
 
 class _Subscriber:
@@ -97,7 +100,9 @@ class ChannelSimulation:
         )
         self._ports = RedisPorts(self.cluster)
         self._commits = CommitOrder(self.cluster, self._ports)
-        self._sizes = ValueSizes(streams)
+        links = self.cluster.network.bottlenecks.values()
+        self._has_narrow_link = any(one.bytes_per_s < LARGE_MESSAGES_BYTES_PER_S for one in links)
+        self._sizes = ValueSizes(streams, KIB) if self._has_narrow_link else ValueSizes(streams)
         self._databases = self._rng.choice((1, DATABASES))
         self._operator = Operator(self.cluster)
         self._has_pauses = "pause" in options.faults and self._rng.chance(0.5)
@@ -258,8 +263,9 @@ class ChannelSimulation:
     def _check(self, subscriber: _Subscriber) -> None:
         self._counts["subscribers checked"] += 1
         self._counts["deliveries checked"] += len(subscriber.expected)
-        # After a pause, a node reads its clients in any order, and others may have replaced it as their relay.
-        if problem := subscriber.problem(checks_order=not self._has_pauses):
+        # After a pause, a node reads its clients in any order, and others may have replaced it as their relay. A
+        # queue on the link between regions replaces relays too.
+        if problem := subscriber.problem(checks_order=not (self._has_pauses or self._has_narrow_link)):
             who = f"{subscriber.command} {subscriber.name} at n{subscriber.number}"
             self._violations.append(Violation(CHECK_NAME, f"{who} {problem}, by {self.loop.now_us // 1000} ms"))
         subscriber.connection.hang_up()
