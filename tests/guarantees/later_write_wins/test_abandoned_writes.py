@@ -148,25 +148,29 @@ def deliver_held_write(cluster, after_ms):
     cluster.nodes[target].on_message(sender, message, after_ms)
 
 
-def test_a_write_that_a_short_cut_has_delayed_does_not_run_after_its_client_has_timed_out():
+@pytest.mark.every_case
+@pytest.mark.parametrize("cut_ms", [80, 160, 390, 800])
+def test_a_write_that_a_short_cut_has_delayed_does_not_run_after_its_client_has_timed_out(cut_ms):
     cluster, servers = start("siblings")
     target, origin, _ = cluster.preference_list(b"k")[0]
     first, second = [ClusterClient(cluster, servers[node - 1]) for node in (origin, target)]
     cluster.holds = messages_of(ForwardPut)
     first.send("HSET b:k f old")
-    cluster.world.at(200, first.connection.eof_received)
-    cluster.world.at(300, lambda: second.send("HSET b:k f kept"))
-    deliver_held_write(cluster, 800)
+    cluster.world.at(55, first.connection.eof_received)
+    cluster.world.at(65, lambda: second.send("HSET b:k f kept"))
+    deliver_held_write(cluster, cut_ms)
     cluster.release_held()
     cluster.world.run(2_000)
     assert ClusterClient(cluster, servers[0]).call("HGET", "b:k", "f") == b"kept"
 
 
-def test_a_write_over_a_slow_link_is_returned_only_once():
+@pytest.mark.every_case
+@pytest.mark.parametrize("delay_ms", [100, 450])
+def test_a_write_over_a_slow_link_is_returned_only_once(delay_ms):
     cluster, servers = start("siblings")
     client = ClusterClient(cluster, servers[cluster.preference_list(b"k")[0][1] - 1])
     cluster.holds = messages_of(ForwardPut)
     client.send("INCR b:k")
-    deliver_held_write(cluster, 450)
-    deliver_held_write(cluster, 450)
+    deliver_held_write(cluster, delay_ms)
+    deliver_held_write(cluster, delay_ms)
     assert client.reply() == 1

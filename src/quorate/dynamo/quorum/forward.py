@@ -30,6 +30,8 @@ from quorate.dynamo.requests import PlainPutRequest
 FORWARDS_SEEN_MAX: Final = 32_768
 """How many forwarded writes each of two generations remembers, to detect duplicates. It exceeds the number that can
 arrive within one request's time limit."""
+HELD_UP_MS: Final = 50
+"""After a delay this long, a write's client may have timed out, and written the key again."""
 SLOW_LINK_MS: Final = 2_000
 """For this long after a peer's delayed write was returned, further delays count as a slow link."""
 
@@ -307,14 +309,14 @@ class ForwardTarget:
         self._older_requests: dict[tuple[int, int], bool] = {}
         self._seen_since_ms = -inf
         self._older_since_ms = -inf
-        self._returned_ms: dict[int, float] = {}
-        """Member → when this node last began to return its delayed writes."""
+        self._returned_ms: dict[tuple[int, bool], float] = {}
+        """(Member, whether the delay was long) → when this node last began to return such writes."""
 
     def on_forward(self, member: int, message: Any, age_ms: float) -> None:
         parts = self._parts
         request = message.request
         remaining_ms = int(message.remaining_ms - age_ms)
-        if (remaining_ms <= 0 or age_ms > STALL_MS) and self._drop_if_too_old(member, message, remaining_ms, age_ms):
+        if (remaining_ms <= 0 or age_ms > HELD_UP_MS) and self._drop_if_too_old(member, message, remaining_ms, age_ms):
             return
         if message.ring_version != parts.view.version:
             if parts.rings.admits(member, message, age_ms) is None:
@@ -354,12 +356,15 @@ class ForwardTarget:
         if self._parts.load.has_just_stalled():
             return True
         size_bytes = len(request.value) if isinstance(request, PlainPutRequest) else 0
-        if age_ms <= STALL_MS + size_bytes // BYTES_PER_MS_MIN:
+        delay_ms = age_ms - size_bytes // BYTES_PER_MS_MIN
+        if delay_ms <= HELD_UP_MS:
             return False
+        # A busy link has short delays all the time, and these must not make a cut count as a slow link.
+        kind = (member, delay_ms > STALL_MS)
         now_ms = self._parts.ports.clock.monotonic_ms()
-        if now_ms - self._returned_ms.get(member, -inf) > SLOW_LINK_MS:
-            self._returned_ms[member] = now_ms
-        return now_ms - age_ms < self._returned_ms[member]
+        if now_ms - self._returned_ms.get(kind, -inf) > SLOW_LINK_MS:
+            self._returned_ms[kind] = now_ms
+        return now_ms - age_ms < self._returned_ms[kind]
 
     def refuse(self, member: int, message: Any, failure: Failure) -> None:
         """Refuse a request without serving it. A duplicate gets no reply, because the original may have run."""
