@@ -165,12 +165,25 @@ def test_a_write_that_a_short_cut_has_delayed_does_not_run_after_its_client_has_
 
 
 @pytest.mark.every_case
-@pytest.mark.parametrize("delay_ms", [100, 450])
-def test_a_write_over_a_slow_link_is_returned_only_once(delay_ms):
+@pytest.mark.parametrize(("command", "delay_ms"), [("SADD b:k m", 100), ("INCR b:k", 450)])
+def test_a_write_over_a_slow_link_is_returned_only_once(command, delay_ms):
     cluster, servers = start("siblings")
     client = ClusterClient(cluster, servers[cluster.preference_list(b"k")[0][1] - 1])
     cluster.holds = messages_of(ForwardPut)
-    client.send("INCR b:k")
+    client.send(command)
     deliver_held_write(cluster, delay_ms)
     deliver_held_write(cluster, delay_ms)
     assert client.reply() == 1
+
+
+def test_a_short_delay_does_not_reorder_pipelined_increments():
+    cluster, servers = start("siblings")
+    client = ClusterClient(cluster, servers[cluster.preference_list(b"k")[0][1] - 1])
+    cluster.holds = messages_of(ForwardPut)
+    client.send("INCRBY b:k 1", "INCRBY b:k 10", "INCRBY b:k 100")
+    deliver_held_write(cluster, 0)  # The first goes alone, and the other two together.
+    cluster.world.run(80)
+    cluster.holds = no_messages
+    for (sender, target, message), age_ms in zip(cluster.held_back, (80, 20), strict=True):
+        cluster.nodes[target].on_message(sender, message, age_ms)
+    assert client.wait_for_replies() == [1, 11, 111]

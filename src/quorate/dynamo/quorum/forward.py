@@ -357,7 +357,9 @@ class ForwardTarget:
             return True
         size_bytes = len(request.value) if isinstance(request, PlainPutRequest) else 0
         delay_ms = age_ms - size_bytes // BYTES_PER_MS_MIN
-        if delay_ms <= HELD_UP_MS:
+        # Pipelined increments are in flight together, so returning one would let the next overtake it.
+        is_increment = isinstance(request, PlainPutRequest) and not request.may_replace()
+        if delay_ms <= (STALL_MS if is_increment else HELD_UP_MS):
             return False
         # A busy link has short delays all the time, and these must not make a cut count as a slow link.
         kind = (member, delay_ms > STALL_MS)
