@@ -92,11 +92,15 @@ def test_a_side_with_one_replica_serves_within_two_seconds(is_restarted, command
     assert cluster.world.now_ms - began_ms < 100
 
 
-def ttl_after_a_repeated_set(conflicts, write, change):
+def ttl_after_a_repeated_set(conflicts, write, change, hides_delay=True):
+    """The target returns a first attempt that it knows to be late. On a slow link it serves it."""
     cluster = five_nodes(conflicts)
     target = cluster.replicas[0]
     cluster.talking.remove(target)
     pause(cluster, [target], 300)
+    if hides_delay:
+        cluster.holds = lambda sender, receiver, message: receiver == target
+        cluster.world.at(300, cluster.release_held)
     run(cluster, cluster.others[0], write)
     assert run(cluster, cluster.others[0], change) == 1
     cluster.world.run(400)
@@ -115,7 +119,8 @@ def ttl_after_a_repeated_set(conflicts, write, change):
     ],
 )
 def test_a_repeated_set_undoes_no_change_of_its_ttl(conflicts, write, change, ttl_s):
-    assert ttl_after_a_repeated_set(conflicts, write, change) == {ttl_s}
+    for hides_delay in (False, True):
+        assert ttl_after_a_repeated_set(conflicts, write, change, hides_delay) == {ttl_s}
 
 
 @pytest.mark.parametrize("conflicts", ALWAYS_WRITABLE)
