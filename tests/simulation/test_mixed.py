@@ -64,6 +64,12 @@ def test_a_multi_that_its_bucket_refuses_counts_as_not_done() -> None:
     assert run(920_197, SimOptions(workload="mixed", seconds=5)).violations == []
 
 
+@pytest.mark.extended
+@pytest.mark.parametrize("seed", [1_262_085, 1_262_086, 1_262_115])
+def test_a_second_round_after_a_cut_does_not_replace_a_later_write(seed: int) -> None:
+    assert run(seed, SimOptions(workload="mixed", seconds=20)).violations == []
+
+
 @pytest.mark.slow
 def test_every_read_between_rounds_of_the_mixed_workload_is_answered_and_checked() -> None:
     simulation = MixedSimulation(36_500_966, MIXED)  # With this seed, nodes still expect hints after replicas converge.

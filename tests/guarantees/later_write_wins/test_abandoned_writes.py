@@ -176,14 +176,24 @@ def test_a_write_over_a_slow_link_is_returned_only_once(command, delay_ms):
     assert client.reply() == 1
 
 
-def test_a_short_delay_does_not_reorder_pipelined_increments():
+@pytest.mark.every_case
+@pytest.mark.parametrize("client_leaves", [True, False])
+def test_a_target_that_was_cut_off_goes_on_only_if_the_client_still_waits(client_leaves):
     cluster, servers = start("siblings")
-    client = ClusterClient(cluster, servers[cluster.preference_list(b"k")[0][1] - 1])
-    cluster.holds = messages_of(ForwardPut)
-    client.send("INCRBY b:k 1", "INCRBY b:k 10", "INCRBY b:k 100")
-    deliver_held_write(cluster, 0)  # The first goes alone, and the other two together.
-    cluster.world.run(80)
+    target, origin, other = cluster.preference_list(b"k")[0]
+    first, second = ClusterClient(cluster, servers[origin - 1]), ClusterClient(cluster, servers[other - 1])
+    cluster.holds = messages_of(ReadReply)
+    first.send("HSET b:k f old")
+    cluster.run_until(lambda: cluster.held_back)
+    cluster.holds = lambda sender, to, message: target in (sender, to)
+    cluster.world.run(200)
+    if client_leaves:
+        first.connection.eof_received()
+        cluster.nodes[other].peers.detector.suspect(target, cluster.nodes[other].ports.clock.monotonic_ms(), "test")
+        cluster.nodes[origin].peers.detector.suspect(target, cluster.nodes[origin].ports.clock.monotonic_ms(), "test")
+        assert second.call("HSET", "b:k", "f", "kept") in (0, 1)
     cluster.holds = no_messages
-    for (sender, target, message), age_ms in zip(cluster.held_back, (80, 20), strict=True):
-        cluster.nodes[target].on_message(sender, message, age_ms)
-    assert client.wait_for_replies() == [1, 11, 111]
+    cluster.release_held()
+    cluster.world.run(5_000)
+    assert client_leaves or first.reply() == 1
+    assert second.call("HGET", "b:k", "f") == (b"kept" if client_leaves else b"old")

@@ -34,6 +34,9 @@ EXTENSION_MS: Final = 500
 EXPIRED: Final = Failure("overloaded", "the write reached its coordinator too late; try again", [], 10)
 ABANDONED: Final = Failure("unavailable", "not done: the client has closed its side of the connection")
 
+HELD_UP_MS: Final = 50
+"""After a delay this long, a write's client may have timed out, and written the key again."""
+
 GaveUp = Callable[[], bool]
 """`Presence.gave_up` of a request's client, or a combination of those for a batch."""
 
@@ -42,8 +45,22 @@ def never_gives_up() -> bool:
     return False
 
 
+def _has_given_up() -> bool:
+    return True
+
+
 class Limit:
-    __slots__ = ("_clock", "began_ms", "ends_ms", "gave_up", "may_extend", "origin")
+    __slots__ = (
+        "_clock",
+        "_confirmed_ms",
+        "began_ms",
+        "ends_ms",
+        "forward_number",
+        "gave_up",
+        "may_extend",
+        "origin",
+        "sender",
+    )
 
     def __init__(self, clock: Clock, origin: int = CLIENT, duration_ms: int = 0, gave_up: GaveUp | None = None) -> None:
         self._clock = clock
@@ -54,6 +71,10 @@ class Limit:
         """0 until the request is admitted. The waits before that, as for a slow disk, have bounds of their own."""
         self.may_extend = False
         """True if the client would rather wait for a slow cluster than get an error."""
+        self.sender = 0
+        """The member that has forwarded the write, if it can tell whether the client still waits."""
+        self.forward_number = 0
+        self._confirmed_ms = self.began_ms
 
     def start(self, duration_ms: int) -> int:
         """Set the end, unless there is one already. Returns the time that is left."""
@@ -79,6 +100,21 @@ class Limit:
     def is_abandoned(self) -> bool:
         return self.gave_up is not None and self.gave_up()
 
+    def is_in_doubt(self) -> bool:
+        """True if the `sender` must be asked before the write creates a version (`requests.waiting_clients`)."""
+        return self.sender != 0 and self._clock.monotonic_ms() - self._confirmed_ms > HELD_UP_MS
+
+    def on_sender_answer(self, is_client_waiting: bool) -> None:
+        self._confirmed_ms = self._clock.monotonic_ms()
+        if not is_client_waiting:
+            self.gave_up = _has_given_up
+            self.sender = 0
+
+    def on_sender_silent(self) -> None:
+        """End the limit now. The sender extends it if it returns, and its client still waits."""
+        self._confirmed_ms = self._clock.monotonic_ms()
+        self.ends_ms = min(self.ends_ms, self._confirmed_ms)
+
     def may_wait(self, pressure: Pressure) -> bool:
         """True if the request may outlast its end: its client waits, and the cluster is slow but not down."""
         return self.may_extend and pressure.may_keep_waiting(self.waited_ms()) and not self.is_abandoned()
@@ -101,4 +137,4 @@ class Limit:
 
     def failure(self) -> Failure:
         """The reply to a request that has stored nothing, and may no longer write."""
-        return ABANDONED if self.is_abandoned() else EXPIRED
+        return ABANDONED if self.is_abandoned() and self.origin != PEER else EXPIRED

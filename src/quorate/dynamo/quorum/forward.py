@@ -14,7 +14,7 @@ from functools import partial
 from math import inf
 from typing import Any, ClassVar, Final
 
-from quorate.base.admission.limit import EXPIRED, PEER, Limit
+from quorate.base.admission.limit import EXPIRED, HELD_UP_MS, PEER, Limit
 from quorate.base.errors import CallerError, PeerError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name, check_bucket_name, check_key
@@ -30,8 +30,6 @@ from quorate.dynamo.requests import PlainPutRequest
 FORWARDS_SEEN_MAX: Final = 32_768
 """How many forwarded writes each of two generations remembers, to detect duplicates. It exceeds the number that can
 arrive within one request's time limit."""
-HELD_UP_MS: Final = 50
-"""After a delay this long, a write's client may have timed out, and written the key again."""
 SLOW_LINK_MS: Final = 2_000
 """For this long after a peer's delayed write was returned, further delays count as a slow link."""
 
@@ -357,7 +355,7 @@ class ForwardTarget:
             return True
         size_bytes = len(request.value) if isinstance(request, PlainPutRequest) else 0
         delay_ms = age_ms - size_bytes // BYTES_PER_MS_MIN
-        # Pipelined increments are in flight together, so returning one would let the next overtake it.
+        # A late increment replaces nothing, and a node before level 14 sends several of a pipeline at once.
         is_increment = isinstance(request, PlainPutRequest) and not request.may_replace()
         if delay_ms <= (STALL_MS if is_increment else HELD_UP_MS):
             return False

@@ -56,6 +56,23 @@ class ForwardInquiry(PeerMessage, frozen=True, tag=27):
     replies = (ForwardReply,)
 
 
+class WaitingReply(PeerReply, frozen=True, tag=169):
+    """The writes of a `WaitingAsk` whose clients still wait."""
+
+    numbers: Annotated[list[Count], Meta(max_length=1 << 16)]
+
+
+class WaitingAsk(PeerMessage, frozen=True, tag=168):
+    """Asks the sender of forwarded writes about their clients (`node.common.requests.waiting_clients`). Since level
+    14."""
+
+    id: Count
+    numbers: Annotated[list[Count], Meta(max_length=1 << 16)]
+    """The request ids with which the writes were forwarded."""
+
+    replies = (WaitingReply,)
+
+
 class BacklogAsk(PeerMessage, frozen=True, tag=235):
     """Asks whether a member may still hold an undelivered attempt of an old write, for example in a hint.
 
