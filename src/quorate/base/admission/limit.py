@@ -101,7 +101,7 @@ class Limit:
         return self.gave_up is not None and self.gave_up()
 
     def is_in_doubt(self) -> bool:
-        """True if the `sender` must be asked before the write creates a version (`requests.waiting_clients`)."""
+        """True if the `sender` must be asked before the write creates a version (`parts.waiting_clients`)."""
         return self.sender != 0 and self._clock.monotonic_ms() - self._confirmed_ms > HELD_UP_MS
 
     def on_sender_answer(self, is_client_waiting: bool) -> None:

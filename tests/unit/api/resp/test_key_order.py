@@ -124,12 +124,12 @@ def test_pipelined_changes_of_different_members_run_concurrently() -> None:
     assert session.replies() == [1] * 100 + [0] + [1] * 50
 
 
-def test_pipelined_increments_of_one_key_run_concurrently() -> None:
+def test_pipelined_increments_of_one_key_share_a_request() -> None:
     session = Session()
     session.store.mode = "held"
     session.receive(command("INCR", "k") * 50 + command("DECRBY", "k", 2) + command("INCRBYFLOAT", "k", 0.5))
     session.store.release()
-    assert len(session.store.held) == 50, "all but the first, which came alone, and the fraction"
+    assert [len(request.changes) for request in session.store.requests] == [1, 50], "the first came alone"
     while session.store.held:
         session.store.release()
         session.scheduler.run()

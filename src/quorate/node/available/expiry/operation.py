@@ -35,7 +35,6 @@ from quorate.node.available.expiry.forward import forward_expiry
 from quorate.node.available.leases.quorum_lease import LEASE_LOST_FAILURE, Grantor, QuorumLease, confirmation_wait_ms
 from quorate.node.available.plain.put import ExtendedPut, too_few_replicas_failure
 from quorate.node.common.context import NodeContext
-from quorate.node.common.requests.waiting_clients import ask_senders
 from quorate.replica.lease_table import EXPIRE
 from quorate.values.elements.changes import GET_AND_EXPIRE, IF_KEY_PRESENT, SWAP_EXPIRY, Change
 from quorate.values.elements.elements import EXPIRY, has_data_elements
@@ -99,7 +98,7 @@ class ExpiryOperation:
             return await self._route_again()
         get = self._new_get(key, bucket, lease)
         read: GetResult | Failure = await Wait(get.start)
-        await Wait[None](lambda resume: ask_senders(node.peers, [self._limit], partial(resume, None)))
+        await Wait[None](lambda resume: node.pressure.ask_senders([self._limit], partial(resume, None)))
         if isinstance(read, Failure):
             return read
         if not read.found:

@@ -12,7 +12,7 @@ one of these steps first. After the step, the next attempt begins.
   read if the coordinator has been writing the key continuously. Assignments and DEL skip it if the coordinator is the
   key's first replica. Replicas then report any missed writes, and a *second round* corrects the write
   (`values.crdt.missed_writes`).
-- *Senders*: a forwarded request that has waited needs word that its client still does (`requests.waiting_clients`).
+- *Senders*: a forwarded request that has waited needs word that its client still does (`parts.waiting_clients`).
 - *Open puts*: a write that meets a racing put waits for it to end (`node.available.merging.open_puts`).
 - *Pages*: a very large write, or a pass over a large collection, is computed in steps.
 - *Prepare*: a pop or GETDEL is stored only after the client's node has received the data
@@ -70,7 +70,6 @@ from quorate.node.common.buckets.live_buckets import BUCKET_REPLACED
 from quorate.node.common.pages.incremental_writes import precompute_write, select_in_background
 from quorate.node.common.parts.key_queues import WaitingRequest
 from quorate.node.common.requests.rules import rules_of
-from quorate.node.common.requests.waiting_clients import ask_senders
 from quorate.storage.commit_queue import no_waiter
 from quorate.values.crdt.missed_writes import can_skip_read, put_writers
 from quorate.values.crdt.removals import is_targeted
@@ -141,16 +140,10 @@ class ElementOperation(PendingWrite):
             return False
         is_cut_off = (plan.unusable or not placement.coordinates) and not (strict or self._peer_records)
         self._unwitnessed_removals = self._removals_lacking_replicas(bucket, placement) if is_cut_off else None
-        return not (self._awaits_senders() or self._awaits_lease()) and self._compute_and_send(bucket, placement, plan)
-
-    def _awaits_senders(self) -> bool:
-        """Ask about the clients of forwarded requests that have waited. Returns True if the write must wait."""
-        if not any(one.limit.is_in_doubt() for one in self._requests):
+        if self._must_ask_senders():
+            node.pressure.ask_senders([one.limit for one in self._overwrites()], partial(self.advance, _ignore))
             return False
-        limits = [one.limit for one in self._overwrites() if one.limit.is_in_doubt()]
-        if limits:
-            ask_senders(self._node.peers, limits, partial(self.advance, _ignore))
-        return bool(limits)
+        return not self._awaits_lease() and self._compute_and_send(bucket, placement, plan)
 
     def _removals_lacking_replicas(self, bucket: BucketView, placement: Placement) -> list[WaitingRequest]:
         node = self._node
@@ -434,9 +427,7 @@ class ElementOperation(PendingWrite):
             self._fail_requests(Failure("unknown", f"{_NOT_COMPARED_TEXT}: {error}"))
             return
         self._is_current = True
-        limits = [one.limit for one in self._overwrites()]
-        decide = partial(self._node.pressure.when_decided, limits, self._begin_second_round)
-        ask_senders(self._node.peers, limits, decide)
+        self._node.pressure.when_decided([one.limit for one in self._overwrites()], self._begin_second_round)
 
     def _begin_second_round(self, is_allowed: bool) -> None:
         if not is_allowed:

@@ -337,6 +337,11 @@ class PendingWrite:
         newest = {one.request.changes: one for one in self._requests}
         return [one for changes, one in newest.items() if any(change.action != ADD for change in changes)]
 
+    def _must_ask_senders(self) -> bool:
+        if not any(one.limit.is_in_doubt() for one in self._requests):
+            return False  # Nearly always, and this costs less than `_overwrites`.
+        return any(one.limit.is_in_doubt() for one in self._overwrites())
+
     def _ends_ms(self) -> float:
         ends_ms = 0.0
         for one in self._requests:

@@ -25,7 +25,6 @@ from quorate.node.available.plain.put import ExtendedPut
 from quorate.node.available.witnesses import Witnesses
 from quorate.node.common.buckets.live_buckets import BUCKET_REPLACED
 from quorate.node.common.context import NodeContext
-from quorate.node.common.requests.waiting_clients import ask_senders
 from quorate.replica.new_versions import FirstRound
 from quorate.storage.element_types import Paged
 from quorate.values.collections.conflicts import make_follow_up_record
@@ -69,8 +68,7 @@ class ReplacingPut(ExtendedPut):
         return False
 
     def _begin_second_round(self, body: bytes) -> None:
-        decide = partial(self.node.pressure.when_decided, self.limits, partial(self._prepare_second_round, body))
-        ask_senders(self.node.peers, self.limits, decide)
+        self.node.pressure.when_decided(self.limits, partial(self._prepare_second_round, body))
 
     def _prepare_second_round(self, body: bytes, is_allowed: bool) -> None:
         """Begin the second round once this node has the pages of the large collections that the put replaces."""

@@ -63,7 +63,7 @@ class WaitingReply(PeerReply, frozen=True, tag=169):
 
 
 class WaitingAsk(PeerMessage, frozen=True, tag=168):
-    """Asks the sender of forwarded writes about their clients (`node.common.requests.waiting_clients`). Since level
+    """Asks the sender of forwarded writes about their clients (`node.common.parts.waiting_clients`). Since level
     14."""
 
     id: Count

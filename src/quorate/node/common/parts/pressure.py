@@ -19,6 +19,7 @@ from quorate.dynamo.load import ROUND_TRIPS_MAX
 from quorate.dynamo.parts import Parts
 from quorate.node.common.parts.outages import QUIET_MS
 from quorate.node.common.parts.peers import NodePeers
+from quorate.node.common.parts.waiting_clients import ask_senders
 from quorate.values.elements.changes import long_write_ms
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import is_ordinary
@@ -86,12 +87,18 @@ class NodePressure:
         is_slow = duration_ms >= _TIMED_OUT_MS or self.is_reconnecting() or self._suspects_live_peer()
         return is_slow and self.may_keep_waiting(0.0)
 
-    def when_decided(self, limits: list[Limit], then: Callable[[bool], None], waited_ms: int = 0) -> None:
+    def ask_senders(self, limits: list[Limit], then: Callable[[], None]) -> None:
+        ask_senders(self._parts.peers, limits, then)
+
+    def when_decided(self, limits: list[Limit], then: Callable[[bool], None]) -> None:
         """Call `then` with whether all `limits` allow another write. It is for stored writes, which cannot simply be
         refused and retried. So a forwarded one first waits briefly for its sender to extend the limit."""
+        self.ask_senders(limits, partial(self._decide, limits, then, 0))
+
+    def _decide(self, limits: list[Limit], then: Callable[[bool], None], waited_ms: int) -> None:
         late = [limit for limit in limits if not limit.may_write(self)]
         if late and waited_ms < 2 * EXTENSION_MS and all(limit.may_wait(self) for limit in late):
-            again = partial(self.when_decided, limits, then, waited_ms + RECHECK_MS)
+            again = partial(self._decide, limits, then, waited_ms + RECHECK_MS)
             self._parts.ports.scheduler.call_later(RECHECK_MS, again)
         else:
             then(not late)

@@ -19,6 +19,7 @@ from quorate.base.failure import Failure
 from quorate.base.limits import CHANGES_PER_STEP_MAX
 from quorate.data.keys import Key
 from quorate.data.session import send_write
+from quorate.data.types.counters import join_additions
 from quorate.dynamo.requests import PutResult
 from quorate.values.requests import PutRequest
 
@@ -44,8 +45,7 @@ async def _send_in_order(connection: RespConnection, key: Key) -> None:
 
 
 async def _send_together(batch: list[PendingWrite]) -> None:
-    changes = tuple([pending.request.changes[0] for pending in batch])
-    result = await _put(batch[0], replace(batch[0].request, changes=changes))
+    result = await _put(batch[0], join_additions([pending.request for pending in batch]))
     if isinstance(result, PutResult):
         for pending, total in zip(batch, result.outcomes, strict=True):
             pending.on_result(replace(result, outcomes=(total,)))
