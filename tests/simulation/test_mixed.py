@@ -101,6 +101,7 @@ def test_every_searchable_planted_bug_of_the_data_model_has_a_known_seed() -> No
 
 @pytest.mark.slow
 @pytest.mark.sources
+@pytest.mark.timeout(900)  # The slowest bug needs two runs of 100 s of processor time.
 @pytest.mark.parametrize("name", SEEDS_BY_MUTANT)
 def test_the_mixed_workload_finds_each_planted_bug(name: str) -> None:
     mutant = find_mutant(name)
