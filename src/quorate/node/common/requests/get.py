@@ -97,6 +97,15 @@ class ExtendedGet(GetOperation):
         heard = [*self.tally.answers, *self.tally.incomplete]
         return [one for one in self.placement.other_read_replicas if one not in heard and self._expects(one)]
 
+    def _set_aside_replicas(self) -> list[int]:
+        """The replicas that are catching up, and whose answers are missing although fallbacks count. They may lack some
+        writes, but hold those that they have acknowledged, which no fallback does."""
+        if self._count_lacking_replicas() <= 0:
+            return []
+        tally = self.tally
+        missing = [one for one in (*tally.awaited, *tally.unasked) if one in tally.incomplete]
+        return [one for one in missing if one in self.placement.read_replicas and self._expects(one)]
+
     def _expects(self, member: int) -> bool:
         peers = self.node.peers
         if member in self.tally.awaited or member in self.tally.unasked:
@@ -136,7 +145,7 @@ class ExtendedGet(GetOperation):
 
     def _conclude(self, record: Record | None) -> int:
         """Reply with the merged `record`, unless replicas are still expected, or must be asked about retries in it."""
-        if self.tally.incomplete and (expected := self._expected_replicas()):
+        if self.tally.incomplete and (expected := self._expected_replicas() or self._set_aside_replicas()):
             return self._await_replicas(expected)
         if record is not None and len(record.siblings) > 1:
             record = self._without_late_retries(record)
