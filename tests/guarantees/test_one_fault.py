@@ -151,6 +151,38 @@ def test_a_repeated_del_reports_whether_its_key_had_expired(conflicts, ttl_ms, d
     assert cluster.counter("forwards_repeated")
 
 
+@pytest.mark.every_case
+@pytest.mark.parametrize("is_missed_value_live", [True, False])
+def test_a_repeated_del_reports_what_its_second_round_has_found(is_missed_value_live):
+    cluster = five_nodes()
+    target, other, _ = cluster.replicas
+    run(cluster, target, "SET b:k old PX 20")
+    cluster.drops = lambda sender, receiver, message: receiver == target and isinstance(message, Write)
+    run(cluster, other, f"SET b:k missed PX {60_000 if is_missed_value_live else 20}")
+    cluster.world.run(50)
+    cluster.drops = lambda sender, receiver, message: (sender, receiver) == (target, cluster.others[0])
+    client = session_of(cluster, cluster.others[0])
+    client.send("DEL b:k")
+    cluster.world.run(10)
+    cluster.kill(target)
+    assert client.reply() == is_missed_value_live
+    assert cluster.counter("cell_writes_in_two_rounds") and cluster.counter("forwards_repeated")
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize("reader", [0, 1], ids=["its own answer", "a peer's answer"])
+def test_no_fallback_answers_for_a_replica_that_awaits_hints(reader):
+    cluster = five_nodes()
+    waiting, stale, writer = cluster.replicas
+    run(cluster, writer, "SET b:k old")
+    cluster.world.run(50)
+    cluster.drops = lambda sender, receiver, message: receiver == stale and isinstance(message, Write)
+    run(cluster, writer, "SET b:k new")
+    cluster.kill(writer)
+    cluster.nodes[waiting].router.bootstrap.on_state(cluster.others[0], False, [waiting])
+    assert run(cluster, cluster.replicas[reader], "GET b:k") == b"new"
+
+
 def test_a_resent_write_that_was_refused_stops_the_attempts_of_a_relay():
     cluster = five_nodes("none")
     sender = cluster.others[0]

@@ -163,8 +163,9 @@ class PendingWrite:
         """Add to the new `record` what a repeat of this SET or DEL needs to know."""
         record = with_forward_id(record, time, forward_id)
         one = next(one for one in self._requests if one.request.forward_id == forward_id)
-        deletes_nothing = one.request.changes == DELETE and one.outcome == (0,)
-        return with_nothing_deleted(record, forward_id) if deletes_nothing else record
+        if one.request.changes != DELETE:
+            return record
+        return with_nothing_deleted(record, forward_id, one.outcome == (0,))
 
     def _repeated_requests(self, record: Record | None) -> list[WaitingRequest]:
         """The requests to fail because another replica has served a SET or DEL in the meantime, which must not replace
@@ -256,8 +257,10 @@ class PendingWrite:
         # No correction is needed. But the replies depend on the other nodes' records, so W nodes must store the merge.
         if not write.elements.changed:
             return known.record, known.marker
-        record = write.result() if part is None else part.whole(write.elements, shown[0])
-        return self._with_stored_pages(record), marker
+        record = self._with_stored_pages(write.result() if part is None else part.whole(write.elements, shown[0]))
+        if self._changes[0] == DELETE and (forward_id := self._requests[0].request.forward_id):
+            record = self._as_attempt(record, write.elements.event.time, forward_id)  # It replaces the first tombstone.
+        return record, marker
 
     def _set_outcomes(self, replies: list[Reply]) -> bool:
         """Give each request its outcome. Returns True if any was refused."""
