@@ -65,6 +65,11 @@ def test_a_multi_that_its_bucket_refuses_counts_as_not_done() -> None:
 
 
 @pytest.mark.extended
+def test_the_operator_forces_out_a_region_with_half_of_the_hosts() -> None:
+    assert run(1_270_117, SimOptions(workload="mixed", seconds=20)).violations == []
+
+
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", [1_262_085, 1_262_086, 1_262_115])
 def test_a_second_round_after_a_cut_does_not_replace_a_later_write(seed: int) -> None:
     assert run(seed, SimOptions(workload="mixed", seconds=20)).violations == []

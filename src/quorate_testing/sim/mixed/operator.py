@@ -8,6 +8,7 @@ from typing import Final
 
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_of_storage_key, split_storage_key
+from quorate.base.members import host_votes
 from quorate.base.ports import Space
 from quorate.dynamo.ring.transition import StagedRing, Transition
 from quorate.dynamo.versions.actor import epoch_of
@@ -176,9 +177,11 @@ class Operator:
             cluster.kill(member.number)
 
         def remove(node: Node, reply: Reply) -> None:
-            if all(member.region != region for member in cluster.ring.members):
+            members = cluster.ring.members
+            left = [member.number for member in members if member.region != region]
+            if len(left) == len(members):
                 reply(Admin({}))
-            elif 2 * len(lost) >= len(cluster.ring.members):
+            elif 2 * len(lost) >= len(members) or not host_votes(members).is_majority(left):
                 node.admin.force([member.name for member in lost], reply, remedy=ACCEPT_PARTIAL_TRANSACTIONS)
             else:
                 _plan_and_commit(
