@@ -3,9 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
-from quorate.dynamo.quorum.messages import Read, Write
+from quorate.dynamo.quorum.messages import Read, Write, WriteReply
 from quorate.dynamo.requests import PutResult
 from quorate.values.requests import ForwardPut
+from tests.support.clusters.small_cluster import no_messages
 from tests.support.clusters.stalls import freeze, pause, start
 from tests.support.protocols.cluster_client import session_of
 from tests.support.scenarios.planted_bugs import caught
@@ -166,6 +167,34 @@ def test_a_repeated_del_reports_what_its_second_round_has_found(is_missed_value_
     cluster.world.run(10)
     cluster.kill(target)
     assert client.reply() == is_missed_value_live
+    assert cluster.counter("cell_writes_in_two_rounds") and cluster.counter("forwards_repeated")
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize("conflicts", ALWAYS_WRITABLE)
+def test_a_repeated_del_that_shared_a_second_round_deletes_no_later_write(conflicts):
+    cluster = five_nodes(conflicts)
+    target, other, _ = cluster.replicas
+    run(cluster, target, "HSET b:k f old")
+    cluster.holds = lambda sender, receiver, message: receiver == target and isinstance(message, WriteReply)
+    session_of(cluster, target).send("HSET b:k g old")  # Both DELs queue behind it, and then form one batch.
+    cluster.world.run(5)
+    cluster.drops = lambda sender, receiver, message: receiver == target and isinstance(message, Write)
+    cluster.nodes[other].peers.detector.suspect(target, cluster.nodes[other].ports.clock.monotonic_ms(), "test")
+    assert run(cluster, other, "HSET b:k h missed") == 1
+    session_of(cluster, target).send("DEL b:k")
+    client = session_of(cluster, cluster.others[0])
+    client.send("DEL b:k")
+    cluster.world.run(5)
+    cluster.drops = lambda sender, receiver, message: (sender, receiver) == (target, cluster.others[0])
+    cluster.holds = no_messages
+    cluster.release_held()
+    cluster.world.run(10)
+    assert run(cluster, other, "EXISTS b:k") == 0
+    run(cluster, other, "SET b:k later")
+    cluster.kill(target)
+    assert client.reply() == 0
+    assert run(cluster, other, "GET b:k") == b"later"
     assert cluster.counter("cell_writes_in_two_rounds") and cluster.counter("forwards_repeated")
 
 

@@ -313,16 +313,25 @@ def with_forward_id(record: Record, time: int, forward_id: int) -> Record:
     return Record(record.clock, siblings, record.elements)
 
 
-def with_nothing_deleted(record: Record, forward_id: int, is_true: bool = True) -> Record:
-    """Note in the new tombstone of this DEL that the key did not exist, so that a repeat gives the same reply. A second
-    round that finds a value takes that note back."""
+def with_nothing_deleted(record: Record, forward_id: int) -> Record:
+    """Note in the new tombstone of this DEL that the key did not exist, so that a repeat gives the same reply."""
     entry = nothing_deleted_entry(forward_id)
+    siblings = [
+        replace(one, ended=latest_of((*one.ended, entry))) if one.operation == forward_id else one
+        for one in without_nothing_deleted(record, forward_id).siblings
+    ]
+    return Record(record.clock, siblings, record.elements)
 
-    def noted(one: Sibling) -> Sibling:
-        others = tuple([other for other in one.ended if other != entry])
-        return replace(one, ended=latest_of((*others, entry)) if is_true else others)
 
-    siblings = [noted(one) if one.operation == forward_id else one for one in record.siblings]
+def without_nothing_deleted(record: Record, forward_id: int) -> Record:
+    """Take that note back, because a second round has found a value."""
+    entry = nothing_deleted_entry(forward_id)
+    siblings = [
+        replace(one, ended=tuple([other for other in one.ended if other != entry]))
+        if one.operation == forward_id
+        else one
+        for one in record.siblings
+    ]
     return Record(record.clock, siblings, record.elements)
 
 

@@ -39,7 +39,13 @@ from quorate.values.leased_writes import is_part_of_move
 from quorate.values.pages.incremental_write import IncrementalWrite
 from quorate.values.pages.layout import is_paged
 from quorate.values.plain.conditional_writes import is_conditional
-from quorate.values.versions.algebra import resolve_last_write_wins, was_repeated, with_forward_id, with_nothing_deleted
+from quorate.values.versions.algebra import (
+    resolve_last_write_wins,
+    was_repeated,
+    with_forward_id,
+    with_nothing_deleted,
+    without_nothing_deleted,
+)
 from quorate.values.versions.write_rules import WriteRules
 
 MISSED_WRITES_TEXT: Final = (
@@ -165,7 +171,9 @@ class PendingWrite:
         one = next(one for one in self._requests if one.request.forward_id == forward_id)
         if one.request.changes != DELETE:
             return record
-        return with_nothing_deleted(record, forward_id, one.outcome == (0,))
+        if one.outcome == (0,):
+            return with_nothing_deleted(record, forward_id)
+        return without_nothing_deleted(record, forward_id)
 
     def _repeated_requests(self, record: Record | None) -> list[WaitingRequest]:
         """The requests to fail because another replica has served a SET or DEL in the meantime, which must not replace
@@ -258,7 +266,7 @@ class PendingWrite:
         if not write.elements.changed:
             return known.record, known.marker
         record = self._with_stored_pages(write.result() if part is None else part.whole(write.elements, shown[0]))
-        if self._changes[0] == DELETE and (forward_id := self._requests[0].request.forward_id):
+        if forward_id := self._first_forward_id():
             record = self._as_attempt(record, write.elements.event.time, forward_id)  # It replaces the first tombstone.
         return record, marker
 

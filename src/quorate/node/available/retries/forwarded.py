@@ -32,6 +32,7 @@ from quorate.values.elements.changes import DELETE
 from quorate.values.plain.operations import has_seen_operation
 from quorate.values.requests import PutRequest
 from quorate.values.versions.algebra import with_nothing_deleted
+from quorate.values.versions.attempts import has_ended
 from quorate.values.versions.ended_entries import new_forward_id, nothing_deleted_entry
 
 SILENCE_MS: Final = 150
@@ -166,10 +167,13 @@ def _has_existed(node: NodeContext, key: bytes, request: PutRequest, record: Rec
     """True if a repeated DEL, or an earlier attempt at it, has found its key."""
     if record is None:
         return False
+    entry = nothing_deleted_entry(request.forward_id)
+    has_note = any(entry in one.ended for one in record.siblings)
+    if has_ended(record, request.forward_id) or node.storage.recent.was_replaced(key, record, request):
+        return not has_note  # The repeat deletes nothing, so the value of that later write does not count.
     if result_of(record, key, node.ports.clock.wall_ms(), False).found:
         return True
-    entry = nothing_deleted_entry(request.forward_id)
-    return has_seen_operation(record, request.forward_id) and not any(entry in one.ended for one in record.siblings)
+    return has_seen_operation(record, request.forward_id) and not has_note
 
 
 def _reply_with_count(reply: PutReply, existed: bool, result: PutResult | Failure) -> None:
