@@ -4,7 +4,10 @@ from contextlib import contextmanager
 
 import pytest
 
+from quorate.base.admission.limit import Limit
 from quorate.dynamo.quorum.messages import ReadReply, Write
+from quorate.interface.store import ExpiryRequest
+from quorate.node.available.expiry.forward import forward_expiry
 from quorate.values.requests import ForwardPut
 from tests.support.clusters.small_cluster import messages_of, no_messages
 from tests.support.clusters.stalls import pause, start
@@ -197,3 +200,42 @@ def test_a_target_that_was_cut_off_goes_on_only_if_the_client_still_waits(client
     cluster.world.run(5_000)
     assert client_leaves or first.reply() == 1
     assert second.call("HGET", "b:k", "f") == (b"kept" if client_leaves else b"old")
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize("client_leaves", [True, False])
+def test_a_forwarded_expire_goes_on_after_a_slow_read_only_if_the_client_still_waits(client_leaves):
+    """Only a node in another region forwards an EXPIRE, so the test takes that step itself."""
+    cluster, servers = start("siblings", 5)
+    cluster.follow_key(b"k")
+    target, origin = cluster.replicas[0], cluster.nodes[cluster.others[0]]
+    client = ClusterClient(cluster, servers[target - 1])
+    client.call("SET", "b:k", "kept")
+    cluster.holds = lambda sender, to, message: to == target and sender in cluster.replicas
+    limit = Limit(origin.ports.clock, duration_ms=1_000)
+    request = ExpiryRequest(b"b", b"k", expiry_ms=origin.ports.clock.wall_ms() + 100_000)
+    forward_expiry(origin.router, request, limit, lambda result: None)
+    cluster.world.run(100)
+    limit.gave_up = lambda: client_leaves
+    cluster.holds = no_messages
+    cluster.release_held()
+    cluster.world.run(2_000)
+    assert client.call("TTL", "b:k") == (-1 if client_leaves else 98)
+
+
+def test_a_write_whose_sender_stays_silent_is_dropped_and_leaves_its_key_to_others():
+    cluster, servers = start("siblings")
+    target, origin, _ = cluster.preference_list(b"k")[0]
+    first, second = ClusterClient(cluster, servers[origin - 1]), ClusterClient(cluster, servers[target - 1])
+    cluster.holds = messages_of(ReadReply)
+    first.send("HSET b:k f old")
+    cluster.run_until(lambda: cluster.held_back)
+    cluster.world.run(200)
+    cluster.holds = no_messages
+    cluster.talking.remove(origin)
+    pause(cluster, [origin], 10_000)
+    cluster.release_held()
+    began_ms = cluster.world.now_ms
+    assert second.call("HSET", "b:k", "g", "kept") == 1
+    assert 500 <= cluster.world.now_ms - began_ms < 1_000
+    assert second.call("HKEYS", "b:k") == [b"g"]
