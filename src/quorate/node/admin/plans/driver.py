@@ -95,9 +95,9 @@ class PlanDriver(Component):
         """When the list of reasons why the plan is blocked (`_blocking_reasons`) last changed. Set to infinity once the
         list is logged, so that it is logged only once.
         """
-        self._all_usable_ms = node.ports.clock.monotonic_ms()
-        """When a check last found no unreachable member during a change of a bucket's `conflicts` mode. The change is
-        aborted if this is more than `CONVERSION_WAIT_MS` ago.
+        self._usable_ms: dict[int, float] = {}
+        """When a check last found each member reachable, or no change of a bucket's `conflicts` mode. Each member has
+        its own time, because in a large, busy cluster some member or other is nearly always suspected.
         """
         self._task = node.ports.tasks.add("plan-driver", self._check_periodically, 0)
         self._member_reports: dict[int, StandingReply] = {}
@@ -207,8 +207,8 @@ class PlanDriver(Component):
     async def _check_plan(self) -> None:
         age_ms, now_ms = self._plan_age_ms(), self._ports.clock.monotonic_ms()
         away = self._peers.unusable() if self._view.converting is not None else []
-        if not away:
-            self._all_usable_ms = now_ms
+        kept = {member: self._usable_ms.get(member, now_ms) for member in away}
+        self._usable_ms = dict.fromkeys(self._view.other_numbers, now_ms) | kept
         voters = sorted(self._rings.chain.ring.voters)
         may_drive = self._view.serves and self._ports.number in voters
         if self._view.ring.transition is None or not may_drive:
@@ -223,7 +223,7 @@ class PlanDriver(Component):
             if waiting.what == "connection" and age_ms >= CONNECT_TIMEOUT_MS + rank * DELAY_PER_VOTER_RANK_MS:
                 why = f"did not connect within {CONNECT_TIMEOUT_MS / 1000:.0f} s. Start it and run `quorate join` again"
                 await self._abort_plan(Stage.CONNECT, list(waiting.members), why)
-            elif away and self._is_away_too_long(away, now_ms - self._all_usable_ms - rank * DELAY_PER_VOTER_RANK_MS):
+            elif away and self._is_away_too_long(away, now_ms - rank * DELAY_PER_VOTER_RANK_MS):
                 await self._abort_plan(Stage.READ_OLD, away, "did not answer. Start it and change conflicts again")
             return
         if self._may_advance_since_ms is None:
@@ -236,7 +236,8 @@ class PlanDriver(Component):
             await self._advance_stage()
             self._may_advance_since_ms = None
 
-    def _is_away_too_long(self, away: list[int], away_ms: float) -> bool:
+    def _is_away_too_long(self, away: list[int], until_ms: float) -> bool:
+        away_ms = until_ms - min(self._usable_ms[member] for member in away)
         return away_ms >= (LONG_CONVERSION_WAIT_MS if self.may_conversion_wait(away) else CONVERSION_WAIT_MS)
 
     def _log_obstacles(self) -> None:

@@ -159,6 +159,17 @@ def test_a_delete_during_a_conversion_removes_only_what_it_has_seen() -> None:
     assert (conflicts_at(cluster, 2), cluster.values(2, b"k")) == ("lww", [b"new"])
 
 
+@pytest.mark.every_case
+@pytest.mark.parametrize(("suspects", "is_aborted"), [((2, 3, 2, 3), False), ((2, 2, 2, 2), True)])
+def test_only_a_member_that_stays_away_aborts_a_conversion(suspects, is_aborted, monkeypatch) -> None:
+    """In a large, busy cluster, some member or other is nearly always suspected."""
+    cluster = cluster_with_stalled_plan(3)
+    for suspect in suspects:
+        monkeypatch.setattr(cluster.nodes[1].peers, "unusable", lambda suspect=suspect: [suspect])
+        cluster.world.run(2_000)
+    assert (cluster.nodes[1].view.converting is None) == is_aborted
+
+
 def test_an_aborted_conversion_keeps_the_conflicts_setting_and_all_siblings() -> None:
     cluster = converted_cluster()
     seen = cluster.put(1, b"k", b"0").context  # type: ignore[union-attr]
