@@ -19,13 +19,7 @@ def a_returning_host_counts_fallbacks(patches: Patches) -> None:
     patches.replace(Outages, "has_doubts", lambda self: False)
 
 
-@mutant(
-    "A late first attempt at a SET replaces its repeat, and so undoes an EXPIRE.",
-    (CHECK_NAME,),
-    _PAUSES,
-    _WHY,
-    unseen_because="a node that has paused nearly always returns a late write to its sender; a scenario covers it",
-)
+@mutant("A late first attempt at a SET replaces its repeat, and so undoes an EXPIRE.", (CHECK_NAME,), _PAUSES, _WHY)
 def a_late_set_replaces_its_repeat(patches: Patches) -> None:
     patches.replace(second_round, "_has_overtaken", lambda other, own: False)
     patches.replace(algebra, "is_retry_of", lambda sibling, attempt: False)
