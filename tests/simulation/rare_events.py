@@ -338,3 +338,10 @@ def a_write_to_a_large_partition_is_repaired_from_the_journal():
         assert cluster.put(1, b"{k}%d" % number, bytes(1_000), w=1).done
     assert run_exchange(cluster, 1, 2).complete
     assert stored_bodies(cluster, 1) == stored_bodies(cluster, 2)
+
+
+@event
+def a_cache_evicts_keys_by_their_use():
+    cluster = RedisCluster(as_redis=True)
+    assert cluster.call(1, "CONFIG SET maxmemory 200k maxmemory-policy allkeys-lru") == b"OK"
+    cluster.world.run(3_000)

@@ -15,7 +15,6 @@ import pytest
 from quorate import dynamo
 from quorate_testing.sim.run import SimOptions, run
 from tests.simulation.rare_events import EVENTS
-from tests.support.clusters.redis_cluster import RedisCluster
 
 FOLDER = Path(dynamo.__file__).parent
 
@@ -44,13 +43,6 @@ SCENARIOS = (
 )
 RUNS_MAX = 48
 """Each change of the code gives the seeds new schedules. So the test runs more seeds until it has seen enough."""
-
-
-def run_a_cache():
-    """None of the `SCENARIOS` evicts keys by their use."""
-    cluster = RedisCluster(as_redis=True)
-    cluster.call(1, "CONFIG SET maxmemory 200k maxmemory-policy allkeys-lru")
-    cluster.world.run(3_000)
 
 
 def has_logic(function):
@@ -112,7 +104,7 @@ def test_the_server_copes_with_each_rare_event(script):
 def test_the_server_runs_every_function_that_is_not_listed():
     functions = all_functions()
     missing = functions - listed_in(NOT_IN_THE_SERVER, functions)
-    missing = missing.difference(*map(reached_by, [*EVENTS, run_a_cache]))
+    missing = missing.difference(*map(reached_by, EVENTS))
     for seed, options in zip(range(1, RUNS_MAX + 1), cycle(SCENARIOS)):
         missing -= reached_by(run, seed, options)
         if not missing:
