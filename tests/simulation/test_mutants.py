@@ -47,7 +47,6 @@ SEEDS_BY_MUTANT = {
     "a-deleted-range-stays-in-the-counters": 120_001,
     "a-failed-delivery-counts-as-success": 120_002,
     "a-hint-is-dropped-as-soon-as-it-is-sent": 120_002,
-    "a-late-set-replaces-its-repeat": 120_061,
     "a-merge-drops-what-others-have-added": 120_002,
     "a-put-keeps-no-hint-for-whom-it-misses": 120_002,
     "a-reachable-host-is-replaced": 120_008,

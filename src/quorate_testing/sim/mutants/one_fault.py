@@ -19,7 +19,13 @@ def a_returning_host_counts_fallbacks(patches: Patches) -> None:
     patches.replace(Outages, "has_doubts", lambda self: False)
 
 
-@mutant("A late first attempt at a SET replaces its repeat, and so undoes an EXPIRE.", (CHECK_NAME,), _PAUSES, _WHY)
+@mutant(
+    "A late first attempt at a SET replaces its repeat, and so undoes an EXPIRE.",
+    (CHECK_NAME,),
+    _PAUSES,
+    _WHY,
+    unseen_because="a replica returns a write that is over 50 ms late, unless its link is slow; a scenario covers that",
+)
 def a_late_set_replaces_its_repeat(patches: Patches) -> None:
     patches.replace(second_round, "_has_overtaken", lambda other, own: False)
     patches.replace(algebra, "is_retry_of", lambda sibling, attempt: False)
