@@ -274,6 +274,7 @@ def test_nothing_is_stored_before_the_feature_level_is_raised():
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(900)  # The 24 seeds run in one test, because it counts their replacements.
 @pytest.mark.parametrize(
     "options",
     [SimOptions(seconds=10, faults=(*KINDS, *HOST_KINDS, DEAD_HOST)), SimOptions(workload="spares", seconds=4)],
