@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from quorate.base.options import NodeOptions
 from quorate.base.steps import run as run_steps
+from quorate.dynamo.quorum.forward import ForwardOperation
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.metadata.placement.regions import regions_of
 from quorate.storage.envelope import unpack
@@ -746,6 +747,7 @@ class MixedSimulation:
             and node.view.version == cluster.ring.version
             and not node.bootstrap.lacks_writes()
             and all(node.peers.usable(member) for member in members if member != node.peers.own_number)
+            and not any(map(_is_abandoned_forward, node.peers.requests.pending.values()))
             for node in nodes
         )
 
@@ -770,6 +772,11 @@ class MixedSimulation:
 def _usable_peers(cluster: Cluster, number: int) -> set[int]:
     node = cluster.machines[number].node
     return set(filter(node.peers.usable, node.view.other_numbers)) if node else set()
+
+
+def _is_abandoned_forward(operation: object) -> bool:
+    """True for a request that is on its way, although its client has timed out. It may still take effect."""
+    return isinstance(operation, ForwardOperation) and operation.job.limit.is_abandoned()
 
 
 def _describe_violation(subject: KeyUnderTest, verdict: Verdict) -> str:
