@@ -190,7 +190,7 @@ docs: $(INSTALLED)
 
 SITE_TOOLS := build/site-tools
 
-site: $(SITE_TOOLS)
+site: $(SITE_TOOLS)/.installed
 	$(SITE_TOOLS)/bin/python tools/site_sources.py build/site
 	cd build/site && ../../$(SITE_TOOLS)/bin/zensical build --strict --config-file mkdocs.yml
 	@echo "To read it: python3 -m http.server --bind 127.0.0.1 --directory build/site/html"
@@ -240,7 +240,7 @@ RELEASE_TOOLS := build/release-tools
 RESOLVE = $(RELEASE_TOOLS)/bin/uv pip compile --quiet --universal --python-version 3.11 \
   --generate-hashes --custom-compile-command 'make lock' $(ARGS)
 
-lock: $(RELEASE_TOOLS)
+lock: $(RELEASE_TOOLS)/.installed
 	$(RESOLVE) pyproject.toml --extra dev --output-file requirements/dev.txt
 	$(RESOLVE) pyproject.toml --constraints requirements/dev.txt --extra compiler --output-file requirements/compiler.txt
 	$(RESOLVE) pyproject.toml --extra s3 --constraints requirements/dev.txt --output-file requirements/runtime.txt
@@ -249,7 +249,7 @@ lock: $(RELEASE_TOOLS)
 	$(RESOLVE) --group site --output-file requirements/site.txt
 
 # auditwheel finds the oldest C library that has all the symbols of the compiled modules, and tags the wheel for it.
-release-wheels: wheel $(RELEASE_TOOLS)
+release-wheels: wheel $(RELEASE_TOOLS)/.installed
 	PATH="$(CURDIR)/$(RELEASE_TOOLS)/bin:$$PATH" auditwheel repair --wheel-dir dist dist/*-linux_*.whl
 	rm dist/*-linux_*.whl
 
@@ -263,7 +263,7 @@ LOWEST_TESTS   = $(addprefix tests/unit/,client cli api/http api/resp/test_scrip
   $(patsubst %,tests/smoke/test_%.py,cli client http) tests/integration/test_http_upgrade.py \
   $(patsubst %,tests/integration/test_%.py,cli client client_tls http_nodes metrics_of_nodes peer_tls)
 
-lowest: $(RELEASE_TOOLS)
+lowest: $(RELEASE_TOOLS)/.installed
 	@"$(PYTHON)" -m venv --clear --without-pip build/lowest
 	$(LOWEST_INSTALL) --resolution lowest-direct --only-binary :all: -r pyproject.toml
 	$(LOWEST_INSTALL) --constraints requirements/dev.txt hypothesis pytest pytest-timeout pyyaml redis
@@ -272,16 +272,17 @@ lowest: $(RELEASE_TOOLS)
 	QUORATE_PURE=1 build/lowest/bin/python -m pytest -q $(call chosen,-m "not slow" $(LOWEST_TESTS))
 
 # Of an environment that has what a node needs and nothing else.
-sbom: $(RELEASE_TOOLS)
+sbom: $(RELEASE_TOOLS)/.installed
 	@"$(PYTHON)" -m venv --clear --without-pip build/runtime
 	$(RELEASE_TOOLS)/bin/uv pip install --quiet --python build/runtime --require-hashes -r requirements/runtime.txt
 	$(RELEASE_TOOLS)/bin/cyclonedx-py environment build/runtime --pyproject pyproject.toml --output-reproducible \
 	  --output-file build/sbom.json
 	@echo build/sbom.json
 
-$(RELEASE_TOOLS) $(SITE_TOOLS): build/%-tools: requirements/%.txt
-	@"$(PYTHON)" -m venv $@
-	$@/bin/$(PIP) --require-hashes -r $<
+# The target is a stamp, because an interrupted installation leaves its folder behind.
+$(RELEASE_TOOLS)/.installed $(SITE_TOOLS)/.installed: build/%-tools/.installed: requirements/%.txt
+	@"$(PYTHON)" -m venv --clear $(@D)
+	$(@D)/bin/$(PIP) --require-hashes -r $<
 	@touch $@
 
 clean:

@@ -1,7 +1,10 @@
-"""The Makefile names only files that exist, even in targets that CI does not run."""
+"""The Makefile names only files that exist, and resumes its installations, even in targets that CI does not run."""
 
 import re
+import shutil
 import subprocess
+
+import pytest
 
 from tests.support.project.source_tree import ROOT
 
@@ -16,3 +19,13 @@ def test_every_path_in_the_makefile_exists():
     paths = set(SOURCE_PATH.findall(subprocess.check_output(dry_run, cwd=ROOT, text=True)))
     assert {"tests/unit/client", "tests/guarantees/bad_input", "requirements/dev.txt"} <= paths
     assert sorted(path for path in paths if not path.startswith(GENERATED_PATHS) and not any(ROOT.glob(path))) == []
+
+
+@pytest.mark.parametrize(("target", "tools"), [("site", "site"), ("lowest", "release"), ("lock", "release")])
+def test_an_interrupted_installation_of_tools_is_repeated(tmp_path, target, tools):
+    shutil.copytree(ROOT / "requirements", tmp_path / "requirements")
+    for name in ("Makefile", "pyproject.toml"):
+        shutil.copy(ROOT / name, tmp_path)
+    (tmp_path / "build" / f"{tools}-tools" / "bin").mkdir(parents=True)
+    commands = subprocess.check_output(["make", "--dry-run", "ARGS=", target], cwd=tmp_path, text=True)
+    assert f"--require-hashes -r requirements/{tools}.txt" in commands
