@@ -34,6 +34,7 @@ def cost_of(conflicts, command):
     return min(costs)  # At the node that coordinates or leads.
 
 
+@pytest.mark.extended
 @pytest.mark.sample(8)
 @pytest.mark.parametrize(
     ("conflicts", "command", "calls_max", "messages_max"),

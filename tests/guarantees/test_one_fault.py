@@ -229,6 +229,7 @@ def test_a_resent_write_that_was_refused_stops_the_attempts_of_a_relay():
     assert run(cluster, sender, "GET b:k") is None
 
 
+@pytest.mark.extended
 @pytest.mark.sources
 def test_these_scenarios_catch_their_planted_bugs():
     with caught("a-returning-host-counts-fallbacks"):

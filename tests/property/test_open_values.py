@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -83,6 +84,7 @@ def make_register_value(record, pages, now_ms, ttl_ms):
     return RegisterValue(next_event, SimpleNamespace(wall_ms=lambda: now_ms), b"k", record, ttl_ms, pages, 6)
 
 
+@pytest.mark.extended
 @examples(60)
 @given(kinds, steps, st.sampled_from([0, 0, 3, 1_000]))
 def test_the_in_memory_fast_path_writes_the_same_record_as_the_general_write_path(kind, steps, ttl_ms):

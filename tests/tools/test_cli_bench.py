@@ -105,6 +105,7 @@ def test_the_figures_of_several_processes_add_up(bench: Callable[..., list[dict[
     assert verdict == {"keys": 20, "lost": 0, "unread": 0, "phase": "check"}
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("dies", "code", "said"), [(False, 5, "no node answers"), (True, 1, "ended unexpectedly")])
 def test_the_failure_of_one_load_process_ends_the_whole_benchmark(
     dies: bool, code: int, said: str, cluster: FakeCluster, capfd: pytest.CaptureFixture[str]

@@ -89,6 +89,7 @@ def test_a_write_that_only_fallbacks_stored_outlives_any_outage(w: int) -> None:
     assert cluster.hints() == {}
 
 
+@pytest.mark.extended
 def test_hints_for_a_long_absent_replica_go_to_the_other_replicas() -> None:
     """This keeps hints for a dead node from filling the others. The node gets the write from a replica when it
     returns."""
@@ -119,6 +120,7 @@ def test_hints_for_a_briefly_absent_replica_are_kept() -> None:
     assert cluster.counter("hints_delivered") == 1 and cluster.counter("hints_redirected") == 0
 
 
+@pytest.mark.extended
 def test_hints_are_kept_again_for_a_replica_that_has_returned_after_a_long_absence() -> None:
     """Each absence starts a new wait before the replica's hints go to the other replicas."""
     cluster = SmallCluster(size=4, options=OPTIONS)

@@ -115,6 +115,7 @@ def test_a_permanent_connection_error_is_raised_without_waiting_for_the_timeout(
         assert monotonic() - began < 60
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "trouble", [b"-UNAVAILABLE 1 of 2 replicas answered\r\n", TOO_MANY_CLIENTS_REPLY, CLOSE_CONNECTION]
 )
@@ -143,6 +144,7 @@ def test_a_client_call_succeeds_after_more_failed_attempts_than_there_are_nodes(
         asyncio.run(main(cluster))
 
 
+@pytest.mark.extended
 def test_a_write_with_a_lost_reply_stays_unknown_even_if_its_retries_are_refused(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
         replies = [CLOSE_CONNECTION]

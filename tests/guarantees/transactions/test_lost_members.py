@@ -34,6 +34,7 @@ from tests.support.scenarios.transfers import (
 # --- `force` and `leave --stopped` name the buckets that could be affected.
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("arrives, left", [("b:x", [70, 100]), ("b:y", [100, 130])])
 def test_force_refuses_to_keep_half_a_transaction_until_the_operator_accepts_it(arrives: str, left: list[int]) -> None:
     cluster = bank_cluster()

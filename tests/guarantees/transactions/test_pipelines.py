@@ -114,6 +114,7 @@ def test_the_pushes_of_many_clients_share_one_message():
     assert cluster.count_sent(ForwardPut) == 1
 
 
+@pytest.mark.extended
 def test_a_read_sees_what_an_earlier_script_wrote_to_an_undeclared_key():
     script = ("EVAL", "return redis.call('INCR', ARGV[1])", 1, "b:x", "c:made")
     assert cluster_with_as_redis().client(2).pipeline(*[script, ("GET", "c:made")] * 2) == [1, b"1", 2, b"2"]

@@ -201,6 +201,7 @@ def test_calls_avoid_a_dead_node_and_use_it_again_when_it_returns(play) -> None:
     play(scenario)
 
 
+@pytest.mark.extended
 def test_if_all_nodes_are_silent_a_write_is_unknown_and_a_read_is_unavailable(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         for node in cluster.nodes:
@@ -227,6 +228,7 @@ def test_a_write_is_unavailable_if_no_node_can_be_reached(play) -> None:
     play(scenario)
 
 
+@pytest.mark.extended
 def test_the_missing_replicas_that_a_node_reports_reach_the_caller(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         for node in cluster.nodes:
@@ -325,6 +327,7 @@ def test_wrong_credentials_raise_an_error(flavour: str, password: str | None, wo
         asyncio.run(main(cluster))
 
 
+@pytest.mark.extended
 def test_the_client_connects_through_any_working_seed(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
         cluster.kill(0)
@@ -455,6 +458,7 @@ def test_update_of_an_absent_key_passes_none_to_its_function(play) -> None:
     play(scenario)
 
 
+@pytest.mark.extended
 def test_update_calls_its_function_once_within_the_timeout_and_refuses_none_as_a_result(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         (node,) = cluster.nodes
@@ -472,6 +476,7 @@ def test_update_calls_its_function_once_within_the_timeout_and_refuses_none_as_a
     play(scenario, nodes=1)
 
 
+@pytest.mark.extended
 def test_an_update_that_was_not_applied_is_restarted_if_attempts_remain(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         (node,) = cluster.nodes

@@ -41,6 +41,7 @@ def test_the_client_sends_write_conditions_to_the_node(play) -> None:
     play(scenario)
 
 
+@pytest.mark.extended
 def test_a_retried_if_absent_put_fails_if_another_client_has_written_the_key_meanwhile(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         (node,) = cluster.nodes
@@ -57,6 +58,7 @@ def test_a_retried_if_absent_put_fails_if_another_client_has_written_the_key_mea
     play(scenario)
 
 
+@pytest.mark.extended
 def test_an_update_that_always_loses_the_race_gives_up(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         (node,) = cluster.nodes
@@ -74,6 +76,7 @@ def test_an_update_that_always_loses_the_race_gives_up(play) -> None:
     play(scenario)
 
 
+@pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("timeout_ms", [None, 1_000])
 def test_a_contended_update_may_outlast_the_default_timeout_but_not_an_explicit_one(play, timeout_ms) -> None:

@@ -56,6 +56,7 @@ def fall_silent_at_a_put(cluster: FakeCluster) -> list[FakeNode]:
     return silent
 
 
+@pytest.mark.extended
 @both_clients
 def test_a_client_far_from_all_nodes_works_with_default_settings(flavour: str) -> None:
     async def main(cluster: FakeCluster, addresses: list[str]) -> None:
@@ -89,6 +90,7 @@ def test_a_call_retries_at_another_node_in_time_although_its_first_request_is_un
         asyncio.run(main(cluster))
 
 
+@pytest.mark.extended
 @both_clients
 def test_the_timeout_sent_to_a_distant_node_is_reduced_by_the_round_trip_time(flavour: str) -> None:
     """Otherwise the node might start a write after the client has given up on it and retried it at another node."""

@@ -162,6 +162,7 @@ def count_gets(nodes: list[FakeNode]) -> int:
     return sum(len(node.sent(b"KV.GET")) for node in nodes)
 
 
+@pytest.mark.extended
 @pytest.mark.sample(2)
 @both_clients
 @pytest.mark.parametrize("region", [None, "eu"])

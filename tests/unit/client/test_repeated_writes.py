@@ -31,6 +31,7 @@ async def retry_write(error: OutcomeUnknown, flavour: str, **named: Any) -> Any:
     return await (error.retry(**named) if flavour == "async" else asyncio.to_thread(error.retry, **named))
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("flavour", ["sync", "async"])
 def test_a_write_is_retried_with_the_same_request(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:

@@ -61,6 +61,7 @@ def test_a_connection_with_a_reply_outstanding_is_not_used_again() -> None:
         node.close()
 
 
+@pytest.mark.extended
 @pytest.mark.sources
 def test_the_number_of_sockets_to_a_node_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sockets, "SOCKETS_PER_NODE_MAX", 1)

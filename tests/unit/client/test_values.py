@@ -24,6 +24,7 @@ json_values = st.recursive(
 )
 
 
+@pytest.mark.extended
 @examples(30)
 @given(json_values)
 def test_json_values_round_trip_unchanged(value: Any) -> None:

@@ -232,6 +232,7 @@ def check_commands(pair: list[DataSet], commands: list[str]) -> None:
     assert not costs_that_grew({line: [one.cost_of(lambda data: data.do(line)) for one in pair] for line in commands})  # noqa: B023
 
 
+@pytest.mark.extended
 def test_redis_reads_do_not_slow_down_with_unrelated_data(pair: list[DataSet]) -> None:
     check_commands(pair, split_commands(ANY_BUCKET_READS) + split_commands(CONFLICTS_NONE_READS))
 

@@ -38,6 +38,7 @@ def test_compiled_modules_define_no_msgspec_structs() -> None:
     assert [one.name for one in classes if one.keywords or "Struct" in ast.unparse(ast.List(one.bases))] == []
 
 
+@pytest.mark.extended
 def test_the_build_requirements_list_every_package_that_compiled_modules_import() -> None:
     imported = set()
     for node in (node for file in COMPILED_MODULES for node in classes_and_imports(file)):
@@ -56,6 +57,7 @@ def test_compiled_modules_with_the_same_base_name_are_in_different_extensions() 
     assert len(symbols) == len(COMPILED_MODULES)
 
 
+@pytest.mark.extended
 def test_the_build_tracks_every_module_whose_constants_it_inlines() -> None:
     """mypyc writes the value of an imported `Final` constant into the machine code. After a change of the constant
     alone, the old value would go on running."""

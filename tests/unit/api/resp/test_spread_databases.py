@@ -70,6 +70,7 @@ def test_a_join_chooses_sources_for_whole_databases_and_not_for_each_partition()
     assert client.call("EXISTS " + " ".join(NAMES)) == len(NAMES)
 
 
+@pytest.mark.extended
 def test_the_masters_follow_the_balance_after_a_join(cluster):
     def masters():
         return [master_of(cluster, f"mymaster-db{database}") for database in range(len(NAMES))]

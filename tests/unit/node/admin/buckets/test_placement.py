@@ -74,6 +74,7 @@ def test_a_placement_scheme_encodes_replica_counts_regions_and_pinned_slots(
     assert is_scheme_unchanged(scheme) == (pins[0] == pins[1])
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("bucket", [b"b", pytest.param(DEFAULTS, marks=pytest.mark.extended)])
 def test_changing_the_placement_moves_keys_to_one_replica_set_and_back(bucket: bytes) -> None:
     cluster = MembershipCluster(6)

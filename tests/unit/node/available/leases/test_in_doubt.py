@@ -177,6 +177,7 @@ def test_the_tests_catch_a_pop_that_ignores_completion_records() -> None:
         test_the_completion_records_of_pops_survive_restarts("SPOP @", None)
 
 
+@pytest.mark.extended
 def test_a_pop_in_doubt_does_not_duplicate_an_element_after_replicas_restart() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))

@@ -571,6 +571,7 @@ def test_each_group_scenario_passes_without_its_planted_bug(scenario):
     scenario()
 
 
+@pytest.mark.extended
 @pytest.mark.sources
 def test_each_group_scenario_catches_its_planted_bug():
     with caught("a-voter-follows-a-deposed-leader"):
@@ -633,6 +634,7 @@ def slow_links() -> Interceptor:
     return send_slowly
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("node", GROUP)
 def test_a_group_recovers_from_large_values_on_slow_links(node):
     cluster = group_cluster(interceptor=slow_links())
@@ -689,6 +691,7 @@ def test_one_slow_voter_does_not_stop_the_other_two(slow):
     assert sum(not isinstance(client.reply(), int) for client in sent) == 0
 
 
+@pytest.mark.extended
 def test_records_rewritten_by_speculative_reads_do_not_pile_up_at_the_leader():
     cluster, keys = group_cluster(), [b"large%d" % number for number in range(3)]
     for key in keys:

@@ -154,6 +154,7 @@ def test_the_expiry_of_each_sibling_appears_in_the_feed() -> None:
         cluster.world.run(1_300)
 
 
+@pytest.mark.extended
 def test_a_committed_transaction_appears_in_the_feed_although_its_coordinator_died() -> None:
     cluster = TransactionCluster()
     enable_feed(cluster)

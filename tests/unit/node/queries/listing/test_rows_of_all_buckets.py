@@ -1,5 +1,7 @@
 """A listing of all buckets returns each key's own value, wherever its bucket is stored."""
 
+import pytest
+
 from tests.support.clusters.small_cluster import SmallCluster
 from tests.support.protocols.cluster_client import session_of
 from tests.support.protocols.resp_session import command
@@ -7,6 +9,7 @@ from tests.support.protocols.resp_session import command
 PROPERTIES = {"one": ["n=1", "r=1", "w=1"], "agreed": ["conflicts=none"], "pinned": ["placement=together"]}
 
 
+@pytest.mark.extended
 def test_the_rows_of_all_buckets_have_the_latest_values():
     cluster = SmallCluster(5)
 
