@@ -85,14 +85,16 @@ def test_messages_reach_subscribers_on_all_nodes(shared_cluster: Cluster, protoc
         assert subscriber.get_message(timeout=10)["type"] == "subscribe"
     subscribers[2].psubscribe("news*")
     assert subscribers[2].get_message(timeout=10)["data"] == 2
+    sent = {number: [f"{number}: {word}".encode() for word in ("one", "two", "three")] for number in range(3)}
     for number, client in enumerate(clients):
-        assert client.publish(channel, f"from {number}") == (2 if number == 2 else 1)
-    for subscriber in subscribers[:2]:
-        assert [next_message(subscriber)["data"] for _ in clients] == [b"from 0", b"from 1", b"from 2"]
-    found = [next_message(subscribers[2]) for _ in range(6)]
-    assert sorted((message["type"], message["data"]) for message in found) == sorted(
-        (kind, f"from {number}".encode()) for kind in ("message", "pmessage") for number in range(3)
-    )
+        for text in sent[number]:
+            assert client.publish(channel, text) == (2 if number == 2 else 1)
+    for subscriber, kinds in zip(subscribers, (["message"], ["message"], ["message", "pmessage"]), strict=True):
+        found = [next_message(subscriber) for _ in range(9 * len(kinds))]
+        for kind in kinds:
+            texts = [message["data"] for message in found if message["type"] == kind]
+            # Only each connection's messages are ordered: those of different nodes travel on different links.
+            assert {number: [text for text in texts if text in sent[number]] for number in sent} == sent
     assert clients[0].pubsub_numsub(channel) == [(channel.encode(), 1)]
     for subscriber, client in zip(subscribers, clients, strict=True):
         subscriber.close()
