@@ -14,6 +14,9 @@ Special cases:
   keeps its reply. If that replica also held further writes, their order is unclear, so the outcome is unknown. A put's
   second round can be such a write, so the coordinator waits until the puts that it missed have finished
   (`node.available.merging.open_puts`).
+- The first event may reach a replica early, as a hint or a repair. Say it overwrites a field, and the missed write has
+  removed that field. The replica's record then does not show which of the two has removed the old value. If the reply
+  depends on that, it is unknown.
 - A write that has read first can still race with a put. The write then counts as later than the put, and is corrected
   in the same way.
 - A request that should have been refused, such as an increment of text, is already stored, and a read may have seen it.
@@ -37,11 +40,12 @@ from quorate.dynamo.versions.kinds import (
     has_blind_flag,
 )
 from quorate.dynamo.versions.record_types import TOMBSTONE, Actor, Dot, Record, VersionVector
-from quorate.dynamo.versions.version_vectors import covers, writes_after
+from quorate.dynamo.versions.version_vectors import covers, join, writes_after
 from quorate.values.crdt.writes import ElementWrite
 from quorate.values.elements.changes import ADD, ADDED, ASSIGN, CLEAR, DELETE, RAISE, Change, is_long
 from quorate.values.elements.elements import (
     EXPIRY,
+    LATEST,
     elements_of,
     elements_of_type,
     expiry_elements,
@@ -151,14 +155,11 @@ class UncorrectedWrite:
         when the first event reached them. A DEL that missed nothing leaves `second` unchanged, because deleting again
         would remove only later writes.
         """
-        before = self.built_on
-        for record in held:
-            before = sync(before, self._without_event(record))
-        if rules.last_write_wins:
-            before = resolve_last_write_wins(before)
+        before = self._record_before(held, rules)
         informed = ElementWrite(before, self.dot[0], self.time, self.now_ms, rules)
         _allow_hidden_type(requests[0][0].name[:1], informed, second)
         replies = apply_requests(informed, requests)
+        other_replies = self._replies_after_hidden_removals(requests, held, rules) or replies.copy()
         replaces = self._misses_values(before, requests)
         overtaken = self._overwritten_names(second, requests)
         withdrawn = 0
@@ -169,7 +170,8 @@ class UncorrectedWrite:
                 has_missed_more = any(writes_after(record.clock, self.sent.clock) > 1 for record in resets)
                 replies[place] = None if has_missed_more and not self.has_read else first
             elif isinstance(reply, tuple):
-                replies[place] = self._choose_outcomes(changes, first, reply, held, before)
+                is_certain = reply == other_replies[place]
+                replies[place] = self._choose_outcomes(changes, first, reply, held, before) if is_certain else None
                 # Apply the changes again to replace missed values. If a DEL now removes any, its reply becomes 1.
                 again = tuple([one for one in changes if one.name not in overtaken])
                 if replaces and again and apply_requests(second, [again]) == [(1,)] and changes == DELETE:
@@ -192,6 +194,40 @@ class UncorrectedWrite:
         second.event.restarts_ttl = withdrawn < len(requests)
         second.buffer.changed = True
         return [None for _ in replies] if self._expired_wrongly(second, informed) else replies
+
+    def _record_before(self, held: Sequence[Record], rules: WriteRules, unrestored: Sequence[Record] = ()) -> Record:
+        """The key with the missed writes, but without the first event. In the records `unrestored`, what that event has
+        replaced stays removed."""
+        before = self.built_on
+        for record in held:
+            before = sync(before, self._without_event(record, restores=record not in unrestored))
+        return resolve_last_write_wins(before) if rules.last_write_wins else before
+
+    def _replies_after_hidden_removals(
+        self, requests: Sequence[tuple[Change, ...]], held: Sequence[Record], rules: WriteRules
+    ) -> list[Reply] | None:
+        """The replies if the missed writes have removed all that the first event replaced. None if the records show
+        what they have removed, as they always do for counters, or if those writes were concurrent anyway."""
+        if self.has_read or requests[0][0].action == ADD:
+            return None
+        shown = self.sent.clock
+        for record in held:
+            if not covers(record.clock, *self.dot):
+                shown = join(shown, record.clock)
+        unclear = [record for record in held if self._may_hide_removal(record, shown, requests[0] == DELETE)]
+        if not unclear:
+            return None
+        write = ElementWrite(self._record_before(held, rules, unclear), self.dot[0], self.time, self.now_ms, rules)
+        return apply_requests(write, requests)
+
+    def _may_hide_removal(self, record: Record, shown: VersionVector, is_delete: bool) -> bool:
+        """True if `record` has a write of this region beyond `shown`, which may have preceded the first event."""
+        # A later write replaces the event's TTL element. A DEL has none, and its tombstone may lose to an earlier one.
+        is_latest = is_delete or any(self._is_own(one.dot) for one in expiry_elements(record.elements))
+        return is_latest and any(
+            counter > shown.get(actor, 0) and actor != self.dot[0] and member_of(actor) not in self.rivals
+            for actor, counter in record.clock.items()
+        )
 
     def _is_replaced_in(self, record: Record, changes: tuple[Change, ...]) -> bool:
         """True if a later write in `record` has removed all elements that the event wrote for `changes`."""
@@ -230,20 +266,24 @@ class UncorrectedWrite:
         expiry_ms = informed.event.expiry_after_write()
         return not 0 < expiry_ms <= second.event.now_ms and expiry_ms != key_epoch_of(self.sent, self.now_ms).expiry_ms
 
-    def _without_event(self, record: Record) -> Record:
-        """Undo the first event in another replica's `record`, if it had already arrived there by another route. The
-        result is never stored."""
+    def _without_event(self, record: Record, restores: bool) -> Record:
+        """Undo the first event in another replica's `record`, if it had already arrived there by another route. With
+        `restores`, put back what it has replaced. The result is never stored."""
         if not covers(record.clock, *self.dot):
             return record
-        replaced, written = differences(self.built_on.elements, self.sent.elements)
+        old = self.built_on if restores else Record({}, [])
+        replaced, written = differences(old.elements, self.sent.elements)
         # An element in both lists is a counter that the event only marked as reset. Do not count it as replaced.
         places = {element_sort_key(element) for element in written}
         replaced = [element for element in replaced if element_sort_key(element) not in places]
+        # A missed SET or DEL has ended the older TTL, of which `LATEST` holds a copy.
+        ended = max([one.time for one in record.siblings if not covers(self.sent.clock, *one.dot)], default=0)
+        replaced = [element for element in replaced if element.name != LATEST or element.time > ended]
         elements = sorted(
             [element for element in record.elements if not self._is_own(element.dot)] + replaced, key=element_sort_key
         )
         siblings = [one for one in record.siblings if one.dot != self.dot]
-        siblings += [one for one in self.built_on.siblings if one.dot not in [kept.dot for kept in self.sent.siblings]]
+        siblings += [one for one in old.siblings if one.dot not in [kept.dot for kept in self.sent.siblings]]
         return Record(record.clock, sorted(siblings, key=lambda one: one.dot), tuple(elements))
 
     def _misses_values(self, before: Record, requests: Sequence[tuple[Change, ...]]) -> bool:

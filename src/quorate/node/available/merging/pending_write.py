@@ -210,7 +210,8 @@ class PendingWrite:
             return True
         if self._changes[0] == DELETE:
             # Read before deleting a large collection: correcting the delete afterwards would read all of its pages.
-            return is_paged(record)
+            # A node that is reconnecting may deliver the delete as a hint, after which its count would be unknown.
+            return is_paged(record) or peers.outages.has_doubts()
         if not peers.steady_since:
             peers.steady_since = node.storage.new_versions.time_after(0)
         writer = last_writer(record, peers.steady_since)
