@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 import redis
 
+from quorate.cli.connections.link import Link
 from tests.support.processes.cluster import Cluster, MakeCluster, NodeProcess
-from tests.support.processes.settled import eventually
+from tests.support.processes.settled import differing_keys, eventually
 
 pytestmark = pytest.mark.integration
 
@@ -46,6 +47,9 @@ def store_transactions(cluster: Cluster) -> None:
 def test_a_restore_loads_whole_transactions_or_nothing(make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster, folder = make_cluster(3, patient=True), tmp_path / "backups"
     store_transactions(cluster)
+    # One replica gets the writes a little later. The last steps need a transaction in the part of n3.
+    with Link(cluster.address()) as link:
+        eventually("all replicas have a transaction", lambda: not differing_keys(link, ["bank:x", "bank:y"]))
     run_cli_command(cluster, "backup", folder)
     cluster.close()
     other = make_cluster(1, patient=True)
