@@ -8,6 +8,7 @@ import signal
 import subprocess
 
 import pytest
+import redis
 
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN, MIGRATING_LEVEL, UPGRADE_ADVICE
 from tests.releases.application import BUCKETS
@@ -46,6 +47,8 @@ def test_a_cluster_of_each_release_keeps_its_data_when_it_is_stopped_and_upgrade
     """n4 is stopped first and misses writes, and n3 is killed."""
     release = origin.release
     nodes.found(release, 3, origin.founder)
+    if release == FIRST:  # Its /readyz passes while a new node still waits for its peers.
+        eventually("all nodes serve", lambda: all(serves(nodes, node) for node in nodes.running))
     assert nodes.level() == origin.level
     contents = Contents(nodes, release)
     nodes.join(release, 4)
@@ -83,6 +86,15 @@ def test_a_cluster_of_each_release_keeps_its_data_when_it_is_stopped_and_upgrade
     contents.check(nodes, client=release, node=3)
     contents.check_changes(nodes)
     assert not any("rings were decided" in nodes.log(node) for node in (1, 2, 3, 4))
+
+
+def serves(nodes, node):
+    with nodes.redis(node) as db:
+        try:
+            db.get("absent")
+        except redis.ResponseError:
+            return False
+    return True
 
 
 def check_start_is_refused(nodes, node):
