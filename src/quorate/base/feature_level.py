@@ -13,6 +13,7 @@ the highest.
     12   Quorate 0.13
     13   Quorate 0.14
     14   Quorate 0.15
+    15   Quorate 0.16
 
 A cluster below level 13 migrates when all its nodes are stopped and started (`server.cluster.upgrading`).
 
@@ -40,7 +41,9 @@ LEVEL_0_14: Final = 13
 line can also meet nodes that still run below it."""
 LEVEL_0_15: Final = 14
 """The feature level from which nodes may use the messages and formats of Quorate 0.15."""
-FEATURE_LEVEL_MAX: Final = 14
+LEVEL_0_16: Final = 15
+"""The feature level from which nodes may use the messages and formats of Quorate 0.16."""
+FEATURE_LEVEL_MAX: Final = 15
 
 UPGRADE_ADVICE: Final = (
     "Stop all nodes, then start them with Quorate 0.15 or later. Or upgrade them to 0.14 first, and run `quorate level "
