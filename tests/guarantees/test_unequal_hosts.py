@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_14
+from quorate.base.feature_level import FEATURE_LEVEL_MIN, LEVEL_0_14
 from quorate.cli.inspection.problems import problems_of
 from quorate.interface.membership import Replace
 from quorate.interface.store import Admin
@@ -48,35 +48,26 @@ def test_two_small_hosts_outvote_a_large_one():
     assert isinstance(set_ttl(cluster, 1), Admin)
 
 
-def test_members_keep_their_votes_until_the_level_is_raised():
-    cluster = unequal_hosts(level=LEVEL_0_14)
+def test_members_keep_their_votes_until_the_migration_ends():
+    cluster = unequal_hosts(level=LEVEL_0_14, drops=messages_of(Assent))
+    cluster.run_until(lambda: cluster.nodes[2].rings.chain.undecided_ring is not None, step_ms=1)
     cluster.isolate(*LARGE)
-    assert "`quorate force --lost h3`" in set_ttl(cluster, 1).message
-    assert isinstance(set_ttl(cluster, 3), Admin)
+    cluster.drops = no_messages
+    cluster.run_until(lambda: cluster.nodes[3].level() == FEATURE_LEVEL_MIN, limit_ms=30_000)
+    assert cluster.nodes[1].level() == LEVEL_0_14, "a vote for the new level does not switch the rule"
     cluster.heal()
     cluster.until_steady()
-    raised = cluster.call(cluster.nodes[1].admin.raise_feature_level)
-    assert "no particular host, instead of h3" in raised.document["majority_change"]
     cluster.isolate(*LARGE)
     assert isinstance(set_ttl(cluster, 1), Admin)
 
 
-def test_a_vote_for_the_new_level_does_not_switch_the_rule():
-    cluster = unequal_hosts(level=LEVEL_0_14, drops=messages_of(Assent))
-    cluster.nodes[1].admin.raise_feature_level(lambda reply: None)
-    cluster.run_until(lambda: cluster.nodes[2].rings.chain.undecided_ring is not None, step_ms=1)
-    cluster.isolate(*LARGE)
-    cluster.drops = no_messages
-    cluster.run_until(lambda: cluster.nodes[3].view.version == 2, limit_ms=30_000)
-    assert cluster.nodes[1].view.version == 1
-
-
-def test_raising_the_level_reports_that_the_majority_moves_to_another_region():
+def test_a_migration_logs_that_the_majority_moves_to_another_region(caplog):
+    caplog.set_level("INFO")
     cluster = unequal_hosts(level=LEVEL_0_14, regions=("eu", "eu", "us", "us", "us"))
-    change = cluster.call(cluster.nodes[1].admin.raise_feature_level).document["majority_change"]
-    after, before = change.partition("then need")[2].split("instead of")
+    cluster.run_until(lambda: cluster.nodes[1].level() == FEATURE_LEVEL_MIN)
+    change = next(line for line in caplog.messages if "moves the majority" in line)
+    after, before = change.partition(" need ")[2].split("instead of")
     assert "eu" in after and "us" in before
-    assert "majority_change" not in cluster.call(cluster.nodes[1].admin.raise_feature_level).document
 
 
 def test_a_host_gets_its_identities_back_whatever_its_number_of_workers():
@@ -106,8 +97,9 @@ def test_the_large_host_is_ready_only_after_its_refill_and_votes_again():
 
 @pytest.mark.extended
 def test_status_reports_a_host_that_cannot_vote():
-    cluster = unequal_hosts(level=LEVEL_0_14)
+    cluster = unequal_hosts()
     set_ttl(cluster, 1)
+    kill(cluster, [2])
     replace_disks(cluster)
     cluster.run_until(lambda: all(cluster.nodes[number].view.serves for number in LARGE))
     status = cluster.call(cluster.nodes[1].admin.status).document

@@ -48,9 +48,10 @@ RELEASES = [
     Release("646535b74"),
     Release("4392c5a55"),
     Release("b5a8e3e37"),
+    Release("7cd974b75"),
 ]
 """All releases, oldest first. To add a release, add its line, and its origin in `origins.py`."""
-FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH = RELEASES[:6]
+FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH = RELEASES[:7]
 PREVIOUS = RELEASES[-1]
 CURRENT = Release("")
 """The version in this checkout, as a `Release`."""

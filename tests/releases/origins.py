@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from quorate.base.feature_level import FEATURE_LEVEL_MIN
-from tests.releases.installed import FIFTH, FIRST, FOURTH, PREVIOUS, SECOND, SIXTH, THIRD, Release
+from tests.releases.installed import FIFTH, FIRST, FOURTH, PREVIOUS, SECOND, SEVENTH, SIXTH, THIRD, Release
 
 
 class Origin(NamedTuple):
@@ -35,6 +35,8 @@ CLUSTER_ORIGINS = [
     Origin(FIFTH, 11, FIFTH),
     Origin(SIXTH, 11, FIFTH),
     Origin(SIXTH, 12, SIXTH),
-    Origin(PREVIOUS, 12, SIXTH),
-    Origin(PREVIOUS, 13, PREVIOUS),
+    Origin(SEVENTH, 12, SIXTH),
+    Origin(SEVENTH, 13, SEVENTH),
+    Origin(PREVIOUS, 13, SEVENTH),
+    Origin(PREVIOUS, 14, PREVIOUS),
 ]

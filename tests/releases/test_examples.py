@@ -8,7 +8,7 @@ import subprocess
 import pytest
 
 from tests.releases.deployment import COMMAND_TIMEOUT_S, ENVIRONMENT
-from tests.releases.installed import CURRENT, FIFTH, FOURTH, PREVIOUS, SIXTH, THIRD
+from tests.releases.installed import CURRENT, FIFTH, FOURTH, PREVIOUS, SEVENTH, SIXTH, THIRD
 from tests.support.processes.patience import make_patient
 
 EXAMPLES_FOLDER = PREVIOUS.source / "examples"
@@ -35,7 +35,7 @@ def test_this_file_covers_every_example_of_the_previous_release():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", [THIRD, FOURTH, FIFTH, SIXTH, PREVIOUS], ids=str)
+@pytest.mark.parametrize("release", [THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, PREVIOUS], ids=str)
 def test_the_released_simulator_example_runs_unchanged_on_this_version(release):
     # The two oldest need 45 s of a slow core, which they share with other tests' clusters.
     story = run_example("cart_story", release=release, timeout_s=2 * COMMAND_TIMEOUT_S)

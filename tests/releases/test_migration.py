@@ -8,7 +8,7 @@ import shutil
 import pytest
 
 from quorate.base.feature_level import FEATURE_LEVEL_MIN, UPGRADE_ADVICE
-from tests.releases.installed import CURRENT, FIFTH, FOURTH, PREVIOUS, RELEASES, SECOND, SIXTH, THIRD
+from tests.releases.installed import CURRENT, FIFTH, FOURTH, PREVIOUS, RELEASES, SECOND, SEVENTH, SIXTH, THIRD
 from tests.support.processes.settled import eventually
 
 pytestmark = pytest.mark.slow
@@ -28,8 +28,8 @@ def check_keys(nodes, node):
 
 @pytest.mark.parametrize(
     ("release", "founder"),
-    [(FOURTH, THIRD), (FOURTH, FOURTH), (FIFTH, FIFTH), (SIXTH, SIXTH)],
-    ids=["level 9", "level 10", "level 11", "level 12"],
+    [(FOURTH, THIRD), (FOURTH, FOURTH), (FIFTH, FIFTH), (SIXTH, SIXTH), (SEVENTH, SEVENTH)],
+    ids=["level 9", "level 10", "level 11", "level 12", "level 13"],
 )
 def test_overwrites_and_locks_survive_the_migration(nodes, release, founder):
     nodes.found(release, 3, founder=founder)

@@ -14,7 +14,7 @@ from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN, MIG
 from tests.releases.application import BUCKETS
 from tests.releases.contents import Contents
 from tests.releases.deployment import COMMAND_TIMEOUT_S
-from tests.releases.installed import CURRENT, FIRST, PREVIOUS, SIXTH
+from tests.releases.installed import CURRENT, FIRST, PREVIOUS, SEVENTH
 from tests.releases.origins import CLUSTER_ORIGINS, Origin
 from tests.support.processes.settled import eventually
 
@@ -33,7 +33,7 @@ main()
 """
 
 
-CLUSTER_IN_CI = Origin(PREVIOUS, 12, SIXTH)
+CLUSTER_IN_CI = Origin(PREVIOUS, 13, SEVENTH)
 """The case that CI runs. Its old nodes are the hardest to keep out of the migrated cluster, because they support the
 migrated nodes' level."""
 

@@ -1,4 +1,4 @@
-"""Hosts with 1, 2 and 5 workers are upgraded one at a time under load, and then no longer depend on the largest."""
+"""Hosts with 1, 2 and 5 workers are upgraded one at a time under load, and do not depend on the largest."""
 
 import itertools
 import json
@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import redis
 
-from quorate.base.feature_level import FEATURE_LEVEL_MIN
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from tests.releases.installed import CURRENT, PREVIOUS
 from tests.support.processes.hosts import running_hosts
 from tests.support.processes.settled import eventually
@@ -53,7 +53,7 @@ def test_a_rolling_upgrade_of_unequal_hosts_loses_nothing(tmp_path):
             eventually("all hosts take writes", lambda: min(map(len, keys.values())) > 10)
             for host in hosts:
                 restart(host, keys[host])
-            assert "instead of h3" in json.loads(small.cli("level", "raise", "--yes", "--json"))["majority_change"]
+            assert json.loads(small.cli("level", "raise", "--yes", "--json"))["feature_level"] == FEATURE_LEVEL_MAX
             restart(large, keys[large], loses_disk=True)
         finally:
             stopping.set()

@@ -5,7 +5,6 @@ from functools import partial
 import pytest
 
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_14
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.transition import Stage
@@ -264,13 +263,6 @@ def test_jumps_of_the_clocks_remove_nobody():
         hosts.each(partial(hosts.jump, by_ms=by_ms), "host1")
         hosts.sleep(2 * DELAY_S)
     hosts.check_that_nobody_is_removed()
-
-
-def test_nothing_is_stored_before_the_feature_level_is_raised():
-    hosts = Hosts(level=LEVEL_0_14)
-    hosts.sleep(3)
-    assert "quorate level raise" in hosts.setting.message
-    assert b"auto_replace" not in hosts.rings.newest.value.body
 
 
 @pytest.mark.slow

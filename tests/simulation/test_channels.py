@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from quorate.api.resp.leader.runner import ProgramRunner
+from quorate.data.workspaces.publications import Message
 from quorate.node.queries.channels.registrations import Registrations
 from quorate.node.queries.channels.registry import Registry
-from quorate.node.queries.notifications.service import NotificationService
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.channels.run import CHECK_NAME, ChannelSimulation
 from tests.simulation.tiers import tiers
@@ -21,11 +22,18 @@ def test_a_confirmed_subscriber_misses_nothing_while_members_change(seed: int) -
     assert outcome.operations["commits in order"] > 10
 
 
+def publish_outside_the_log(runner, program, ran):
+    for _, what in runner._workspace.after_commit:
+        if isinstance(what, Message):
+            runner._server.publish(what.channel, what.body, what.sharded)
+    return True
+
+
 BUGS = {
     "confirms before registering": (Registrations, "when_registered", lambda self, reply: reply()),
     "keeps outdated caches": (Registry, "_invalidate", lambda self, subjects, done: done()),
     "trusts incomplete registrations": (Registry, "_find_unknown", lambda self: setattr(self, "unknown", ())),
-    "publishes at the client's node": (NotificationService, "leaders_publish", False),
+    "publishes outside the log": (ProgramRunner, "_hand_over_effects", publish_outside_the_log),
 }
 
 

@@ -15,7 +15,7 @@ the highest.
     14   Quorate 0.15
     15   Quorate 0.16
 
-A cluster below level 13 migrates when all its nodes are stopped and started (`server.cluster.upgrading`).
+A cluster below level 14 migrates when all its nodes are stopped and started (`server.cluster.upgrading`).
 
 To change a stored or sent format: add a level, write the new form only if `ClusterMetadata.level` has reached it, and
 keep reading the old form. In the handshake, a program's wire version is the range of levels that it accepts.
@@ -30,7 +30,7 @@ FIRST_LEVEL: Final = 1
 MIGRATING_LEVEL: Final = 9
 """The level that a ring gets when it is migrated from an old release. The members then vote to raise it to
 `FEATURE_LEVEL_MIN`."""
-FEATURE_LEVEL_MIN: Final = 13
+FEATURE_LEVEL_MIN: Final = 14
 """The lowest level whose formats this version writes."""
 LEVEL_0_12: Final = 11
 """A store or backup below this level may have been written by Quorate 0.11, and has fewer guarantees."""
@@ -40,13 +40,14 @@ LEVEL_0_14: Final = 13
 """A cluster that was created below this level has `undo`, `read_lease` and `local_reads` off by default. The command
 line can also meet nodes that still run below it."""
 LEVEL_0_15: Final = 14
-"""The feature level from which nodes may use the messages and formats of Quorate 0.15."""
+"""Below this level, each member has a vote on the ring, instead of each host. The command line can also meet nodes
+that still run below it."""
 LEVEL_0_16: Final = 15
 """The feature level from which nodes may use the messages and formats of Quorate 0.16."""
 FEATURE_LEVEL_MAX: Final = 15
 
 UPGRADE_ADVICE: Final = (
-    "Stop all nodes, then start them with Quorate 0.15 or later. Or upgrade them to 0.14 first, and run `quorate level "
+    "Stop all nodes, then start them with Quorate 0.16 or later. Or upgrade them to 0.15 first, and run `quorate level "
     "raise`"
 )
 """The advice in the error for a cluster below `FEATURE_LEVEL_MIN`."""

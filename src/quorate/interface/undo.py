@@ -37,7 +37,7 @@ class UndoDocument(msgspec.Struct, frozen=True):
     flushed_again: bool
     """True if some of the buckets have had a later flush or deletion, which cannot be undone."""
     size_bytes: int | None = None
-    """The size of one copy of the keys. Null if `keys` is, and below feature level 14."""
+    """The size of one copy of the keys. Null if `keys` is, or if they were deleted below feature level 14."""
 
 
 class RollbackPreview(msgspec.Struct, frozen=True):

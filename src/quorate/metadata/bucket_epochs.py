@@ -182,7 +182,7 @@ class BucketEpochs(msgspec.Struct, frozen=True):
     undos: Annotated[dict[Count, Undo], Meta(max_length=ENTRIES_MAX + 1)] | UnsetType = UNSET
     """The changes to which entries refer, by id. Unset if there are none."""
     losses: Annotated[list[Loss], Meta(max_length=LOSSES_MAX)] | UnsetType = UNSET
-    """Unset if there are none, and below feature level 14."""
+    """Unset if there are none."""
 
     @property
     def complete_after(self) -> int:

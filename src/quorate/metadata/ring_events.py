@@ -13,6 +13,7 @@ from quorate.base.plain_text import printable
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.metadata.bucket_epochs import EpochEntry, is_wildcard
 from quorate.metadata.contents import ClusterMetadata
+from quorate.metadata.vote_changes import majority_change
 
 K = TypeVar("K")
 
@@ -58,6 +59,8 @@ def _member_events(before: ClusterMetadata, after: ClusterMetadata) -> Iterator[
 def _cluster_events(before: ClusterMetadata, after: ClusterMetadata) -> Iterator[str]:
     if before.level != after.level:
         yield f"feature level raised to {after.level}"
+        if change := majority_change(before):
+            yield change
     if before.secrets and after.secrets and before.secrets != after.secrets:
         yield f"rotation of the cluster secret {'in progress' if len(after.secrets) > 1 else 'finished'}"
     settings = _redis_settings(after)

@@ -73,7 +73,7 @@ def _later_change(versions: KeptVersions, number: int) -> str:
     if epochs.swapped > number:
         return "the latest change is a load or restore. To undo that, name its bucket, or give --all"
     for name, entry in versions.entries().items() if number else ():
-        if entry.live > number and (not versions.undo_s(name) or (entry.flushed_again and not versions.records_losses)):
+        if entry.live > number and not versions.undo_s(name):
             return f"the latest flush or deletion, of '{shown_name(name)}', has kept no keys"
     return ""
 

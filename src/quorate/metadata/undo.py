@@ -19,7 +19,6 @@ from msgspec.structs import replace
 
 from quorate.base.databases import FUNCTIONS_BUCKET
 from quorate.base.errors import CallerError
-from quorate.base.feature_level import LEVEL_0_15
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.base.limits import KIB, MIB
 from quorate.base.ranges import COUNT_MAX
@@ -78,14 +77,10 @@ class EpochCounts(NamedTuple):
 class KeptVersions:
     """The previous epochs in one ring. Methods with a `version` return the epochs for the ring of that version."""
 
-    def __init__(
-        self, buckets: BucketTable, epochs: BucketEpochs, evicts_any_key: bool = False, records_losses: bool = False
-    ) -> None:
+    def __init__(self, buckets: BucketTable, epochs: BucketEpochs, evicts_any_key: bool = False) -> None:
         self._buckets = buckets
         self._evicts_any_key = evicts_any_key
         self.epochs = epochs
-        self.records_losses = records_losses
-        """True from feature level 14, at which the ring holds sizes and losses."""
 
     def undo_s(self, name: bytes) -> int:
         """The property `undo` of a bucket or wildcard. One from which `maxmemory` may evict any key inherits none."""
@@ -129,7 +124,7 @@ class KeptVersions:
         if not counts.is_complete:
             return replace(undo, keys=None, size_bytes=None)
         names = list(filter(is_counted, counts.by_bucket))
-        size_bytes = sum(counts.bytes_by_bucket[name] for name in names) if self.records_losses else None
+        size_bytes = sum(counts.bytes_by_bucket[name] for name in names)
         return replace(undo, keys=sum(counts.by_bucket[name] for name in names), size_bytes=size_bytes)
 
     def may_flush_by_key(self, counts: KeyCounts, by: Author) -> bool:
@@ -152,8 +147,8 @@ class KeptVersions:
 
     def _has_recorded_repeat(self, name: bytes, by: Author) -> bool:
         entry = self.epochs.entry(name)
-        if not entry.flushed_again or not self.records_losses:
-            return entry.flushed_again
+        if not entry.flushed_again:
+            return False
         # A FLUSHDB after a FLUSHALL is no repeat, and may find the previous epoch of its own database empty.
         commands = (by.command, "FLUSHDB")
         return any(one.id == entry.live and one.undo.by.command in commands for one in self.epochs.losses or ())
@@ -190,11 +185,11 @@ class KeptVersions:
             for name in (counts.live.by_bucket if counts.live.is_complete else entries)
             if is_covered(name) and choice.keeps_older(name) and not choice.is_outdated(name)
         ]
-        if unkept and self.records_losses:
+        if unkept:
             lost = self.with_size(undo, counts.live, set(unkept).__contains__)
             epochs = with_losses(epochs, [self._loss(version, lost, unkept, "smaller")])
         epochs = self.noting_losses(epochs, "replaced", counts.previous)
-        return KeptVersions(self._buckets, epochs, self._evicts_any_key, self.records_losses)._within_limits(version)
+        return KeptVersions(self._buckets, epochs, self._evicts_any_key)._within_limits(version)
 
     def _loss(self, number: int, undo: Undo, names: list[bytes], reason: LossReason) -> Loss:
         return new_loss(number, undo, names, reason, max(map(self.undo_s, names)))
@@ -202,7 +197,7 @@ class KeptVersions:
     def noting_losses(self, after: BucketEpochs, reason: LossReason, kept: KeyCounts | None = None) -> BucketEpochs:
         """Record in `after` which of this ring's kept keys it drops. `kept` has their sizes, if they were counted."""
         undos = self.undos()
-        if not self.records_losses or not undos:
+        if not undos:
             return after
         counts = kept if kept and kept.is_complete else KeyCounts({}, {}, False)
         names_by_undo: dict[int, list[bytes]] = defaultdict(list)
@@ -228,7 +223,7 @@ class KeptVersions:
         }
         epochs = self.epochs.with_undos(entries | marked, {}, version) if marked else self.epochs
         names = [name for name in entries if emptied.entry(name).live == version and self.undo_s(name)]
-        losses = [self._loss(version, undo, names, "outage")] if names and self.records_losses else []
+        losses = [self._loss(version, undo, names, "outage")] if names else []
         is_repeat = any(
             (one.id, one.reason, one.buckets) == (version - 1, new.reason, new.buckets)
             for one in epochs.losses or ()
@@ -270,9 +265,7 @@ class KeptVersions:
 
 
 def kept_versions(metadata: ClusterMetadata) -> KeptVersions:
-    return KeptVersions(
-        metadata.buckets, metadata.bucket_epochs, metadata.redis.evicts_any_key, metadata.level >= LEVEL_0_15
-    )
+    return KeptVersions(metadata.buckets, metadata.bucket_epochs, metadata.redis.evicts_any_key)
 
 
 def _may_be_evicted(settings: BucketSettings) -> bool:

@@ -1,4 +1,4 @@
-"""Explains how raising the feature level moves the majority that changes of the ring need."""
+"""Explains how a migration to `LEVEL_0_15` moves the majority that changes of the ring need."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ def majority_change(metadata: ClusterMetadata) -> str:
         after = _needed_groups(metadata.at_level(LEVEL_0_15), groups) or f"no particular {kind}"
         if before != after:
             return (
-                f"From level {LEVEL_0_15}, each host has one vote, which moves the majority. Flushes and changes of "
-                f"members or settings then need {after}, instead of {before}."
+                "each host now has one vote, which moves the majority. Flushes and changes of members or settings "
+                f"need {after}, instead of {before}"
             )
     return ""
 

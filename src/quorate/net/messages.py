@@ -53,8 +53,6 @@ class Status(IntEnum):
     """The write was sent as a delta, but the replica lacks the record that it applies to. Send the whole record."""
     OUTBID = 11
     """The replica has promised a higher Paxos ballot for this key (`values.registers`)."""
-    ANSWERED = 12
-    """Only nodes of 0.14 exchange this: the replica has stored a write, and has itself replied to the client."""
 
 
 class PeerMessage(msgspec.Struct, array_like=True, frozen=True, gc=False):

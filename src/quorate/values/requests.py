@@ -81,7 +81,7 @@ class PutRequest(PlainPutRequest, frozen=True):
     forward_id: Count = 0
     """The operation id that the client's node has chosen for a SET or DEL (`node.available.retries.forwarded`)."""
     publication: Body = b""
-    """What the group's leader publishes if this put is done (`data.workspaces.publications`). Empty below level 14."""
+    """What the group's leader publishes if this put is done (`data.workspaces.publications`)."""
 
     def may_replace(self) -> bool:
         return not self.changes or any(change.action != ADD for change in self.changes)

@@ -22,7 +22,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_14
+from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.base.keyspace import bucket_of_storage_key
 from quorate.dynamo.requests import GetRequest, GetResult
 from quorate.dynamo.ring.buckets import DEFAULTS
@@ -202,7 +202,7 @@ class Simulation:
             layout=choices.layout,
             grows=choices.grows,
             may_be_old=True,
-            level=options.level or (LEVEL_0_14 if upgrades else 0),
+            level=options.level or (FEATURE_LEVEL_MIN if upgrades else 0),
             slow_reads=has_slow_reads(streams, options),
         )
 

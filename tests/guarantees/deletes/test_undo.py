@@ -7,7 +7,6 @@ from functools import partial
 
 import pytest
 
-from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.options import NodeOptions
 from quorate.base.read_only import Cause
 from quorate.data import flush
@@ -344,15 +343,14 @@ def test_the_smallest_deletions_are_dropped_first_and_named(monkeypatch, caplog)
 
 @BOTH_KINDS
 @pytest.mark.sample(4)
-@pytest.mark.parametrize("more", [{}, {"level": LEVEL_0_14}], ids=["newest level", "level 13"])
 @pytest.mark.parametrize("flushes_before", [0, 3])
 @pytest.mark.parametrize("write", [("SET", "v" * 90_000), ("SADD", *(f"{at:0100}" for at in range(900)))])
-def test_one_large_key_outweighs_several_small_ones(conflicts, more, flushes_before, write):
-    cluster = UndoCluster(conflicts, **more)
+def test_one_large_key_outweighs_several_small_ones(conflicts, flushes_before, write):
+    cluster = UndoCluster(conflicts)
     for turn in range(flushes_before + 3):
         cluster.redis(write[0], "a:jobs", *write[1:]) if turn == flushes_before else cluster.fill("a", 3)
         cluster.flush()
-    assert bool(cluster.document("KV.UNDO", "")["lost"]) == (not more)
+    assert cluster.document("KV.UNDO", "")["lost"]
     cluster.roll_back()
     assert cluster.names() == {b"a:jobs"}
 

@@ -159,7 +159,6 @@ class NoListeners:
 
     interest = 0
     settings = RedisSettings()
-    leaders_publish = False
 
     def __init__(self, channels: NoSubscribers) -> None:
         self._channels = channels

@@ -67,5 +67,5 @@ def _print_levels(document: dict[str, Any]) -> None:
 
 
 def _print_majority_change(document: dict[str, Any]) -> None:
-    if change := document.get("majority_change"):
+    if change := document.get("majority_change"):  # From nodes of 0.15 at level 13.
         show_line(change)

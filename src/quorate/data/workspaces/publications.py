@@ -65,14 +65,10 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(list[Message | KeyEvents | _PutEvents]).decode
 
 
-def leaders_publish(store: KeyStore) -> bool:
-    return store.notifications.leaders_publish
-
-
 def needs_order(store: KeyStore, effects: Sequence[Effect]) -> bool:
     """True if the leader must publish these effects. Invalidations of client caches need no order."""
     has_audience = store.notifications.interest & SUBSCRIBES or any(type(what) is Message for _, what in effects)
-    return bool(effects and has_audience) and leaders_publish(store)
+    return bool(effects and has_audience)
 
 
 def encode_effects(effects: Sequence[Effect]) -> bytes:
@@ -93,7 +89,7 @@ def for_commit(store: KeyStore, effects: Sequence[Effect]) -> bytes:
 
 def for_write(store: KeyStore, request: PutRequest | ExpiryRequest, client: int, declared: events.Events) -> bytes:
     """Return the publication to send with a single write, or b"" if this node announces the write itself."""
-    if not store.notifications.interest & SUBSCRIBES or not leaders_publish(store):
+    if not store.notifications.interest & SUBSCRIBES:
         return b""
     is_visible = bucket_name(request.bucket) == request.bucket  # A bulk load writes to a future epoch.
     if not is_visible or not store.transactions().in_one_group([(request.bucket, request.key)]):

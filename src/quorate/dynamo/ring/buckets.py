@@ -18,7 +18,7 @@ from xxhash import xxh3_64_intdigest
 
 from quorate.base.byte_sizes import SIZE_BYTES_MAX, parse_size
 from quorate.base.errors import CallerError
-from quorate.base.feature_level import FIRST_LEVEL, LEVEL_0_15
+from quorate.base.feature_level import FIRST_LEVEL
 from quorate.base.limits import GRACE_MAX_S, GRACE_MIN_S, MEMBER_TEXT_CHARACTERS_MAX, REGIONS_MAX, REPLICAS_MAX
 from quorate.base.plain_text import quote_operands
 from quorate.dynamo.ring.pins import NAMED_PINS, Pins
@@ -268,7 +268,6 @@ _DECLARED: Final = (
         "(../build/dynamodb.md#terraform-and-opentofu), without providing them.",
         default="`false`",
         restore_group="dynamodb",
-        level=LEVEL_0_15,
     ),
 )
 PROPERTIES: Final = {one.name: one for one in _DECLARED}

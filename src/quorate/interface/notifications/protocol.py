@@ -75,10 +75,6 @@ class Notifications(Protocol):
     def settings(self) -> RedisSettings:
         """The Redis settings that all nodes share."""
 
-    @property
-    def leaders_publish(self) -> bool:
-        """True if the feature level lets a group's leader publish for its writes."""
-
     def configure(self, changes: dict[str, object], reply: Callable[[Failure | None], None]) -> None:
         """Change fields of `settings` by a majority vote, and reply when all reachable members use them."""
 

@@ -15,7 +15,6 @@ from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.base.members import Member
 from quorate.interface.store import Admin
 from quorate.metadata.contents import ClusterMetadata
-from quorate.metadata.vote_changes import majority_change
 from quorate.net.waits import run
 from quorate.node.admin.reports.inspection import status_reports
 from quorate.node.common.component import Component, Reply
@@ -67,8 +66,7 @@ class LevelChanges(Component):
                 )
             return present.next_version().at_level(max(level, present.level))
 
-        before = view.metadata
-        return await self._decisions.apply(raised) or self._levels_document(supported, before)
+        return await self._decisions.apply(raised) or self._levels_document(supported)
 
     async def _supported_levels(self, members: list[Member]) -> LevelsByMember:
         others = [member.number for member in members if member.number != self._ports.number]
@@ -77,12 +75,8 @@ class LevelChanges(Component):
         levels[self._ports.number] = FEATURE_LEVEL_MAX
         return {member.name: levels.get(member.number) for member in members}
 
-    def _levels_document(self, supported: LevelsByMember, before: ClusterMetadata | None = None) -> Admin:
-        """`before` is the metadata from which the level was just raised."""
-        document: dict[str, Any] = {"feature_level": self._view.metadata.level, "supported": supported}
-        if change := majority_change(before or self._view.metadata):
-            document["majority_change"] = change
-        return Admin(document)
+    def _levels_document(self, supported: LevelsByMember) -> Admin:
+        return Admin({"feature_level": self._view.metadata.level, "supported": supported})
 
 
 def level_supported(report: dict[str, Any]) -> int:

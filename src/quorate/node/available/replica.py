@@ -30,7 +30,7 @@ from quorate.replica.pages.messages import PagesPush
 from quorate.storage.envelope import digest_of
 from quorate.values.collections.conflicts import PagedConflict, conflict_if_paged
 from quorate.values.crdt.edits import apply_edits
-from quorate.values.crdt.messages import EarlyResult, PartialWrite
+from quorate.values.crdt.messages import PartialWrite
 from quorate.values.pages.layout import paged_bytes
 from quorate.values.pages.missing import PagesMissing
 from quorate.values.plain.second_round import ConflictReport, conflict_report
@@ -41,10 +41,6 @@ _READ_ONLY: Final = int(Status.FENCED)
 _WANTS_CONFLICTS_FLAGS: Final = FLAG_REPLACES_ALL | FLAG_CHANGES_ELEMENTS
 _PendingConflict = tuple[tuple[int, int], ConflictReport | PagedConflict]
 """A pair: the write's (coordinator, request id), and the local versions that the coordinator had missed."""
-
-
-def _ignore(member: int, message: EarlyResult, age_ms: float) -> None:
-    pass
 
 
 class ExtendedReplica(Replica):
@@ -62,7 +58,6 @@ class ExtendedReplica(Replica):
             **super().handlers(),
             PartialWrite: self.on_partial_write,
             PagesPush: self.on_pages_push,
-            EarlyResult: _ignore,
             Conflict: self._node.peers.dispatch.on_reply,
         }
 

@@ -18,7 +18,7 @@ from quorate import __version__
 from quorate.adapters.runtime.system import LoopScheduler
 from quorate.base.errors import CallerError, QuorateError, StartupError
 from quorate.base.failure import Failure
-from quorate.base.feature_level import FEATURE_LEVEL_MIN, LEVEL_0_15
+from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.interface.backups.backups import ID_FORMAT
 from quorate.interface.reports.activity import LastBackup
 from quorate.interface.store import Admin
@@ -165,7 +165,6 @@ class BackupService:
 
     @cached_property
     def _key_recipient(self) -> KeyRecipient:
-        self._node.view.metadata.require_level(LEVEL_0_15, "an encrypted backup")
         return KeyRecipient()
 
     def _publish_progress(self, written: _PartState) -> None:

@@ -14,8 +14,7 @@ from quorate.base.ranges import (
     StorageKey,
 )
 from quorate.dynamo.quorum.messages import ReadReply
-from quorate.dynamo.requests import PutResult
-from quorate.net.messages import LIGHT_BYTES, PeerMessage, PeerRequest
+from quorate.net.messages import LIGHT_BYTES, PeerRequest
 
 Edit = tuple[Count, Count, Body]
 """The start and end of a range in the old bytes, and the bytes that replace it."""
@@ -56,12 +55,3 @@ class ReadAfterPuts(PeerRequest, frozen=True, tag=199):
 
     replies = (ReadReply,)
     checks_key = True
-
-
-class EarlyResult(PeerMessage, frozen=True, tag=74):
-    """Only 0.14 sends this, ahead of a forwarded write's record. The receiver ignores it and acknowledges the record as
-    usual, so the sender follows with the ordinary result."""
-
-    id: Count
-    write_id: Count
-    result: PutResult

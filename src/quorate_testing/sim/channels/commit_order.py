@@ -1,8 +1,8 @@
 """Clients of all nodes publish from transactions on one counter, whose values show the order of the commits.
 
 Each transaction sends a unique token, as a message and as the name of a key that it sets. A subscriber must get no
-token twice, and none whose transaction was not done. Since level 14, it must get them in the order of the counter,
-and all of them while its own host is healthy.
+token twice, and none whose transaction was not done. It must get them in the order of the counter, and all of
+them while its own host is healthy.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ from functools import partial
 from itertools import pairwise
 from typing import Any, Final
 
-from quorate.base.feature_level import LEVEL_0_15
 from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.mixed.redis_port import NOT_DONE, Connection, RedisPorts, final_reply, to_model_reply
 
@@ -36,7 +35,7 @@ class CommitOrder:
         self._refused: set[str] = set()
         self._done: list[str] = []
         self.positions: dict[str, int] = {}
-        """The counter's value for each token that was committed at level 14."""
+        """The counter's value for each token that was committed."""
 
     def subscribe(self, number: int) -> None:
         connection = self._ports.connect(number)
@@ -61,20 +60,17 @@ class CommitOrder:
             token = f"{BUCKET}:{{a}}{self._tokens}"
             script = [["EVAL", _SCRIPT, "2", _COUNTER, token]]
             multi = [["MULTI"], ["INCR", _COUNTER], ["SET", token, "1"], ["PUBLISH", "room", token], ["EXEC"]]
-            running = [machine.node for machine in self._cluster.machines.values() if machine.node and machine.ready]
-            is_ordered = all(node.level() >= LEVEL_0_15 for node in running)
             connection = self._ports.connect(self._rng.choice(nodes))
-            connection.send(self._rng.choice((script, multi)), partial(self._on_replies, connection, token, is_ordered))
+            connection.send(self._rng.choice((script, multi)), partial(self._on_replies, connection, token))
 
-    def _on_replies(self, connection: Connection, token: str, is_ordered: bool, replies: list[Any]) -> None:
+    def _on_replies(self, connection: Connection, token: str, replies: list[Any]) -> None:
         connection.hang_up()
         self._running -= 1
         reply = final_reply(replies)
         position = reply[0] if isinstance(reply, list) else reply
         if isinstance(position, int):
             self._done.append(token)
-            if is_ordered:
-                self.positions[token] = position
+            self.positions[token] = position
         elif to_model_reply(["INCR"], position) == NOT_DONE:
             self._refused.add(token)
 

@@ -20,8 +20,8 @@ from collections.abc import Callable, Collection, Sequence
 import msgspec
 
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_15
-from quorate.base.members import Member, equal_votes, host_votes
+from quorate.base.feature_level import FEATURE_LEVEL_MAX
+from quorate.base.members import Member, host_votes
 from quorate.base.ports import Space
 from quorate.dynamo.ring.transition import StagedRing, Transition
 from quorate.dynamo.store.hint import split_hint_key
@@ -170,7 +170,11 @@ class MembershipChanges:
             act = "region"
         elif steady and self._regions_that_can_decide() and rng.chance(SWITCH_SHARE):
             act = "switch"
-        if steady and LARGE_HOST in self._faults.enabled and self._counts_members():
+        if (
+            steady
+            and LARGE_HOST in self._faults.enabled
+            and self._cluster.rings.newest.metadata.level < FEATURE_LEVEL_MAX
+        ):
             self._raise_level(fault)
             act = act if rng.chance(0.3) else "wait"  # A rival plan usually wins, and then blocks the level.
         if act == "two at once":
@@ -242,8 +246,7 @@ class MembershipChanges:
     def _may_lose_ring_votes(self, numbers: Collection[int]) -> bool:
         """True if a majority of the ring's votes would remain if these members lost their disks.
 
-        Otherwise only `quorate force` could change the ring again. The level may rise at any time, so below
-        `LEVEL_0_15` both rules count.
+        Otherwise only `quorate force` could change the ring again.
         """
         cluster = self._cluster
         transition = cluster.ring.transition
@@ -251,13 +254,9 @@ class MembershipChanges:
         for side in sides:
             voters = [member.number for member in side]
             left = [one for one in voters if one not in (*numbers, self._lost_member) and cluster.has_ring_votes(one)]
-            rules = [host_votes(side), *([equal_votes(voters)] if self._counts_members() else [])]
-            if any(one in voters for one in numbers) and not all(votes.is_majority(left) for votes in rules):
+            if any(one in voters for one in numbers) and not host_votes(side).is_majority(left):
                 return False
         return True
-
-    def _counts_members(self) -> bool:
-        return self._cluster.rings.newest.metadata.level < LEVEL_0_15
 
     def _raise_level(self, fault: FaultInstance) -> None:
         """Switch the ring from the votes of members to those of hosts."""

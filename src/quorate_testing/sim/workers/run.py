@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from quorate.base.databases import DATABASES
 from quorate.base.failure import Failure
-from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN, LEVEL_0_15
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.base.members import Member
 from quorate.interface.membership import AlignWorkers
 from quorate.interface.store import Admin
@@ -122,7 +122,7 @@ class WorkerSimulation(Phases[DatabaseClients]):
         return tuple(sorted(self.cluster.replicas(self.cluster.locate(*self.names()[database]))))
 
     def _does_master_lead(self, database: int) -> bool:
-        master = self._ask(partial(self.load.find_master, database))
+        master: int = self._ask(partial(self.load.find_master, database))
         node = self.cluster.machines[master].node if master else None
         if node is None:
             return False
@@ -130,7 +130,7 @@ class WorkerSimulation(Phases[DatabaseClients]):
         group = node.consensus.groups.groups.get(self._voters_of(database))
         if group is None or group.leader is None:
             return False
-        return node.view.level < LEVEL_0_15 or node.view.leaders.in_order(group.tail.voters)[0] == master
+        return node.view.leaders.in_order(group.tail.voters)[0] == master
 
     def _ask(self, request: Callable[[int, Done], None], number: int = 0) -> Any:
         """Send a request to the node `number`, or to any member, and return its reply."""

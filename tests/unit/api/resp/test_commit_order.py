@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 
-from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.interface.notifications.messages import ChannelMessage, FrontEndAsk, KeysChanged
 from quorate.node.queries.channels.deliveries import DELIVERY_WAIT_MS
@@ -228,14 +227,3 @@ def test_a_frozen_subscribers_node_delays_one_write() -> None:
     for text in "abcde":
         room.start(2, script(text)).reply()
     assert clock.monotonic_ms() - began_ms < 2 * DELIVERY_WAIT_MS
-
-
-@every_form
-def test_the_clients_node_publishes_until_the_level_is_raised(form: Any) -> None:
-    room = Room(level=FEATURE_LEVEL_MIN)
-    logged: list[object] = []
-    room.nodes[LEADER].storage.tails.before_append = lambda tail, entry: logged.extend(
-        filter(None, [entry.publication])
-    )
-    room.start(2, form("a")).reply()
-    assert room.texts() == ["a"] and not logged

@@ -61,15 +61,6 @@ def test_patterns_and_sharded_channels_deliver_messages() -> None:
     assert one.replies() == [[b"smessage", b"news", b"y"]]
 
 
-def test_messages_published_on_other_nodes_arrive_too() -> None:
-    session = Session()
-    send_subscription(session, "SUBSCRIBE", "news")
-    session.store.deliver(b"news", b"from afar", False)
-    session.store.deliver(b"news", b"sharded", True)
-    session.scheduler.run()
-    assert session.replies() == [[b"message", b"news", b"from afar"]]
-
-
 def test_unsubscribing_ends_the_subscriptions() -> None:
     session = Session()
     writer = another_client(session)

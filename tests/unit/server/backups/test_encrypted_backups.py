@@ -7,7 +7,6 @@ import json
 import os
 import signal
 from pathlib import Path
-from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -15,7 +14,6 @@ from msgspec.structs import replace
 from obstore.store import MemoryStore
 
 from quorate.base.errors import CallerError
-from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.keyspace import storage_key
 from quorate.base.ports import Space
 from quorate.cli.recovery.verification import open_archive, verified_backup
@@ -24,11 +22,10 @@ from quorate.server.backups.encryption import BackupKey, KeyRecipient, encrypted
 from quorate.server.backups.in_s3 import S3Archive
 from quorate.server.backups.object_store import ObjectStore
 from quorate.server.backups.selection import EVERYTHING, Selection
-from quorate.server.backups.service import BackupService
 from quorate.server.backups.writer import BackupFailed, prune
 from quorate.server.directory.json_files import encode_document
 from quorate.storage.envelope import digest_of, pack
-from tests.unit.server.backups.backup_nodes import BACKUP_IDS, Node, make_metadata
+from tests.unit.server.backups.backup_nodes import BACKUP_IDS, Node
 
 pytest.importorskip("cryptography.cobblestone")
 
@@ -220,11 +217,3 @@ def test_a_key_is_sent_for_one_node_and_one_backup():
     ):
         with pytest.raises(CallerError, match="cannot read the backup's key"):
             one.unwrap(sent, backup_id)
-
-
-def test_encryption_waits_for_the_feature_level(tmp_path):
-    node = Mock()
-    node.view.metadata = make_metadata().at_level(LEVEL_0_14)
-    service = BackupService(Mock(), node, Mock(), Mock(path=tmp_path, store_path=tmp_path), Mock())
-    with pytest.raises(CallerError, match="level raise"):
-        service.public_key()

@@ -41,7 +41,7 @@ class Program(msgspec.Struct, array_like=True, gc=False):
     libraries: bytes = b""
     """For FCALL, the ids of the functions' libraries as looked up by the client's node, one after the other."""
     client: int = 0
-    """The id of the client, for the events that the leader publishes. 0 below level 14."""
+    """The id of the client, for the events that the leader publishes."""
 
     def all_commands(self) -> Sequence[list[bytes]]:
         return [self.command] if self.command else self.commands
@@ -61,7 +61,7 @@ class Ran(msgspec.Struct, array_like=True, gc=False):
     """True if a watched key has changed."""
     events: list[tuple[Key, list[Event]]] = []
     published: list[tuple[bytes, bytes, bool]] = []
-    """The channel and message of each PUBLISH, and whether the channel is sharded. Empty since level 14."""
+    """Always empty. It keeps the next field where nodes of 0.15 expect it."""
     deliveries: bytes = b""
     """The entries that an XREADGROUP has delivered, as JSON, because stream ids exceed MessagePack's 64-bit
     integers."""

@@ -12,7 +12,7 @@ from quorate.api.resp.subscriptions import SHARDED, check_channel
 from quorate.api.resp.traffic.pipeline import NO_KEYS
 from quorate.base import steps
 from quorate.base.errors import CallerError
-from quorate.data.workspaces.publications import Message, leaders_publish
+from quorate.data.workspaces.publications import Message
 from quorate.interface.notifications.channels import Counts, add_up, subject_of
 
 
@@ -33,7 +33,7 @@ class MultiMessages:
         self._replies: dict[int, bytes] = {}
         self._refusals: dict[int, bytes] = {}
         self._resume: Callable[[None], None] | None = None
-        for place in range(first, len(commands)) if leaders_publish(call.server.store) else ():
+        for place in range(first, len(commands)):
             arguments = commands[place]
             command = call.server.commands.all[arguments[0].upper()]
             if "publishes_to" in command.traits:

@@ -24,7 +24,6 @@ from quorate.api.resp.traffic.client_pause import ClientPause
 from quorate.api.resp.traffic.last_pipelines import POLL_MS
 from quorate.base import steps
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_15
 from quorate.base.ports import Clock, Scheduler
 from quorate.base.tasks import Tasks
 from quorate.interface.store import Store
@@ -94,7 +93,7 @@ class MasterReturn:
 
     def _can_pause(self) -> bool:
         store = self._store
-        if self.is_stopping or store.level() < LEVEL_0_15:
+        if self.is_stopping:
             return False
         # A node that has just left the cluster is not ready, but still forwards commands.
         return not store.lacking() or all(one.number != store.self_number() for one in store.ring().members)

@@ -16,7 +16,6 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_15
 from quorate.interface.reports.documents import AutoReplaceDocument, ClusterDocument, MemberStatus, SpareStatus
 from quorate.interface.reports.node_report import AutoReplaceReport
 from quorate.interface.store import Admin
@@ -183,7 +182,7 @@ class AutoReplacement(Component):
 
     def _is_proposer(self) -> bool:
         first = next(filter(self._peers.connected, sorted(self._rings.chain.ring.voters)), 0)
-        return first == self._ports.number and self._view.serves and self._view.level >= LEVEL_0_15
+        return first == self._ports.number and self._view.serves
 
     async def _record_spares(self) -> None:
         def record(present: ClusterMetadata) -> ClusterMetadata:
@@ -245,7 +244,6 @@ class AutoReplacement(Component):
 
 
 def _changed(present: ClusterMetadata, **changes: Any) -> ClusterMetadata:
-    present.require_level(LEVEL_0_15, "auto-replace")
     return replace(present.next_version(), used_auto_replace=replace(present.auto_replace, **changes))
 
 

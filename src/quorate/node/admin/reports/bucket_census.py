@@ -18,7 +18,6 @@ from typing import Final
 
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_15
 from quorate.base.keyspace import ALL_BUCKETS, bucket_name, prefix_end
 from quorate.base.limits import MIB, SCAN_CHUNK_BYTES, SCAN_WAIT_MS_MAX
 from quorate.base.ports import Space
@@ -197,7 +196,7 @@ class BucketCensus(Component):
     async def _count_keys(self, buckets: list[bytes], away: Sequence[int], is_kept: bool) -> KeyCounts:
         """Count at two replicas of each partition, because one may lack the latest writes without knowing it."""
         counts = await self._count_once(buckets, away, is_kept)
-        if self._view.level < LEVEL_0_15 or not counts.is_complete or not self._view.other_numbers:
+        if not counts.is_complete or not self._view.other_numbers:
             return counts
         return counts.at_least(await self._count_once(buckets, away, is_kept, is_second=True))
 

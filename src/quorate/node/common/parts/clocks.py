@@ -17,7 +17,6 @@ from __future__ import annotations
 import logging
 from typing import Final
 
-from quorate.base.feature_level import LEVEL_0_15
 from quorate.base.limits import CLOCK_DOUBT_MS_MAX
 from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.peers import Peers
@@ -75,10 +74,9 @@ class Clocks:
         self._clock_offsets_ms = {}
         if self._doubt_ends_ms is None:
             self._doubt_ends_ms = self._ports.clock.monotonic_ms() + CLOCK_DOUBT_MS_MAX
-        if self._view.level >= LEVEL_0_15:
-            message = ClockJumped(self._ports.clock.system.wall_ms())
-            connected = filter(self._peers.connected, self._view.other_numbers)
-            self._awaited_members = {member for member in connected if self._peers.send(member, message)}
+        message = ClockJumped(self._ports.clock.system.wall_ms())
+        connected = filter(self._peers.connected, self._view.other_numbers)
+        self._awaited_members = {member for member in connected if self._peers.send(member, message)}
         self._task.hurry()
 
     def _on_peer_jumped(self, member: int, message: ClockJumped, age_ms: float) -> None:

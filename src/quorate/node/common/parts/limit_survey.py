@@ -21,7 +21,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.base.feature_level import LEVEL_0_15
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.dynamo.gossip.answers import Answers, answers, serve_questions, with_request_id
 from quorate.dynamo.parts import Parts
@@ -207,9 +206,7 @@ class LimitSurvey:
                 )
             else:
                 reply.shares.append((name, sum([one.live_bytes // len(replicas) for replicas, one in held])))
-        if view.level >= LEVEL_0_15:
-            return replace(reply, histograms=self.own_histograms(), unreached=len(self._peers.unusable()))
-        return reply
+        return replace(reply, histograms=self.own_histograms(), unreached=len(self._peers.unusable()))
 
     def _abstentions(self, recounting: set[int]) -> list[list[int]]:
         own = self._ports.number

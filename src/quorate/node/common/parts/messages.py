@@ -137,7 +137,6 @@ class HoldingsReply(PeerReply, frozen=True, tag=165):
     abstentions: Annotated[list[Numbers], Meta(max_length=1 << 16)] = []
     """The lists of replicas for which the member cannot count."""
     histograms: Annotated[list[RankHistogram], Meta(max_length=1 << 16)] = []
-    """This and the next field are set since level 14."""
     unreached: Count = 0
     """How many members this one cannot use."""
 

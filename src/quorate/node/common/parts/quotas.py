@@ -16,7 +16,6 @@ from math import ceil
 from typing import Final, NamedTuple
 
 from quorate.base.failure import Code, Failure
-from quorate.base.feature_level import LEVEL_0_15
 from quorate.base.keyspace import bucket_name
 from quorate.dynamo.parts import Parts
 from quorate.metadata.redis_settings import NO_EVICTION
@@ -237,7 +236,7 @@ class Quotas:
 
     def _own_share(self, limit: SizeLimit, measure: Measure) -> Share:
         clock = self._ports.clock
-        if self._view.level < LEVEL_0_15 or self._stalls[limit].is_stalled(measure, clock.monotonic_ms()):
+        if self._stalls[limit].is_stalled(measure, clock.monotonic_ms()):
             return share_by_size(measure)
         return share_by_rank(measure, _excess_bytes(limit, measure), self._ports.number, clock.wall_ms())
 

@@ -19,7 +19,6 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_15
 from quorate.base.keyspace import bucket_name, split_storage_key
 from quorate.base.limits import PUBLISHED_WAITING_BYTES_MAX
 from quorate.dynamo.gossip.answers import Answers, ask, serve_questions
@@ -105,10 +104,6 @@ class NotificationService:
     @property
     def settings(self) -> RedisSettings:
         return self._view.metadata.redis
-
-    @property
-    def leaders_publish(self) -> bool:
-        return self._view.level >= LEVEL_0_15
 
     def configure(self, changes: dict[str, object], reply: Callable[[Failure | None], None]) -> None:
         """Change the cluster's Redis settings."""

@@ -16,7 +16,6 @@ from math import inf
 from typing import Final
 
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_15
 from quorate.base.keyspace import bucket_name, split_storage_key
 from quorate.dynamo.gossip.answers import answer, serve_questions
 from quorate.dynamo.requests import GetRequest, GetResult
@@ -176,7 +175,7 @@ class Eviction(Component):
 
     async def _exchange_uses(self, member: int, keys: list[bytes]) -> None:
         uses = self._node.key_uses
-        known = list(map(uses.used_ms, keys)) if self._view.level >= LEVEL_0_15 else []
+        known = list(map(uses.used_ms, keys))
         if reply := await answer(self._peers, member, partial(UsesAsk, keys=keys, used_ms=known), _USES_TIMEOUT_MS):
             uses.merge(keys, reply.used_ms)
 

@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record import encode_record
-from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
-from quorate.values.crdt.messages import EarlyResult
 from quorate.values.elements.changes import ASSIGN, Change
 from quorate.values.pages.page_set import PageSet
 from quorate.values.versions.write_rules import WriteRules
@@ -47,9 +44,3 @@ def test_the_reply_accounts_for_a_write_that_only_the_forwarding_replica_had():
     hide_a_write(cluster, first, second)
     assert client(cluster, second).call("HSET", "b:k", "hidden", "replaced") == 0
     assert cluster.counter("cell_writes_in_two_rounds") == 1
-
-
-def test_an_early_result_from_the_previous_release_is_ignored():
-    cluster, (first, second, _) = cluster_with_hash()
-    cluster.nodes[second].peers.dispatch.deliver(first, EarlyResult(1, 1, PutResult(EMPTY_CONTEXT, 0)), 0.0)
-    assert client(cluster, second).call("HINCRBY", "b:k", "old", 4) == 5
