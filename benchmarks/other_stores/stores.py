@@ -142,7 +142,7 @@ def start_redis(folder: Path, stack: ExitStack, count: int) -> Cluster:
     return Cluster(addresses, [process.pid for process in processes])
 
 
-def start_etcd(folder: Path, stack: ExitStack, count: int) -> Cluster:
+def start_etcd(folder: Path, stack: ExitStack, count: int, program: Path = INSTALL_FOLDER / "etcd") -> Cluster:
     base = free_base_port(count)
     peers = {f"n{number}": f"http://127.0.0.1:{base + 100 + number}" for number in range(1, count + 1)}
     members = ",".join(f"{name}={url}" for name, url in peers.items())
@@ -153,7 +153,7 @@ def start_etcd(folder: Path, stack: ExitStack, count: int) -> Cluster:
         options = f"--name {name} --listen-peer-urls {peer} --initial-advertise-peer-urls {peer}"
         options += f" --listen-client-urls {client} --advertise-client-urls {client} --initial-cluster {members}"
         command: Command = [
-            INSTALL_FOLDER / "etcd",
+            program,
             *options.split(),
             "--quota-backend-bytes",
             str(8 * 2**30),

@@ -1,0 +1,186 @@
+"""Measure how many replies arrive in time when impatient clients offer more than the capacity. It needs Linux and Go.
+
+    python -m benchmarks.availability.goodput --workload set --load 3 --timeout-ms 250
+    python -m benchmarks.availability.goodput --workload counters --bucket as-redis --workers 2 --tls --patient --kill
+    python -m benchmarks.availability.goodput --stores quorate,redis,etcd --baseline OLD/bin/python --plot goodput.png
+
+The capacity is the best rate of up to 256 clients that wait for each reply. Requests then arrive at random times, at a
+multiple of that rate. A client that times out closes its connection, and retries once. After an error, it keeps the
+connection, and retries within 50 ms. Goodput counts the requests that succeed within the timeout of either attempt. It
+is a share of that at capacity, for each second and for each second of the servers' processor time. Only the latter
+means much on a busy machine.
+
+The load is half of the capacity before and after a peak. Service is full again once 95% of the requests succeed at
+their first attempt within 250 ms, or within the timeout if that is shorter.
+
+The servers and the generator each get half of the cores. If the generator cannot offer a load, it reports that. Then
+slow the servers down with --cores or --capacity-max, which need root. Quorate and etcd have three hosts, and Redis is
+one server. For mget, etcd reads a range. Scripts and the job queue always use a `conflicts=none` bucket.
+
+The exit code is 1 if Quorate breaks a guarantee: each counter lies between its acknowledged and its possible
+increments, no job is lost or repeated, no leader is deposed and no process ends without a fault, no host is replaced,
+and no process grows by over 256 MiB. It is 3 if Quorate only misses an aim: a goodput of 0.8 from twice the capacity,
+and full service within 2 s. The other stores and the baseline do not affect it.
+"""
+
+from __future__ import annotations
+
+import argparse
+import itertools
+import resource
+import signal
+import sys
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import Any
+
+from benchmarks.availability.peak import report
+from benchmarks.availability.peak.cores import Cores
+from benchmarks.availability.peak.crowd import Crowd, build_generator
+from benchmarks.availability.peak.patient import USERS
+from benchmarks.availability.peak.point import Peak, Point, Rates, measure_capacity, measure_peak
+from benchmarks.availability.peak.servers import Layout, Quorate, Servers, start_etcd, start_redis
+from benchmarks.availability.peak.workloads import ALL_STORES, WORKLOADS, prepare
+from benchmarks.other_stores.stores import INSTALL_FOLDER, install
+from benchmarks.shared.local_nodes import say
+
+EXIT_BROKEN_GUARANTEE, EXIT_MISSED_AIM = 1, 3
+
+
+def list_of(parse: Callable[[str], Any]) -> Callable[[str], list[Any]]:
+    def comma_separated(text: str) -> list[Any]:
+        return [parse(word) for word in text.split(",")]
+
+    return comma_separated
+
+
+def parse_options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    add = parser.add_argument_group("load").add_argument
+    add("--workload", type=list_of(str), default="set", help=f"some of {','.join(WORKLOADS)}")
+    add("--load", type=list_of(float), default="0.5,1,2,3,5,10", help="multiples of the capacity")
+    add("--timeout-ms", type=list_of(int), default="1000", help="time limits of an attempt")
+    add("--seconds", type=float, default=3, help="measured part of a peak, which follows two timeouts and a second")
+    add("--recovery-max", type=float, default=5, help="seconds to wait for full service")
+    add("--connections", type=int, default=10_000, help="most connections, and requests in flight")
+    add("--one-user", action="store_true", help="log the crowd in as one user, except for DynamoDB")
+    add("--patient", action="store_true", help="add a job queue, an import and light reads that never time out")
+    add("--kill", action="store_true", help="kill the host that leads most groups, and restart it, in each peak")
+    add = parser.add_argument_group("servers").add_argument
+    add("--bucket", choices=("siblings", "lww", "none", "as-redis"), default="siblings", help="kind of bucket")
+    add("--workers", type=int, default=1, help="workers of each host; clients use the shared ports")
+    add("--tls", action="store_true", help="connect to Quorate with TLS")
+    add("--cores", type=float, help="quota of all servers together, such as 0.25")
+    add("--capacity-max", type=float, help="lower each store's quota until its capacity is about this rate")
+    add("--stores", type=list_of(str), default="quorate", help=f"some of {','.join(ALL_STORES)}")
+    add("--python", default=sys.executable, help="Python of the installation to measure")
+    add("--baseline", metavar="PYTHON", help="Python of another installation, to measure too")
+    add("--redis", type=Path, help="redis-server to run, instead of downloading one")
+    add("--etcd", type=Path, help="etcd to run, instead of building one")
+    add = parser.add_argument_group("results").add_argument
+    add("--json", type=Path, help="write the points to this file")
+    add("--plot", type=Path, help="draw the points into this PNG file")
+    add("--read", type=Path, nargs="+", help="take the points from these JSON files, and measure nothing")
+    options = parser.parse_args()
+    if unknown := {*options.workload} - {*WORKLOADS} | {*options.stores} - {*ALL_STORES}:
+        parser.error(f"unknown workload or store: {', '.join(sorted(unknown))}")
+    if not any(store in WORKLOADS[name].stores for store in options.stores for name in options.workload):
+        parser.error("none of these stores supports these workloads")
+    numbers = [*options.load, *options.timeout_ms, options.connections, options.workers]
+    if min(*numbers, options.cores or 1, options.capacity_max or 1) <= 0 or options.seconds < 0.1:
+        parser.error("loads, times and limits must be positive")
+    options.workload = list(dict.fromkeys(options.workload))
+    return options
+
+
+def main() -> int:
+    options = parse_options()
+    points = [point for path in options.read or () for point in report.read_points(path)]
+    judged = []
+    for store, point in () if options.read else measure_stores(options):
+        report.say_point(point)
+        points.append(point)
+        if store == "quorate":
+            judged.append(point)
+        if options.json:
+            report.write_points(options.json, sys.argv[1:], points)
+    report.say_summary(points)
+    if options.plot:
+        report.plot(points, options.plot)
+    for point in judged:
+        for verdict, problems in ("FAIL", point.violations), ("MISS", report.missed_aims(point)):
+            for problem in problems:
+                say(f"{verdict} {point.workload}, load {point.load:g}, timeout {point.timeout_ms} ms: {problem}")
+    if any(point.violations for point in judged):
+        return EXIT_BROKEN_GUARANTEE
+    return EXIT_MISSED_AIM if any(map(report.missed_aims, judged)) else 0
+
+
+def measure_stores(options: argparse.Namespace) -> Iterator[tuple[str, Point]]:
+    """Start one store after the other, and use it for all of its points."""
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))  # This stops the servers too.
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    if any(store != "quorate" and not getattr(options, store) for store in options.stores):
+        install(options.stores)
+    stores = [*options.stores]
+    if options.baseline:
+        stores.insert(1, "baseline")
+    with tempfile.TemporaryDirectory(prefix="quorate-goodput-") as folder:
+        generator = build_generator(Path(folder))
+        for store in stores:
+            kind = "quorate" if store == "baseline" else store
+            if not (names := [name for name in options.workload if kind in WORKLOADS[name].stores]):
+                continue
+            with closing(Cores()) as cores, ExitStack() as stack:
+                servers = start_servers(store, options, Path(tempfile.mkdtemp(dir=folder)), stack, cores)
+                user = "crowd" if options.one_user and kind == "quorate" else ""
+                for name in names:
+                    crowd = Crowd(generator, servers, name, options.connections, user)
+                    yield from ((store, point) for point in measure_workload(crowd, options, cores))
+
+
+def start_servers(store: str, options: argparse.Namespace, folder: Path, stack: ExitStack, cores: Cores) -> Servers:
+    if store == "redis":
+        return start_redis(options.redis or INSTALL_FOLDER / "redis" / "bin" / "redis-server", folder, stack, cores)
+    if store == "etcd":
+        return start_etcd(options.etcd or INSTALL_FOLDER / "etcd", folder, stack, cores)
+    python = options.baseline if store == "baseline" else options.python
+    servers = Quorate(python, Layout(options.bucket, options.workers, options.tls), folder, stack, cores)
+    if store == "quorate" and options.baseline:
+        servers.title = "Quorate"  # Its version can be the same as the baseline's.
+    for user in [*(USERS if options.patient else ()), *(["crowd"] if options.one_user else ())]:
+        servers.command("user", "set", user, "--write=*")
+    return servers
+
+
+def measure_workload(crowd: Crowd, options: argparse.Namespace, cores: Cores) -> Iterator[Point]:
+    cores.limit(crowd.servers.pids(), None)
+    prepare(crowd.servers, crowd.name)
+    capacity = fit_capacity(crowd, options, cores)
+    say(
+        f"{crowd.servers.title}, {WORKLOADS[crowd.name].title}: capacity {capacity.answered_per_s:,.0f} a second; "
+        f"cores: servers {capacity.server_cores:.2f}, generator {capacity.generator_cores:.2f}"
+    )
+    if capacity.generator_cores > 0.8 * len(cores.of_generator):
+        say("  NOTE the generator may have limited this capacity. Lower it with --cores or --capacity-max")
+    for timeout_ms, load in itertools.product(options.timeout_ms, options.load):
+        peak = Peak(load, timeout_ms, options.seconds, options.recovery_max, options.patient, options.kill)
+        yield measure_peak(crowd, capacity, peak)
+
+
+def fit_capacity(crowd: Crowd, options: argparse.Namespace, cores: Cores) -> Rates:
+    """Set the servers' quota, and return their capacity with it."""
+    cores.limit(crowd.servers.pids(), options.cores)
+    capacity = measure_capacity(crowd, options.seconds / 2)
+    for _ in range(2):
+        if not options.capacity_max or capacity.answered_per_s < 1.3 * options.capacity_max:
+            break
+        cores.limit(crowd.servers.pids(), capacity.server_cores * options.capacity_max / capacity.answered_per_s)
+        capacity = measure_capacity(crowd, options.seconds / 2)
+    return capacity
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,3 @@
+module quorate-crowd
+
+go 1.26.0

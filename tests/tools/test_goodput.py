@@ -1,0 +1,72 @@
+"""The benchmark of goodput runs, and notices slow recoveries and broken guarantees."""
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from benchmarks.availability.peak.crowd import Tick
+from benchmarks.availability.peak.point import average, compare_status, find_recovery_s
+from benchmarks.availability.peak.workloads import Counters, Workload
+
+ROOT = Path(__file__).parents[2]
+
+
+def tick(number, due=100, late=0, crowded=0, answered=0, prompt=0):
+    return Tick(due, late, crowded, answered, {}, {str(number): prompt}, number / 10, number / 20, 0)
+
+
+def status(takeovers=0, member="a"):
+    return {"members": [{"id": member, "report": {"counters": {"group_takeovers": takeovers}}}]}
+
+
+def test_requests_that_were_not_sent_do_not_count_as_offered():
+    rates = average([tick(number, late=30, crowded=20, answered=10) for number in range(11)])
+    assert (rates.sent_per_s, rates.answered_per_s, rates.answered_per_cpu_s) == (500, 100, 200)
+
+
+@pytest.mark.parametrize(
+    ("prompt", "recovery_s"),
+    [
+        ([100] * 10, 0),
+        ([0] * 7 + [100] * 10, 0.7),
+        ([100] * 6 + [0] * 4 + [100] * 10, 1),
+        ([0] * 7 + [100] * 9, None),
+        ([90] * 30, None),
+    ],
+)
+def test_service_is_full_from_the_first_second_in_which_nearly_all_replies_are_prompt(prompt, recovery_s):
+    ticks = [tick(number, prompt=count) for number, count in enumerate([0] * 5 + prompt)]
+    assert find_recovery_s(ticks, first_calm=5) == recovery_s
+
+
+@pytest.mark.parametrize(("value", "is_wrong"), [(2, True), (3, False), (5, False), (6, True)])
+def test_a_counter_must_lie_between_the_acknowledged_and_attempted_increments_of_all_runs(value, is_wrong):
+    counters = Counters(Workload("", "redis", keys=1))
+    counters.add([1], [2])
+    counters.add([2], [3])
+    assert bool(counters.violations([value])) == is_wrong
+
+
+def test_a_fault_excuses_a_takeover_but_not_a_replaced_host():
+    assert not compare_status(status(3), status(3), had_fault=False)
+    assert compare_status(status(3), status(4), had_fault=False)
+    assert not compare_status(status(3), status(4), had_fault=True)
+    assert compare_status(status(), status(member="b"), had_fault=True)
+
+
+@pytest.mark.slow
+@pytest.mark.integration
+@pytest.mark.needs("go")
+@pytest.mark.skipif(sys.platform != "linux", reason="the benchmark pins processes to cores")
+def test_a_short_peak_is_measured_and_plotted_and_breaks_no_guarantee(tmp_path):
+    options = "--workload counters,http-get,python-put --load 2 --timeout-ms 500 --seconds 1 --recovery-max 1 --patient"
+    files = [f"--json={tmp_path}/points.json", f"--plot={tmp_path}/plot.png"]
+    command = [sys.executable, "-m", "benchmarks.availability.goodput", *options.split(), *files]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode in (0, 3), done.stdout + done.stderr  # A busy machine may miss the aims.
+    points = json.loads((tmp_path / "points.json").read_text())["points"]
+    assert len(points) == 3
+    assert all(point["peak"]["sent_per_s"] and sum(point["answered_each_s"]) and point["patient"] for point in points)
+    assert (tmp_path / "plot.png").stat().st_size
