@@ -304,7 +304,7 @@ def _write_changes(session: Session, key: Key, changes: list[Change]) -> Operati
 
 
 def _resolve_index_range(size: int, first: int, last: int) -> range:
-    begin = max(0, first + size if first < 0 else first)
+    begin = min(size, max(0, first + size if first < 0 else first))
     return range(begin, max(begin, min(size, (last + size if last < 0 else last) + 1)))
 
 
