@@ -18,7 +18,7 @@ from quorate.base.limits import MIB, PAGES_KEPT_MS
 from quorate.data import paged_reads, slices
 from quorate.data.keys import Key
 from quorate.data.rights import Need, require
-from quorate.data.session import Failed, Session
+from quorate.data.session import Failed, Session, stop_if_abandoned
 from quorate.dynamo.requests import Collection, GetResult
 from quorate.dynamo.versions.record_types import VersionVector
 from quorate.storage.element_types import Elements, ElementValue
@@ -140,6 +140,8 @@ class _TreeBuild:
             raise Failed(Failure("unavailable", problem))
         if not self._session.connected:
             raise Failed(_CLIENT_DISCONNECTED)
+        if not is_complete:
+            stop_if_abandoned(self._session)
 
 
 async def _read_target(session: Session, key: Key) -> GetResult:

@@ -26,8 +26,8 @@ class Failed(Exception):
 
 
 class Abandoned(CallerError):
-    """A read has stopped because its client has left. As after any `CallerError`, the transactions that shared its
-    batch run again without it."""
+    """Long work has stopped because its client has left, and has changed nothing. As after any `CallerError`, the
+    transactions that shared its batch run again without it."""
 
     def __init__(self) -> None:
-        super().__init__("the read was stopped, because the client closed the connection while it waited")
+        super().__init__("the command was stopped, because the client closed the connection while it waited")

@@ -11,7 +11,7 @@ from quorate.base.errors import CallerError
 from quorate.base.limits import BULK_READ_KEYS_MAX, FAN_OUT_READ_BYTES_MAX, FAN_OUT_REQUESTS_MAX
 from quorate.data.keys import Key
 from quorate.data.rights import Need, require
-from quorate.data.session import Failed, Operation, Session
+from quorate.data.session import Failed, Operation, Session, stop_if_abandoned
 from quorate.dynamo.requests import GetResult
 
 Item = TypeVar("Item")
@@ -67,6 +67,7 @@ class _FanOut:
     """Tracks the running and finished operations of one `for_each`."""
 
     def __init__(self, session: Session, items: Sequence[Any], operation: Callable[[Any], Operation[Any]]) -> None:
+        self._session = session
         self._memory = session.database.memory
         may_wait = session.workspace is None or not (session.in_script or session.workspace.at_leader)
         self._scheduler = session.database.scheduler if may_wait else None
@@ -111,6 +112,8 @@ class _FanOut:
 
     async def _run_operation(self, index: int) -> None:
         try:
+            if index and not index % _OPERATIONS_PER_STEP:
+                stop_if_abandoned(self._session)
             self.results[index] = await self._operation(self._items[index])
             self.succeeded_count += 1
         except (Failed, CallerError) as error:

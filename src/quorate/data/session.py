@@ -171,6 +171,8 @@ class Session:
         """True if the command may stop once no reply can reach its client."""
         self.gave_up: GaveUp = never_gives_up
         """While this returns True, no write begins. It is `presence.gave_up`, except in a step that must finish."""
+        self.is_transaction_abandoned: GaveUp = never_gives_up
+        """In a step of a transaction, `is_write_abandoned` of the session that began the transaction."""
         self.may_use_lease = True
         """False if gets decide a transaction's outcome, and so must not rely on a leader's read lease."""
         self.has_written = False
@@ -258,8 +260,12 @@ class Session:
         return self.presence.may_read if self.only_reads else self.presence.is_served
 
     def is_abandoned(self) -> bool:
-        """True if the command only reads, and its client has left."""
-        return self.only_reads and not self.presence.may_read
+        """True if the client has left, and the command can stop without a trace: it is a read or a transaction."""
+        return not self.presence.may_read if self.only_reads else self.is_transaction_abandoned()
+
+    def is_write_abandoned(self) -> bool:
+        """True if the command has written nothing, and any write that it prepares would be refused."""
+        return not (self.only_reads or self.has_written) and self.gave_up()
 
     def fork(self, workspace: Workspace | None = None) -> Self:
         """Copy this session for a step with a separate outcome, optionally inside a transaction's `workspace`."""
@@ -276,6 +282,10 @@ class Session:
         session.only_reads = self.only_reads
         # A transaction is abandoned as a whole, and never between its commands.
         session.gave_up = self._gave_up_before_writing() if workspace is None else never_gives_up
+        begins_transaction = workspace is not None and self.workspace is None
+        session.is_transaction_abandoned = (
+            self.is_write_abandoned if begins_transaction else self.is_transaction_abandoned
+        )
         session.patience.copy_from(self.patience)
         session.move = self.move
         session.may_use_lease = self.may_use_lease
@@ -342,22 +352,12 @@ class Session:
         else:
             answer = await steps.Wait(partial(self.store.get, request))
             if type(answer) is GetResult and answer.collection is not None and answer.collection.fields_expired_ms:
-                await self._drop_expired_fields(key, by_name)
+                await _drop_expired_fields(self, key, by_name)
                 answer = await steps.Wait(partial(self.store.get, request))
             if type(answer) is Failure:
                 again = partial(_get_without_lease, self.store) if avoids_lease else self.store.get
                 answer = await self.retry(again, request, answer)
         return raise_if_failure(answer)
-
-    async def _drop_expired_fields(self, key: Key, only_some: bool) -> None:
-        """Remove a hash's expired fields. Then a node with a slower clock cannot show them again, and counting the
-        fields need not skip them. A failure is harmless, because reads hide expired fields anyway."""
-        request = PutRequest(*key, changes=(Change(DROP_EXPIRED, HASH),))
-        while self.is_register(key) and self.connected:
-            result: PutResult | Failure = await steps.Wait(partial(self.store.put, request))
-            dropped = 0 if isinstance(result, Failure) else cast(int, result.outcomes[0])
-            if only_some or dropped < EXPIRED_FIELDS_MAX:
-                return
 
     async def get_before_write(self, key: Key) -> GetResult:
         """Read from enough replicas that a write can be based on the result."""
@@ -544,12 +544,31 @@ class Session:
                 scheduler.call_soon(lambda: resume(None))
 
         await steps.Wait(start)
-        if not delay_ms and self.is_abandoned():
-            raise Abandoned
+        if not delay_ms:
+            stop_if_abandoned(self)
 
     def left_ms(self) -> int:
         """Return the milliseconds left of the client's time limit, or 0 if it has set none."""
         return max(1, ceil(self._deadline_ms - self.database.clock.monotonic_ms() - 1e-6)) if self._deadline_ms else 0
+
+
+def stop_if_abandoned(session: Session) -> None:
+    """Raise `Abandoned` if nobody waits for the command. Long work calls this, or `pause`, between its steps."""
+    if session.is_abandoned():
+        if session.workspace is not None:
+            session.workspace.has_stopped_command = True
+        raise Abandoned
+
+
+async def _drop_expired_fields(session: Session, key: Key, only_some: bool) -> None:
+    """Remove a hash's expired fields. Then a node with a slower clock cannot show them again, and counting the
+    fields need not skip them. A failure is harmless, because reads hide expired fields anyway."""
+    request = PutRequest(*key, changes=(Change(DROP_EXPIRED, HASH),))
+    while session.is_register(key) and session.connected:
+        result: PutResult | Failure = await steps.Wait(partial(session.store.put, request))
+        dropped = 0 if isinstance(result, Failure) else cast(int, result.outcomes[0])
+        if only_some or dropped < EXPIRED_FIELDS_MAX:
+            return
 
 
 def put_at_leader(session: Session, request: PutRequest) -> PutResult:

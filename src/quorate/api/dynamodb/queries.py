@@ -14,6 +14,7 @@ from quorate.api.dynamodb.shapes import Shape, one_of, structure, unquoted_viola
 from quorate.base.failure import Code, Failure
 from quorate.base.keyspace import check_tag
 from quorate.base.steps import Divided
+from quorate.data.failures import Abandoned
 from quorate.data.session import Failed
 from quorate.data.tables import indexes, limits, reads
 from quorate.data.tables.errors import TableError, invalid, invalid_parameter
@@ -235,6 +236,8 @@ async def filter_and_project(
                 if fetches and not items[-1].keys() <= entry.keys():
                     meter.read_item(table, item, consistent)
             yield
+            if not call.session.connected:
+                raise Abandoned
 
     await call.session.database.long_steps.run(select())
     return items

@@ -1,4 +1,4 @@
-"""Stops a long read whose client has left. A command that may write is never stopped here.
+"""Stops a long read whose client has left. `Session.is_write_abandoned` decides for a command that may write.
 
 The end of a client's input does not show that: a client that times out sends the same FIN as `nc -N`, which still reads
 its replies. But a closed socket answers data with a reset. So there are three signs:

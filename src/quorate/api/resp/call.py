@@ -144,7 +144,24 @@ class ClientCall(Call):
         self.account = self.server.logins.rights_of(self._login)
 
     def is_abandoned(self) -> bool:
+        if self.is_transaction_abandoned():
+            return True
+        # A command with `sources`, such as SUNIONSTORE, computes its result before it writes, in any kind of bucket.
+        if self.workspace is None and self.is_write_abandoned():
+            command = self._declaration()
+            if command is not None and "sources" in command.traits:
+                return True
         return is_abandoned_read(self._connection, self._pending)
+
+    def is_write_abandoned(self) -> bool:
+        if self.has_written or not self.gave_up():
+            return False
+        command = self._declaration()
+        return command is None or "readonly" not in command.flags
+
+    def _declaration(self) -> Command | None:
+        """The command that is running, or None for EXEC."""
+        return self.server.commands.find(self.command[0]) if self.command else None
 
 
 DataCommand = Callable[[Call, list[bytes]], Operation[bytes]]

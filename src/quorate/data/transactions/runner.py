@@ -16,6 +16,7 @@ from quorate.base.admission.limit import ABANDONED
 from quorate.base.errors import CallerError
 from quorate.base.failure import INTERNAL_ERROR, Failure
 from quorate.data.database import TransactionTooLarge
+from quorate.data.failures import Abandoned
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key, is_same_version, refuse_during_conversion, require_no_conflicts
 from quorate.data.session import Failed, Operation, Session, size_of
@@ -198,6 +199,8 @@ class _Batch:
         self._session.patience.resolve_ms = max([one.session.patience.resolve_ms for one in self._transactions])
         if self._was_shared:
             self._session.gave_up = partial(_have_all_given_up, self._transactions)
+        else:
+            self._session.is_transaction_abandoned = self._transactions[0].session.is_write_abandoned
         self._attempts = Attempts(self._session, self._began_ms, speculates=True)
         try:
             return await self._session.outcome(self._attempt_until_committed())
@@ -429,6 +432,8 @@ class _Batch:
                 continue
             inside = transaction.session.fork(workspace)
             outcomes.append(await inside.outcome(transaction.body(inside)))
+            if workspace.has_stopped_command:  # A MULTI or `redis.pcall` takes that for one command's error.
+                raise Abandoned
         self._last_run_ms = clock.monotonic_ms() - began_ms
         return outcomes
 
