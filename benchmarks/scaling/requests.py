@@ -2,7 +2,7 @@
 
     python -m benchmarks.scaling.requests [--shapes 3x1,3x4,3x16,6x16] [--only SET,GET] [--plot FILE]
 
-A shape is HOSTSxWORKERS. The production nodes run in this process, each on a virtual core (`virtual_cores.py`), with 16
+A shape is HOSTSxWORKERS. The production nodes run in this process, each on a virtual core (`VirtualCores`), with 16
 requests in flight for each node and values of 100 bytes. What idle nodes send and spend is subtracted.
 
 The busiest node limits a cluster. So the speed-up is that node's processor time for a request in the first shape,

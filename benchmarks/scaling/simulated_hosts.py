@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import time
 from collections import Counter
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
@@ -10,7 +11,6 @@ from functools import partial
 from typing import Any
 
 from benchmarks.scaling.hosts import Connection, Shape
-from benchmarks.scaling.virtual_cores import VirtualCores
 from quorate.api.dynamodb import service
 from quorate.api.dynamodb.call import Call
 from quorate.api.resp.server import RespServer
@@ -25,9 +25,11 @@ from quorate_testing.sim.base.layout import CLUSTER_ID, Layout, make_members
 from quorate_testing.sim.base.random_streams import Streams
 from quorate_testing.sim.base.trace import Trace
 from quorate_testing.sim.cluster.cluster import Cluster
+from quorate_testing.sim.machine.cores import VirtualCores
 from quorate_testing.sim.mixed import redis_port
 from quorate_testing.sim.observers.observer import Observer
 
+NOMINAL_CALLBACK_US = 30
 FRAME_US = 15
 """Stands for the kernel and TLS, at each end of a frame, a client's request or a reply."""
 ONE_WAY_MS = 0.05
@@ -51,6 +53,11 @@ class _NoTrace(Trace):
         """Hashing the event would count as a node's work."""
 
 
+def _make_cores(is_timed: bool) -> VirtualCores:
+    """A callback takes its real time, or else a nominal one, so that every run forms the same batches."""
+    return VirtualCores(0, lambda: time.thread_time_ns() / 1000) if is_timed else VirtualCores(NOMINAL_CALLBACK_US)
+
+
 class SimulatedHosts:
     """A new cluster, made as `quorate up` makes one."""
 
@@ -66,7 +73,7 @@ class SimulatedHosts:
     ) -> None:
         """A cluster `beside` another one shares its virtual time."""
         self.shape = shape
-        self._loop = VirtualCores(is_timed) if beside is None else beside._loop
+        self._loop = _make_cores(is_timed) if beside is None else beside._loop
         settings = NodeConfiguration(as_redis=as_redis, conflicts=conflicts)
         members = make_members(shape.members, Layout(workers=(shape.workers,) * shape.hosts))
         self.cluster = Cluster(

@@ -82,7 +82,7 @@ def _print_outcomes(judged: CheckedRuns, summary: Summary, as_json: bool) -> Non
                 if summary.twice:
                     line["difference"] = msgspec.to_builtins(difference)
                 click.echo(json.dumps(line))
-            elif summary.seeds == 1 or not outcome.ok:
+            elif summary.seeds == 1 or not outcome.ok or outcome.figures:
                 print_outcome(outcome, summary.options)
             if difference is not None and not as_json:
                 _show_difference(difference)

@@ -25,6 +25,7 @@ from quorate_testing.sim.base.fault_kinds import ALL_KINDS, KIND_GROUPS, KINDS
 from quorate_testing.sim.base.options import ELEMENT_CLIENTS_MAX, SimOptions
 from quorate_testing.sim.mixed import features as mixed
 from quorate_testing.sim.mutants.registry import ALIASES, mutants
+from quorate_testing.sim.peak import requests as peak
 from quorate_testing.sim.runner.replay import parse_fault_ranges
 from quorate_testing.sim.runner.shrink import RUNS_MAX as SHRINK_RUNS_DEFAULT
 from quorate_testing.sim.runner.transcript import SUBJECTS
@@ -48,11 +49,11 @@ def _parse_fault_kinds(_context: click.Context, _parameter: click.Parameter, tex
 
 
 def _parse_features(_context: click.Context, _parameter: click.Parameter, text: str | None) -> tuple[str, ...]:
-    return _parse_list(text, tuple(dict.fromkeys((*mixed.FEATURES, *transactions.FEATURES))), "feature")
+    return _parse_list(text, tuple(dict.fromkeys((*mixed.FEATURES, *transactions.FEATURES, *peak.KINDS))), "feature")
 
 
 def _check_features(options: SimOptions) -> None:
-    known = {"mixed": mixed.FEATURES, "transactions": transactions.FEATURES}
+    known = {"mixed": mixed.FEATURES, "transactions": transactions.FEATURES, "peak": tuple(peak.KINDS)}
     for feature in options.features:
         if feature not in known.get(options.workload, ()):
             workload = next(name for name, features in known.items() if feature in features)
@@ -100,6 +101,7 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
             "workers",
             "one-fault",
             "spares",
+            "peak",
         ]
     ),
     default="storage",
@@ -110,13 +112,14 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
     "leases: reads at a leader that is cut off or paused. channels: pub/sub while members change. "
     "workers: databases on hosts whose workers join and leave. "
     "one-fault: every reply equals a single Redis's, while one host at a time is faulty. "
-    "spares: the same, while faulty hosts are replaced automatically.",
+    "spares: the same, while faulty hosts are replaced automatically. "
+    "peak: more requests than the nodes can serve, from clients that time out and retry.",
 )
 @click.option(
     "--features",
     callback=_parse_features,
     metavar="A,B,…",
-    help="Parts of `mixed` or `transactions`. By default each seed chooses.",
+    help="Parts of `mixed`, `transactions` or `peak`. By default each seed chooses.",
 )
 @click.option(
     "--level",

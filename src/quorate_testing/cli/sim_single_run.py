@@ -30,6 +30,8 @@ def print_outcome(outcome: Outcome, options: SimOptions) -> None:
     """Print the verdict of one run. A failure includes its violations and the command that replays it."""
     verdict = click.style("ok", fg="green") if outcome.ok else click.style("FAILED", fg="red", bold=True)
     click.echo(f"seed {outcome.seed}: {verdict}  trace {outcome.trace_hash}  durability {outcome.durability}")
+    if outcome.figures:
+        click.echo("  " + ", ".join(f"{name} {value:g}" for name, value in outcome.figures.items()))
     for violation in outcome.violations[:VIOLATIONS_SHOWN]:
         click.echo(f"  {check_name(violation.check)}: {violation.message}")
     if not outcome.ok:

@@ -61,6 +61,7 @@ from quorate_testing.sim.mutants.registry import planted
 from quorate_testing.sim.observers.observer import Observer
 from quorate_testing.sim.one_fault.dead_hosts import SpareSimulation
 from quorate_testing.sim.one_fault.run import OneFaultSimulation
+from quorate_testing.sim.peak.run import PeakSimulation
 from quorate_testing.sim.storage.dispatcher import Keyspace
 from quorate_testing.sim.storage.verdict import RunChecker
 from quorate_testing.sim.storage.workload import Workload
@@ -522,6 +523,7 @@ AnySimulation = (
     | ChannelSimulation
     | WorkerSimulation
     | OneFaultSimulation
+    | PeakSimulation
 )
 SIMULATIONS: dict[str, Callable[[int, SimOptions, Callable[[str], None] | None], AnySimulation]] = {
     "storage": Simulation,
@@ -535,4 +537,5 @@ SIMULATIONS: dict[str, Callable[[int, SimOptions, Callable[[str], None] | None],
     "workers": WorkerSimulation,
     "one-fault": OneFaultSimulation,
     "spares": SpareSimulation,
+    "peak": PeakSimulation,
 }

@@ -59,6 +59,7 @@ class SimOptions(msgspec.Struct, frozen=True):
         "workers",
         "one-fault",
         "spares",
+        "peak",
     ] = "storage"
     """`storage`: plain puts and gets under every fault. `mixed`: all features, judged by the model (`mixed`).
     `transactions`: several keys at once, under every fault (`transactions`). `buckets`: deletes, loads and rollbacks
@@ -66,9 +67,10 @@ class SimOptions(msgspec.Struct, frozen=True):
     (`limits`). `leases`: reads at a leader that is cut off or paused (`leases`). `channels`: pub/sub while members
     change (`channels`). `workers`: databases on hosts whose workers join and leave (`workers`). `one-fault`: every
     reply equals a single Redis's, while one host at a time is faulty (`one_fault`). `spares`: the same, while
-    faulty hosts are replaced automatically."""
+    faulty hosts are replaced automatically. `peak`: more requests than the nodes can serve, from clients that time
+    out and retry (`peak`)."""
     features: tuple[str, ...] = ()
-    """The parts of the mixed or transactions workload to run; empty: the seed chooses."""
+    """The parts of the mixed, transactions or peak workload to run; empty: the seed chooses."""
     level: int = 0
     """The cluster's feature level; 0: the highest."""
     slow_reads: bool = False
@@ -98,6 +100,8 @@ class Outcome(msgspec.Struct, frozen=True):
     """Names of the injected faults, in order. `SimOptions.skipped` accepts these names."""
     pairs: dict[str, int] = {}
     """For each pair of features, the number of keys that used both. Only in the mixed workload."""
+    figures: dict[str, float] = {}
+    """Measurements, such as the goodput. Only in the peak workload."""
 
     @property
     def ok(self) -> bool:

@@ -62,6 +62,8 @@ class Network:
         """Called with (source, target, message) right before a message is handed to its receiver."""
         self.on_sent: Callable[[int, PeerMessage], None] = lambda source, message: None
         """Called with (source, message) when a node sends a message."""
+        self.on_frame: Callable[[int], None] = lambda size_bytes: None
+        """Called when a node sends a frame, and when one receives it."""
 
     def add(self, member: int, distances_ms: Mapping[int, float] | None = None) -> None:
         """Create the links between a new member and all others. `distances_ms` adds a minimum delay to those in other
@@ -163,6 +165,7 @@ class Network:
         return connection.state[source] != CLOSED and not (is_paused or is_blocked)
 
     def transmit(self, connection: Connection, source: int, target: int, frame: bytes) -> None:
+        self.on_frame(len(frame))
         link = self.links[source, target]
         sent_ms = self._transports[source].clock.monotonic_ms()
         if link.blocked:
@@ -204,6 +207,7 @@ class Network:
     ) -> None:
         if connection.state[target] != OPEN:
             return
+        self.on_frame(len(frame))
         self.frames_delivered += 1
         receiver.received[source] = receiver.received.get(source, 0) + 1
         age_ms = connection.record_arrival(target, sent_ms, receiver.clock.monotonic_ms())

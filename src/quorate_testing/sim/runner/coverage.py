@@ -126,6 +126,8 @@ def unreached_states(states: Iterable[str], runs: int, options: SimOptions) -> l
 
 def idle_reason(outcome: Outcome, options: SimOptions) -> str:
     """Return why this run counts as idle, or "" if it does not."""
+    if options.workload == "peak":
+        return "" if outcome.figures.get("overloaded") else "no node was overloaded"
     acknowledged = _sum_counters(ACKNOWLEDGED_COUNTERS, outcome.operations)
     if acknowledged < OPERATIONS_MIN:
         return f"only {acknowledged} operations were acknowledged"
