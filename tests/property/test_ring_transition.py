@@ -14,7 +14,8 @@ from hypothesis import strategies as st
 
 from quorate.base.errors import CallerError
 from quorate.base.members import Member
-from quorate.dynamo.quorum.put_tally import FAIL, SUCCEED, WAIT, JointPutTally, PutTally
+from quorate.dynamo.quorum.put_decision import Need
+from quorate.dynamo.quorum.put_tally import JointPutTally, PutTally
 from quorate.dynamo.ring.claim import claim
 from quorate.dynamo.ring.preference import PreferenceLists
 from quorate.dynamo.ring.schemes import Quorum, sources_awaited
@@ -254,20 +255,22 @@ def test_the_joint_quorum_count_equals_a_brute_force_count(data: st.DataObject) 
 
     events = data.draw(st.lists(st.tuples(st.sampled_from(sorted(asked)), st.booleans()), max_size=12))
     heard: dict[int, bool] = {}
-    decided = WAIT
+    before = Need.PENDING
     for node, acknowledged in events:
         heard.setdefault(node, acknowledged)
-        verdict = tally.on_acknowledged(node) if acknowledged else tally.on_failed(node)
+        (tally.on_acknowledged if acknowledged else tally.on_failed)(node)
         got = counted(lambda other: heard.get(other, False))
         may_get = counted(lambda other: heard.get(other, True))
-        expected = (
-            SUCCEED if min(got) >= needed else FAIL if min(may_get) < needed and False in heard.values() else WAIT
-        )
-        if decided == WAIT:
-            assert verdict == expected or (verdict == WAIT and acknowledged and expected == FAIL)
-            decided = verdict
-        else:
-            assert verdict == WAIT
+        if before is not Need.PENDING:
+            assert tally.quorum is before
+        elif min(got) >= needed:
+            assert tally.quorum is Need.MET
+        elif min(may_get) >= needed:
+            assert tally.quorum is Need.PENDING
+        else:  # A quorum that was impossible from the start is missed at the first failure, or the last answer.
+            is_noticed = False in heard.values() or len(heard) == len(asked)
+            assert tally.quorum is (Need.MISSED if is_noticed else Need.PENDING)
+        before = tally.quorum
     assert sorted(tally.missing()) == sorted(node for node in asked if not heard.get(node, False))
 
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.dynamo.quorum import get_tally, put_tally
+from quorate.dynamo.quorum import get_tally
 from quorate.dynamo.quorum.get_tally import GetTally
+from quorate.dynamo.quorum.put_decision import Need
 from quorate.dynamo.quorum.put_tally import PutTally
 from tests.support.project.sampling import examples
 
@@ -21,19 +22,17 @@ def test_a_put_tally_decides_once_and_agrees_with_the_full_history(
 ) -> None:
     tally = PutTally(needed, REPLICAS[0], REPLICAS[1:])
     first: dict[int, bool] = {}
-    verdicts = []
     for member, acknowledged in history:
-        verdicts.append(tally.on_acknowledged(member) if acknowledged else tally.on_failed(member))
+        (tally.on_acknowledged if acknowledged else tally.on_failed)(member)
         if member in REPLICAS:
             first.setdefault(member, acknowledged)
         acks = sum(first.values())
         fails = len(first) - acks
-        expected = put_tally.SUCCEED if acks >= needed else put_tally.FAIL if fails > 5 - needed else put_tally.WAIT
-        assert sum(verdict != put_tally.WAIT for verdict in verdicts) == (expected != put_tally.WAIT)
+        assert tally.quorum is (Need.MET if acks >= needed else Need.MISSED if fails > 5 - needed else Need.PENDING)
         assert tally.acknowledged == acks
         assert sorted(tally.missing()) == [m for m in REPLICAS if not first.get(m, False)]
-    decided = [verdict for verdict in verdicts if verdict != put_tally.WAIT]
-    assert tally.on_deadline() == (put_tally.WAIT if decided else put_tally.FAIL)
+    tally.on_deadline([])
+    assert tally.quorum is (Need.MET if sum(first.values()) >= needed else Need.MISSED)
 
 
 answers = st.lists(

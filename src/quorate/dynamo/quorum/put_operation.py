@@ -1,4 +1,6 @@
-"""A put at its coordinator: store the new record, send it to the other replicas, and reply after W acknowledgements.
+"""A put at its coordinator: store the new record, send it to the other replicas, and count their acknowledgements.
+
+This file has the messages and the timers. `put_decision` decides when the put replies.
 
 Before the local write nothing has happened, so a failure means "not done". After it the value exists and will spread,
 so a failure means "unknown".
@@ -10,6 +12,7 @@ each replica that has not acknowledged has a hint: at a fallback, or else at the
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from enum import Enum, auto
 from typing import ClassVar, Final
 
 from quorate.base.errors import Overloaded, StorageError
@@ -17,8 +20,9 @@ from quorate.base.failure import Failure
 from quorate.base.limits import BYTES_PER_MS_MIN, HINTS_BEHIND_BYTES
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.messages import HintedWrite, Write, WriteReply
+from quorate.dynamo.quorum.put_decision import Need, PutFacts, Step, Verdict, decide
 from quorate.dynamo.quorum.put_plan import PutPlan, next_fallback, plan_record
-from quorate.dynamo.quorum.put_tally import FAIL, SUCCEED, WAIT, JointPutTally, PutTally
+from quorate.dynamo.quorum.put_tally import JointPutTally, PutTally
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
 from quorate.dynamo.requests import PutReply, PutResult
 from quorate.dynamo.ring.view import BucketView, Placement
@@ -28,6 +32,17 @@ from quorate.net.messages import NO_PREVIOUS, PeerMessage, PeerReply, Status
 _OK: Final = int(Status.OK)
 _STALE_RING: Final = int(Status.STALE_RING)
 _OVERLOADED: Final = int(Status.OVERLOADED)
+
+
+class Stage(Enum):
+    RUNNING = auto()
+    """Each event leads to a new verdict."""
+    AWAITS_RESEND = auto()
+    """The attempt was too slow, and a timer will begin the next."""
+    AWAITS_CATCH_UP = auto()
+    """A timer will begin the next attempt. Until then, this one still collects the replicas' reports."""
+    ENDED = auto()
+    """The client has its reply, or gets it from another operation. This one only leaves hints for failed replicas."""
 
 
 class NewRecord:
@@ -46,7 +61,7 @@ class NewRecord:
 
 
 class PutOperation:
-    """A running put. `PutTally` counts acknowledgements, and this class sends the messages and the reply."""
+    """One attempt at a put. Each event updates the `tally`, and then calls `_advance`."""
 
     reply_kinds: ClassVar[tuple[type, ...]] = (WriteReply,)
 
@@ -87,8 +102,7 @@ class PutOperation:
         """True once the record has been sent to the other nodes."""
         self.committed: bool | None = None
         """Whether the local write has become as durable as the bucket requires. None until that is known."""
-        self.waits = False
-        """True while a subclass delays the reply, although W nodes have acknowledged."""
+        self.stage = Stage.RUNNING
         self.successor: PutOperation | None = None
         """The operation that resends this put after a ring change. The outcome of the local write is passed on to
         it."""
@@ -118,8 +132,8 @@ class PutOperation:
             self.sent = self.committed = True
         for member in acknowledged:
             self.tally.on_acknowledged(member)
-        if self.tally.decided:
-            self.parts.load.in_flight -= 1
+        if self.tally.quorum is Need.MET:
+            self._end()
 
     # --- The local write ---
 
@@ -162,7 +176,8 @@ class PutOperation:
         """
         if not written:
             for member in self.tally.awaited.copy():
-                self._apply_verdict(self.tally.on_failed(member))
+                self.tally.on_failed(member)
+                self._advance()
         elif self.body:  # An empty body means that the put has timed out, and has left hints for the replicas.
             self.sent = True
             self._send()
@@ -174,7 +189,11 @@ class PutOperation:
             self.successor.on_earlier_commit(durable)
             return
         own = self.parts.ports.number
-        self._apply_verdict(self._count_copy(own, self.plan.own_replica) if durable else self.tally.on_failed(own))
+        if durable:
+            self._count_copy(own, self.plan.own_replica)
+        else:
+            self.tally.on_failed(own)
+        self._advance()
 
     def on_earlier_commit(self, durable: bool) -> None:
         """Count the local write made before the ring changed, but only if this node is still a replica."""
@@ -182,8 +201,7 @@ class PutOperation:
 
     def refuse(self, failure: Failure) -> None:
         """Fail the put before anything was stored or sent."""
-        self.tally.decided = True
-        self.tally.awaited.clear()
+        self.tally.stop_waiting()
         self._answer(failure, ())
         self._close()
 
@@ -226,11 +244,12 @@ class PutOperation:
 
     def _on_status(self, member: int, status: int, message: PeerReply) -> None:
         if status == _OK:
-            self._apply_verdict(self._count_copy(member, self._replica_of(member)))
+            self._count_copy(member, self._replica_of(member))
+            self._advance()
         elif status == _OVERLOADED:
             # Retries after an overload have a budget. Otherwise the load that one node sheds would overload the next.
             self._on_member_lost(member, self.parts.load.retries.take())
-        elif status == _STALE_RING and not self.tally.decided:
+        elif status == _STALE_RING and self.tally.quorum is Need.PENDING:
             self.parts.rings.when_newer(self.version, self._restart)
         else:
             self._on_member_lost(member)
@@ -239,16 +258,17 @@ class PutOperation:
         """If `member` is a fallback, return the replica that it replaces. Otherwise return `member`."""
         return self.hinted.get(member, member) if self.hinted else member
 
-    def _count_copy(self, member: int, replica: int) -> int:
+    def _count_copy(self, member: int, replica: int) -> None:
         """Count the acknowledgement of `member`, which is `replica` itself or its fallback.
 
         A slow replica and its fallback count only once, because delivering the hint leaves only one copy.
         """
         if self.hinted or self.plan.own_replica != self.parts.ports.number:
             if replica in self.covered:
-                return self.tally.on_failed(member)
+                self.tally.on_failed(member)
+                return
             self.covered.append(replica)
-        return self.tally.on_acknowledged(member)
+        self.tally.on_acknowledged(member)
 
     def on_disconnected(self, member: int) -> None:
         self._on_member_lost(member)
@@ -276,14 +296,13 @@ class PutOperation:
         self.replicas_needing_hints += [self._replica_of(member) for member in slow]
         if not self.sent:
             self.replicas_needing_hints += self.plan.replicas_without_fallback
-        verdict = self.tally.on_deadline()
-        self.tally.awaited.clear()
-        self._apply_verdict(verdict, slow)
+        self.tally.on_deadline(slow)
+        self._advance()
 
     def _on_slow(self, slow: list[int], left_ms: float) -> None:
         """Ask fallbacks in place of the `slow` replicas, and set the timer for the deadline."""
         for member in slow:
-            if member in self.placement.write_replicas and not self.tally.decided:
+            if member in self.placement.write_replicas and self.tally.quorum is Need.PENDING:
                 self._ask_fallback(member, needs_budget=True)
         self.parts.peers.requests.remind(self.id, left_ms)
 
@@ -296,7 +315,8 @@ class PutOperation:
         replica = self.hinted.pop(member, member)
         if not may_replace or replica == self.parts.ports.number or not self._ask_fallback(replica, member):
             self.replicas_needing_hints.append(replica)
-        self._apply_verdict(self.tally.on_failed(member))
+        self.tally.on_failed(member)
+        self._advance()
 
     def _ask_fallback(self, replica: int, instead_of: int = 0, needs_budget: bool = False) -> bool:
         """Send the record to the next fallback, as a hint for `replica`. Returns False if none was asked."""
@@ -309,7 +329,8 @@ class PutOperation:
             peers, self.placement, replica, list(self.hinted), [*self.tally.awaited, *self.tally.failed, instead_of]
         )
         if not member and self.tally.joint is not None and not peers.usable(replica):
-            self._apply_verdict(self.tally.allow_borrowed_copy(replica))
+            self.tally.allow_borrowed_copy(replica)
+            self._advance()
         if not member or (needs_budget and not self.parts.load.retries.take()):
             return False
         self.parts.ports.count("writes_to_fallbacks")
@@ -337,38 +358,38 @@ class PutOperation:
         except (Overloaded, StorageError):
             parts.ports.count("hints_lost")
 
-    # --- Replying to the client ---
+    # --- Verdicts ---
 
-    def _apply_verdict(self, verdict: int, timed_out: list[int] | None = None) -> None:
-        """Reply if the tally has decided, and close the operation when no node is awaited any more."""
-        if verdict == WAIT and not self.tally.awaited and not self.tally.decided:
-            verdict = (
-                self.tally.on_deadline()
-            )  # Fail now: all nodes have answered, but a ring change has left fewer than w of them.
-        if verdict == SUCCEED or self.waits:
-            self._on_quorum(timed_out is not None)
-        elif verdict == FAIL:
-            if self._will_resend(timed_out is not None):
-                return
-            copies = f"{self.tally.acknowledged} of {self.tally.needed}"
-            text = f"only {copies} replicas acknowledged the write, so it may or may not take effect"
-            missing = [*self.tally.missing(), *(timed_out or ())]
-            self._answer(self.parts.peers.failure("unknown", text, missing), missing)
-        if not self.tally.awaited and not self.waits:
+    def _advance(self) -> None:
+        """Take the put's next step. Close the operation once it has ended, and awaits no node."""
+        if self.stage is Stage.RUNNING:
+            facts = self._gather_facts()
+            self._carry_out(decide(facts), facts)
+        if self.stage is Stage.ENDED and not self.tally.awaited:
             self._close()
 
-    def _will_resend(self, is_deadline: bool) -> bool:
-        """True if a subclass sends the record again, instead of reporting that too few nodes have acknowledged it."""
-        return False
+    def _gather_facts(self) -> PutFacts:
+        return PutFacts(self.tally.quorum, self.tally.timed_out is not None)
 
-    def _on_quorum(self, is_deadline: bool) -> None:
-        self._answer(self.result, self.tally.awaited)
+    def _carry_out(self, verdict: Verdict, facts: PutFacts) -> None:
+        """Take a step that the paper's put has: reply, end as unknown, or wait."""
+        tally = self.tally
+        if verdict.step is Step.REPLY:
+            self._answer(self.result, tally.awaited)
+        elif verdict.step is Step.UNKNOWN:
+            text = verdict.reason.format(stored=tally.acknowledged, needed=tally.needed)
+            missing = tally.missing() if facts.quorum is Need.MISSED else tally.failed
+            self._answer(self.parts.peers.failure("unknown", text, missing), facts.expected or tally.missing())
+
+    def _end(self) -> None:
+        self.stage = Stage.ENDED
+        self.parts.load.in_flight -= 1
 
     def _answer(self, result: PutResult | Failure, awaited: Sequence[int]) -> None:
         """Record the put's latency and outcome, and reply to the client."""
         load = self.parts.load
         weight = self.outcomes.weight
-        load.in_flight -= 1
+        self._end()
         if weight:
             now_ms = self.parts.ports.clock.monotonic_ms()
             latency_ms = now_ms - self.outcomes.started_ms
@@ -392,20 +413,20 @@ class PutOperation:
         """Return the time that is left until the put's deadline."""
         return int(self.timeout_ms - (self.parts.ports.clock.monotonic_ms() - self.outcomes.started_ms))
 
-    # --- A change of the ring ---
+    # --- The next attempt ---
 
     def _restart(self) -> None:
         """Send the same record to the replicas of the new ring. Acknowledgements under the old ring do not count."""
-        if not self.tally.decided:
+        if self.tally.quorum is Need.PENDING:
             self._send_again()
 
     def _send_again(self) -> None:
+        """End this attempt and begin the next, unless the record has yet to be sent, or no time is left."""
         parts = self.parts
         left_ms = self._left_ms()
         if not self.sent or not self.body or left_ms <= 0:
             return
-        self.tally.on_deadline()  # Mark this attempt as decided, so that late replies cannot answer the client.
-        self.tally.awaited.clear()
+        self.tally.stop_waiting()
         self.replicas_needing_hints.clear()
         bucket = parts.view.bucket_of(self.key)
         if failure := self._why_no_restart(bucket):
@@ -414,11 +435,11 @@ class PutOperation:
             return
         placement = bucket.placement_of(self.key)
         record = NewRecord(bucket, placement, self.key, self.body, NO_PREVIOUS)
-        parts.load.in_flight -= 1
         parts.ports.count("requests_begun_again")
         self._close()
         plan = plan_record(parts.peers, placement, self.plan.strict, placement.stores)
         successor = self._new_attempt(record, plan, bucket.w_after_restart(self.tally.needed, self.bucket), left_ms)
+        self._end()
         successor.on_written(True)
         if self.committed is None:
             self.successor = successor

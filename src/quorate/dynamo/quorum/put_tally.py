@@ -1,7 +1,7 @@
-"""Counts the acknowledgements of a put, and decides whether it has succeeded (SOSP 2007, §4.5).
+"""Counts the acknowledgements of a put (SOSP 2007, §4.5).
 
-A put succeeds when W nodes have acknowledged it, and fails as soon as that has become impossible. Acknowledgements are
-counted by member, so a duplicated message does not count twice.
+The quorum is met when W nodes have acknowledged the put, and missed as soon as that has become impossible. Either is
+final. Acknowledgements are counted by member, so a duplicated message does not count twice.
 
 While a partition moves, it has two *sides*: its old and its new replicas. The put then needs W on each. A fallback
 counts for the sides of the replica that it stands in for.
@@ -14,17 +14,14 @@ distinct nodes, and the unreachable replicas get hints. A strict put, which allo
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Final
 
-WAIT: Final = 0
-SUCCEED: Final = 1
-FAIL: Final = 2
+from quorate.dynamo.quorum.put_decision import Need
 
 
 class PutTally:
     """The acknowledgements of one put. `awaited` lists the nodes yet to answer, including the coordinator."""
 
-    __slots__ = ("acknowledged", "awaited", "decided", "failed", "joint", "needed")
+    __slots__ = ("acknowledged", "awaited", "failed", "joint", "needed", "quorum", "timed_out")
 
     def __init__(self, needed: int, coordinator: int, others: tuple[int, ...]) -> None:
         assert needed >= 1
@@ -35,36 +32,36 @@ class PutTally:
         """The number of nodes that have stored the put."""
         self.failed: list[int] = []
         """The nodes that have refused the put, or cannot be reached."""
-        self.decided = False
-        """True once the put has succeeded or failed."""
+        self.timed_out: list[int] | None = None
+        """The other nodes that had not answered at the deadline. None before it."""
+        self.quorum = Need.PENDING
         self.joint: JointPutTally | None = None
         """Counts the old and the new replicas separately while a ring change moves the partition. Otherwise None."""
 
-    def on_acknowledged(self, member: int) -> int:
-        """Count the acknowledgement of `member`. Returns SUCCEED if it completes the write quorum."""
+    def on_acknowledged(self, member: int) -> None:
         if member not in self.awaited:
-            return WAIT
+            return
         self.awaited.remove(member)
         self.acknowledged += 1
         if self.joint is not None:
             self.joint.covered.append(self.joint.replica_of[member])
-            return self._joint_verdict(self.joint)
-        if self.acknowledged == self.needed and not self.decided:
-            self.decided = True
-            return SUCCEED
-        return WAIT
+        if self.acknowledged >= self.needed if self.joint is None else self.joint.suffice(()):
+            self._settle(Need.MET)
+        elif not self.awaited:  # A ring change has left fewer than W nodes to ask.
+            self._settle(Need.MISSED)
 
-    def on_failed(self, member: int) -> int:
-        """Note that `member` has refused or cannot be reached. Returns FAIL if W has become impossible."""
+    def on_failed(self, member: int) -> None:
+        """Note that `member` has refused or cannot be reached."""
         if member not in self.awaited:
-            return WAIT
+            return
         self.awaited.remove(member)
         self.failed.append(member)
         if self.joint is not None:
             is_possible = self.joint.suffice(self.awaited)
         else:
             is_possible = self.acknowledged + len(self.awaited) >= self.needed
-        return WAIT if is_possible else self.on_deadline()
+        if not is_possible or not self.awaited:
+            self._settle(Need.MISSED)
 
     def await_also(self, member: int, replica: int) -> None:
         """Also await `member`, which was asked as the fallback of `replica`."""
@@ -73,32 +70,32 @@ class PutTally:
         if self.joint is not None:
             self.joint.replica_of[member] = replica
 
-    def allow_borrowed_copy(self, replica: int) -> int:
+    def allow_borrowed_copy(self, replica: int) -> None:
         """Note that `replica` is unreachable and has no fallback.
 
         During a ring change, its side (the old or the new replicas) may then count one copy on the other side instead.
         """
-        if self.joint is None or replica in self.joint.gone:
-            return WAIT
-        self.joint.gone.append(replica)
-        return self._joint_verdict(self.joint)
+        if self.joint is not None and replica not in self.joint.gone:
+            self.joint.gone.append(replica)
+            if self.joint.suffice(()):
+                self._settle(Need.MET)
 
-    def _joint_verdict(self, joint: JointPutTally) -> int:
-        if self.decided or not joint.suffice(()):
-            return WAIT
-        self.decided = True
-        return SUCCEED
+    def on_deadline(self, slow: list[int]) -> None:
+        self.timed_out = slow
+        self.stop_waiting()
 
-    def on_deadline(self) -> int:
-        """Handle the put's timeout. Returns FAIL, unless the put has already succeeded or failed."""
-        if self.decided:
-            return WAIT
-        self.decided = True
-        return FAIL
+    def stop_waiting(self) -> None:
+        """Count no further answers."""
+        self.awaited.clear()
+        self._settle(Need.MISSED)
+
+    def _settle(self, quorum: Need) -> None:
+        if self.quorum is Need.PENDING:
+            self.quorum = quorum
 
     def missing(self) -> list[int]:
         """The nodes that have not acknowledged, for the error message."""
-        return self.failed + self.awaited
+        return self.failed + self.awaited + (self.timed_out or [])
 
 
 class JointPutTally:

@@ -8,8 +8,9 @@ from typing import Any
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum import quorum_put
 from quorate.dynamo.quorum.forward import ForwardTarget
+from quorate.dynamo.quorum.put_decision import TOO_FEW_COPIES, Need
 from quorate.dynamo.quorum.put_operation import PutOperation
-from quorate.dynamo.quorum.put_tally import FAIL, WAIT, JointPutTally
+from quorate.dynamo.quorum.put_tally import JointPutTally
 from quorate.dynamo.quorum.replica import Replica
 from quorate.dynamo.store.records import RecordStore
 from quorate.net.messages import Status
@@ -97,7 +98,7 @@ def a_fallback_counts_beside_its_home(patches: Patches) -> None:
 )
 def an_acknowledgement_that_comes_twice_counts_twice(patches: Patches) -> None:
     def on_reply(self: Any, member: int, message: Any) -> None:
-        if message.status == Status.OK and member not in self.tally.awaited and not self.tally.decided:
+        if message.status == Status.OK and member not in self.tally.awaited and self.tally.quorum is Need.PENDING:
             self.tally.awaited.append(member)
             self.covered.clear()
         genuine(self, member, message)
@@ -107,13 +108,13 @@ def an_acknowledgement_that_comes_twice_counts_twice(patches: Patches) -> None:
 
 @mutant("A put that may have been done is reported as not done.", (Check.FAILED_WRITE,))
 def unknown_is_called_not_done(patches: Patches) -> None:
-    def settle(self: Any, verdict: int, silent: Any = None) -> None:
-        if verdict == FAIL:
-            self.reply(self.parts.peers.failure("unavailable", "not done", []))
-            verdict = WAIT
-        genuine(self, verdict, silent)
+    def carry_out(self: Any, verdict: Any, facts: Any) -> None:
+        if verdict is TOO_FEW_COPIES:
+            self._answer(self.parts.peers.failure("unavailable", "not done", []), ())
+        else:
+            genuine(self, verdict, facts)
 
-    genuine = patches.replace(PutOperation, "_apply_verdict", settle)
+    genuine = patches.replace(PutOperation, "_carry_out", carry_out)
 
 
 @mutant("The time limits of requests are ignored.", ("reply",))
@@ -125,7 +126,7 @@ def nobody_looks_at_the_clock(patches: Patches) -> None:
 def answers_come_twice(patches: Patches) -> None:
     def on_committed(self: Any, durable: bool) -> None:
         genuine(self, durable)
-        if self.tally.decided:
+        if self.tally.quorum is not Need.PENDING:
             self.reply(self.result)
 
     genuine = patches.replace(PutOperation, "on_committed", on_committed)

@@ -10,7 +10,8 @@ import pytest
 
 from quorate.base.errors import CallerError
 from quorate.base.members import Departed, Member
-from quorate.dynamo.quorum.put_tally import FAIL, SUCCEED, WAIT, JointPutTally, PutTally
+from quorate.dynamo.quorum.put_decision import Need
+from quorate.dynamo.quorum.put_tally import JointPutTally, PutTally
 from quorate.dynamo.ring.schemes import Quorum, sources_awaited
 from quorate.dynamo.ring.transition import Stage, StagedRing, staged
 from quorate.metadata.placement.create import create_ring
@@ -367,7 +368,7 @@ def joint_tally(sides, asked, gone) -> PutTally:
     return tally
 
 
-def joint_put(strict: bool, dead: tuple[int, ...]) -> int:
+def joint_put(strict: bool, dead: tuple[int, ...]) -> Need:
     """Return the verdict of a put in stage READ_OLD while replicas change from {1, 2, 3} to {4, 1, 2}. Node 5 is the
     fallback."""
     placed = JointPlacements(ring_chain((1, 2, 3, 5), (4, 1, 2, 5))[1]).of(0, 3)
@@ -377,33 +378,36 @@ def joint_put(strict: bool, dead: tuple[int, ...]) -> int:
     if gone and not strict:
         asked[5] = gone[-1]
     tally = joint_tally(placed.sides, asked, ())
-    verdicts = [tally.on_failed(node) if node in dead else tally.on_acknowledged(node) for node in asked]
-    return next((verdict for verdict in verdicts if verdict != WAIT), WAIT)
+    for node in asked:
+        (tally.on_failed if node in dead else tally.on_acknowledged)(node)
+    return tally.quorum
 
 
-def joint_put_of_four(dead: tuple[int, ...]) -> int:
+def joint_put_of_four(dead: tuple[int, ...]) -> Need:
     """Return the verdict of such a put among four nodes that are all replicas. The `dead` ones are known to be down."""
     placed = JointPlacements(ring_chain((1, 2, 3), (4, 1, 2))[1]).of(0, 3)
     assert placed.fallbacks == ()
     tally = joint_tally(placed.sides, {home: home for home in placed.write_replicas if home not in dead}, dead)
     if not tally.joint.suffice(tally.awaited):
-        return FAIL
-    return max(tally.on_acknowledged(node) for node in list(tally.awaited))
+        return Need.MISSED
+    for node in list(tally.awaited):
+        tally.on_acknowledged(node)
+    return tally.quorum
 
 
 def test_writes_continue_if_the_joining_node_dies() -> None:
     """This reproduces the fault of scylladb#4488."""
     for strict in (True, False):
-        assert joint_put(strict, dead=()) == SUCCEED
-        assert joint_put(strict, dead=(4,)) == SUCCEED
-        assert joint_put(strict, dead=(3,)) == SUCCEED
-        assert joint_put(strict, dead=(3, 4)) == SUCCEED
-    assert joint_put(False, dead=(1, 4)) == SUCCEED, "a fallback of the joiner counts for its side"
-    assert joint_put(True, dead=(1, 4)) == FAIL, "what a strict bucket gives up until the plan is aborted"
+        assert joint_put(strict, dead=()) is Need.MET
+        assert joint_put(strict, dead=(4,)) is Need.MET
+        assert joint_put(strict, dead=(3,)) is Need.MET
+        assert joint_put(strict, dead=(3, 4)) is Need.MET
+    assert joint_put(False, dead=(1, 4)) is Need.MET, "a fallback of the joiner counts for its side"
+    assert joint_put(True, dead=(1, 4)) is Need.MISSED, "what a strict bucket gives up until the plan is aborted"
     for dead in ((1, 4), (2, 4), (1, 3), (1,), (4,)):
-        assert joint_put_of_four(dead) == SUCCEED, "where no fallback is left, a side borrows from the other"
-    assert joint_put_of_four((1, 2)) == SUCCEED, "two nodes hold it"
-    assert joint_put_of_four((1, 2, 3)) == FAIL
+        assert joint_put_of_four(dead) is Need.MET, "where no fallback is left, a side borrows from the other"
+    assert joint_put_of_four((1, 2)) is Need.MET, "two nodes hold it"
+    assert joint_put_of_four((1, 2, 3)) is Need.MISSED
     joint = ring_chain((1, 2, 3, 5), (4, 1, 2, 5))[1]
     waiting = may_advance(JointPlacements(joint), dict.fromkeys((1, 2, 3, 5), 2), {}, [DEFAULT_QUORUM])
     assert waiting is not None and waiting.members == (4,), "no stage comes that would read the dead joiner"

@@ -22,11 +22,12 @@ from quorate.base.steps import Wait
 from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.quorum.messages import Read, ReadReply
 from quorate.dynamo.quorum.put_batches import BatchedPut, PutBatch
-from quorate.dynamo.quorum.put_operation import PutOperation
+from quorate.dynamo.quorum.put_operation import PutOperation, Stage
 from quorate.dynamo.write_flags import FLAG_CHANGES_ELEMENTS, FLAG_REPLACES_ALL
 from quorate.net.dispatch import Handler
 from quorate.net.messages import Status
-from quorate.node.available.merging.put import ElementPut
+from quorate.node.available.merging.put import ElementRound
+from quorate.node.available.plain.put import ExtendedPut
 from quorate.node.common.context import NodeContext
 from quorate.values.crdt.messages import ReadAfterPuts
 
@@ -62,7 +63,7 @@ def _puts_in_first_round(node: NodeContext, key: bytes) -> list[PutOperation | B
     puts: list[PutOperation | BatchedPut] = []
     for one in node.peers.requests.pending.values():
         if isinstance(one, PutOperation):
-            if one.key == key and (one.waits or not one.tally.decided):
+            if one.key == key and one.stage is not Stage.ENDED:
                 puts.append(one)
         elif isinstance(one, PutBatch):
             waiting = [put for put in one.requests if put.is_waiting and put.job.key == key]
@@ -85,8 +86,8 @@ def _after_own_puts(node: NodeContext, key: bytes, limit_ms: int, then: Callable
     for put in puts:
         put.reply = _add_watcher(put.reply, partial(end, 1))
         # A put that needs a second round calls `on_conflicts` instead of `reply`, so watch both.
-        if isinstance(put, ElementPut) and put.on_conflicts is not None:
-            put.on_conflicts = _add_watcher(put.on_conflicts, partial(end, 1))
+        if isinstance(put, ExtendedPut) and isinstance(put.second_round, ElementRound):
+            put.second_round.on_conflicts = _add_watcher(put.second_round.on_conflicts, partial(end, 1))
     if puts:
         node.ports.scheduler.call_later(limit_ms, partial(end, left))
     else:

@@ -58,8 +58,9 @@ from quorate.node.available.leases.quorum_lease import (
 )
 from quorate.node.available.merging.open_puts import read_after_open_puts
 from quorate.node.available.merging.pending_write import MISSED_WRITES_TEXT, PendingWrite
-from quorate.node.available.merging.put import ElementPut, new_element_put
+from quorate.node.available.merging.put import ElementRound, new_element_put, report_missed_writes, require_witnesses
 from quorate.node.available.plain.put import (
+    ExtendedPut,
     are_out_of_reach,
     element_coordinator,
     must_wait_for_replicas,
@@ -370,20 +371,19 @@ class ElementOperation(PendingWrite):
             if self._unwitnessed_removals
             else requests
         )
-        put.require_witnesses([] if plan.strict or self._peer_records else witnessed, needed)
+        require_witnesses(put, [] if plan.strict or self._peer_records else witnessed, needed)
         put.start(marker, replaced)
 
-    def _ask_for_missed_writes(self, operation: ElementPut) -> None:
+    def _ask_for_missed_writes(self, operation: ExtendedPut) -> None:
         """Ask the replicas to report any writes that this write has missed. If the coordinator has read the key first,
         only concurrent puts matter, because they may be ordered before this write.
         """
         if not self._is_current:
             operation.uncertain_copies = int(self._node.bootstrap.may_lack_writes(self._key))
+            report_missed_writes(operation, ElementRound(self._on_conflicts, None))
         elif self._uncorrected_write is not None and not self._peer_records and self._is_plain_add_or_assign():
-            self._uncorrected_write.has_read, operation.is_raced = True, self._is_raced
-        else:
-            return
-        operation.report_missed_writes(self._on_conflicts)
+            self._uncorrected_write.has_read = True
+            report_missed_writes(operation, ElementRound(self._on_conflicts, self._is_raced))
 
     def _is_plain_add_or_assign(self) -> bool:
         """True if the write begins with an addition or an assignment, and involves no lease or move."""

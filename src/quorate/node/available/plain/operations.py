@@ -13,7 +13,8 @@ from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Record
-from quorate.node.available.plain.replacing import ReplacingPut
+from quorate.node.available.plain.put import ExtendedPut
+from quorate.node.available.plain.replacing import REPLACING_ROUND
 from quorate.node.common.context import NodeContext
 from quorate.node.common.requests.get import ExtendedGet, result_of, without_expired_in_context
 from quorate.replica.retries.deduplication import attempts_in_doubt
@@ -41,8 +42,9 @@ class PlainOperations(Operations):
     def new_put(
         self, put: Put, record: NewRecord, plan: PutPlan, result: PutResult, outcomes: RequestOutcomes | None
     ) -> PutOperation:
-        operation = ReplacingPut(self._node, record, plan, put.w, put.timeout_ms, result, put.reply, outcomes)
+        operation = ExtendedPut(self._node, record, plan, put.w, put.timeout_ms, result, put.reply, outcomes)
         operation.limits = [put.limit]
+        operation.second_round = REPLACING_ROUND
         return operation
 
     def must_resolve(self, bucket: BucketView, record: Record) -> bool:

@@ -22,12 +22,13 @@ from quorate.dynamo.write_flags import FLAG_KEEPS_ELEMENTS, FLAG_REPLACES_ALL
 from quorate.node.available.leases.requeue import Requeuer
 from quorate.node.available.plain.paged_puts import PagedPuts
 from quorate.node.available.plain.put import (
+    ExtendedPut,
     are_out_of_reach,
     element_coordinator,
     too_few_replicas_failure,
     witnesses_for,
 )
-from quorate.node.available.plain.replacing import PlainPut, ReplacingPut, begin_second_round
+from quorate.node.available.plain.replacing import REPLACING_ROUND, PlainPut, begin_second_round
 from quorate.node.available.plain.rewrites import as_element_changes, convert_record, hiding_older
 from quorate.node.available.quorum_put import NodeQuorumPut
 from quorate.node.available.retries import repeat_reads, repeats
@@ -210,8 +211,8 @@ class PlainPath(Path):
         select_in_background(self.node, selection, put.limit.ends_ms, again)
 
     def _send(self, put: PlainPut, plan: PutPlan, found: PreviousRecord, made: PreparedPut) -> None:
-        """Replicate the new record, normally with the paper's put. A `ReplacingPut` is used instead if specific
-        replicas must acknowledge the write, if this node may lack writes, or if the put replaces a collection.
+        """Replicate the new record, normally with the paper's steps, and so perhaps in a batch. It runs alone if
+        specific replicas must acknowledge it, if this node may lack writes, or if it replaces a collection.
         """
         node = self.node
         flags = put.bucket.flags
@@ -225,8 +226,9 @@ class PlainPath(Path):
             return
         record = NewRecord(put.bucket, put.placement, put.key, made.body, made.previous_digest)
         record.flags = flags
-        operation = ReplacingPut(node, record, plan, put.w, put.timeout_ms, made.result, put.reply)
+        operation = ExtendedPut(node, record, plan, put.w, put.timeout_ms, made.result, put.reply)
         operation.limits = [put.limit]
+        operation.second_round = REPLACING_ROUND
         operation.uncertain_copies = int(uncertain)
         operation.witnesses = witnesses
         if replaces_elements:

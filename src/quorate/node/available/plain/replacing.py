@@ -21,7 +21,7 @@ from quorate.dynamo.quorum.routing import OUTDATED_DATA_ERROR
 from quorate.dynamo.requests import PutReply, PutResult
 from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.versions.record import Context, Record, decode_record, encode_record, record_of_peer
-from quorate.node.available.plain.put import ExtendedPut
+from quorate.node.available.plain.put import ExtendedPut, SecondRound
 from quorate.node.available.witnesses import Witnesses
 from quorate.node.common.buckets.live_buckets import BUCKET_REPLACED
 from quorate.node.common.context import NodeContext
@@ -52,31 +52,28 @@ class PlainPut(Put):
         self.witnesses: Witnesses | None = None
 
 
-class ReplacingPut(ExtendedPut):
-    """Replicates a whole value. If replicas report versions that the put should have replaced, it writes again."""
+class ReplacingRound(SecondRound):
+    """The second round of a whole value. It has no state, so all puts share `REPLACING_ROUND`."""
 
-    def _may_repeat(self) -> bool:
-        return True
-
-    def _defer_for_pages(self, member: int, message: Conflict) -> bool:
+    def awaits_pages(self, put: ExtendedPut, member: int, report: Conflict) -> bool:
         """Start fetching the large collection that a replica has reported. Returns False, so that the replica's reply
         counts immediately. Otherwise the put could time out on this replica and use a fallback."""
-        copy = record_of_peer(message.held)
+        copy = record_of_peer(report.held)
         if not copy.elements or not all(isinstance(element.value, Paged) for element in copy.elements):
             raise PeerError("a peer sent an invalid conflict report for a large collection")
-        self.node.storage.pages.fetch(self.key, roots_of(copy.elements), member, lambda fetched: None)
+        put.node.storage.pages.fetch(put.key, roots_of(copy.elements), member, lambda fetched: None)
         return False
 
-    def _begin_second_round(self, body: bytes) -> None:
-        self.node.pressure.when_decided(self.limits, partial(self._prepare_second_round, body))
+    def begin(self, put: ExtendedPut, body: bytes) -> None:
+        put.node.pressure.when_decided(put.limits, partial(self._prepare, put, body))
 
-    def _prepare_second_round(self, body: bytes, is_allowed: bool) -> None:
+    def _prepare(self, put: ExtendedPut, body: bytes, is_allowed: bool) -> None:
         """Begin the second round once this node has the pages of the large collections that the put replaces."""
-        node = self.node
+        node = put.node
         sent = decode_record(body)
-        reported = merge_conflict_reports(sent, [message.others for message in self.conflicts])
-        copies = [decode_record(message.held) for message in self.conflicts if message.held]
-        waiting = [self.reply]
+        reported = merge_conflict_reports(sent, [message.others for message in put.conflicts])
+        copies = [decode_record(message.held) for message in put.conflicts if message.held]
+        waiting = [put.reply]
 
         def fail(text: str) -> None:
             if waiting:
@@ -85,20 +82,23 @@ class ReplacingPut(ExtendedPut):
         def go_on(reset: Record | None) -> None:
             if waiting:
                 first = FirstRound(body, reported, reset)
-                begin_second_round(node, self.key, first, self.tally.needed, limit, self.plan.strict, waiting.pop())
+                begin_second_round(node, put.key, first, put.tally.needed, limit, put.plan.strict, waiting.pop())
 
-        if not (is_allowed and self.limits):
+        if not (is_allowed and put.limits):
             fail(_TIMED_OUT_TEXT)
             return
-        limit = self.limits[0]
+        limit = put.limits[0]
         if not copies:
             go_on(None)
             return
         reset = make_follow_up_record(sent, reported, copies)
         node.ports.scheduler.call_later(max(1, limit.left_ms()), lambda: fail(_TIMED_OUT_TEXT))
-        node.storage.page_merges.fetched(0, self.key, encode_record(reset)).start(
+        node.storage.page_merges.fetched(0, put.key, encode_record(reset)).start(
             lambda fetched: go_on(reset) if fetched else fail(_NOT_FETCHED_TEXT)
         )
+
+
+REPLACING_ROUND: Final = ReplacingRound()
 
 
 def merge_conflict_reports(sent: Record, reports: list[Context]) -> Context:
