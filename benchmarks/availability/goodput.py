@@ -1,8 +1,9 @@
 """Measure how many replies arrive in time when impatient clients offer more than the capacity. It needs Linux and Go.
 
-    python -m benchmarks.availability.goodput --workload set --load 3 --timeout-ms 250
+    python -m benchmarks.availability.goodput --workload set --load 3 --timeout-ms 250 --cores 0.3
     python -m benchmarks.availability.goodput --workload counters --bucket as-redis --workers 2 --tls --patient --kill
-    python -m benchmarks.availability.goodput --stores quorate,redis,etcd --baseline OLD/bin/python --plot goodput.png
+    python -m benchmarks.availability.goodput --stores quorate,redis,etcd --baseline OLD/bin/python \\
+        --capacity-max 400 --plot goodput.png
 
 The capacity is the best rate of up to 256 clients that wait for each reply. Requests then arrive at random times, at a
 multiple of that rate. A client that times out closes its connection, and retries once. After an error, it keeps the
@@ -18,9 +19,9 @@ slow the servers down with --cores or --capacity-max, which need root. Quorate a
 one server. For mget, etcd reads a range. Scripts and the job queue always use a `conflicts=none` bucket.
 
 The exit code is 1 if Quorate breaks a guarantee: each counter lies between its acknowledged and its possible
-increments, no job is lost or repeated, no leader is deposed and no process ends without a fault, no host is replaced,
-and no process grows by over 256 MiB. It is 3 if Quorate only misses an aim: a goodput of 0.8 from twice the capacity,
-and full service within 2 s. The other stores and the baseline do not affect it.
+increments, no job is lost or repeated, no leader is deposed and no process ends without a fault, no host is replaced
+(which needs --spare to be possible), and no process grows by over 256 MiB. It is 3 if Quorate only misses an aim: a
+goodput of 0.8 from twice the capacity, and full service within 2 s. Other stores and the baseline do not affect it.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.availability.peak import report
-from benchmarks.availability.peak.cores import Cores
+from benchmarks.availability.peak.cores import CORES_MIN, Cores
 from benchmarks.availability.peak.crowd import Crowd, build_generator
 from benchmarks.availability.peak.patient import USERS
 from benchmarks.availability.peak.point import Peak, Point, Rates, measure_capacity, measure_peak
@@ -47,6 +48,7 @@ from benchmarks.other_stores.stores import INSTALL_FOLDER, install
 from benchmarks.shared.local_nodes import say
 
 EXIT_BROKEN_GUARANTEE, EXIT_MISSED_AIM = 1, 3
+FIT_TOLERANCE = 0.3
 
 
 def list_of(parse: Callable[[str], Any]) -> Callable[[str], list[Any]]:
@@ -59,8 +61,8 @@ def list_of(parse: Callable[[str], Any]) -> Callable[[str], list[Any]]:
 def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument_group("load").add_argument
-    add("--workload", type=list_of(str), default="set", help=f"some of {','.join(WORKLOADS)}")
-    add("--load", type=list_of(float), default="0.5,1,2,3,5,10", help="multiples of the capacity")
+    add("--workload", type=list_of(str), default="mget", help=f"some of {','.join(WORKLOADS)}")
+    add("--load", type=list_of(float), default="0.5,1,2,4,10", help="multiples of the capacity")
     add("--timeout-ms", type=list_of(int), default="1000", help="time limits of an attempt")
     add("--seconds", type=float, default=3, help="measured part of a peak, which follows two timeouts and a second")
     add("--recovery-max", type=float, default=5, help="seconds to wait for full service")
@@ -72,6 +74,7 @@ def parse_options() -> argparse.Namespace:
     add("--bucket", choices=("siblings", "lww", "none", "as-redis"), default="siblings", help="kind of bucket")
     add("--workers", type=int, default=1, help="workers of each host; clients use the shared ports")
     add("--tls", action="store_true", help="connect to Quorate with TLS")
+    add("--spare", action="store_true", help="add a spare, which replaces a host that is silent for 5 s")
     add("--cores", type=float, help="quota of all servers together, such as 0.25")
     add("--capacity-max", type=float, help="lower each store's quota until its capacity is about this rate")
     add("--stores", type=list_of(str), default="quorate", help=f"some of {','.join(ALL_STORES)}")
@@ -88,8 +91,12 @@ def parse_options() -> argparse.Namespace:
         parser.error(f"unknown workload or store: {', '.join(sorted(unknown))}")
     if not any(store in WORKLOADS[name].stores for store in options.stores for name in options.workload):
         parser.error("none of these stores supports these workloads")
+    if options.spare and options.kill:
+        parser.error("a spare would rightly replace the killed host: choose --spare or --kill")
+    if options.cores is not None and options.cores < CORES_MIN:
+        parser.error(f"--cores must be at least {CORES_MIN}")
     numbers = [*options.load, *options.timeout_ms, options.connections, options.workers]
-    if min(*numbers, options.cores or 1, options.capacity_max or 1) <= 0 or options.seconds < 0.1:
+    if min(*numbers, options.capacity_max or 1) <= 0 or options.seconds < 0.1:
         parser.error("loads, times and limits must be positive")
     options.workload = list(dict.fromkeys(options.workload))
     return options
@@ -147,7 +154,7 @@ def start_servers(store: str, options: argparse.Namespace, folder: Path, stack: 
     if store == "etcd":
         return start_etcd(options.etcd or INSTALL_FOLDER / "etcd", folder, stack, cores)
     python = options.baseline if store == "baseline" else options.python
-    servers = Quorate(python, Layout(options.bucket, options.workers, options.tls), folder, stack, cores)
+    servers = Quorate(python, Layout(options.bucket, options.workers, options.tls, options.spare), folder, stack, cores)
     if store == "quorate" and options.baseline:
         servers.title = "Quorate"  # Its version can be the same as the baseline's.
     for user in [*(USERS if options.patient else ()), *(["crowd"] if options.one_user else ())]:
@@ -174,11 +181,23 @@ def fit_capacity(crowd: Crowd, options: argparse.Namespace, cores: Cores) -> Rat
     """Set the servers' quota, and return their capacity with it."""
     cores.limit(crowd.servers.pids(), options.cores)
     capacity = measure_capacity(crowd, options.seconds / 2)
-    for _ in range(2):
-        if not options.capacity_max or capacity.answered_per_s < 1.3 * options.capacity_max:
-            break
-        cores.limit(crowd.servers.pids(), capacity.server_cores * options.capacity_max / capacity.answered_per_s)
+    wanted = options.capacity_max
+    if not wanted or capacity.answered_per_s < (1 + FIT_TOLERANCE) * wanted:
+        return capacity
+    # Idle servers use processor time too, so the capacity is not proportional to the quota. Interpolate instead.
+    low_cores, low_rate, high_cores, high_rate = 0.0, 0.0, capacity.server_cores, capacity.answered_per_s
+    for _ in range(3):
+        quota = low_cores + (high_cores - low_cores) * (wanted - low_rate) / (high_rate - low_rate)
+        cores.limit(crowd.servers.pids(), max(CORES_MIN, quota))
         capacity = measure_capacity(crowd, options.seconds / 2)
+        if abs(capacity.answered_per_s - wanted) <= FIT_TOLERANCE * wanted:
+            break
+        if quota <= CORES_MIN and capacity.answered_per_s > wanted:
+            break
+        if capacity.answered_per_s < wanted:
+            low_cores, low_rate = quota, capacity.answered_per_s
+        else:
+            high_cores, high_rate = quota, capacity.answered_per_s
     return capacity
 
 

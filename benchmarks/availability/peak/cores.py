@@ -10,6 +10,8 @@ CGROUPS = Path("/sys/fs/cgroup")
 PERIOD_US = 10_000
 """The period of a quota. The kernel's default of 100 ms would stall the servers for longer than some timeouts."""
 QUOTA_US_MIN = 1_000
+CORES_MIN = 0.05
+"""The kernel allows no quota below `QUOTA_US_MIN`, so fewer cores would need long periods, and thus long stalls."""
 
 
 class Cores:
@@ -20,8 +22,6 @@ class Cores:
         half = len(self._all) // 2
         self._of_servers = self._all[half:]
         self.of_generator = self._all[:half] or self._all
-        self.quota: float | None = None
-        """The cores that the servers may use together, if that is limited."""
         self._is_version_1 = (CGROUPS / "cpu" / "cpu.cfs_quota_us").exists()
         self._cgroup = CGROUPS / ("cpu" if self._is_version_1 else "") / f"quorate-goodput-{os.getpid()}"
         os.sched_setaffinity(0, self.of_generator)
@@ -36,7 +36,6 @@ class Cores:
 
     def limit(self, pids: list[int], quota: float | None) -> None:
         """Give these processes a quota of so many cores together, or lift it."""
-        self.quota = quota
         if quota is None and not self._cgroup.exists():
             return
         quota_us = max(QUOTA_US_MIN, round(PERIOD_US * (quota or len(self._all))))

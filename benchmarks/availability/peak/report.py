@@ -128,6 +128,6 @@ def label_panels(panels: Any, shown: list[Point]) -> None:
     panels[2].set_yticks([0, limit_s / 2, limit_s], ["0", f"{limit_s / 2:g}", f"≥ {limit_s:g}"])
     for axes in panels:
         axes.set(xscale="log", xlabel="offered load, multiple of capacity")
-        axes.set_xticks([0.5, 1, 2, 3, 5, 10], ["0.5", "1", "2", "3", "5", "10"])
+        axes.set_xticks([0.5, 1, 2, 4, 10], ["0.5", "1", "2", "4", "10"])
         axes.minorticks_off()
         axes.grid(color="#d8dee4", linewidth=0.6)

@@ -25,6 +25,7 @@ from quorate_testing.processes import NodeProcess
 
 HOSTS = 3
 WAIT_S = 120.0
+AUTO_REPLACE_DELAY = "5s"
 PASSWORD = "only-for-this-benchmark"
 CERTIFICATE_COMMAND = """openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 1
     -subj /CN=benchmark -addext subjectAltName=IP:127.0.0.1"""
@@ -37,6 +38,7 @@ class Layout(NamedTuple):
     """The `conflicts` of the default bucket, or `as-redis`."""
     workers: int
     tls: bool
+    has_spare: bool
 
 
 class Servers:
@@ -90,13 +92,17 @@ class Quorate(Servers):
     def __init__(self, python: str, layout: Layout, folder: Path, stack: ExitStack, cores: Cores) -> None:
         self.python = python
         self._cores = cores
-        base = free_base_port(HOSTS * (layout.workers + 1))
+        base = free_base_port((HOSTS + 1) * (layout.workers + 1))
         shared_ports = [base + 1 + host * (layout.workers + 1) for host in range(HOSTS)]
         ports = [port + (layout.workers == 1) for port in shared_ports]
         super().__init__("quorate", "Quorate", [f"127.0.0.1:{port}" for port in ports], [])
         self.http_addresses = [f"127.0.0.1:{port + 100}" for port in ports]
-        common = [f"--peers={','.join(f'127.0.0.1:{port + 201}' for port in shared_ports)}"]
-        common.append("--as-redis" if layout.bucket == "as-redis" else f"--conflicts={layout.bucket}")
+        peers = ",".join(f"127.0.0.1:{port + 201}" for port in shared_ports)
+        founder = [f"--peers={peers}", "--as-redis" if layout.bucket == "as-redis" else f"--conflicts={layout.bucket}"]
+        roles = dict.fromkeys(shared_ports, founder)
+        if layout.has_spare:
+            roles[shared_ports[-1] + layout.workers + 1] = [f"--join={peers}", "--spare"]
+        common = []
         if layout.tls:
             self.certificate, key = str(folder / "node.pem"), str(folder / "node.key")
             command = [*CERTIFICATE_COMMAND.split(), "-out", self.certificate, "-keyout", key]
@@ -104,18 +110,21 @@ class Quorate(Servers):
             common += [f"--tls-certificate={self.certificate}", f"--tls-key={key}"]
         environment = {**os.environ, "QUORATE_SECRET": secrets.token_hex(32)}
         self._hosts = []
-        for number, port in enumerate(shared_ports, 1):
+        for number, (port, role) in enumerate(roles.items(), 1):
             name = f"h{number}"
             options = [f"--name={name}", f"--host={name}", f"--data={folder / name}", *listeners(port, layout.workers)]
-            command = [python, "-m", "quorate.cli.main", "start", *options, *common]
+            command = [python, "-m", "quorate.cli.main", "start", *options, *role, *common]
             self._hosts.append(NodeProcess(command, folder / f"{name}.log", environment, WAIT_S))
-        for host in range(HOSTS):
+        for host in range(len(self._hosts)):
             stack.callback(self.kill, host)
             self.start(host)
         for host in range(HOSTS):
             self._hosts[host].wait_ready()
         self.title = f"Quorate {self.wait_until_healthy()['members'][0]['report']['version']}"
         self.command("bucket", "set", "strict", "conflicts=none")
+        if layout.has_spare:
+            self._hosts[HOSTS].wait_for("waiting")
+            self.command("auto-replace", AUTO_REPLACE_DELAY)
 
     def start(self, host: int) -> None:
         self._hosts[host].start()
@@ -135,7 +144,7 @@ class Quorate(Servers):
             time.sleep(0.01)
 
     def pids(self) -> list[int]:
-        return [pid for host in range(HOSTS) for pid in self._pids_of(host)]
+        return [pid for host in range(len(self._hosts)) for pid in self._pids_of(host)]
 
     def _pids_of(self, host: int) -> list[int]:
         process = self._hosts[host]

@@ -12,6 +12,8 @@ import (
 	"math"
 	"math/rand/v2"
 	"os"
+	"runtime"
+	"runtime/debug"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -23,7 +25,8 @@ const (
 	// A request that cannot start within lateMax is skipped. That keeps an overloaded generator's timeouts accurate.
 	lateMax = 50 * time.Millisecond
 	// After an error, a client waits for a random time of up to backoffMax.
-	backoffMax = 50 * time.Millisecond
+	backoffMax      = 50 * time.Millisecond
+	warmConnections = 32
 )
 
 var errTimeout = errors.New("timeout")
@@ -61,7 +64,8 @@ type crowd struct {
 	newRequest func() attempt
 	rateBits   atomic.Uint64
 	ended      atomic.Bool
-	inFlight   atomic.Int64
+	due        chan int // Passes the number of a request's tick to an idle client.
+	clients    int
 	running    sync.WaitGroup
 	lock       sync.Mutex
 	current    tick
@@ -69,7 +73,10 @@ type crowd struct {
 
 func main() {
 	log.SetFlags(0)
-	c := crowd{current: newTick()}
+	debug.SetGCPercent(-1) // On a single core, each collection delays the schedule.
+	debug.SetMemoryLimit(1 << 30)
+	runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) + 1) // With one thread, the schedule would wait behind all clients.
+	c := crowd{current: newTick(), due: make(chan int)}
 	if len(os.Args) != 2 || json.Unmarshal([]byte(os.Args[1]), &c.settings) != nil {
 		log.Fatal("expected the settings as one JSON argument")
 	}
@@ -80,6 +87,7 @@ func main() {
 		c.newRequest = newPool(c.settings).requests(newWorkload(c.settings, counts))
 	}
 	go c.readRates()
+	c.warmUp()
 	for range c.Clients {
 		c.running.Go(func() {
 			for !c.ended.Load() {
@@ -88,8 +96,17 @@ func main() {
 		})
 	}
 	c.followSchedule()
+	close(c.due)
 	c.running.Wait()
 	printJSON(counts)
+}
+
+// warmUp opens the connections that an application would already have before a peak.
+func (c *crowd) warmUp() {
+	for range min(warmConnections, c.Connections) {
+		c.running.Go(func() { c.newRequest()(time.Now().Add(10 * time.Second)) })
+	}
+	c.running.Wait()
 }
 
 func (c *crowd) readRates() {
@@ -131,16 +148,23 @@ func (c *crowd) start(tickNumber int, delay time.Duration) {
 	c.lock.Lock()
 	defer c.lock.Unlock()
 	c.current.Due++
-	switch {
-	case delay > lateMax:
+	if delay > lateMax {
 		c.current.Late++
-	case c.inFlight.Load() >= int64(c.Connections):
-		c.current.Crowded++
+		return
+	}
+	select {
+	case c.due <- tickNumber:
 	default:
-		c.inFlight.Add(1)
+		if c.clients == c.Connections {
+			c.current.Crowded++
+			return
+		}
+		c.clients++
 		c.running.Go(func() {
 			c.request(tickNumber)
-			c.inFlight.Add(-1)
+			for number := range c.due { // A new goroutine would have to grow its stack again.
+				c.request(number)
+			}
 		})
 	}
 }

@@ -8,9 +8,9 @@ import (
 	"log"
 	"math/rand/v2"
 	"net"
+	"net/netip"
 	"os"
 	"sync"
-	"syscall"
 	"time"
 )
 
@@ -29,14 +29,14 @@ type exchange func(*connection) error
 
 type connection struct {
 	net.Conn
-	socket    *net.TCPConn
+	socket    socket
 	reader    *bufio.Reader
 	idleSince time.Time
 }
 
 // pool reuses the connection that was used last, or opens one to a random address.
 type pool struct {
-	addresses []string
+	addresses []netip.AddrPort
 	tls       *tls.Config
 	login     exchange
 	readers   sync.Pool
@@ -45,8 +45,16 @@ type pool struct {
 }
 
 func newPool(s settings) *pool {
-	p := &pool{addresses: s.Addresses, login: newLogin(s)}
-	p.readers.New = func() any { return bufio.NewReader(nil) }
+	reserveDescriptors(s.Connections + 100)
+	p := &pool{login: newLogin(s)}
+	for _, address := range s.Addresses {
+		p.addresses = append(p.addresses, netip.MustParseAddrPort(address))
+	}
+	readBytes := 1 << 10
+	if s.Workload == "mget" {
+		readBytes = 32 << 10
+	}
+	p.readers.New = func() any { return bufio.NewReaderSize(nil, readBytes) }
 	if s.Certificate != "" {
 		pem, err := os.ReadFile(s.Certificate)
 		if err != nil {
@@ -104,7 +112,7 @@ func (p *pool) takeIdle() *connection {
 	for len(p.idle) > 0 {
 		c := p.idle[len(p.idle)-1]
 		p.idle = p.idle[:len(p.idle)-1]
-		if time.Since(c.idleSince) < trustedIdleTime || c.isOpen() {
+		if time.Since(c.idleSince) < trustedIdleTime || c.socket.isOpen() {
 			return c
 		}
 		p.close(c)
@@ -113,12 +121,11 @@ func (p *pool) takeIdle() *connection {
 }
 
 func (p *pool) connect(deadline time.Time) (*connection, error) {
-	dialer := net.Dialer{Deadline: deadline, KeepAlive: -1}
-	socket, err := dialer.Dial("tcp4", p.addresses[rand.IntN(len(p.addresses))])
+	socket, err := dial(p.addresses[rand.IntN(len(p.addresses))])
 	if err != nil {
 		return nil, err
 	}
-	c := &connection{Conn: socket, socket: socket.(*net.TCPConn), reader: p.readers.Get().(*bufio.Reader)}
+	c := &connection{Conn: socket, socket: socket, reader: p.readers.Get().(*bufio.Reader)}
 	c.reader.Reset(socket)
 	if p.tls == nil && p.login == nil {
 		return c, nil
@@ -144,14 +151,4 @@ func (p *pool) connect(deadline time.Time) (*connection, error) {
 func (p *pool) close(c *connection) {
 	c.socket.Close()
 	p.readers.Put(c.reader)
-}
-
-func (c *connection) isOpen() (open bool) {
-	if raw, err := c.socket.SyscallConn(); err == nil {
-		raw.Control(func(descriptor uintptr) {
-			_, _, err := syscall.Recvfrom(int(descriptor), make([]byte, 1), syscall.MSG_PEEK|syscall.MSG_DONTWAIT)
-			open = err == syscall.EAGAIN
-		})
-	}
-	return open
 }
