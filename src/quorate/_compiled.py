@@ -57,6 +57,7 @@ CONSTANTS: Final = (
     "quorate/api/resp/tracking.py",
     "quorate/api/resp/traits.py",
     "quorate/base/databases.py",
+    "quorate/base/errors.py",
     "quorate/base/failure.py",
     "quorate/base/feature_level.py",
     "quorate/base/hyperloglog.py",

@@ -7,7 +7,7 @@ A request has three outcomes: done (no error), *not done* (`CallerError`, `Condi
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 
 class QuorateError(Exception):
@@ -16,6 +16,16 @@ class QuorateError(Exception):
 
 class CallerError(QuorateError):
     """The caller's input is wrong; nothing was done, and asking again unchanged will not help."""
+
+
+SIBLING_COUNT_PREFIX: Final = "this key already has"
+SIBLING_BYTES_PREFIX: Final = "this key's siblings would total"
+"""How the refusal of one more sibling begins. It has no error code, so clients recognise it by these words."""
+
+
+def is_sibling_limit(error: QuorateError) -> bool:
+    """True if a put was refused because its key has too many siblings, or too large ones."""
+    return SIBLING_COUNT_PREFIX in str(error) or SIBLING_BYTES_PREFIX in str(error)
 
 
 class WrongType(CallerError):

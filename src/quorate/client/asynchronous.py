@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable, Mapping, Sequence
+from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from time import monotonic
@@ -17,6 +18,7 @@ from quorate.base.errors import (
     Overloaded,
     QuorateError,
     Unavailable,
+    is_sibling_limit,
 )
 from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.client.asynchronous_collections import Counter, Lifetime, Map, Set, SortedSet
@@ -378,9 +380,10 @@ class Bucket(Generic[Written, Read]):
         with the new value, so it should have no side effects. If that goes on for `timeout_ms` (by default a minute),
         `ConditionNotMet` is raised, and nothing is written.
 
-        In other buckets, concurrent updates become siblings, which the next update merges. With last-write-wins, one of
-        them is lost. If too few replicas can be reached to read the key, an update with `merge` in a `siblings` bucket
-        starts from None when the read has timed out, and writes a sibling.
+        In other buckets, concurrent updates become siblings, which the next update merges. If the key has no room for
+        another, an update with `merge` reads again, and calls `change` again. With last-write-wins, one of two
+        concurrent updates is lost. If too few replicas can be reached to read the key, an update with `merge` in a
+        `siblings` bucket starts from None when the read has timed out, and writes a sibling.
 
         The retries within `timeout_ms` count as three `attempts`. If the update was certainly not done by then, each
         further attempt reads again, and has its own `timeout_ms`.
@@ -423,13 +426,20 @@ class Bucket(Generic[Written, Read]):
                 value = change(merged_value(got, merge))
                 try:
                     await self._write_update_result(
-                        key, value, got, commands.kept_ttl(got) if keep_ttl and got else ttl, time
+                        key, value, got, commands.kept_ttl(got) if keep_ttl and got else ttl, time, merge
                     )
                     return value
                 except ConditionNotMet as error:
                     pause_ms = time.pause_ms(monotonic() * 1000, error.got.context)
                     if not pause_ms:
                         raise ConditionNotMet(_ALWAYS_CONFLICTED_ERROR, error.got) from None
+                    await self._calls.sleep(pause_ms / 1000)
+                except CallerError as error:
+                    if merge is None or not is_sibling_limit(error):
+                        raise
+                    pause_ms = time.pause_ms(monotonic() * 1000, got.context)
+                    if not pause_ms:
+                        raise
                     await self._calls.sleep(pause_ms / 1000)
                 except Unavailable:
                     if not time.failed_from_contention(monotonic() * 1000):
@@ -445,7 +455,13 @@ class Bucket(Generic[Written, Read]):
         return found["conflicts"] == "siblings" and not found["strict"] and "becomes" not in found
 
     async def _write_update_result(
-        self, key: Key, value: Any, got: Got, ttl: Seconds | commands.Expiry | None, time: UpdateTime
+        self,
+        key: Key,
+        value: Any,
+        got: Got,
+        ttl: Seconds | commands.Expiry | None,
+        time: UpdateTime,
+        merge: Callable[[Any, Any], Any] | None,
     ) -> None:
         """Write the result of an update. If it times out behind other writes of the key, retry with more time."""
         context = got.context
@@ -463,7 +479,31 @@ class Bucket(Generic[Written, Read]):
                 or (time.renews and await self._has_changed(key, context))
             ):
                 raise
-            await error.retry(max(timeout_ms, CONTENDED_REQUEST_MS))
+            repeat = partial(error.retry, max(timeout_ms, CONTENDED_REQUEST_MS))
+        else:
+            return
+        while True:
+            try:
+                await repeat()
+                return
+            except OutcomeUnknown as error:
+                if merge is None or not is_sibling_limit(error) or not await self._make_room(key, ttl, time, merge):
+                    raise
+
+    async def _make_room(
+        self, key: Key, ttl: Seconds | commands.Expiry | None, time: UpdateTime, merge: Callable[[Any, Any], Any]
+    ) -> bool:
+        """Merge the siblings of `key`, and pause. A write that may have been done cannot begin again with a new read,
+        so its retry needs room for one more sibling. Returns False if the update's time is up."""
+        context = ""
+        with suppress(QuorateError):
+            got = await self.get(key, timeout_ms=time.left_ms(monotonic() * 1000))
+            context = got.context
+            if len(got.siblings) > 1:
+                await self._write_update_result(key, merged_value(got, merge), got, ttl, time, None)
+        pause_ms = time.pause_ms(monotonic() * 1000, context)
+        await self._calls.sleep(pause_ms / 1000)
+        return pause_ms > 0
 
     async def _has_changed(self, key: Key, context: str) -> bool:
         try:

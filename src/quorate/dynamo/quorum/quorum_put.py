@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate.base.errors import CallerError, Overloaded, StorageError
+from quorate.base.errors import SIBLING_BYTES_PREFIX, CallerError, Overloaded, StorageError
 from quorate.base.failure import Failure, error_code
 from quorate.base.limits import RECORD_BYTES_MAX
 from quorate.dynamo.quorum.jobs import Put
@@ -69,7 +69,7 @@ def limit_size(old: Record | None, body: bytes) -> None:
     """
     if len(body) > RECORD_BYTES_MAX and (old is None or len(body) > len(encode_record(old))):
         raise CallerError(
-            f"this key's siblings would total {len(body)} bytes, and the limit is {RECORD_BYTES_MAX}. Get the key, "
+            f"{SIBLING_BYTES_PREFIX} {len(body)} bytes, and the limit is {RECORD_BYTES_MAX}. Get the key, "
             "merge its values, and put the result with that get's context"
         )
 

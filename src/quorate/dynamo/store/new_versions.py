@@ -16,7 +16,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.base.errors import CallerError
+from quorate.base.errors import SIBLING_COUNT_PREFIX, CallerError
 from quorate.base.limits import SIBLINGS_MAX
 from quorate.base.ports import Clock
 from quorate.dynamo.requests import PutResult
@@ -161,6 +161,6 @@ def limit_siblings(old: Record | None, new: Record) -> None:
     count = len(new.siblings)
     if count > SIBLINGS_MAX and (old is None or count > len(old.siblings)):
         raise CallerError(
-            f"this key already has {count - 1} siblings, which is the limit. To replace them, put with the context of "
-            "a get, or without a context"
+            f"{SIBLING_COUNT_PREFIX} {count - 1} siblings, which is the limit. To replace them, put with the context "
+            "of a get, or without a context"
         )
