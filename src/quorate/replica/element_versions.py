@@ -15,7 +15,7 @@ from quorate.values.elements.changes import PATCH, SAVE_STRING, Change
 from quorate.values.expiry.late_extensions import expired_strings_to_keep
 from quorate.values.pages.page_set import PageSet
 from quorate.values.plain.conditional_writes import can_take_earlier_time
-from quorate.values.versions.contexts import context_of
+from quorate.values.versions.contexts import time_of
 from quorate.values.versions.write_rules import WriteRules
 
 
@@ -70,4 +70,4 @@ class ElementVersions:
         expiry."""
         if early_time and can_take_earlier_time(record, early_time, now_ms):
             return early_time
-        return self._node_versions.time_after(context_of(record).time)
+        return self._node_versions.time_after(time_of(record))

@@ -66,6 +66,7 @@ from quorate.values.versions.contexts import (
     context_of,
     join_contexts,
     operations_of,
+    time_of,
     without_unseen_rounds,
 )
 from quorate.values.versions.ended_entries import hash_of_dot, hash_of_operation, retry_time_entry
@@ -137,7 +138,7 @@ def _lost_to_later_timestamp(here: Record, new: Record, told: Context, last_writ
     `new` is `here` without the values that the put must replace, and `told` is what the replicas reported.
     """
     if all(map(is_loser, new.siblings)):
-        return last_write_wins and bool(here.siblings) and told.time < context_of(here).time
+        return last_write_wins and bool(here.siblings) and told.time < time_of(here)
     operations = [one.operation for one in new.siblings if one.operation]
     return any(one in told.ended or hash_of_operation(one) in told.ended for one in operations)
 
@@ -304,7 +305,7 @@ class NodeVersions:
         seen = None if request.context is None else without_unseen_rounds(record, request.context)
         if request.repeated and operation not in done.ended:
             named = replace(done, ended=latest_of((*done.ended, retry_time_entry(self._clock.wall_ms()), operation)))
-            event, marker = self._versions.renumber(named, marker, context_of(record).time, record.clock)
+            event, marker = self._versions.renumber(named, marker, time_of(record), record.clock)
             record = sync(record, Record({done.actor: done.counter, event.actor: event.counter}, [event]))
             done = event
         if seen is None and not record.elements:
@@ -347,7 +348,7 @@ class NodeVersions:
             may_lose = event.time <= told.time or self._view.bucket_of(key).converting
             if may_lose or not set(told.ended).issubset(event.ended) or resets:
                 event = replace(event, operation=own.operation, ended=latest_of(event.ended + told.ended))
-                after = max(event.time, told.time, context_of(here).time)
+                after = max(event.time, told.time, time_of(here))
                 event, marker = self._versions.renumber(event, marker, after, here.clock)
                 seen = replace(seen, clock={**seen.clock, event.actor: event.counter}, time=event.time)
                 elements = with_observed_resets(elements, kept, resets, event.dot, event.time) if resets else elements
@@ -358,7 +359,7 @@ class NodeVersions:
             new = sync(here, Record(seen.clock, [], sent.elements))
             # If the put lost only to a later timestamp, repeating it must keep the elements written since.
             has_lost = _lost_to_later_timestamp(here, new, told, last_write_wins)
-            if has_lost or context_of(here).time <= told.time or not (new.siblings or new.elements):
+            if has_lost or time_of(here) <= told.time or not (new.siblings or new.elements):
                 if not is_taken:
                     return Redo(own, seen, clock_excluding(kept, seen.clock) if kept or has_lost else None)
                 if not _has_replaced_all(here, told):

@@ -25,6 +25,8 @@ _INT_64: Final = 0xD3
 _NEGATIVE_FIXINT: Final = 0xE0
 _STR_8: Final = 0xD9
 _ARRAY_16: Final = 0xDC
+_UINT_64_BYTES: Final = 9
+_MANY_IDS_MIN: Final = 64
 
 
 def uint_at(encoded: bytes, at: i64) -> i64:
@@ -76,13 +78,22 @@ def skip_values(encoded: bytes, at: i64, count: i64) -> i64:
             width: i64 = 1 << (first - _BIN_8)
             at += width + _read_uint(encoded, at, width)
         elif first == _ARRAY_16:
-            count += _read_uint(encoded, at, 2)
-            at += 2
+            items: i64 = _read_uint(encoded, at, 2)
+            skipped: i64 = items if _are_many_ids(encoded, at + 2, items) else 0
+            at += 2 + _UINT_64_BYTES * skipped
+            count += items - skipped
         elif _INT_8 <= first <= _INT_64:
             at += 1 << (first - _INT_8)
         elif _BIN_8 < first < _NEGATIVE_FIXINT:
             return len(encoded)
     return at
+
+
+def _are_many_ids(encoded: bytes, at: i64, count: i64) -> bool:
+    """True if the `count` items at `at` are many, and all have 64 bits, so that one step can skip them."""
+    if count < _MANY_IDS_MIN or encoded[at] != _UINT_64:
+        return False
+    return encoded[at : at + _UINT_64_BYTES * count : _UINT_64_BYTES] == b"\xcf" * count
 
 
 def _read_uint(encoded: bytes, at: i64, width: i64) -> i64:

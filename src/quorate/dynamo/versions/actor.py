@@ -95,11 +95,11 @@ def reusable_actor(marker: Actor, record: Record, seen: VersionVector) -> Actor:
     It is `marker` or a later actor of the same member. The writer's context `seen` must cover all of that actor's
     writes in `record`.
     """
-    obstructed = [s.actor for s in record.siblings if end_of_block(seen.get(s.actor, 0)) < s.counter]
+    obstructed = {s.actor for s in record.siblings if end_of_block(seen.get(s.actor, 0)) < s.counter}
     if record.elements:
-        obstructed += [
+        obstructed |= {
             element.actor for element in record.elements if end_of_block(seen.get(element.actor, 0)) < element.counter
-        ]
+        }
     if marker not in obstructed:
         return marker
     end = (marker >> EPOCH_BITS) + 1 << EPOCH_BITS

@@ -90,10 +90,18 @@ def sync(left: Record, right: Record, choose: SiblingChooser = _greater_sibling)
 def _all_survive(siblings: list[Sibling], other: Record) -> bool:
     """True if `other` has neither overwritten nor changed any of `siblings`."""
     clock = other.clock
-    for sibling in siblings:
-        if covers(clock, sibling.actor, sibling.counter) and sibling not in other.siblings:
+    for sibling in not_among(siblings, other.siblings):  # noqa: SIM110 - as in `version_vectors`
+        if covers(clock, sibling.actor, sibling.counter):
             return False
     return True
+
+
+def not_among(siblings: list[Sibling], others: list[Sibling]) -> list[Sibling]:
+    """The `siblings` that equal none of `others`. The cost is linear in their number."""
+    if len(others) < 2:
+        return [one for one in siblings if one not in others]
+    known = {(one.actor, one.counter): one for one in others}
+    return [one for one in siblings if known.get((one.actor, one.counter)) != one]
 
 
 def _surviving_siblings(left: Record, right: Record, choose: SiblingChooser) -> list[Sibling]:

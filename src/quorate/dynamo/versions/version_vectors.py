@@ -59,5 +59,7 @@ def writes_after(clock: VersionVector, known: VersionVector) -> int:
     """The number of writes that `clock` covers and `known` does not."""
     writes = 0
     for actor, counter in clock.items():
-        writes += max(0, end_of_block(counter) - end_of_block(known.get(actor, 0))) // COUNTERS_PER_PUT
+        seen = known.get(actor, 0)
+        if seen < counter:
+            writes += (end_of_block(counter) - end_of_block(seen)) // COUNTERS_PER_PUT
     return writes

@@ -16,12 +16,14 @@ make every network partition fail the puts in flight.
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import filterfalse
 from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
 from quorate.base.limits import ENDED_MAX, READ_OPERATIONS_MIN
+from quorate.dynamo.versions.dotted_version_vectors import not_among
 from quorate.dynamo.versions.kinds import (
     has_blind_flag,
 )
@@ -30,8 +32,14 @@ from quorate.dynamo.versions.version_vectors import covers, writes_after
 from quorate.replica.retries.messages import DeduplicationEntry
 from quorate.replica.sizes.meter import may_have_siblings
 from quorate.values.versions.algebra import resolve_last_write_wins
-from quorate.values.versions.attempts import has_ended, is_later_attempt, name_of_put, representatives
-from quorate.values.versions.ended_entries import LOSER, hash_of_operation, is_derived, is_time_entry
+from quorate.values.versions.attempts import (
+    ended_operations,
+    ids_by_entry,
+    is_later_attempt,
+    name_of_put,
+    representatives,
+)
+from quorate.values.versions.ended_entries import LOSER, derived_in, hash_of_operation, is_time_entry
 from quorate.values.versions.retention import may_have_dropped
 
 LookUpEntries = Callable[[int], list[DeduplicationEntry]]
@@ -62,19 +70,22 @@ def new_entries(old: Record | None, new: Record) -> list[DeduplicationEntry]:
     An entry uses the full id if `old` has it, because 40-bit names would collide among all the writes to a busy key.
     """
     before = old or _EMPTY_RECORD
-    changed = [one for one in new.siblings if one.ended and one not in before.siblings]
-    if not changed:
+    changed = [one for one in not_among(new.siblings, before.siblings) if one.ended]
+    if not changed or _only_inherits(before, changed):
         return []
     known = {0, LOSER}
     for sibling in before.siblings:
-        known.update([entry for entry in sibling.ended if entry != sibling.operation])
-    ids = {hash_of_operation(one.operation): one.operation for one in before.siblings if one.operation}
+        is_known = sibling.operation in known
+        known.update(sibling.ended)
+        if not is_known:  # A retry lists its own id, which does not mean that it was replaced.
+            known.discard(sibling.operation)
+    ids = ids_by_entry(before.siblings)
+    may_overflow = len(before.siblings) > READ_OPERATIONS_MIN and writes_after(new.clock, before.clock) == 1
     entries: list[DeduplicationEntry] = []
     for sibling in changed:
-        operations = [
-            ids.get(entry, entry) for entry in sibling.ended if entry not in known and not is_time_entry(entry)
-        ]
-        if len(before.siblings) > READ_OPERATIONS_MIN:
+        added = filterfalse(known.__contains__, sibling.ended)
+        operations = [ids.get(entry, entry) for entry in added if not is_time_entry(entry)]
+        if may_overflow:
             operations += _overflowing_replaced_ids(before, new, sibling)
         entries += [
             (one, sibling.actor, sibling.counter, sibling.time) for one in operations if one != sibling.operation
@@ -82,11 +93,19 @@ def new_entries(old: Record | None, new: Record) -> list[DeduplicationEntry]:
     return entries
 
 
+def _only_inherits(old: Record, changed: list[Sibling]) -> bool:
+    """True if one write has taken over the list of the only sibling, and has ended no write."""
+    if len(changed) != 1 or len(old.siblings) != 1:
+        return False
+    replaced = old.siblings[0]
+    return changed[0].ended == replaced.ended and replaced.operation not in replaced.ended
+
+
 def _overflowing_replaced_ids(old: Record, new: Record, write: Sibling) -> list[int]:
-    """The ids of the puts that `write` has read and replaced, or an empty list if they all fit into `write.ended`."""
+    """The ids of the puts that `write` has read and replaced, or an empty list if they all fit into `write.ended`.
+    `new` is `old` plus one write."""
     is_blind = write.kind != TOMBSTONE and has_blind_flag(write.kind) and not write.origin
-    is_next = writes_after(new.clock, old.clock) == 1 and not covers(old.clock, write.actor, write.counter)
-    if is_blind or not is_next or not may_have_dropped(write.ended):
+    if is_blind or not may_have_dropped(write.ended) or covers(old.clock, write.actor, write.counter):
         return []
     standing = {name_of_put(one) for one in new.siblings}
     replaced = [name for name in map(name_of_put, old.siblings) if name not in standing]
@@ -99,15 +118,18 @@ def attempts_in_doubt(record: Record) -> list[Sibling]:
     siblings = record.siblings
     if len(siblings) < 2:
         return []
+    later = [one for one in siblings if is_later_attempt(one)]
+    if not later:
+        return []
     full = {one.operation for one in siblings if may_have_dropped(one.ended)}
-    later = [one for one in siblings if is_later_attempt(one) and len(full) > (one.operation in full)]
-    unlisted = [one for one in later if not has_ended(record, one.operation)]
-    if len(unlisted) == len(later):
+    later = [one for one in later if len(full) > (one.operation in full)]
+    ended = ended_operations(siblings)
+    if not any(one.operation in ended for one in later):
         return later
     # A retry that is listed as replaced still counts if readers can see it. That happens if the only sibling that lists
     # it has lost under last-write-wins.
     shown = {one.operation for one in representatives(siblings)}
-    return [one for one in later if one in unlisted or one.operation in shown]
+    return [one for one in later if one.operation not in ended or one.operation in shown]
 
 
 def may_have_dropped_since(earlier: tuple[int, ...], ended: tuple[int, ...]) -> bool:
@@ -117,7 +139,7 @@ def may_have_dropped_since(earlier: tuple[int, ...], ended: tuple[int, ...]) -> 
     """
     if not may_have_dropped(ended):
         return False
-    room = max(READ_OPERATIONS_MIN, ENDED_MAX - len([one for one in ended if not is_derived(one)]))
+    room = max(READ_OPERATIONS_MIN, ENDED_MAX - len(ended) + len(derived_in(ended)))
     return len(set(ended).difference(earlier)) >= room // 2
 
 

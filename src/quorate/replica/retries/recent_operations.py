@@ -34,7 +34,7 @@ from quorate.replica.sizes.meter import NOT_BARE, OVERWRITE, classify_record
 from quorate.values.plain.operations import AGE_ASSUMED, age_of, has_seen_operation
 from quorate.values.requests import FIRST_ATTEMPT, PutRequest
 from quorate.values.versions.attempts import has_ended
-from quorate.values.versions.contexts import context_of
+from quorate.values.versions.contexts import time_of
 from quorate.values.versions.ended_entries import is_derived
 
 GENERATION_ENTRIES_MAX: Final = 32_768
@@ -217,7 +217,7 @@ class RecentOperations:
         )
         if complete_since_ms == -inf or complete_since_ms < self._clock.monotonic_ms() - age_ms:
             return False
-        return (context_of(record).time >> LOGICAL_BITS) + self._skew_ms >= self._clock.wall_ms() - age_ms
+        return (time_of(record) >> LOGICAL_BITS) + self._skew_ms >= self._clock.wall_ms() - age_ms
 
 
 def may_skip_ids(earlier: tuple[int, ...], later: tuple[int, ...]) -> bool:

@@ -17,7 +17,7 @@ import msgspec
 from quorate.dynamo.versions.aliases import ALIAS_END
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import decode_record
-from quorate.dynamo.versions.record_types import TOMBSTONE
+from quorate.dynamo.versions.record_types import TOMBSTONE, Record
 from quorate.dynamo.versions.version_vectors import COUNTERS_PER_PUT
 from quorate.storage.element_types import Expiry
 from quorate.storage.encoded import FALSE, FIXARRAY, FIXMAP, array_length, first_item, skip_values, uint_at
@@ -110,6 +110,14 @@ def first_sibling_ms(body: bytes) -> i64:
     return uint_at(body, skip_values(body, _siblings_at(body) + 2, _SIBLING_TIME)) >> LOGICAL_BITS
 
 
+def _has_only_lasting_values(record: Record) -> bool:
+    """True if the record has siblings and nothing else, and none is a tombstone or has a TTL."""
+    for sibling in record.siblings:
+        if sibling.expiry_ms or sibling.kind == TOMBSTONE:
+            return False
+    return bool(record.siblings) and not record.elements
+
+
 class Meter:
     """Holds the measures of the record that it has read last. Reusing it saves an allocation for each write.
 
@@ -163,6 +171,9 @@ class Meter:
         try:
             record = decode_record(body)
         except msgspec.DecodeError:
+            return
+        if _has_only_lasting_values(record):
+            self.expiry_ms = NEVER
             return
         self.size_bytes += member_bytes(record)
         epoch = key_epoch_of(record, 0)

@@ -19,10 +19,10 @@ from quorate.values.elements.merge import clock_excluding, unseen_elements
 from quorate.values.expiry.late_extensions import strings_that_fit
 from quorate.values.plain.unread import strings_before, with_unread
 from quorate.values.versions.algebra import deleted_ids, ended_ids, seen_siblings, time_after_all
-from quorate.values.versions.attempts import latest_of
-from quorate.values.versions.contexts import context_of, join_contexts, with_all_attempts
+from quorate.values.versions.attempts import without_old_retries
+from quorate.values.versions.contexts import context_of, join_contexts, time_of, with_all_attempts
 from quorate.values.versions.ended_entries import retry_time_entry
-from quorate.values.versions.retention import entries_still_needed, is_long
+from quorate.values.versions.retention import is_long
 from quorate.values.versions.write_rules import HEALTHY, WriteRules
 
 
@@ -67,7 +67,7 @@ def prepare(
     replaced = seen_siblings(record, context.clock)
     if record is not None and not replaces_all:
         if record.elements:  # The put must be later than the elements too.
-            scope.seen = replace(context, time=max(context.time, context_of(record).time))
+            scope.seen = replace(context, time=max(context.time, time_of(record)))
         if scope.since:
             unread = strings_that_fit(strings_before(record, scope.since), record, len(draft.value), now_ms, rules)
             scope.unread = unread
@@ -78,7 +78,7 @@ def prepare(
         ended = (*ended, retry_time_entry(now_ms), draft.operation)
     draft.ended = ended_ids(replaced, ended)
     if rules is not HEALTHY and is_long(draft.ended):
-        draft.ended = latest_of(entries_still_needed(draft.ended, now_ms, rules))
+        draft.ended = without_old_retries(draft.ended, now_ms, rules)
     if draft.kind == TOMBSTONE:
         draft.deleted = deleted_ids(replaced)
         if draft.expiry_ms and not replaces_all:  # A backdated delete (`values.conversion_rules`).

@@ -37,6 +37,7 @@ from quorate.dynamo.versions.record import (
 from quorate.values.elements.merge import sync_elements, unseen_elements
 from quorate.values.versions.attempts import (
     expiry_rank,
+    ids_by_entry,
     ids_replaced_by,
     is_later_attempt,
     is_retry_of,
@@ -47,7 +48,7 @@ from quorate.values.versions.delete_causes import OVERWRITES
 from quorate.values.versions.ended_entries import is_derived, is_forward_id, is_operation_hash, nothing_deleted_entry
 from quorate.values.versions.expiry_origins import with_latest_expiries
 from quorate.values.versions.losers import as_loser, has_loser, is_loser, without_loser_flag
-from quorate.values.versions.retention import may_have_dropped
+from quorate.values.versions.retention import is_long, may_have_dropped
 
 
 def sync(left: Record, right: Record) -> Record:
@@ -164,6 +165,8 @@ def time_after_all(replaced: list[Sibling], time: int) -> int:
 
 def ended_ids(replaced: list[Sibling], ended: tuple[int, ...]) -> tuple[int, ...]:
     """The `Sibling.ended` of a write that ends the operations in `ended`, and inherits the lists of `replaced`."""
+    if len(replaced) == 1 and replaced[0].ended is ended and is_long(ended):
+        return ended  # For minutes after a failure, each write of a hot key only passes this list on.
     for sibling in replaced:
         # Inherited ids are older, so they come first: a full list drops its first entries.
         ended = sibling.ended + ended
@@ -273,7 +276,7 @@ def _winners(siblings: list[Sibling]) -> list[Sibling]:
     if shown.operation != latest.operation:
         # If the write that replaced the retry has several attempts itself, keep the latest, so that all replicas agree.
         attempts = [one for one in siblings if one is shown or 0 < one.operation == shown.operation]
-        if ender := [one for one in attempts if latest.operation in ids_replaced_by(one, [latest])]:
+        if ender := [one for one in attempts if ids_replaced_by(one, ids_by_entry([latest]))]:
             return [latest, winner(ender)]
     elif latest.operation and latest.operation not in latest.ended:
         return [latest, *[one for one in siblings if is_retry_of(one, latest)]]

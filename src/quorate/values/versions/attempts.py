@@ -36,6 +36,7 @@ from quorate.dynamo.versions.version_vectors import COUNTERS_PER_PUT
 from quorate.values.versions.ended_entries import (
     LOSER,
     as_operation_hashes,
+    derived_in,
     hash_of_dot,
     hash_of_operation,
     is_derived,
@@ -62,34 +63,38 @@ def latest_of(ended: tuple[int, ...]) -> tuple[int, ...]:
     """
     entries = dict.fromkeys(ended)
     entries.pop(LOSER, None)
-    once = tuple(entries)
     latest_retry = 0
-    for one in once:
-        if is_time_entry(one) and one > latest_retry:
-            latest_retry = one
-    if not latest_retry:
-        return _trim_to_usual_length(once)
-    once = tuple([one for one in once if not is_time_entry(one)])
-    short = set(_trim_to_usual_length(once))
-    return (*[one for one in once if one in short or not is_derived(one)][1 - ENDED_CEILING :], latest_retry)
+    names: list[int] = []
+    for one in derived_in(entries):
+        if is_time_entry(one):
+            latest_retry = max(latest_retry, one)
+            del entries[one]
+        else:
+            names.append(one)
+    spared: list[int] = []
+    if len(entries) > ENDED_MAX:
+        spared = [one for one in names if is_operation_hash(one)][-READ_OPERATIONS_MIN:]
+        for one in [one for one in names if one not in spared][: len(entries) - ENDED_MAX]:
+            del entries[one]
+    if latest_retry:
+        return (*tuple(entries)[1 - ENDED_CEILING :], latest_retry)
+    if len(entries) > ENDED_MAX:
+        for one in [one for one in entries if one not in spared][:-ENDED_MAX]:
+            del entries[one]
+    return tuple(entries)
 
 
 def with_needed_retries(sibling: Sibling, now_ms: int, rules: WriteRules) -> Sibling:
     """Drop from `sibling.ended` the ids of old retries that can no longer be in flight (`retention`)."""
     if not is_long(sibling.ended):
         return sibling
-    return replace(sibling, ended=latest_of(entries_still_needed(sibling.ended, now_ms, rules)))
+    return replace(sibling, ended=without_old_retries(sibling.ended, now_ms, rules))
 
 
-def _trim_to_usual_length(once: tuple[int, ...]) -> tuple[int, ...]:
-    if len(once) <= ENDED_MAX:
-        return once
-    derived = [one for one in once if is_derived(one)]
-    spared = [one for one in derived if is_operation_hash(one)][-READ_OPERATIONS_MIN:]
-    dropped = [one for one in derived if one not in spared][: len(once) - ENDED_MAX]
-    gone = {*dropped, *spared}
-    kept = {*[one for one in once if one not in gone][-ENDED_MAX:], *spared}
-    return tuple([one for one in once if one in kept])
+def without_old_retries(ended: tuple[int, ...], now_ms: int, rules: WriteRules) -> tuple[int, ...]:
+    """Shorten a long list by the ids that a new write need not keep (`retention`)."""
+    needed = entries_still_needed(ended, now_ms, rules)
+    return ended if needed is ended else latest_of(needed)
 
 
 def name_of_put(sibling: Sibling) -> int:
@@ -126,11 +131,13 @@ def with_puts_read(record: Record | None, seen: Context, now_ms: int, last_write
     may_have_lost = last_write_wins or any(has_blind_flag(one.kind) or one.kind == TOMBSTONE for one in siblings)
     names: list[int] = []
     lacks_one = False
+    by_dot = {(one.actor, one.counter): one for one in siblings}
     for actor in seen.clock if seen.shown is None else seen.shown:
         counter = seen.clock.get(actor, 0)
-        held = [one for one in siblings if one.actor == actor and one.counter == counter]
-        names += unfinished_puts(held, now_ms, last_write_wins)
-        if counter and not held:
+        held = by_dot.get((actor, counter))
+        if held is not None:
+            names += unfinished_puts([held], now_ms, last_write_wins)
+        elif counter:
             lacks_one = True
             if (may_have_lost or known.get(actor, 0) < counter) and _may_still_be_retried(seen.time, now_ms):
                 names.append(hash_of_dot(actor, counter))
@@ -182,20 +189,26 @@ def _compute_representatives(siblings: list[Sibling]) -> list[Sibling]:
         if sibling.operation and (rival is None or expiry_rank(sibling) >= expiry_rank(rival)):
             chosen[sibling.operation] = sibling
     ends: dict[int, Sibling] = {}
-    if any(sibling.ends for sibling in siblings):
-        hidden: list[Sibling] = []
-        for sibling in sorted(siblings, key=by_time, reverse=True):
-            if sibling.operation in ends:
-                hidden.append(sibling)
-            else:
-                _record_replaced_writes(sibling, siblings, sibling.operation, ends)
-        for sibling in hidden:
-            _record_replaced_writes(sibling, siblings, _find_representative(sibling, chosen, ends).operation, ends)
+    ids = ids_by_entry(siblings) if any(sibling.ends for sibling in siblings) else {}
+    present = set(ids)
+    enders = [sibling for sibling in siblings if not present.isdisjoint(sibling.ends)]
+    if not enders:
+        return [chosen.get(sibling.operation, sibling) for sibling in siblings]
+    hidden: list[Sibling] = []
+    for sibling in sorted(enders, key=by_time, reverse=True):
+        if sibling.operation in ends:
+            hidden.append(sibling)
+        else:
+            _record_replaced_writes(sibling, ids, sibling.operation, ends)
+    for sibling in hidden:
+        _record_replaced_writes(sibling, ids, _find_representative(sibling, chosen, ends).operation, ends)
     return [_find_representative(sibling, chosen, ends) for sibling in siblings]
 
 
-def _record_replaced_writes(ender: Sibling, siblings: list[Sibling], spared: int, ends: dict[int, Sibling]) -> None:
-    ends.update({one: ender for one in ids_replaced_by(ender, siblings) if one != spared and one not in ends})
+def _record_replaced_writes(ender: Sibling, ids: dict[int, int], spared: int, ends: dict[int, Sibling]) -> None:
+    for one in ids_replaced_by(ender, ids):
+        if one != spared and one not in ends:
+            ends[one] = ender
 
 
 def _find_representative(sibling: Sibling, chosen: dict[int, Sibling], ends: dict[int, Sibling]) -> Sibling:
@@ -206,14 +219,25 @@ def _find_representative(sibling: Sibling, chosen: dict[int, Sibling], ends: dic
     return representative
 
 
-def ids_replaced_by(ender: Sibling, siblings: list[Sibling]) -> tuple[int, ...]:
-    """Return the ids of the writes that `ender` has replaced, including writes in `siblings` that it lists by hash."""
-    ends = ender.ends
-    ended = ender.ended
+def ids_by_entry(siblings: list[Sibling]) -> dict[int, int]:
+    """Map each entry that would end one of `siblings` to that sibling's operation id: the id itself, and its hash."""
+    ids: dict[int, int] = {}
     for sibling in siblings:
-        if ended and sibling.operation and hash_of_operation(sibling.operation) in ended:
-            ends += (sibling.operation,)
-    return ends
+        if operation := sibling.operation:
+            ids[operation] = operation
+            ids[hash_of_operation(operation)] = operation
+    return ids
+
+
+def ids_replaced_by(ender: Sibling, ids: dict[int, int]) -> list[int]:
+    """Return the operation ids in `ids` (`ids_by_entry`) whose writes `ender` has replaced."""
+    return [ids[entry] for entry in ender.ends if entry in ids]
+
+
+def ended_operations(siblings: list[Sibling]) -> set[int]:
+    """The operation ids of `siblings` for which `has_ended` holds, found in one pass."""
+    ids = ids_by_entry(siblings)
+    return {one for ender in siblings for one in ids_replaced_by(ender, ids) if one != ender.operation}
 
 
 def has_lost(record: Record, operation: int) -> bool:
@@ -236,9 +260,11 @@ def has_operation(record: Record, operation: int) -> Sibling | None:
 
 def has_ended(record: Record, operation: int) -> bool:
     """True if `record` shows that `operation` was done, and that its value has been replaced since."""
+    name = 0
     for sibling in record.siblings:
-        if sibling.ended and operation and operation != sibling.operation:  # noqa: SIM102 - hash only if needed
-            if hash_of_operation(operation) in sibling.ended:
+        if sibling.ended and operation and operation != sibling.operation:
+            name = name or hash_of_operation(operation)
+            if name in sibling.ended:
                 return True
     return lists_as_ended(record, operation)
 

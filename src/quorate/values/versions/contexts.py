@@ -151,7 +151,7 @@ def context_after(record: Record, seen: VersionVector, own: Sibling | None, key_
             clock[sibling.actor] = before
     if record.elements:
         clock = clock_excluding(unseen_elements(record.elements, seen), clock)
-    return with_shown(Context(clock, context_of(record).time, key_hash, _ids_replaced_by(shown)), shown)
+    return with_shown(Context(clock, time_of(record), key_hash, _ids_replaced_by(shown)), shown)
 
 
 def with_all_attempts(record: Record, seen: Context) -> Context:

@@ -10,7 +10,7 @@ anything else               a client's operation id
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from xxhash import xxh3_64_intdigest
@@ -28,6 +28,9 @@ _TIME_PREFIX: Final = 0x1E_847B_D5A7
 LOSER: Final = _DOT_HASH_PREFIX << _HASH_BITS
 """A sibling is a loser if this is the first entry of its `ended` list. The prefix is reserved, so no client's operation
 id equals it."""
+_HASHES_END: Final = _OPERATION_HASH_PREFIX + 1 << _HASH_BITS
+_TIMES_START: Final = _TIME_PREFIX << _MINUTE_BITS
+_TIMES_END: Final = _TIME_PREFIX + 1 << _MINUTE_BITS
 
 
 def hash_of_dot(actor: Actor, counter: int) -> int:
@@ -49,7 +52,12 @@ def as_operation_hashes(names: list[int]) -> list[int]:
 
 def is_derived(operation: int) -> bool:
     """True if this `ended` entry is a hash or a retry's time (`retention`), and False if it is a client's own id."""
-    return operation >> _HASH_BITS in (_DOT_HASH_PREFIX, _OPERATION_HASH_PREFIX) or is_time_entry(operation)
+    return LOSER <= operation < _HASHES_END or _TIMES_START <= operation < _TIMES_END
+
+
+def derived_in(entries: Iterable[int]) -> list[int]:
+    """Return the `entries` that are not clients' ids. It calls no function for each, because a list may be long."""
+    return [one for one in entries if LOSER <= one < _HASHES_END or _TIMES_START <= one < _TIMES_END]
 
 
 def is_operation_hash(name: int) -> bool:

@@ -56,15 +56,14 @@ def is_full(record: Record | None, rules: WriteRules) -> bool:
 
 
 def entries_still_needed(ended: tuple[int, ...], now_ms: int, rules: WriteRules) -> tuple[int, ...]:
-    """Return the entries of `ended` that a new write must keep. The timestamp of the last retry is dropped once no old
-    attempt can arrive, which lets `attempts.latest_of` shorten the list."""
+    """Return the entries of the long list `ended` that a new write must keep, or the same object if it needs all. The
+    timestamp of the last retry is dropped once no old attempt can arrive, which lets `attempts.latest_of` shorten the
+    list."""
     if _may_be_held_back(rules):
         return ended
-    times = [entry for entry in ended if is_time_entry(entry)]
-    others = [entry for entry in ended if not is_time_entry(entry)]
-    if rules.linear or not times or max(times) + _NOTICED_WITHIN_MINUTES < retry_time_entry(now_ms):
-        return tuple(others)
-    return (*others[-RETRIES_IN_CONTACT_MAX:], max(times))
+    if rules.linear or ended[-1] + _NOTICED_WITHIN_MINUTES < retry_time_entry(now_ms):
+        return tuple([entry for entry in ended if not is_time_entry(entry)])
+    return ended if len(ended) <= RETRIES_IN_CONTACT_MAX + 1 else ended[-1 - RETRIES_IN_CONTACT_MAX :]
 
 
 def _may_be_held_back(rules: WriteRules) -> bool:

@@ -23,7 +23,7 @@ from quorate.replica import new_versions, values
 from quorate.replica.new_versions import NodeVersions
 from quorate.replica.retries import deduplication_store
 from quorate.values.crdt import events
-from quorate.values.plain import drafts, operations, second_round
+from quorate.values.plain import operations, second_round
 from quorate.values.requests import PutRequest
 from quorate.values.versions import algebra, attempts, contexts
 from quorate.values.versions.contexts import context_of
@@ -99,7 +99,7 @@ def a_repeated_operation_is_done_twice(patches: Patches) -> None:
     unseen_because="a node must be cut off between storing a retried write and sending it; a scenario covers it",
 )
 def no_attempt_ends_with_another(patches: Patches) -> None:
-    for module in (algebra, attempts, contexts, drafts, new_versions):
+    for module in (algebra, attempts, contexts, new_versions):
         patches.replace(module, "latest_of", lambda ended: ())
 
 
