@@ -21,6 +21,8 @@ from quorate.base.limits import (
 )
 from quorate.base.options import NodeOptions
 from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.net.waits import together
+from quorate.node.available.combined_writes import IN_FLIGHT_MAX
 from quorate_testing.sim.base.fault_lengths import fault_length_ms
 from quorate_testing.sim.base.founding import new_metadata, with_defaults
 from quorate_testing.sim.base.history import Violation
@@ -30,8 +32,9 @@ from quorate_testing.sim.base.options import Outcome, SimOptions
 from quorate_testing.sim.base.random_streams import SeededRng, Streams
 from quorate_testing.sim.base.trace import KIND_FAULT, KIND_INVOKE, KIND_RESULT, Trace
 from quorate_testing.sim.cluster.cluster import Cluster
+from quorate_testing.sim.cluster.swarm import has_bursts
 from quorate_testing.sim.mixed.operator import Operator, Stuck
-from quorate_testing.sim.mixed.redis_port import UNKNOWN, RedisPorts, Words
+from quorate_testing.sim.mixed.redis_port import UNKNOWN, RedisPorts, Words, to_model_reply
 from quorate_testing.sim.observers.observer import Observer
 from quorate_testing.sim.one_fault.clients import CONFLICTS, FAULTS, SHAPES, STAYS_CUT_OFF_MS, Clients, Exchange, Key
 
@@ -40,6 +43,7 @@ PARTITIONS: Final = 32
 WAIT_LIMIT_MS: Final = 180_000
 _FAULT_COST_MS: Final = 1_000
 _THINKING_MS: Final = 200.0
+_CROWD_SIZE: Final = IN_FLIGHT_MAX + 4
 
 
 class OneFaultSimulation:
@@ -73,6 +77,7 @@ class OneFaultSimulation:
         )
         self._ports = RedisPorts(self.cluster, as_redis)
         self._clients = Clients(self, as_redis)
+        self._has_crowds = has_bursts(streams, options)
         self._faulty: list[int] = []
         self._unreachable: list[int] = []
         """The workers that clients cannot reach, although they run."""
@@ -259,14 +264,31 @@ class OneFaultSimulation:
         )
         was_healthy = number not in self._faulty
         self._note(KIND_INVOKE, f"n{number} ← {' ; '.join([' '.join(words)[:60] for words in pipeline])}")
-        connection = self._ports.connect(number)
-        send = partial(connection.send, [("SELECT", str(database)), *pipeline], timeout_ms=4 * COMMAND_WAIT_MS_MAX)
-        replies = (await steps.Wait[list[Any]](send))[1:]
-        connection.hang_up()
+        if self._has_crowds and len(pipeline) == 1 and pipeline[0][0] in ("SET", "DEL") and rng.chance(0.5):
+            replies = [await self._send_as_crowd(rng, number, database, pipeline[0])]
+        else:
+            replies = await self._exchange(number, database, pipeline)
         if number in self._unreachable:
             replies = [UNKNOWN] * len(pipeline)
         self._note(KIND_RESULT, f"n{number} → {replies!r:.300}")
         return Exchange(f"n{number}", was_healthy and number not in self._faulty, replies)
+
+    async def _exchange(self, number: int, database: int, pipeline: list[Words], delay_ms: float = 0.0) -> list[Any]:
+        connection = self._ports.connect(number)
+        if delay_ms:
+            await self.sleep(delay_ms)
+        send = partial(connection.send, [("SELECT", str(database)), *pipeline], timeout_ms=4 * COMMAND_WAIT_MS_MAX)
+        replies = (await steps.Wait[list[Any]](send))[1:]
+        connection.hang_up()
+        return replies
+
+    async def _send_as_crowd(self, rng: SeededRng, number: int, database: int, words: Words) -> Any:
+        """Send a SET or DEL on many connections, so that the node combines them. Together they act as one command."""
+        spread_ms = rng.choice((0.1, 0.1, 5.0))
+        crowd = [self._exchange(number, database, [words], rng.uniform(0, spread_ms)) for _ in range(_CROWD_SIZE)]
+        replies = [one[0] for one in await together([steps.Wait[list[Any]](partial(steps.run, one)) for one in crowd])]
+        by_outcome = {to_model_reply(words, reply): reply for reply in replies}
+        return next((by_outcome[one] for one in (UNKNOWN, "OK", 1, 0) if one in by_outcome), replies[0])
 
     async def right_reply(self, key: Key, words: Words) -> Any:
         return key.model.reply_to(words)

@@ -15,6 +15,7 @@ from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.operations import Operations
 from quorate.dynamo.requests import GetRequest
 from quorate.net.waits import run
+from quorate.node.available.combined_writes import CombinedWrites
 from quorate.node.available.leases.move_locks import first_region_extra_ms, needs_one_coordinator
 from quorate.node.available.leases.service import Leases
 from quorate.node.available.merging.operation import ElementOperation
@@ -35,6 +36,7 @@ class MergingPath(Path):
     def __init__(self, operations: Operations, admission: Admission, leases: Leases) -> None:
         super().__init__(operations, admission)
         self.leases: Final = leases
+        self._combined: Final = CombinedWrites(self.node)
 
     def _admit(self, put: Put, refusal: Failure | None) -> bool:
         is_new = not put.limit.ends_ms
@@ -67,7 +69,7 @@ class MergingPath(Path):
         request = request_of(put)
         if request.is_requeue and not put.is_routed:
             run(self.leases.requeuer.put(put.key, request), put.reply)
-        else:
+        elif not self._combined.delays(put):
             super()._forward_put(put)
 
     def _new_forward(self, put: Put) -> ForwardOperation:

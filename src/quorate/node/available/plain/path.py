@@ -17,8 +17,9 @@ from quorate.dynamo.quorum.quorum_put import failure_of, limit_size
 from quorate.dynamo.quorum.repeat_policy import RepeatPolicy
 from quorate.dynamo.store.new_versions import PreparedPut
 from quorate.dynamo.store.records import PreviousRecord
-from quorate.dynamo.versions.record import Record, decode_record
+from quorate.dynamo.versions.record import decode_record
 from quorate.dynamo.write_flags import FLAG_KEEPS_ELEMENTS, FLAG_REPLACES_ALL
+from quorate.node.available.combined_writes import CombinedWrites
 from quorate.node.available.leases.requeue import Requeuer
 from quorate.node.available.plain.paged_puts import PagedPuts
 from quorate.node.available.plain.put import (
@@ -29,7 +30,7 @@ from quorate.node.available.plain.put import (
     witnesses_for,
 )
 from quorate.node.available.plain.replacing import REPLACING_ROUND, PlainPut, begin_second_round
-from quorate.node.available.plain.rewrites import as_element_changes, convert_record, hiding_older
+from quorate.node.available.plain.rewrites import as_element_changes, convert_record, hiding_older, holds_elements
 from quorate.node.available.quorum_put import NodeQuorumPut
 from quorate.node.available.retries import repeat_reads, repeats
 from quorate.node.available.retries.forwarded import as_attempt, may_repeat, policy_for, with_delete_count, with_id
@@ -37,7 +38,6 @@ from quorate.node.common.pages.incremental_writes import select_in_background
 from quorate.node.common.requests.admission import Admission, request_of
 from quorate.node.common.requests.path import Path
 from quorate.node.common.requests.rules import rules_for_put
-from quorate.values.elements.elements import has_data_elements
 from quorate.values.pages.selections import LongSelection
 from quorate.values.requests import PutRequest
 
@@ -49,6 +49,7 @@ class PlainPath(Path):
     def __init__(self, operations: Operations, admission: Admission, requeuer: Requeuer) -> None:
         super().__init__(operations, admission)
         self._requeuer: Final = requeuer
+        self._combined: Final = CombinedWrites(self.node)
         self._paged_puts: Final = PagedPuts(self.node.storage)
         self._get_batches: Final = GetBatches(operations)
         self.quorum: Final = NodeQuorumPut(operations, self.node.view)
@@ -74,7 +75,7 @@ class PlainPath(Path):
             # 3. Read the local record.
             found = self.quorum.local_record(put.key, placement, plan)
             # 4. A SET or DEL of a collection moves to the merging path, which orders it with the key's other writes.
-            if plain.first_round is None and _holds_elements(found.record) and _is_set_or_del(request):
+            if plain.first_round is None and holds_elements(found.record) and _is_set_or_del(request):
                 self._move_to_merging_path(put, request)
                 return
             # 5. Add the new version, unless an earlier attempt has.
@@ -113,7 +114,7 @@ class PlainPath(Path):
         request = request_of(put)
         if request.is_requeue and not put.is_routed:
             run(self._requeuer.put(put.key, request), put.reply)
-        else:
+        elif not self._combined.delays(put):
             super()._forward_put(put)
 
     def _repeat_policy(self, put: Put) -> RepeatPolicy:
@@ -220,7 +221,7 @@ class PlainPath(Path):
             flags |= FLAG_REPLACES_ALL if put.request.context is None else FLAG_REPLACES_ALL | FLAG_KEEPS_ELEMENTS
         witnesses = put.witnesses if made.replaces_all else None
         uncertain = made.replaces_all and node.bootstrap.may_lack_writes(put.key)
-        replaces_elements = _holds_elements(found.record)
+        replaces_elements = holds_elements(found.record)
         if witnesses is None and not uncertain and not replaces_elements:
             self.quorum.replicate(put, plan, found, made, flags)
             return
@@ -242,10 +243,6 @@ def _has_incomplete_context(request: PutRequest) -> bool:
     """
     context = request.context
     return context is not None and (bool(context.marks) or repeats.needs_version(context))
-
-
-def _holds_elements(record: Record | None) -> bool:
-    return record is not None and has_data_elements(record.elements)
 
 
 def _is_set_or_del(request: PutRequest) -> bool:

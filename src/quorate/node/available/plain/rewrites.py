@@ -8,10 +8,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.base.errors import Overloaded
-from quorate.dynamo.versions.record import decode_record, encode_record
+from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.values.conversion_rules import converted_record, revives_elements
 from quorate.values.elements.changes import ASSIGN, CLEAR, EXCHANGE, Change
-from quorate.values.elements.elements import EXPIRY
+from quorate.values.elements.elements import EXPIRY, has_data_elements
 from quorate.values.expiry.strings import resolve_expiry
 from quorate.values.requests import PutRequest
 
@@ -19,6 +19,10 @@ _WOULD_REVIVE_TEXT: Final = (
     "the bucket's conflicts setting is changing, and one more sibling would bring back expired data of this key; "
     "retry later"
 )
+
+
+def holds_elements(record: Record | None) -> bool:
+    return record is not None and has_data_elements(record.elements)
 
 
 def as_element_changes(request: PutRequest, now_ms: int) -> PutRequest:
