@@ -84,7 +84,7 @@ def test_p99_stays_within_three_times_normal_with_one_slow_node(delay_ms: int) -
             for name in ("reads_hedged", "reads_around_silence", "reads_retried", "writes_to_fallbacks")
         ]
         assert sum(extra) <= 150 + 0.1 * 7_000 / len(others), "the first burst, and a tenth"
-        assert node.load.concurrency.limit == node.load.concurrency.limit_max, "they are not overloaded themselves"
+        assert not counters.get("requests_shed"), "they are not overloaded themselves"
         detector = node.peers.detector  # A node that was always slow to answer is classified as distant.
         assert slow in {*detector.suspects, *detector.slow, *detector.farther}
 

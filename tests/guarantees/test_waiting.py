@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from quorate.base.admission.concurrency import LIMIT_MIN
+from quorate.base.admission.window import WINDOW_INITIAL
 from quorate.base.failure import Failure
 from quorate.base.limits import COMMAND_WAIT_MS_MAX
 from quorate.dynamo.gossip.messages import ProbeReply
@@ -432,12 +432,13 @@ def test_commands_on_many_keys_share_the_window_if_they_run_at_their_leader():
     assert servers[1].queue.in_flight == 0
 
 
-def test_the_limit_recovers_without_traffic():
-    cluster, _ = start("none")
-    concurrency = cluster.nodes[1].load.concurrency
-    concurrency.limit = LIMIT_MIN
-    cluster.world.run(7_000)
-    assert concurrency.limit == concurrency.limit_max
+def test_the_window_recovers_without_traffic():
+    cluster, servers = start("none")
+    queue = servers[0].queue
+    queue.window = 8
+    queue.note_busy()
+    cluster.world.run(300)
+    assert queue.window == WINDOW_INITIAL
 
 
 @pytest.mark.sample(2)

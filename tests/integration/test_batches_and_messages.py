@@ -12,7 +12,6 @@ from redis.asyncio import Redis as AsyncRedis
 from redis.asyncio.cluster import RedisCluster as AsyncRedisCluster
 from redis.cluster import RedisCluster
 
-from quorate.base.admission.concurrency import LIMIT_MIN
 from tests.support.processes.cluster import Cluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.foreign]
@@ -38,8 +37,7 @@ def test_a_redis_py_pipeline_runs_as_a_transaction(shared_cluster: Cluster, prot
             client.pipeline() as pipeline,
         ):
             pipeline.watch(keys[0])
-        # The node may shed a larger batch.
-        assert client.transaction(lambda batch: batch.delete(*keys[:LIMIT_MIN])) == [LIMIT_MIN]
+        assert client.transaction(lambda batch: batch.delete(*keys[:32])) == [32]
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)

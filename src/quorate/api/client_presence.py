@@ -75,6 +75,8 @@ class ClientPresence(Presence):
         self._has_closed = False
         self.has_given_up = False
         """The verdict so far. After a wait, ask `gave_up` instead."""
+        self.waited_ms = 0.0
+        """How long the client had waited when it closed."""
         self._may_miss_replies = False
         self._seen_open_ms = _NEVER
         self.closed_ms = _NEVER
@@ -109,12 +111,12 @@ class ClientPresence(Presence):
 
     def on_end_of_input(self, is_unanswered: bool) -> None:
         if not self._has_closed:
-            self._record_close(is_unanswered and self._has_waited(False))
+            self._record_close(self._measure_wait(False) if is_unanswered else 0.0)
 
     def on_lost(self, is_unanswered: bool) -> None:
         """The socket is gone. The requests of a client that sent and closed can still run."""
         if not self._has_closed:
-            self._record_close(is_unanswered and self._has_waited(True))
+            self._record_close(self._measure_wait(True) if is_unanswered else 0.0)
         self.may_read = False
         self._transport = None
 
@@ -141,7 +143,7 @@ class ClientPresence(Presence):
         if transport is not None and not self._has_closed:
             now_ms = self._clock.monotonic_ms()
             if has_peer_closed(transport):
-                self._record_close(self._has_waited(has_peer_reset(transport)))
+                self._record_close(self._measure_wait(has_peer_reset(transport)))
             else:
                 self._seen_open_ms = now_ms
         return self._has_closed
@@ -176,27 +178,28 @@ class ClientPresence(Presence):
         ages = traffic_ages(transport)
         has_stalled = self._lag.has_just_stalled()
         if ages is None:
-            self._record_close(has_stalled)
+            self._record_close(age_ms_max if has_stalled else 0.0)
         elif has_alert:
             is_delayed = has_stalled or ages.data_ms >= WAIT_MS
-            self._record_close(is_delayed and age_ms_max - ages.data_ms >= WAIT_MS)
+            self._record_close(age_ms_max - ages.data_ms if is_delayed else 0.0)
         else:
-            self._record_close(self._has_waited(has_peer_reset(transport)))
+            self._record_close(self._measure_wait(has_peer_reset(transport)))
 
-    def _record_close(self, has_given_up: bool) -> None:
+    def _record_close(self, waited_ms: float) -> None:
         self._has_closed = True
-        self.has_given_up = has_given_up
+        self.waited_ms = waited_ms
+        self.has_given_up = waited_ms >= WAIT_MS
         self.closed_ms = self._clock.monotonic_ms()
 
-    def _has_waited(self, is_reset: bool) -> bool:
-        """True if nothing had passed in either direction for `WAIT_MS` when the client closed."""
+    def _measure_wait(self, is_reset: bool) -> float:
+        """Return how long nothing had passed in either direction when the client closed."""
         transport = self._transport
         idle_ms = self._clock.monotonic_ms() - self._active_ms
         ages = None if transport is None else traffic_ages(transport)
         if transport is None or ages is None:
-            return idle_ms >= WAIT_MS
+            return idle_ms
         if transport.get_write_buffer_size():
-            return False  # The node is waiting for the client to read.
+            return 0.0  # The node is waiting for the client to read.
         # The kernel's clock is coarse, so the node's own order of events breaks a tie.
         is_tie = ages.sent_ms == ages.data_ms
         is_partly_answered = (
@@ -204,12 +207,12 @@ class ClientPresence(Presence):
         )
         if is_reset:
             if self._seen_open_ms - self._active_ms >= WAIT_MS:
-                return True
+                return idle_ms
             # Closing with unread replies or TLS session tickets causes a reset, and a waiting client reads those.
             if not (is_partly_answered or (self._is_encrypted and not self._has_replied)):
-                return ages.data_ms >= WAIT_MS
+                return ages.data_ms
         began_ms_ago = max(ages.data_ms, idle_ms) if self._is_encrypted else ages.data_ms
         if is_partly_answered and ages.sent_ms >= ages.packet_ms:
             # The last packet may only acknowledge the reply.
             began_ms_ago = ages.sent_ms - ages.round_trip_ms - _DELAYED_ACK_MS
-        return began_ms_ago - ages.packet_ms >= WAIT_MS
+        return began_ms_ago - ages.packet_ms

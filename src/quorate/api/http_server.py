@@ -25,7 +25,7 @@ from quorate.api.http.call import Call, await_callback, problem_response
 from quorate.api.http.connection import DynamoDbEndpoint, HttpConnection, ServerState, head_too_large_problem
 from quorate.api.http.guard import login_problem, parse_credentials
 from quorate.api.http.handlers.conditions import refuse_ignored_fields
-from quorate.api.http.parameters import Parameter, parse_query, unescape
+from quorate.api.http.parameters import parse_query, unescape
 from quorate.api.http.problems import Problem, problem_of_failure
 from quorate.api.http.routes import ROUTES
 from quorate.api.http.routing import Route, Router
@@ -205,15 +205,16 @@ class HttpServer(ServerState, web.Server):
         call = Call(self, connection, request, request_id, values, need, login)
         call.check_right(need, values.get("bucket", b""))
         call.options = parse_query(query, route.in_query)
-        for parameter in route.in_headers:
-            _parse_header_option(call, parameter)
+        _parse_header_options(call, route)
         if route.changes:
             refuse_ignored_fields(call)
             if connection.presence.gave_up():
                 raise problem_of_failure(ABANDONED)
         call.check_written_key()
-        uses_data = need in (Need.READ, Need.WRITE)
+        call.needs_turn = uses_data = need in (Need.READ, Need.WRITE)
         try:
+            if uses_data and request.content.is_eof():  # Otherwise `read_body` waits for the turn.
+                await call.take_turn()
             response = await (self._run_audited_action(route, call) if need is Need.ACTION else route.handler(call))
             if uses_data:
                 connection.user_counts.sent_bytes += response.content_length or 0
@@ -225,6 +226,7 @@ class HttpServer(ServerState, web.Server):
         finally:
             if uses_data:
                 _count_request(call)
+                connection.turn.end()
             connection.release()
 
     async def _run_audited_action(self, route: Route, call: Call) -> web.StreamResponse:
@@ -335,10 +337,11 @@ async def _send_long_document(call: Call, response: web.Response, body: bytes, c
         raise
 
 
-def _parse_header_option(call: Call, parameter: Parameter) -> None:
-    """Convert a header, if it is present, into an option. Raises `CallerError` if it is invalid or repeated."""
-    found = call.request.headers.getall(parameter.name, ())
-    if len(found) > 1 and parameter.name not in ("If-Match", "If-None-Match"):
-        raise CallerError(f"the header {parameter.name} is given twice. Send it once")
-    if found:
-        call.options[parameter.name] = parameter.convert(", ".join(found).encode("utf-8", "surrogateescape"))
+def _parse_header_options(call: Call, route: Route) -> None:
+    """Convert the route's headers that are present into options. Raises `CallerError` if one is invalid or repeated."""
+    for parameter in route.in_headers:
+        found = call.request.headers.getall(parameter.name, ())
+        if len(found) > 1 and parameter.name not in ("If-Match", "If-None-Match"):
+            raise CallerError(f"the header {parameter.name} is given twice. Send it once")
+        if found:
+            call.options[parameter.name] = parameter.convert(", ".join(found).encode("utf-8", "surrogateescape"))

@@ -12,7 +12,9 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
+import struct
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final, cast
 
 import msgspec
@@ -24,6 +26,7 @@ from quorate.base.limits import TLS_RECEIVE_BYTES
 
 _KEEPALIVE_S: Final = 60
 _KEEPALIVE_PROBES: Final = 3
+_NO_LINGERING: Final = struct.pack("ii", 1, 0)
 
 
 def is_encrypted(transport: asyncio.BaseTransport) -> bool:
@@ -70,6 +73,14 @@ def keep_alive(transport: asyncio.Transport | None) -> None:
     handle = transport.get_extra_info("socket")
     if handle is not None and not transport.is_closing():
         _platform.keep_alive(handle, _KEEPALIVE_S, _KEEPALIVE_PROBES)
+
+
+def reset_on_close(handle: Any) -> None:
+    """Make the close of a socket reset its connection. After an orderly close, a client that has closed first would
+    keep its port for a minute, so a crowd that reconnects would run out of ports."""
+    if handle is not None and handle.fileno() >= 0:
+        with suppress(OSError):
+            handle.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGERING)
 
 
 def has_peer_closed(transport: asyncio.Transport) -> bool:

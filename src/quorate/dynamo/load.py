@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Final
 
 from quorate.base.admission.background import BackgroundAdmission
 from quorate.base.admission.client_memory import ClientMemory
-from quorate.base.admission.concurrency import TARGET_LATENCY_MS, ConcurrencyLimit
+from quorate.base.admission.fair_queue import FairQueue
 from quorate.base.admission.hedging import LatencyQuantile, TokenBudget
 from quorate.base.admission.transfers import Transfers
+from quorate.base.admission.window import DELAY_MS_MAX
 from quorate.base.failure import Failure
 from quorate.base.measures import RequestStatistics
 from quorate.base.node_ports import Ports
@@ -33,7 +33,7 @@ only one request in `BUSY_SAMPLING_PERIOD`."""
 
 
 class Load:
-    """Measures one node's load, and holds its limits on concurrency, client memory, retries and background work."""
+    """Measures one node's load, and holds its clients' queue, and its limits on memory, retries and background work."""
 
     def __init__(self, ports: Ports, peers: Peers) -> None:
         now_ms = ports.clock.monotonic_ms()
@@ -52,7 +52,8 @@ class Load:
         """The counts and latencies of clients' gets and puts, for the metrics."""
         self.traffic = TrafficSampler(now_ms)
         self.memory = ClientMemory(ports.clock, ports.options.clients_held_bytes_max)
-        self.concurrency = ConcurrencyLimit(ports.options.in_flight_requests_max, now_ms)
+        self._in_flight_max = ports.options.in_flight_requests_max
+        self.queue = FairQueue(ports.clock, ports.scheduler, self)
         self.background = BackgroundAdmission(now_ms)
         self.transfers = Transfers(ports)
         self.hedges = TokenBudget(HEDGE_FRACTION, 50.0)
@@ -60,6 +61,13 @@ class Load:
         self.retries = TokenBudget(RETRY_FRACTION, 100.0)
         """The budget for retries of requests to other nodes."""
         self.read_latency = LatencyQuantile(10.0)
+
+    def limit(self) -> int:
+        return self._in_flight_max
+
+    def network_ms(self) -> float:
+        # Twice the real time, so that a window that is based on it can grow.
+        return 2 * ROUND_TRIPS_MAX * self._peers.patience_of_all_ms()
 
     def observation_weight(self, read: bool) -> int:
         """Count a request. If its latency is to be measured, return how many requests it stands for; otherwise 0."""
@@ -72,31 +80,24 @@ class Load:
         self.retries.earn(every)
         return every
 
-    def on_answered(self, latency_ms: float, now_ms: float, awaited: Sequence[int]) -> None:
-        """Adjust the concurrency limit and the rate of background work to the latency of an answered request.
+    def on_answered(self, latency_ms: float, now_ms: float) -> None:
+        """Adjust the rate of background work to the latency of an answered request.
 
-        Delays caused by a distant replica, or by a few failing peers, are discounted: they do not show overload here.
+        Delays caused by a distant replica are discounted: they do not show overload here.
         """
         distant = self._peers.detector.distant
-        if distant and latency_ms > TARGET_LATENCY_MS:
+        if distant and latency_ms > DELAY_MS_MAX:
             latency_ms = max(0.0, latency_ms - ROUND_TRIPS_MAX * distant.get(self._peers.dispatch.replier, 0.0))
         self.background.on_foreground(latency_ms, now_ms)
-        suspects = self._peers.detector.suspects
-        if suspects and latency_ms > TARGET_LATENCY_MS and self._peers.are_few(suspects):
-            for member in awaited:
-                if member in suspects:
-                    return
-        self.concurrency.on_done(latency_ms, now_ms, self.in_flight + 1)
 
     def tick(self) -> None:
-        """Notice stalls, and adjust the limit and the sampling of latencies. `dynamo.health` calls this."""
+        """Notice stalls, and adjust the sampling of latencies. `dynamo.health` calls this."""
         now_ms = self._clock.monotonic_ms()
         if now_ms - self._ticked_ms > LONG_STALL_MS:
             self._resumed_ms = now_ms
         if now_ms - self._ticked_ms > STALL_MS:
             self._backlog_ends_ms = now_ms + _READING_BACKLOG_MS
         self._ticked_ms = now_ms
-        self.concurrency.tick(now_ms, self.in_flight)
         busy = self.requests_made - self._requests_at_last_tick > BUSY_REQUESTS_PER_TICK
         self.transfers.share.has_clients = self.requests_made > self._requests_at_last_tick
         self._requests_at_last_tick = self.requests_made

@@ -92,7 +92,6 @@ from quorate.server.network.client_ports import (
     drain,
     finish_pipelines,
     free_shared_addresses,
-    open_port,
     wind_down,
 )
 from quorate.server.network.logins import make_logins
@@ -330,12 +329,12 @@ class NodeProcess:
         connect = cast(Callable[[], asyncio.Protocol], resp.connect)
         redis_options = (min(LISTEN_BACKLOG, self._open_files_max // 4), self._tls, node.count)
         http_options = (min(LISTEN_BACKLOG, self._open_files_max // 32), self._tls, node.count)
-        ports = []
+        ports: list[Port | AcceptedClients] = []
         for kind, listener in listeners:
             if kind == "http":
-                ports.append(await open_port("http", listener, http, *http_options))
+                ports.append(Port(listener, AcceptedClients("http", http, *http_options), node.load.queue))
             else:
-                ports.append(await open_port("redis", listener, connect, *redis_options))
+                ports.append(Port(listener, AcceptedClients("redis", connect, *redis_options), node.load.queue))
         node.ports.tasks.add("readiness", node.admin.readiness.check_until_ready, 0)
         node.ports.tasks.add("huge-pages", _move_to_huge_pages, _HUGE_PAGES_AFTER_MS)
         async with AsyncExitStack() as stack:
@@ -487,6 +486,7 @@ class NodeProcess:
             connections_max=min(CLIENT_CONNECTIONS_MAX, self._open_files_max // 2),
             backups=backups,
             memory=node.load.memory,
+            queue=node.load.queue,
             first_release_names=node.view.metadata.first_release_names,
         )
         resp.database.limit_transactions(
@@ -518,6 +518,7 @@ class NodeProcess:
             # for the store and the peers.
             connections_max=min(HTTP_CONNECTIONS_MAX, self._open_files_max // 8),
             memory=node.load.memory,
+            queue=node.load.queue,
         )
         http.redis = resp
         self._start_compactor(node, resp)
@@ -666,7 +667,9 @@ class NodeProcess:
         self._events.emit("peers", connected=connected)
 
 
-async def _stop_serving_clients(ports: list[Port], resp: RespServer, http: HttpServer, node: Node) -> None:
+async def _stop_serving_clients(
+    ports: list[Port | AcceptedClients], resp: RespServer, http: HttpServer, node: Node
+) -> None:
     resp.sentinel.keep_role()
     node.admin.readiness.is_stopping = True
     await wind_down(resp, node.consensus.groups.hand_over)

@@ -1,4 +1,4 @@
-"""Budgets, background admission and the concurrency limit keep their bounds, and recover after overload."""
+"""Budgets and background admission keep their bounds, and recover after overload."""
 
 from __future__ import annotations
 
@@ -12,8 +12,6 @@ from quorate.base.admission.background import (
     WINDOWS_KEPT,
     BackgroundAdmission,
 )
-from quorate.base.admission.concurrency import LIMIT_MIN, ConcurrencyLimit
-from quorate.base.admission.concurrency import WINDOW_MS as LIMIT_WINDOW_MS
 from quorate.base.admission.hedging import TokenBudget
 
 
@@ -136,39 +134,3 @@ def test_background_work_gets_no_more_tokens_than_it_requests_or_than_one_burst(
     assert admission.take(10**9, 7_200_000.0) <= RATE_MAX_PER_S * WINDOW_MS / 1000
     assert admission.take(10, 7_200_000.0) == 0
     assert admission.delay_ms() > 0
-
-
-def serve_window(
-    limit: ConcurrencyLimit, begin_ms: float, latency_ms: float, in_flight: int, requests: int = 50
-) -> float:
-    """Serve one window of requests, and return the time at which it ended."""
-    end_ms = begin_ms + LIMIT_WINDOW_MS
-    for index in range(requests):
-        limit.on_done(latency_ms, begin_ms if index < requests - 1 else end_ms, in_flight)
-    return end_ms
-
-
-def test_the_admission_limit_shrinks_when_most_requests_are_late_and_then_recovers() -> None:
-    limit = ConcurrencyLimit(8_192, 0.0)
-    now_ms = serve_window(limit, 0.0, 500.0, in_flight=1_000)
-    assert limit.limit == 800
-    for _ in range(40):
-        now_ms = serve_window(limit, now_ms, 500.0, in_flight=limit.limit)
-    assert limit.limit == LIMIT_MIN
-    for _ in range(100):
-        now_ms = serve_window(limit, now_ms, 5.0, in_flight=10)
-    assert limit.limit == 8_192
-
-
-@pytest.mark.parametrize("in_flight", [1, LIMIT_MIN])
-def test_a_few_slow_requests_on_an_idle_node_do_not_shrink_the_admission_limit(in_flight: int) -> None:
-    limit = ConcurrencyLimit(8_192, 0.0)
-    serve_window(limit, 0.0, 900.0, in_flight, requests=1)
-    assert limit.limit == 8_192
-
-
-def test_the_admission_limit_stays_if_only_half_of_the_requests_are_late() -> None:
-    limit = ConcurrencyLimit(1_000, 0.0)
-    for latency_ms in (500.0, 1.0):
-        limit.on_done(latency_ms, 0.0 if latency_ms > 1 else LIMIT_WINDOW_MS, 900)
-    assert limit.limit == 1_000

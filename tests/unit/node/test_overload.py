@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.base.admission.concurrency import LIMIT_MIN
 from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
@@ -29,29 +28,21 @@ def test_requests_above_the_limit_are_shed_before_any_work_with_a_retry_time() -
     assert isinstance(cluster.put(1, b"again", b"v"), PutResult)
 
 
-@pytest.mark.slow
-def test_the_admission_limit_of_a_slow_node_shrinks_and_grows_back() -> None:
-    cluster = SmallCluster(options=NodeOptions(in_flight_requests_max=1_000))
-    concurrency = cluster.nodes[1].load.concurrency
+def test_a_slow_node_refuses_no_request_that_has_been_admitted() -> None:
+    cluster = SmallCluster()
     cluster.delay_ms = {2: 130, 3: 130}
     replies: list[object] = []
-    for index in range(1_000):
+    for index in range(200):
         cluster.nodes[1].put(PutRequest(b"b", b"k%d" % index, b"v"), replies.append)
-        cluster.world.run(1)
-    assert LIMIT_MIN <= concurrency.limit < 300
-    assert any(isinstance(reply, Failure) and reply.kind == "overloaded" for reply in replies)
-    cluster.delay_ms = {}
-    for index in range(4_500):
-        cluster.nodes[1].put(PutRequest(b"b", b"k%d" % (index % 100), b"v"), replies.append)
-        cluster.world.run(1)
-    assert concurrency.limit == concurrency.limit_max
-    assert cluster.nodes[1].load.in_flight <= 3
+        cluster.world.run(3)
+    cluster.world.run(500)
+    assert [type(reply) for reply in replies] == [PutResult] * 200
 
 
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("reading", [True, False])
-def test_waiting_for_silent_replicas_does_not_lower_the_admission_limit_of_the_coordinator(reading: bool) -> None:
+def test_waiting_for_silent_replicas_is_not_reported_as_overload(reading: bool) -> None:
     cluster = SmallCluster(size=5)
     write_replicas, _ = cluster.preference_list(b"k")
     node = cluster.nodes[write_replicas[0]]
@@ -67,7 +58,6 @@ def test_waiting_for_silent_replicas_does_not_lower_the_admission_limit_of_the_c
         cluster.world.run(1)
     cluster.world.run(2_000)
     assert len(replies) == 300
-    assert node.load.concurrency.limit == node.load.concurrency.limit_max
     assert not any(isinstance(reply, Failure) and reply.kind == "overloaded" for reply in replies)
 
 
@@ -75,9 +65,8 @@ def test_answered_requests_that_wait_for_stragglers_do_not_count_as_load() -> No
     cluster = SmallCluster(size=5, options=NodeOptions(in_flight_requests_max=4_000))
     write_replicas, _ = cluster.preference_list(b"k")
     node = cluster.nodes[write_replicas[0]]
-    node.load.concurrency.limit = LIMIT_MIN
     cluster.muted = {write_replicas[2]}
-    for index in range(3 * LIMIT_MIN):
+    for index in range(96):
         result = cluster.put(write_replicas[0], b"k", b"%d" % index)
         assert isinstance(result, PutResult)
     assert node.load.in_flight == 0

@@ -14,6 +14,7 @@ from __future__ import annotations
 import logging
 import zlib
 from collections.abc import Callable, Mapping
+from functools import partial
 from itertools import product
 from typing import Final, NamedTuple
 
@@ -195,7 +196,8 @@ class Endpoint:
             call = Call(session, self._catalog, signature.region, headers.get("Host", ""), attempt, on_table)
             return _run_catching_bugs(call, reservation, headers["X-Amz-Target"], body, request_id)
 
-        return self._retries.run_once(login.account.name, headers, body, run)
+        start = partial(self._retries.run_once, login.account.name, headers, body, run)
+        return start() if connection.turn.try_begin(len(body)) else _run_in_turn(connection, session, len(body), start)
 
     def _encode_and_reserve(self, connection: HttpConnection, target: str, reply: Reply) -> tuple[int, bytes]:
         """Encode a reply, release the request's memory, and reserve memory for the reply.
@@ -203,6 +205,7 @@ class Endpoint:
         If no memory is left, a read gets a throttling error. A write may already be done, so its connection is closed
         instead.
         """
+        connection.turn.end()
         status, body = self._count_and_encode(reply)
         connection.user_counts.sent_bytes += len(body)
         connection.release()
@@ -270,6 +273,16 @@ def _reply_for_error(error: TableError | Problem) -> Reply:
     return error_reply(
         TableError(_ERROR_TYPES_BY_STATUS.get(error.status, service.ACCESS_DENIED), error.detail), error.status
     )
+
+
+async def _run_in_turn(
+    connection: HttpConnection, session: ClientSession, size_bytes: int, start: Callable[[], Operation[Reply]]
+) -> Reply:
+    failure = await steps.Wait[Failure | None](partial(connection.turn.wait, size_bytes, 0))
+    if failure is not None:
+        return error_reply(TableError("ThrottlingException", failure.message))
+    session.renew_rights()
+    return await start()
 
 
 async def _run_catching_bugs(call: Call, reservation: Reservation, target: str, body: bytes, request_id: str) -> Reply:

@@ -65,6 +65,8 @@ async def read_body(call: Call, bytes_max: int, may_be_compressed: bool = False,
     finally:
         call.connection.stop_body_timeout()
     call.recheck_rights()
+    if call.needs_turn:
+        await call.take_turn()
     return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
 
@@ -97,6 +99,7 @@ async def send(call: Call, status: int, headers: CIMultiDict[str], body: bytes) 
 
 async def send_in_pieces(call: Call, status: int, headers: CIMultiDict[str], body: bytes) -> web.StreamResponse:
     """Send a large body as fast as the client reads it. The caller must have reserved its memory."""
+    call.connection.turn.end()
     response = web.StreamResponse(status=status, headers=headers)
     response.content_length = len(body)
     response.headers["Quorate-Request-Id"] = call.request_id

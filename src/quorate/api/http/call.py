@@ -52,6 +52,8 @@ class Call:
     """The query parameters and headers that the request has sent, by name."""
     document: Any = None
     """The decoded body, once `read_document` has read it. The audit log quotes it."""
+    needs_turn: bool = False
+    """True while a request that uses data has yet to `take_turn`."""
 
     @property
     def store(self) -> Store:
@@ -111,6 +113,21 @@ class Call:
         if isinstance(result, Failure):
             raise problem_of_failure(result)
         return result
+
+    async def take_turn(self) -> None:
+        """Wait for a busy node, once the whole request has arrived. Raises `Problem` if the request cannot start."""
+        turn = self.connection.turn
+        size_bytes = self.request.content.total_bytes if self.request.body_exists else 0
+        self.needs_turn = False
+        if turn.try_begin(size_bytes):
+            return
+        limit_ms = self.options.get("timeout_ms", 0)
+        failure = await await_callback(turn.wait, size_bytes, limit_ms)
+        if failure is not None:
+            raise problem_of_failure(failure)
+        if limit_ms:
+            self.options["timeout_ms"] = max(1, limit_ms - int(turn.waited_ms))
+        self.recheck_rights()
 
     def hold(self, size: int) -> None:
         """Charge `size` more bytes to the clients' memory budget until the request ends. Raises `Problem` if the budget

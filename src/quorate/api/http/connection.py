@@ -35,11 +35,20 @@ from quorate.api.client_presence import ClientPresence, LoopLag
 from quorate.api.http import direct
 from quorate.api.http.guard import HostGuard
 from quorate.api.http.problems import PROBLEM_TYPE, Problem, encode_raw_response
+from quorate.api.http.turn import Turn
 from quorate.api.logins import Login, Logins
 from quorate.api.resp.server import RespServer
-from quorate.api.sockets import SocketlessTransport, Timeouts, enlarge_receive_buffer, is_encrypted, lacks_certificate
+from quorate.api.sockets import (
+    SocketlessTransport,
+    Timeouts,
+    enlarge_receive_buffer,
+    is_encrypted,
+    lacks_certificate,
+    reset_on_close,
+)
 from quorate.base import limits
 from quorate.base.admission.client_memory import ClientMemory
+from quorate.base.admission.fair_queue import FairQueue
 from quorate.base.ports import Clock, Scheduler
 from quorate.data.database import Database
 from quorate.interface.host import Host
@@ -76,6 +85,7 @@ class HttpConnection(web.RequestHandler):
         """The user of the latest request that was authenticated."""
         self.address = ""
         self.presence = ClientPresence(server.lag)
+        self.turn = Turn(server.queue, server.clock, self.presence, server.store.count)
         self._last_body: StreamReader | None = None
         """The body of the latest request that aiohttp has parsed, until that request is answered."""
         self.host: Host | None = None
@@ -123,6 +133,7 @@ class HttpConnection(web.RequestHandler):
 
     def connection_lost(self, exc: BaseException | None) -> None:
         self.presence.on_lost(not self.between_requests())
+        self.turn.on_close()
         if not self._outlive_socket():
             self._discard(exc)
 
@@ -140,11 +151,16 @@ class HttpConnection(web.RequestHandler):
         self.presence.dismiss(not self.between_requests())
         self._last_body = None
         self._server.forget(self)
+        self.turn.leave()
         self._set_held_bytes(self._request_bytes, 0)
         super().connection_lost(exc)
 
     def eof_received(self) -> None:
         self.presence.on_end_of_input(not self.between_requests())
+        self.turn.on_close()
+        if self.presence.has_given_up and self._server.queue.is_peak and self.transport is not None:
+            reset_on_close(self.transport.get_extra_info("socket"))
+            self.abort()
         self._outlive_socket()
 
     def data_received(self, data: bytes) -> None:
@@ -408,6 +424,7 @@ class ServerState:
         connections_max: int = limits.HTTP_CONNECTIONS_MAX,
         timeouts: Timeouts | None = None,
         memory: ClientMemory | None = None,
+        queue: FairQueue | None = None,
         logins: Logins | None = None,
     ) -> None:
         self.store = store
@@ -423,6 +440,7 @@ class ServerState:
         self.clients: dict[HttpConnection, None] = {}  # All connections, oldest first.
         self._unauthenticated: dict[HttpConnection, None] = {}  # Connections without an authenticated request yet.
         self.memory = memory or ClientMemory(clock)
+        self.queue = queue or FairQueue(clock, scheduler, store.pressure)
         self.database = Database(store, clock, scheduler, random.random, self.memory, value_bytes_max)
         self.held_bytes = 0  # The memory that all running requests have reserved.
         self.closing = False
@@ -475,6 +493,7 @@ class ServerState:
             del self._unauthenticated[connection]
             enlarge_receive_buffer(connection.transport)
         connection.user_counts = self.command_log.counts_of(login.account.name)
+        connection.turn.log_in(login.account.name, connection.user_counts)
         if login != connection.login:  # The user or the password has changed.
             connection.login = login
             self.logins.log_login(login, connection.address)

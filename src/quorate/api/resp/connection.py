@@ -1,15 +1,16 @@
 """One client's connection: it reads commands, starts them, and writes their replies in order.
 
-It joins five parts. None refers back to it, so a closed connection is freed without the garbage collector.
+It joins six parts. None refers back to it, so a closed connection is freed without the garbage collector.
 
     state      who the client is, and how it names keys (`client_state`)
     pipeline   its unanswered commands (`pipeline`)
     flow       when to read, pause and close (`flow_control`)
     presence   whether the client has left (`api.client_presence`)
+    turn       its place in the queue of a busy node (`turn`)
     writer     which replies may leave (`reply_writer`)
 
 Each parsed command goes to `dispatch`. There is no task per connection or command. On a busy node, the connection first
-waits in the listener's `FairQueue`. Once admitted, it starts commands until its turn is over.
+waits in the node's `FairQueue`. Once admitted, it starts commands until its turn is over.
 """
 
 from __future__ import annotations
@@ -33,10 +34,11 @@ from quorate.api.resp.traffic.client import Client
 from quorate.api.resp.traffic.flow_control import FlowControl
 from quorate.api.resp.traffic.pipeline import NO_KEYS, PendingReply, Pipeline
 from quorate.api.resp.traffic.reply_writer import ReplyWriter
+from quorate.api.resp.traffic.turn import Turn
 from quorate.api.resp.traits import Pops
-from quorate.api.sockets import SocketlessTransport, enlarge_receive_buffer, lacks_certificate
+from quorate.api.sockets import SocketlessTransport, enlarge_receive_buffer, lacks_certificate, reset_on_close
 from quorate.base import limits
-from quorate.base.admission.fair_queue import Seat
+from quorate.base.admission.fair_queue import TOO_BUSY, TOO_BUSY_FOR_DEADLINE
 from quorate.base.admission.limit import GaveUp
 from quorate.base.failure import Failure
 from quorate.base.ports import Cancellable
@@ -50,7 +52,7 @@ from quorate.metadata.users import DEFAULT_USER, NOTHING
 from quorate.net.address import unmapped
 
 OUT_OF_MEMORY_MESSAGE: Final = "other clients are using all of this node's memory for large values; retry later"
-_BUSY_MESSAGE: Final = "this node was too busy to start the command in time; retry later"
+_OUT_OF_MEMORY: Final = Failure("overloaded", OUT_OF_MEMORY_MESSAGE, [], 1_000)
 _BEHIND_REFUSED: Final = Failure("unavailable", "not done: this node was too busy for another command of this pipeline")
 _ERROR_PREFIX: Final = 45  # "-"
 
@@ -82,7 +84,7 @@ class RespConnection(Client):
         self.presence = presence
         self.gave_up: GaveUp = presence.gave_up  # Bound once, to save an allocation for each write.
         self._pressure = server.store.pressure
-        self._seat = Seat()
+        self._turn = Turn(server.queue, pipeline, flow)
         self._user_counts = UserCounts()
         self._abort_timer: Cancellable | None = None  # Set by `kill`.
 
@@ -111,6 +113,7 @@ class RespConnection(Client):
         flow = self.flow
         presence = self.presence
         presence.on_lost(flow.is_client_waiting)
+        self._turn.note_departure()
         if presence.is_served and flow.is_client_waiting and not presence.gave_up():
             flow.transport = SocketlessTransport(partial(self.server.scheduler.call_soon, self._discard))
             self.writer.is_discarding = True
@@ -121,7 +124,7 @@ class RespConnection(Client):
     def _discard(self) -> None:
         """Drop the unfinished commands, and free all that the connection holds."""
         self.flow.on_lost()
-        self.server.queue.leave(self._seat)
+        self.server.queue.leave(self._turn.seat)
         self.pipeline.pending.clear()
         self.pipeline.key_order.drop()
         self.pipeline.sequence.set_paused(False)
@@ -142,6 +145,8 @@ class RespConnection(Client):
         self.read_clock()
         self.presence.on_input(self.clock_ms)
         self._user_counts.received_bytes += len(data)
+        if self.presence.has_given_up and self._drop_departed_client():
+            return
         self.flow.receive(data, self.server.now_ms)
         if self.flow.reading_paused:
             self.flow.count_memory(self)
@@ -152,6 +157,8 @@ class RespConnection(Client):
         """Handle a half close: the client still gets its outstanding replies. With TLS, both directions are closed."""
         flow = self.flow
         self.presence.on_end_of_input(flow.is_client_waiting)
+        if self.presence.has_given_up and self._drop_departed_client():
+            return False
         if flow.encrypted:
             self.presence.on_lost(False)
             self.writer.is_discarding = True
@@ -234,7 +241,7 @@ class RespConnection(Client):
         bodies = writer.take_finished()
         if flow.transport is None:
             return
-        self._count_requests()
+        self._turn.recount()
         counts = flow.counted_bytes > 0 or self.pipeline.held_bytes > limits.CLIENT_UNCOUNTED_BYTES
         if bodies:
             self.presence.on_reply(self.clock_ms, not (self.pipeline.pending or flow.reading_paused))
@@ -275,7 +282,7 @@ class RespConnection(Client):
         self.flow.set_authenticated(login is not None)
         if self.open:
             user = self.state.account.name
-            self.server.queue.join(self._seat, "" if login is None or user == DEFAULT_USER else user)
+            self.server.queue.join(self._turn.seat, "" if login is None or user == DEFAULT_USER else user)
         if login is None:
             self.server.limit.mark_unauthenticated(self)
         self.release()
@@ -347,8 +354,8 @@ class RespConnection(Client):
         A client with unread replies is disconnected."""
         self.flow.parser.drop_command()
         if self.flow.waiting_command is not None and not self.pipeline.pending:
-            self.server.queue.cancel(self._seat)
-            self._refuse_waiting_command(OUT_OF_MEMORY_MESSAGE)
+            self.server.queue.cancel(self._turn.seat)
+            self._refuse_waiting_command(_OUT_OF_MEMORY)
         elif self.pipeline.transaction is not None and self.pipeline.transaction.held_bytes:
             self.pipeline.transaction.refuse(OUT_OF_MEMORY_MESSAGE)
         elif self.pipeline.pending or self.flow.unread_bytes() > limits.CLIENT_UNCOUNTED_BYTES:
@@ -380,12 +387,16 @@ class RespConnection(Client):
             self.read_clock()
             self.presence.gave_up_by(self.clock_ms)  # Refresh the verdict for `command_order.start`.
         pipeline = self.pipeline
-        load = pipeline.load()
+        load = self._turn.load()
         unanswered = len(pipeline.pending)
-        self.server.queue.begin_turn(self._seat, admitted is not None)
+        self.server.queue.begin_turn(self._turn.seat, admitted is not None, has_waited or unanswered > 0)
         try:
             if admitted is not None:
+                pipeline.waited_ms = (
+                    int(self.clock_ms - self._turn.seat.waiting_since_ms) if self._turn.has_deadlines else 0
+                )
                 self.server.dispatch(self, admitted)
+                pipeline.waited_ms = 0
             if self._pressure.is_time_in_doubt():
                 self.flow.pause_reading()
                 self._pressure.after_time_doubt(self.flush_soon)  # The flush resumes the connection.
@@ -395,9 +406,7 @@ class RespConnection(Client):
         except ProtocolError as error:
             self.reply(replies.caller_error(error))
             self.flow.close_after_replies()
-        if pipeline.load() > load and not pipeline.unordered:
-            self._seat.share.started += max(pipeline.load() - load, len(pipeline.pending) - unanswered)
-            self._count_requests()
+        self._turn.count_started(load, len(pipeline.pending) - unanswered, self.flush_due)
 
     def _run_commands(self) -> bool:
         """Run commands until a limit is reached or the input is used up. Returns True if the caller must call it
@@ -408,7 +417,7 @@ class RespConnection(Client):
             while self.flow.may_start_command():
                 is_repeat = parser.repeats
                 may_hold = self.server.is_stopping and not commands_run and not is_repeat
-                is_turn_over = self._seat.allowance <= 0 and not is_repeat
+                is_turn_over = self._turn.seat.allowance <= 0 and not is_repeat
                 arguments = parser.next()
                 if arguments is None:
                     return self._on_input_used_up(commands_run > 0)
@@ -420,24 +429,19 @@ class RespConnection(Client):
                     # the connection closes, because client libraries retry after a close, but not after an error.
                     self.flow.ignores_input = True
                     return False
-                if is_turn_over and self._must_wait(arguments):
-                    self.flow.waiting_command = arguments
-                    self.server.queue.wait(self._seat, self._on_waited, parser.has_more)
-                    self._note_authenticated()
+                if (is_turn_over or self._turn.has_deadlines) and self._holds_back(arguments, is_turn_over):
+                    if self.flow.waiting_command is None:
+                        continue
                     break
                 commands_run += 1
-                self._seat.allowance -= 1
+                self._turn.seat.allowance -= 1
                 self.server.dispatch(self, arguments)
         except CommandDropped as error:
             self.flow.time_partial_command(False, False, self.server.now_ms)
             if self.pipeline.transaction is not None:
                 self.pipeline.transaction.refuse()
             no_room = isinstance(error, DroppedForMemory)
-            self.reply(
-                replies.failure(Failure("overloaded", OUT_OF_MEMORY_MESSAGE, [], 1_000))
-                if no_room
-                else replies.caller_error(error)
-            )
+            self.reply(replies.failure(_OUT_OF_MEMORY) if no_room else replies.caller_error(error))
             return True
         self.flow.pause_reading()
         self.flow.count_memory(self)
@@ -449,6 +453,7 @@ class RespConnection(Client):
         was_paused = flow.reading_paused
         if was_paused and flow.feed_buffered_input():
             return True
+        self._turn.has_deadlines = False
         if has_run_commands:
             self._note_authenticated()
         in_command = flow.parser.in_command
@@ -478,34 +483,41 @@ class RespConnection(Client):
 
     # Waiting for a busy node.
 
-    def _count_requests(self) -> None:
+    def _holds_back(self, arguments: list[bytes], is_turn_over: bool) -> bool:
+        """Queue or refuse a command, or return False if it may start. PING, INFO and others without keys always may."""
         pipeline = self.pipeline
-        is_exempt = pipeline.unordered or bool(pipeline.blocked) or not self.open
-        self.server.queue.count(self._seat, 0 if is_exempt else pipeline.load())
-
-    def _must_wait(self, arguments: list[bytes]) -> bool:
-        """True if a command uses keys, states no deadline, and cannot overtake. So PING and INFO never wait."""
+        queue = self.server.queue
         command = self.commands.get(arguments[0].upper())
-        if command is None or self.pipeline.unordered or self.pipeline.sequence.refusal is not None:
+        if command is None or pipeline.sequence.refusal is not None:
             return False
-        if command.name.startswith("kv.") and b"TIMEOUT" in [one.upper() for one in arguments[2:] if len(one) == 7]:
+        if command.kind == NO_KEYS if pipeline.transaction is None else command.name != "exec":
             return False
-        if command.kind == NO_KEYS if self.pipeline.transaction is None else command.name != "exec":
+        is_pipelined = self.flow.parser.has_more
+        if is_turn_over and not pipeline.in_flight and queue.overtake(self._turn.seat, is_pipelined):
             return False
-        return self.pipeline.in_flight > 0 or not self.server.queue.overtake(self._seat, self.flow.parser.has_more)
+        wait_ms = self._turn.stated_wait_ms(command.name, arguments)
+        if wait_ms < 0:
+            self._refuse_waiting_command(TOO_BUSY_FOR_DEADLINE)
+            return True
+        if is_turn_over:
+            self._turn.has_deadlines = wait_ms > 0
+            self.flow.waiting_command = arguments
+            queue.wait(self._turn.seat, self._on_waited, is_pipelined, wait_ms)
+            self._note_authenticated()
+        return is_turn_over
 
     def _on_waited(self, is_admitted: bool) -> None:
         flow = self.flow
         arguments = flow.waiting_command
         assert arguments is not None
-        self._user_counts.waited_ms += self.server.clock.monotonic_ms() - self._seat.waiting_since_ms
+        self._user_counts.waited_ms += self.server.clock.monotonic_ms() - self._turn.seat.waiting_since_ms
         if not is_admitted:
-            self._refuse_waiting_command(_BUSY_MESSAGE)
-            return
-        flow.waiting_command = None
-        self._process_input(arguments)
+            self._refuse_waiting_command(TOO_BUSY_FOR_DEADLINE if self._turn.has_deadlines else TOO_BUSY)
+        elif not (self.gave_up() and self._drop_departed_client()):
+            flow.waiting_command = None
+            self._process_input(arguments)
 
-    def _refuse_waiting_command(self, why: str) -> None:
+    def _refuse_waiting_command(self, failure: Failure) -> None:
         """Reply with an error. The flush of that reply resumes the connection."""
         self.flow.waiting_command = None
         if self.pipeline.transaction is not None:  # The command is EXEC.
@@ -514,4 +526,20 @@ class RespConnection(Client):
         self.server.store.count("requests_shed")
         if self.pipeline.is_ordered and self.flow.parser.has_more:
             self.pipeline.sequence.refusal = _BEHIND_REFUSED
-        self.reply(replies.failure(Failure("overloaded", why, [], 1_000)))
+        self.reply(replies.failure(failure))
+
+    def _drop_departed_client(self) -> bool:
+        """Close the connection of a client that has given up on a busy node, unless a command of it is running."""
+        self._turn.note_departure()
+        flow = self.flow
+        transport = flow.transport
+        is_busy = flow.waiting_command is not None or self.server.queue.is_peak
+        if transport is None or self.pipeline.pending or flow.parser.repeats or not is_busy:
+            return False
+        self._discard()
+        if self.presence.has_replied_since_input:
+            transport.close()  # The client may still read those replies.
+        else:
+            reset_on_close(transport.get_extra_info("socket"))
+            transport.abort()
+        return True

@@ -1,127 +1,136 @@
-"""Decides which clients may start commands on a busy node. The others wait, and TCP slows them down.
+"""Decides which clients may start requests on a busy node, for all protocols. The others wait, and TCP slows them down.
 
-Clients start commands freely while the requests in flight fit into the *window*. Beyond it they queue, and the *share*
-with the least recent usage goes first. All connections of a user have one share. A connection without a user has its
-own.
+This is the only place where load delays or refuses a request. Once admitted, it runs to its end, also on other nodes.
+
+**The window.** Clients start requests freely while those in flight fit into the window (`window`). A large value counts
+as many requests. A node with few requests in flight only counts them, and runs no timer.
+
+**Shares.** Beyond the window, clients queue, and the share with the least recent usage goes first. All connections of a
+user have one share, in which the oldest goes first. A connection without a user has its own.
 
 A *light* client overtakes the queue: its share has used little, or it sends one command while pipelines wait. Such
 requests have their own room, a quarter of the window's size, so neither kind of client can starve the other.
 
-Going first is not enough for a light client, whose request still queues behind those in flight. So the window follows
-Little's law. At 30,000 requests a second, it holds 3,000 requests, or 100 ms of work. While a light share is active, it
-holds 300, or 10 ms. The window is not always that small, because slow disks need many requests in flight.
+**A peak.** Say clients time out after a second, and three times as many arrive as the node can serve. The oldest has
+then always waited for 999 ms, and leaves while it is being served. So while clients give up (`departures`), each user
+gets a second share, its *crowd*, in which the newest goes first. A third of them are served promptly, and the others
+leave without having cost any work. This is the adaptive LIFO of Maurer, "Fail at Scale" (2015).
 
-A node with few requests in flight only counts them, and runs no timer.
+A connection joins the crowd if it is new, or has waited for half of the timeout. It leaves the crowd once it has
+outwaited those that give up. So a job queue that never times out waits for one timeout at most, and then has its own
+share again.
+
+A request with a deadline needs no such guess. It waits until half of its time is over, and is then refused.
 """
 
 from __future__ import annotations
 
-from collections import OrderedDict
-from collections.abc import Callable
+from functools import partial
 from heapq import heapify, heappop, heappush
 from typing import Final
 
-from quorate.base.admission.concurrency import TARGET_LATENCY_MS
-from quorate.base.admission.pressure import Pressure
-from quorate.base.limits import COMMAND_WAIT_MS_MAX, PIPELINE_REQUESTS_MIN
+from quorate.base.admission.departures import Departures
+from quorate.base.admission.pressure import Capacity
+from quorate.base.admission.seats import Resume, Seat, Share
+from quorate.base.admission.window import (
+    EFFICIENT_WINDOW,
+    WINDOW_INITIAL,
+    next_window,
+    tolerated_delay_ms,
+)
+from quorate.base.failure import Failure
+from quorate.base.limits import (
+    COMMAND_WAIT_MS_MAX,
+    PIPELINE_COMMANDS_MAX,
+    PIPELINE_REQUEST_BYTES,
+    PIPELINE_REQUESTS_MIN,
+)
 from quorate.base.ports import Clock, Scheduler
 
-_WINDOW_MIN: Final = 32
-_EFFICIENT_WINDOW: Final = 128
-"""A smaller window makes poor batches. It is used only if this one would hold over `TARGET_LATENCY_MS` of work."""
-WINDOW_INITIAL: Final = 256
-_WORK_MS: Final = 100.0
-_WORK_BESIDE_LIGHT_SHARE_MS: Final = 10.0
+_TOO_BUSY_MESSAGE: Final = "this node was too busy to start the command in time; retry later"
+TOO_BUSY: Final = Failure("overloaded", _TOO_BUSY_MESSAGE, [], 1_000)
+TOO_BUSY_FOR_DEADLINE: Final = Failure("overloaded", _TOO_BUSY_MESSAGE, [], 100)
+
 _LIGHT_FACTOR: Final = 4.0
 """A share is light if another has recently used this many times as much."""
 _LIGHT_REMEMBERED_MS: Final = 5_000.0
 _UNLIMITED: Final = 1 << 30
-_OVERDUE_MS: Final = 2_000.0
 _TICK_MS: Final = 100.0
 _USAGE_DECAY_PER_TICK: Final = 0.9
 _STUCK_TICKS: Final = 10
 """A client that gets no reply for this long stops counting, or waiting for one locked key could block all others."""
+_OUTWAITED_FACTOR: Final = 1.25
 
 
-class Share:
-    """The usage of one user, or of one connection without a user."""
-
-    def __init__(self, user: str) -> None:
-        self.user = user
-        self.seat_count = 0
-        self.started = 0
-        """The requests that were started since the last tick."""
-        self.earlier_usage = 0.0
-        self.waiting: OrderedDict[Seat, Callable[[bool], None]] = OrderedDict()
-        self.is_in_heap = False
-        self.has_backlog = False
-        """True if several commands of this share were waiting when the last one joined the queue."""
-
-    def usage(self) -> float:
-        return self.earlier_usage + self.started
-
-    def rank(self, now_ms: float) -> float:
-        """Return the usage, or 0 after a long wait, so that a heavy client is not passed over until it is refused."""
-        is_overdue = bool(self.waiting) and now_ms - next(iter(self.waiting)).waiting_since_ms > _OVERDUE_MS
-        return 0.0 if is_overdue else self.usage()
+def weight_of(size_bytes: int) -> int:
+    """How many requests `size_bytes` of values count as. One client's values alone do not fill an idle node."""
+    return min(size_bytes // PIPELINE_REQUEST_BYTES, WINDOW_INITIAL // 2)
 
 
-class Seat:
-    """One connection's state in the queue."""
-
-    def __init__(self) -> None:
-        self.share = Share("")
-        self.in_flight = 0
-        self.is_overtaking = False
-        self.allowance = 0
-        """How many more commands the connection may start in this turn."""
-        self.counted_at_tick = 0
-        self.waiting_since_ms = 0.0
+def wait_ms_within(limit_ms: int, left_ms: float) -> float:
+    """How much longer a request may wait, if `left_ms` of its time limit remain. It needs the other half to run."""
+    return min(left_ms - limit_ms / 2, COMMAND_WAIT_MS_MAX)
 
 
 class FairQueue:
     """Admits the clients of one node."""
 
-    def __init__(self, clock: Clock, scheduler: Scheduler, pressure: Pressure) -> None:
+    def __init__(self, clock: Clock, scheduler: Scheduler, capacity: Capacity) -> None:
         self._clock = clock
         self._scheduler = scheduler
-        self._pressure = pressure
+        self._capacity = capacity
         self.in_flight = 0
         self._overtaking = 0
         """The requests in flight outside the window. They are not part of `in_flight`."""
         self._heaviest_usage = 0.0
         self.window = WINDOW_INITIAL
+        self.departures: Final = Departures()
+        self.is_peak = False
         self._seats: dict[Seat, None] = {}
-        self._shares_by_user: dict[str, Share] = {}
+        self._shares: dict[tuple[str, bool], Share] = {}
+        """The shares that several connections may have, by their user and whether they are its crowd."""
         self._heap: list[tuple[float, int, Share]] = []
         """The shares with waiting clients, by usage and then by order of arrival."""
+        self._finished: list[Seat] = []
         self._arrivals = 0
         self._ticks = 0
         self._is_ticking = False
         self._was_busy = False
         self._ticked_ms = 0.0
         self._light_until_ms = 0.0
+        self._turns = 0
+        self._prompt_turns = 0
+        self._slow_turns = 0
+        """Since the last tick: the turns that began, and those that ended within the tolerated delay, or after it."""
+
+    # Connections.
 
     def join(self, seat: Seat, user: str) -> None:
         """Give `seat` the share of `user`, or one of its own if `user` is empty."""
-        if seat in self._seats and seat.share.user == user:
-            return
-        resume = seat.share.waiting.get(seat)
-        self.leave(seat)
-        self._seats[seat] = None
-        seat.share = self._shares_by_user.setdefault(user, Share(user)) if user else Share("")
-        seat.share.seat_count += 1
-        if resume is not None:
-            self.wait(seat, resume)
+        if seat not in self._seats:
+            self._move(seat, user, self.is_peak)
+        elif seat.share.user != user:
+            self._move(seat, user, seat.share.is_crowd)
 
     def leave(self, seat: Seat) -> None:
         if seat in self._seats:
             del self._seats[seat]
             self.cancel(seat)
             self.count(seat, 0)
-            seat.share.seat_count -= 1
-            if not seat.share.seat_count:
-                self._shares_by_user.pop(seat.share.user, None)
+            self._leave_share(seat)
+
+    def note_departure(self, seat: Seat, waited_ms: float) -> None:
+        """Record that the client of `seat` has given up after `waited_ms`. Only the first call counts."""
+        if not seat.has_left:
+            seat.has_left = True
+            self.note_lost_wait(waited_ms)
+
+    def note_lost_wait(self, waited_ms: float) -> None:
+        """Record a client that has given up before it had a seat."""
+        self.departures.add(waited_ms)
+        self.note_busy()
+
+    # Turns.
 
     def count(self, seat: Seat, in_flight: int) -> None:
         """Record how many requests `seat` has in flight."""
@@ -129,19 +138,45 @@ class FairQueue:
             self._overtaking += in_flight - seat.in_flight
         else:
             self.in_flight += in_flight - seat.in_flight
+            if self.is_peak and (in_flight == 0) != (seat.in_flight == 0):
+                self._time_turn(seat)
         seat.in_flight = in_flight
         seat.counted_at_tick = self._ticks
-        if self.in_flight > _EFFICIENT_WINDOW:
+        if self.in_flight > EFFICIENT_WINDOW:
             self.note_busy()
 
-    def begin_turn(self, seat: Seat, has_waited: bool) -> None:
-        """Set how many commands `seat` may start now. A turn is short, or one pipeline could exceed the window."""
+    def count_started(self, seat: Seat, started: int, in_flight: int) -> None:
+        """Add `started` requests to the usage of `seat`, which now has `in_flight`."""
+        seat.share.started += started
+        seat.has_had_turn = True
+        self._turns += 1
+        self.count(seat, in_flight)
+
+    def finish(self, seat: Seat) -> None:
+        """End the requests of `seat` at the end of this iteration of the event loop.
+
+        Requests that end as they begin would otherwise never fill the window, and would queue in the sockets instead.
+        """
+        self._finished.append(seat)
+        if len(self._finished) == 1:
+            self._scheduler.call_last(self._release_finished)
+
+    def begin_turn(self, seat: Seat, has_waited: bool, has_begun: bool = False) -> None:
+        """Set how many commands `seat` may start now. A turn is short, or one pipeline could exceed the window.
+
+        During a peak, a pipeline that `has_begun` keeps its turn, because its client could leave while it waits again.
+        """
         if has_waited or (not self._heap and self.in_flight < self.window):
             if seat.is_overtaking:
                 self._overtaking -= seat.in_flight
                 self.in_flight += seat.in_flight
                 seat.is_overtaking = False
-            seat.allowance = self.window if self._heap else _UNLIMITED
+            if self.is_peak:
+                seat.allowance = PIPELINE_COMMANDS_MAX
+            else:
+                seat.allowance = self.window if self._heap else _UNLIMITED
+        elif self.is_peak and has_begun:
+            seat.allowance = min(seat.allowance, PIPELINE_COMMANDS_MAX)
         else:
             seat.allowance = 0
 
@@ -158,8 +193,15 @@ class FairQueue:
         self._light_until_ms = self._ticked_ms + _LIGHT_REMEMBERED_MS
         return True
 
-    def wait(self, seat: Seat, resume: Callable[[bool], None], is_pipelined: bool = False) -> None:
-        """Call `resume(True)` when `seat` is admitted, or `resume(False)` after `COMMAND_WAIT_MS_MAX`."""
+    # Waiting.
+
+    def wait(self, seat: Seat, resume: Resume, is_pipelined: bool = False, wait_ms_max: float = 0.0) -> None:
+        """Call `resume(True)` when `seat` is admitted, or `resume(False)` after `wait_ms_max`, which is at most
+        `COMMAND_WAIT_MS_MAX`, and is that by default."""
+        if wait_ms_max:
+            seat.deadline = self._scheduler.call_later(wait_ms_max, partial(self._end_wait, seat, False))
+            if seat.share.is_crowd:
+                self._move(seat, seat.share.user, False)
         seat.share.has_backlog = is_pipelined or bool(seat.share.waiting)
         self.note_busy()
         seat.waiting_since_ms = self._clock.monotonic_ms()
@@ -168,6 +210,9 @@ class FairQueue:
 
     def cancel(self, seat: Seat) -> None:
         seat.share.waiting.pop(seat, None)
+        if seat.deadline is not None:
+            seat.deadline.cancel()
+            seat.deadline = None
 
     def admit_waiting(self) -> None:
         """Resume waiting clients until the window is full."""
@@ -176,9 +221,13 @@ class FairQueue:
             share.is_in_heap = False
             try:
                 if share.waiting:
-                    share.waiting.popitem(last=False)[1](True)
+                    self._end_wait(next(reversed(share.waiting) if share.is_crowd else iter(share.waiting)), True)
             finally:
                 self._enqueue(share)
+
+    def is_full(self) -> bool:
+        """True while clients must wait."""
+        return bool(self._heap)
 
     def note_busy(self) -> None:
         """Start or continue adapting the window."""
@@ -186,39 +235,101 @@ class FairQueue:
         if not self._is_ticking:
             self._is_ticking = True
             self._ticked_ms = self._clock.monotonic_ms()
+            self._turns = 0
             self._scheduler.call_later(_TICK_MS, self._tick)
             for seat in self._seats:
                 seat.share.started = seat.in_flight
                 seat.share.earlier_usage = 0.0
 
+    def _end_wait(self, seat: Seat, is_admitted: bool) -> None:
+        resume = seat.share.waiting[seat]
+        self.cancel(seat)
+        resume(is_admitted)
+
     def _enqueue(self, share: Share) -> None:
         if share.waiting and not share.is_in_heap:
             share.is_in_heap = True
             self._arrivals += 1
-            heappush(self._heap, (share.usage(), self._arrivals, share))
+            heappush(self._heap, (share.usage() / share.weight, self._arrivals, share))
+
+    def _release_finished(self) -> None:
+        finished = self._finished
+        self._finished = []
+        for seat in finished:
+            self.count(seat, 0)
+        self.admit_waiting()
+
+    # Shares.
+
+    def _move(self, seat: Seat, user: str, is_crowd: bool) -> None:
+        """Give `seat` another share. If it waits, it becomes the last in line there."""
+        resume = seat.share.waiting.pop(seat, None)
+        if seat in self._seats:
+            self._leave_share(seat)
+        self._seats[seat] = None
+        share = self._shares.get((user, is_crowd)) or Share(user, is_crowd)
+        if user or is_crowd:
+            self._shares[user, is_crowd] = share
+        share.seat_count += 1
+        seat.share = share
+        if resume is not None:
+            share.waiting[seat] = resume
+            share.waiting.move_to_end(seat, not is_crowd)
+            self._enqueue(share)
+
+    def _leave_share(self, seat: Seat) -> None:
+        share = seat.share
+        share.seat_count -= 1
+        if not share.seat_count:
+            self._shares.pop((share.user, share.is_crowd), None)
+
+    def _belongs_to_crowd(self, seat: Seat, waited_ms: float) -> bool:
+        """Decide during a peak whether a client that has waited for `waited_ms` is likely to give up."""
+        patience_ms = self.departures.patience_ms
+        if waited_ms > _OUTWAITED_FACTOR * patience_ms:
+            seat.outwaited_ms = max(seat.outwaited_ms, waited_ms)
+        if seat.deadline is not None or seat.outwaited_ms > patience_ms:
+            return False
+        return seat.share.is_crowd or not seat.has_had_turn or 2 * waited_ms > patience_ms
+
+    # The periodic work of a busy node.
 
     def _tick(self) -> None:
-        if not (self._was_busy or self._heap or self.in_flight > _EFFICIENT_WINDOW):
+        if not (self._was_busy or self.is_peak or self._heap or self.in_flight > EFFICIENT_WINDOW):
             self._is_ticking = False
             self._heaviest_usage = 0.0
             self.window = WINDOW_INITIAL
+            self.departures.forget()
             return
         self._scheduler.call_later(_TICK_MS, self._tick)
         self._was_busy = False
         self._ticks += 1
         now_ms = self._clock.monotonic_ms()
-        self._resize_window(now_ms)
-        self._heap = [(share.rank(now_ms), arrival, share) for _, arrival, share in self._heap]
-        heapify(self._heap)
+        self.is_peak = self.departures.tick(now_ms, self._turns)
+        self._resize_window(now_ms, self._decay_usage(now_ms))
+        self._ticked_ms = now_ms
+        self._turns = self._prompt_turns = self._slow_turns = 0
         for seat in list(self._seats):
-            if seat.in_flight and self._ticks - seat.counted_at_tick > _STUCK_TICKS:
-                self.count(seat, 0)
-            if now_ms - seat.waiting_since_ms >= COMMAND_WAIT_MS_MAX and seat in seat.share.waiting:
-                seat.share.waiting.pop(seat)(False)
+            self._review(seat, now_ms)
+        for _, _, share in self._heap:
+            share.is_in_heap = bool(share.waiting)
+        self._heap = [(share.rank(now_ms), arrival, share) for _, arrival, share in self._heap if share.is_in_heap]
+        heapify(self._heap)
         self.admit_waiting()
 
-    def _resize_window(self, now_ms: float) -> None:
-        """Set the window from the rate since the last tick, and let each share's usage decay."""
+    def _review(self, seat: Seat, now_ms: float) -> None:
+        if seat not in self._seats:
+            return
+        if seat.in_flight and self._ticks - seat.counted_at_tick > _STUCK_TICKS:
+            self.count(seat, 0)
+        waited_ms = now_ms - seat.waiting_since_ms if seat in seat.share.waiting else 0.0
+        if waited_ms >= COMMAND_WAIT_MS_MAX:
+            self._end_wait(seat, False)
+        elif (self.is_peak and self._belongs_to_crowd(seat, waited_ms)) != seat.share.is_crowd:
+            self._move(seat, seat.share.user, not seat.share.is_crowd)
+
+    def _decay_usage(self, now_ms: float) -> int:
+        """Let each share's usage decay, and return the number of requests that were started since the last tick."""
         started = 0
         usages: list[float] = []
         for share in dict.fromkeys([seat.share for seat in self._seats]):
@@ -230,10 +341,28 @@ class FairQueue:
         self._heaviest_usage = max([self._heaviest_usage * _USAGE_DECAY_PER_TICK, *usages])
         if usages and _LIGHT_FACTOR * min(usages) < max(usages):
             self._light_until_ms = now_ms + _LIGHT_REMEMBERED_MS
-        work_ms = _WORK_BESIDE_LIGHT_SHARE_MS if now_ms < self._light_until_ms else _WORK_MS
+        crowd = self._shares.get(("", True))
+        if crowd is not None:  # It stands for many users, so it gets as much as all others together.
+            crowd.weight = max(1, len(usages) - 1)
+        return started
+
+    def _resize_window(self, now_ms: float, started: int) -> None:
         per_ms = started / max(_TICK_MS, now_ms - self._ticked_ms)
-        least = min(float(_EFFICIENT_WINDOW), per_ms * TARGET_LATENCY_MS)
-        wanted = max(least, per_ms * (work_ms + self._pressure.network_ms()))
-        self._ticked_ms = now_ms
-        # Leave a quarter of the node's limit to peers, and to callers with deadlines, which do not queue here.
-        self.window = min(max(_WINDOW_MIN, int(self.window + wanted) // 2), self._pressure.limit() * 3 // 4 + 1)
+        has_light_share = now_ms < self._light_until_ms
+        window = next_window(self.window, per_ms, self._timeout_ms(), self._capacity.network_ms(), has_light_share)
+        if self._prompt_turns > self._slow_turns:  # A fault delays only some requests. A smaller window would not help.
+            window = max(window, self.window)
+        # Leave a quarter of the node's limit to peers.
+        self.window = min(window, self._capacity.limit() * 3 // 4 + 1)
+
+    def _timeout_ms(self) -> float:
+        return self.departures.typical_wait_ms if self.is_peak else COMMAND_WAIT_MS_MAX
+
+    def _time_turn(self, seat: Seat) -> None:
+        now_ms = self._clock.monotonic_ms()
+        if not seat.in_flight:
+            seat.began_ms = now_ms
+        elif now_ms - seat.began_ms > tolerated_delay_ms(self._timeout_ms()):
+            self._slow_turns += 1
+        else:
+            self._prompt_turns += 1

@@ -11,13 +11,15 @@ from quorate.base.limits import COMMAND_WAIT_MS_MAX
 _RETRY_DELAY_DEFAULT_MS: Final = 50
 
 
-class Pressure(Protocol):
+class Capacity(Protocol):
     def limit(self) -> int:
-        """The number of requests that the node currently accepts at a time."""
+        """The most requests that the node holds at a time, from clients and peers together."""
 
     def network_ms(self) -> float:
         """How long a request may spend travelling to distant nodes."""
 
+
+class Pressure(Capacity, Protocol):
     def may_keep_waiting(self, waited_ms: float) -> bool:
         """True if a request without a deadline should go on, because the cluster is slow but not down."""
 

@@ -129,6 +129,9 @@ class Peers:
             )
         return asked
 
+    def patience_of_all_ms(self) -> float:
+        return self.patience_ms(self._view.other_numbers)
+
     def patience_ms(self, members: Iterable[int]) -> float:
         """Return the time to add to a timeout for the round trip to the farthest of `members`; 0 if all are near."""
         distant = self.detector.distant

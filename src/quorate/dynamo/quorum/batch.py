@@ -13,7 +13,7 @@ Request i of a batch has the id `id + 1 + i`. The peer uses that id if the reque
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from typing import Any, ClassVar, Final
 
 from msgspec.structs import replace
@@ -48,10 +48,6 @@ class BatchedRequest:
     def on_confirmed(self, parts: Parts, member: int) -> None:
         """Count the confirmation of `member` towards the request's quorum."""
         self.lacking -= 1
-
-    def awaited(self) -> Sequence[int]:
-        """The peers whose replies are still outstanding for a request that already has its quorum."""
-        return ()
 
     def separate(self, batch: Batch, outcomes: RequestOutcomes) -> int:
         """Create the operation that continues this request on its own, and return its id. The caller sets its timer."""
@@ -186,7 +182,7 @@ class Batch(IdBlock):
         if weight:
             now_ms = clock.monotonic_ms()
             latency_ms = now_ms - self.outcomes.started_ms
-            load.on_answered(latency_ms, now_ms, requests[0].awaited())
+            load.on_answered(latency_ms, now_ms)
             histogram = load.measures.get_latency if self.read else load.measures.put_latency
             histogram.record(latency_ms, weight)
             if self.read:

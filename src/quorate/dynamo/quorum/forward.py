@@ -142,7 +142,7 @@ class ForwardOperation:
         # Retries after an overload have a budget. Otherwise the load that one replica sheds would overload the others.
         elif may_move_on and (kind == "unavailable" or (kind == "overloaded" and self.parts.load.retries.take())):
             self._send_to_next_target()
-        elif kind == "overloaded" and self.is_only_attempt and self.policy.measures_load:
+        elif kind == "overloaded" and self.is_only_attempt and self.policy.has_sole_target:
             self._finish(failure)  # Even a late refusal proves that the request was not served.
         elif self.may_have_arrived and self.is_put:
             self._stop_forwarding()  # An earlier target may have stored the put, so the outcome is unknown.
@@ -283,10 +283,6 @@ class ForwardOperation:
 
     def _finish(self, result: Any) -> None:
         """End the operation, and reply to the client with `result`."""
-        if self.policy.measures_load and not self.patience_ms:
-            load = self.parts.load
-            now_ms = self.parts.ports.clock.monotonic_ms()
-            load.concurrency.on_done(now_ms - self.started_ms, now_ms, load.in_flight)
         self._close()
         self.reply(result)
 

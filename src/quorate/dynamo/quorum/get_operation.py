@@ -472,7 +472,7 @@ class GetOperation:
             load = self.parts.load
             now_ms = self.parts.ports.clock.monotonic_ms()
             latency_ms = now_ms - self.outcomes.started_ms
-            load.on_answered(latency_ms, now_ms, self.tally.awaited)
+            load.on_answered(latency_ms, now_ms)
             load.measures.get_latency.record(latency_ms, self.outcomes.weight)
             if self.id:
                 load.read_latency.observe(latency_ms)

@@ -6,7 +6,6 @@ so that the replicas get the two in order.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Any, cast
 
 from quorate.dynamo.parts import Parts
@@ -42,9 +41,6 @@ class BatchedPut(BatchedRequest):
         self.confirmed.append(member)
         if len(self.confirmed) == len(self.plan.direct):
             parts.load.in_flight_bytes -= len(self.body)
-
-    def awaited(self) -> Sequence[int]:
-        return [member for member in self.plan.direct if member not in self.confirmed]
 
     def separate(self, batch: Batch, outcomes: RequestOutcomes) -> int:
         job = cast(Put, self.job)

@@ -393,7 +393,7 @@ class PutOperation:
         if weight:
             now_ms = self.parts.ports.clock.monotonic_ms()
             latency_ms = now_ms - self.outcomes.started_ms
-            load.on_answered(latency_ms, now_ms, awaited)
+            load.on_answered(latency_ms, now_ms)
             load.measures.put_latency.record(latency_ms, weight)
         load.measures.puts["ok" if result is self.result else result.kind] += 1  # type: ignore[union-attr]
         self.reply(result)

@@ -32,9 +32,8 @@ class RepeatPolicy:
         self.result_kind: object = PutResult if is_put else GetResult
         """The type that a successful result must have."""
         self.is_repeatable = not is_put
-        self.measures_load = False
-        """True if slow replies lower this node's concurrency limit. That applies if only the target can serve the
-        request."""
+        self.has_sole_target = False
+        """True if only the target can serve the request, and it does not delay its answer on purpose."""
         self.may_take_over = False
         """True if this node may coordinate the request itself, even though a target may already be coordinating it."""
         self.target_may_wait = False

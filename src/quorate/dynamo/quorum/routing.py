@@ -205,7 +205,7 @@ class Routing:
         options = self.ports.options
         load = self.load
         if (
-            load.in_flight >= load.concurrency.limit
+            load.in_flight >= options.in_flight_requests_max
             or len(self.peers.requests.pending) >= options.in_flight_requests_max
             or load.in_flight_bytes >= options.in_flight_bytes_max
         ):

@@ -22,7 +22,7 @@ from quorate.api.http.routes import HEALTH, ROUTES
 from quorate.api.http_server import HttpServer
 from quorate.interface.store import Store
 from quorate.server.network.certificates import CHECK_INTERVAL_MS, ClientTls
-from quorate.server.network.client_ports import bind, open_port
+from quorate.server.network.client_ports import AcceptedClients, Port, bind
 
 CONNECTIONS_MAX: Final = 64
 """The limit of HTTP connections. It is low, because only health probes connect to a waiting node."""
@@ -90,6 +90,6 @@ async def serve_health_checks(
     with health_server(tls, lambda: f"this node is {doing()}") as http, ExitStack() as stack:
         for each in filter(None, (address, shared_address)):
             listener = stack.enter_context(bind(each, "HTTP client"))
-            port = await open_port("http", listener, http, CONNECTIONS_MAX, tls, http.store.count)
+            port = Port(listener, AcceptedClients("http", http, CONNECTIONS_MAX, tls, http.store.count), http.queue)
             stack.callback(port.close)
         yield

@@ -28,6 +28,12 @@ class Stopping(msgspec.Struct, frozen=True, tag=True):
     """The worker takes no more clients, and sends no more heartbeats."""
 
 
+class LateClient(msgspec.Struct, frozen=True, tag=True):
+    """The worker has got a client too late (`base.admission.backlog`)."""
+
+    lateness: float
+
+
 class HostHealth(msgspec.Struct, frozen=True, tag=True):
     """The supervisor sends this to all workers when it changes. Both reasons are empty on a healthy host."""
 
@@ -47,7 +53,7 @@ class ScrapeReply(msgspec.Struct, frozen=True, tag=True):
     text: str
 
 
-Notice = Heartbeat | Stopping | HostHealth | HostAsk | WorkerReport | HostReport
+Notice = Heartbeat | Stopping | LateClient | HostHealth | HostAsk | WorkerReport | HostReport
 _decode = msgspec.json.Decoder(Notice | ScrapeAsk | ScrapeReply).decode
 
 

@@ -11,6 +11,7 @@ from typing import Final
 
 _BYTE_BY_KIND: Final = {"client": b"c", "http": b"h"}
 _KIND_BY_BYTE: Final = {byte: kind for kind, byte in _BYTE_BY_KIND.items()}
+_BUFFER_BYTES_PER_CLIENT: Final = 384
 
 
 def put_client(queue: socket.socket, kind: str, client: socket.socket) -> bool:
@@ -21,6 +22,11 @@ def put_client(queue: socket.socket, kind: str, client: socket.socket) -> bool:
         return False
     client.close()
     return True
+
+
+def limit_clients(queue: socket.socket, count: int) -> None:
+    """Let the queue hold about `count` clients. The kernel keeps that between about 5 and 500."""
+    queue.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, max(1, count) * _BUFFER_BYTES_PER_CLIENT)
 
 
 def take_clients(queue: socket.socket) -> Iterator[tuple[str, socket.socket]]:

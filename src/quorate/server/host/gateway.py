@@ -21,17 +21,19 @@ from typing import NamedTuple
 
 from quorate.adapters.host_metrics import WorkerFacts, merge_scrapes
 from quorate.adapters.runtime.system import SystemClock
+from quorate.base.admission.backlog import Backlog
 from quorate.base.limits import HOST_OPEN_WAIT_S, WORKER_SCRAPE_TIMEOUT_S
 from quorate.interface.reports.server_figures import HostAsk, WorkerReport
 from quorate.net.address import split_address
 from quorate.server.cluster.waiting_health import CONNECTIONS_MAX, health_server
-from quorate.server.host.channel import Channel, Heartbeat, HostHealth, Notice
-from quorate.server.host.client_queue import put_client, take_clients
+from quorate.server.host.channel import Channel, Heartbeat, HostHealth, LateClient, Notice
+from quorate.server.host.client_queue import limit_clients, put_client, take_clients
 from quorate.server.host.health import WorkerHealth, judge_host
 from quorate.server.host.ledger import HostLedger
 from quorate.server.host.shared_port import SharedPort
 from quorate.server.network.certificates import ClientTls
-from quorate.server.network.client_ports import AcceptedClients
+from quorate.server.network.client_ports import LISTEN_BACKLOG, AcceptedClients
+from quorate.server.network.intake import call_later
 
 
 class _Link(NamedTuple):
@@ -44,10 +46,6 @@ class _Link(NamedTuple):
     """The worker's end of `queue`, from which the supervisor takes back the clients of a failed worker."""
 
 
-def _call_later(delay_ms: float, callback: Callable[[], None]) -> asyncio.TimerHandle:
-    return asyncio.get_running_loop().call_later(delay_ms / 1000, callback)
-
-
 class Gateway:
     """Serves the shared `addresses`, which may have a `client` and an `http` one, while `serving` runs."""
 
@@ -55,7 +53,7 @@ class Gateway:
         self.workers: dict[str, WorkerHealth] = {}
         """The workers that should run, by name."""
         port = split_address(addresses["client"])[1] if "client" in addresses else 0
-        self.ledger = HostLedger(port, SystemClock(), _call_later)
+        self.ledger = HostLedger(port, SystemClock(), call_later)
         self.on_progress: Callable[[], None] = lambda: None
         """Called when a starting worker serves or is ready, before the host is judged. It may add `workers`."""
         self._addresses = addresses
@@ -67,6 +65,7 @@ class Gateway:
         self._receivers: list[_Link] = []
         """The workers that get new connections."""
         self._health = HostHealth("this host is starting")
+        self._backlog = Backlog(LISTEN_BACKLOG, self._resize_backlogs, call_later)
         self._serving_s = 0
         self._is_stopping = False
         self._health_checks: AcceptedClients
@@ -82,6 +81,7 @@ class Gateway:
             try:
                 yield
             finally:
+                self._backlog.close()
                 for port in self._ports.values():
                     port.close()
 
@@ -119,8 +119,16 @@ class Gateway:
             self.ledger.on_ask(notice, self._links[name].channel.send)
         elif isinstance(notice, WorkerReport):
             self.ledger.on_report(name, notice)
+        elif isinstance(notice, LateClient):
+            self._backlog.on_late_client(notice.lateness)
         else:
             self._on_state(name, notice)
+
+    def _resize_backlogs(self, length: int) -> None:
+        for port in self._ports.values():
+            port.limit_backlog(length)
+        for link in self._links.values():
+            limit_clients(link.queue, length // len(self._links))
 
     def _on_state(self, name: str, notice: Notice) -> None:
         worker = self.workers[name]

@@ -58,6 +58,10 @@ class SharedPort:
         while self._waiting:
             self._waiting.pop().close()
 
+    def limit_backlog(self, length: int) -> None:
+        if self._listener is not None:
+            self._listener.listen(length)
+
     def dispatch(self, client: socket.socket) -> None:
         """Hand over a connection now, or as soon as a worker has room."""
         if self._waiting or not self._hand_over(client):

@@ -7,7 +7,6 @@ import os
 import socket
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, closing
-from itertools import islice
 from typing import Final
 
 from quorate.adapters.host_metrics import CONTENT_TYPE
@@ -22,12 +21,12 @@ from quorate.base.limits import WORKER_SCRAPE_TIMEOUT_S
 from quorate.interface.reports.server_figures import HostAsk, HostReport, HostRequest
 from quorate.interface.store import Store
 from quorate.node.node import Node
-from quorate.server.host.channel import Channel, Heartbeat, HostHealth, Notice, Stopping
+from quorate.server.host.channel import Channel, Heartbeat, HostHealth, LateClient, Notice, Stopping
 from quorate.server.host.client_queue import take_clients
 from quorate.server.network.client_ports import AcceptedClients
+from quorate.server.network.intake import Intake
 
 _HEARTBEAT_MS: Final = 1_000.0
-_TAKEN_PER_ITERATION: Final = 16
 
 
 class WorkerLink:
@@ -49,18 +48,19 @@ class WorkerLink:
         # Use copies, because a node that has rebuilt its store serves again in the same process.
         channel, queue = [socket.socket(fileno=os.dup(descriptor)) for descriptor in descriptors]
 
-        def serve_clients() -> None:
-            for kind, client in islice(take_clients(queue), _TAKEN_PER_ITERATION):
-                ports[kind].serve(client)
+        def take() -> tuple[AcceptedClients, socket.socket] | None:
+            return next(((ports[kind], client) for kind, client in take_clients(queue)), None)
 
         await loop.connect_accepted_socket(lambda: self._channel, channel)
         with queue, closing(self._channel):
-            loop.add_reader(queue, serve_clients)
+            intake = Intake(
+                queue, take, self._node.load.queue, lambda lateness: self._channel.send(LateClient(lateness))
+            )
             self._node.ports.tasks.add("heartbeat", self._send_heartbeat, 0)
             try:
                 yield
             finally:
-                loop.remove_reader(queue)
+                intake.close()
                 self._channel.send(self._reporter.answer(HostAsk(0, HostRequest())))  # The host keeps these counts.
                 self._channel.send(Stopping())
                 self._address.close()

@@ -21,11 +21,15 @@ from quorate.api.resp import replies
 from quorate.api.resp.server import RespServer
 from quorate.api.resp.traffic.last_pipelines import POLL_MS, LastPipelines
 from quorate.api.sockets import has_sent_all
+from quorate.base.admission.accept_budget import PLAIN_COST_MS, TLS_COST_MS
+from quorate.base.admission.backlog import Backlog
+from quorate.base.admission.fair_queue import FairQueue
 from quorate.base.errors import StartupError
 from quorate.base.limits import TLS_HANDSHAKES_MAX
 from quorate.server.addresses import parse_address
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.network.certificates import ClientTls
+from quorate.server.network.intake import Intake, call_later
 from quorate.server.network.tls_port import TlsPort
 from quorate.server.settings.shared_addresses import configured_shared_addresses, default_shared_addresses
 
@@ -51,7 +55,7 @@ log = logging.getLogger("quorate.server")
 
 
 class AcceptedClients:
-    """Serves connections that a host's supervisor has accepted. The arguments are those of `open_port`."""
+    """Serves accepted connections, with or without TLS. At most `backlog` of them can be in their handshake."""
 
     def __init__(
         self,
@@ -62,7 +66,9 @@ class AcceptedClients:
         count: Callable[[str], None],
     ) -> None:
         self._make_protocol = make_protocol
-        self._tls_port = None if tls is None else _open_tls_port(kind, None, make_protocol, backlog, tls, count)
+        self.backlog = backlog
+        self.cost_ms = PLAIN_COST_MS if tls is None else TLS_COST_MS
+        self._tls_port = None if tls is None else _open_tls_port(kind, make_protocol, backlog, tls, count)
         self._arriving: set[asyncio.Task[None]] = set()
 
     def serve(self, client: socket.socket) -> None:
@@ -84,33 +90,40 @@ class AcceptedClients:
             client.close()
 
 
-Port = asyncio.Server | TlsPort | AcceptedClients
+class Port:
+    """Passes the clients that connect to `listener` to `clients`, as fast as `queue` allows, until `close`."""
 
+    def __init__(self, listener: socket.socket, clients: AcceptedClients, queue: FairQueue) -> None:
+        self._listener = listener
+        self._clients = clients
+        listener.setblocking(False)
+        listener.listen(clients.backlog)
+        self._backlog = Backlog(clients.backlog, listener.listen, call_later)
+        self._intake = Intake(listener, self._accept, queue, self._backlog.on_late_client)
 
-async def open_port(
-    kind: Literal["redis", "http"],
-    listener: socket.socket,
-    make_protocol: Callable[[], asyncio.Protocol],
-    backlog: int,
-    tls: ClientTls | None,
-    count: Callable[[str], None],
-) -> Port:
-    """Serve the clients that connect to `listener`. At most `backlog` of them can be waiting to be served."""
-    if tls is None:
-        return await asyncio.get_running_loop().create_server(make_protocol, sock=listener, backlog=backlog)
-    return _open_tls_port(kind, listener, make_protocol, backlog, tls, count)
+    def close(self) -> None:
+        """Stop accepting clients, and close those that are still in their handshake. Safe to call twice."""
+        self._backlog.close()
+        self._intake.close()
+        self._clients.close()
+
+    def _accept(self) -> tuple[AcceptedClients, socket.socket] | None:
+        try:
+            client, _ = self._listener.accept()
+        except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+            return None
+        client.setblocking(False)
+        return self._clients, client
 
 
 def _open_tls_port(
     kind: Literal["redis", "http"],
-    listener: socket.socket | None,
     make_protocol: Callable[[], asyncio.Protocol],
     backlog: int,
     tls: ClientTls,
     count: Callable[[str], None],
 ) -> TlsPort:
     return TlsPort(
-        listener,
         make_protocol,
         lambda: tls.certificate.context,
         lambda: tls.optional,

@@ -12,7 +12,6 @@ for TLS would not work, because cluster clients learn only one address for each 
 from __future__ import annotations
 
 import asyncio
-import logging
 import socket
 import ssl
 from collections.abc import Callable
@@ -22,23 +21,17 @@ from typing import Any, Final
 from quorate.base.limits import CLIENT_GOODBYE_TIMEOUT_MS, CLIENT_HANDSHAKE_TIMEOUT_MS, TLS_STRANGER_BYTES
 
 TLS_HANDSHAKE_FIRST_BYTE: Final = b"\x16"
-_ACCEPTED_PER_ITERATION: Final = 16
-_PAUSE_S: Final = 1.0
-"""How long the port pauses after it has failed to accept a client."""
 _READ_BYTES: Final = 65_536
-
-log = logging.getLogger("quorate.server")
 
 
 @dataclass
 class TlsPort:
-    """Serves the clients that connect to `listener`, or are passed to `serve`, until `close`.
+    """Serves the clients that are passed to `serve`, until `close`.
 
     `context` returns the current TLS context. `plain` returns whether clients may connect without TLS, and `refusal` is
     sent to them if not. `count` counts an event. At most `handshakes_max` clients can be in their handshake.
     """
 
-    listener: socket.socket | None
     make_protocol: Callable[[], asyncio.Protocol]
     context: Callable[[], ssl.SSLContext]
     plain: Callable[[], bool]
@@ -53,38 +46,11 @@ class TlsPort:
         self._loop = asyncio.get_running_loop()
         self._arriving: dict[asyncio.Task[None], None] = {}
         """The tasks of clients that are still in their handshake, the oldest first."""
-        self._pause: asyncio.TimerHandle | None = None
-        self._start_accepting()
 
     def close(self) -> None:
-        """Stop accepting clients, and close those that are still in their handshake. Safe to call twice."""
-        if self._pause is not None:
-            self._pause.cancel()
-        if self.listener is not None and self.listener.fileno() >= 0:
-            self._loop.remove_reader(self.listener)
-            self.listener.close()
+        """Close the clients that are still in their handshake. Safe to call twice."""
         for task in self._arriving:
             task.cancel()
-
-    def _start_accepting(self) -> None:
-        self._pause = None
-        if self.listener is not None:
-            self._loop.add_reader(self.listener, self._accept, self.listener)
-
-    def _accept(self, listener: socket.socket) -> None:
-        for _ in range(_ACCEPTED_PER_ITERATION):
-            try:
-                client, _ = listener.accept()
-            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
-                return
-            # Usually there are too many open files. The client stays in the kernel's queue until the next try.
-            except OSError as error:
-                log.warning("not accepting clients for one second: %s", error.strerror)
-                self._loop.remove_reader(listener)
-                self._pause = self._loop.call_later(_PAUSE_S, self._start_accepting)
-                return
-            client.setblocking(False)
-            self.serve(client)
 
     def serve(self, client: socket.socket) -> None:
         """Begin the handshake with an accepted client, whose socket must not block."""

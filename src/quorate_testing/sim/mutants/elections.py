@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from quorate.api.resp.listener import RespListener
-from quorate.dynamo.quorum.forward import ForwardOperation
+from quorate.base.admission.fair_queue import FairQueue
 from quorate.node.admin.reports.readiness import MEMBER_WAIT_MS, Readiness
 from quorate.node.consistent.groups.election import LEADER_SILENCE_MS, Election
 from quorate.node.consistent.groups.leader import Leader
@@ -68,11 +68,7 @@ def load_is_taken_for_silence(patches: Patches) -> None:
 
 @mutant("Followers forward without limit to a slow leader.", (Check.AVAILABILITY,), unseen_because=WHY_UNDETECTED)
 def followers_shed_no_load(patches: Patches) -> None:
-    def finish(self: Any, result: Any) -> None:
-        self.policy.measures_load = False
-        genuine(self, result)
-
-    genuine = patches.replace(ForwardOperation, "_finish", finish)
+    patches.replace(FairQueue, "_resize_window", lambda self, now_ms, started: None)
 
 
 @mutant("A voter that keeps stalling takes the lead.", (Check.AVAILABILITY,), unseen_because=WHY_UNDETECTED)

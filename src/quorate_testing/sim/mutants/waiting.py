@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from quorate.api.client_presence import ClientPresence
+from quorate.api.client_presence import WAIT_MS, ClientPresence
 from quorate.node.common.parts.pressure import NodePressure
 from quorate.node.common.requests.forward import RepeatById
 from quorate_testing.sim.base.check_names import Check
@@ -18,17 +18,17 @@ _WHY = "only the mixed workload has Redis clients that time out"
 
 @mutant("A write is started or retried after its client has timed out.", (Check.WRITE_ORDER,), _WITH_SILENT_HOST, _WHY)
 def an_abandoned_write_runs(patches: Patches) -> None:
-    patches.replace(ClientPresence, "_has_waited", lambda self, is_reset: False)
+    patches.replace(ClientPresence, "_measure_wait", lambda self, is_reset: 0.0)
 
 
 @mutant("Every client that closes during a stall counts as timed out.", (Check.LOST_WRITE,), _WITH_SILENT_HOST, _WHY)
 def a_stall_drops_sent_commands(patches: Patches) -> None:
-    has_waited = ClientPresence._has_waited
+    measure_wait = ClientPresence._measure_wait
 
-    def has_waited_or_stalled(self: ClientPresence, is_reset: bool) -> bool:
-        return self._lag.has_just_stalled() or has_waited(self, is_reset)
+    def wait_or_stall_ms(self: ClientPresence, is_reset: bool) -> float:
+        return WAIT_MS if self._lag.has_just_stalled() else measure_wait(self, is_reset)
 
-    patches.replace(ClientPresence, "_has_waited", has_waited_or_stalled)
+    patches.replace(ClientPresence, "_measure_wait", wait_or_stall_ms)
 
 
 @mutant("A node looks for timed-out clients only after a long stall.", (Check.WRITE_ORDER,), _WITH_SILENT_HOST, _WHY)

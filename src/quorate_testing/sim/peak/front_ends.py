@@ -55,11 +55,14 @@ class FrontEnds:
         assert node is not None and process is not None
         logins = logins_for_password(clock, process, None, node.count)
         logins.renew(_USERS)
-        redis = RespServer(node, clock, process, logins=logins, memory=node.load.memory)
+        redis = RespServer(node, clock, process, logins=logins, memory=node.load.memory, queue=node.load.queue)
         redis.configured_as_redis = self._as_redis
         node.consensus.groups.preferred_leader = redis.sentinel.preferred_leader
         event_loop = event_loop_of(process, clock)
-        http = run_in(event_loop, partial(HttpServer, node, clock, process, logins=logins, memory=node.load.memory))
+        http = run_in(
+            event_loop,
+            partial(HttpServer, node, clock, process, logins=logins, memory=node.load.memory, queue=node.load.queue),
+        )
         http.redis = redis
         rng = self._cluster.streams.stream("commands", number, machine.incarnations)
         redis.database.random = http.database.random = rng.random

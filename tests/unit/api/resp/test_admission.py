@@ -39,15 +39,13 @@ def finish(busy):
 def test_commands_wait_and_keep_their_order(busy):
     client = connect(busy, "SET k 1", "PING")
     client.send("GET k")
-    assert len(busy.store.requests) == 2 and not client.transport.reading
+    assert len(busy.store.requests) == 2
     finish(busy)
     assert client.replies() == [b"OK", b"PONG", b"1"] and client.transport.reading
 
 
-def test_commands_without_keys_or_with_a_deadline_do_not_wait(busy):
+def test_commands_without_keys_do_not_wait(busy):
     assert connect(busy, "PING").replies() == [b"PONG"]
-    connect(busy, "KV.GET k TIMEOUT 100")
-    assert len(busy.store.requests) == 3
 
 
 def test_a_light_connection_overtakes_a_heavy_one(busy):

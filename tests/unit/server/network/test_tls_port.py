@@ -10,17 +10,20 @@ import ssl
 from collections import Counter
 from collections.abc import Coroutine
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 import uvloop
 
+from quorate.base.admission.fair_queue import FairQueue
 from quorate.base.limits import MIB, TLS_STRANGER_BYTES
 from quorate.server.configuration import NodeConfiguration
-from quorate.server.network import tls_port
+from quorate.server.network import intake, tls_port
 from quorate.server.network.certificates import read_certificate
-from quorate.server.network.tls_port import TlsPort
+from quorate.server.network.client_ports import NO_TLS_ERRORS_BY_PROTOCOL, AcceptedClients, Port
 from tests.support.processes.certificates import Authority
+from tests.support.protocols.fake_store import FakeClock, FakeScheduler
 
 HOST = "127.0.0.1"
 EVENT_TIMEOUT_S = 20.0
@@ -56,20 +59,19 @@ class ListenerWithoutDescriptors(socket.socket):
 
 
 class EchoPort:
-    """An echo server behind a `TlsPort`, with methods that connect to it."""
+    """An echo server behind a port with TLS, with methods that connect to it."""
 
     def __init__(self, path: Path) -> None:
         authority = Authority(path / "ca.pem")
         authority.issue(path / "n.pem", HOST)
         self.context = authority.context()
         self._server_context = read_certificate(NodeConfiguration(tls_certificate=str(path / "n.pem"))).context
-        self.allows_plain_text = False
         self.paused = asyncio.Event()
         self.echo: Echo
         """The protocol object of the last client."""
         self.event_counts: Counter[str] = Counter()
         self.listener: socket.socket
-        self.port: TlsPort
+        self.port: Port
 
     def run(self, work: Coroutine[Any, Any, None], listener: type[socket.socket] = socket.socket) -> None:
         async def within() -> None:
@@ -77,15 +79,10 @@ class EchoPort:
             self.listener.bind((HOST, 0))
             self.listener.listen()
             self.listener.setblocking(False)
-            self.port = TlsPort(
-                self.listener,
-                self._make_echo,
-                lambda: self._server_context,
-                lambda: self.allows_plain_text,
-                b"no",
-                lambda event: self.event_counts.update([event]),
-                handshakes_max=2,
-            )
+            certificate = SimpleNamespace(context=self._server_context)
+            tls = self.settings = SimpleNamespace(certificate=certificate, optional=False)
+            clients = AcceptedClients("redis", self._make_echo, 2, tls, lambda event: self.event_counts.update([event]))
+            self.port = Port(self.listener, clients, FairQueue(FakeClock(), FakeScheduler(), None))
             try:
                 async with asyncio.timeout(EVENT_TIMEOUT_S):
                     await work
@@ -121,8 +118,8 @@ def test_tls_and_plain_clients_are_both_served_if_tls_is_optional(ground: EchoPo
         assert await ground.echoes(tls=True)
         reader, writer = await ground.connect()
         writer.write(b"hello")
-        assert await reader.read() == b"no"
-        ground.allows_plain_text = True
+        assert await reader.read() == NO_TLS_ERRORS_BY_PROTOCOL["redis"]
+        ground.settings.optional = True
         assert await ground.echoes(tls=False)
         assert await ground.echoes(tls=True)
         assert ground.event_counts == {"clients_without_tls_refused": 1}
@@ -175,7 +172,7 @@ def test_a_handshake_has_a_time_limit(ground: EchoPort, beginning: bytes, monkey
 def test_clients_wait_while_there_are_too_many_open_files(
     ground: EchoPort, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(tls_port, "_PAUSE_S", 0.05)
+    monkeypatch.setattr(intake, "_FAILURE_PAUSE_S", 0.05)
 
     async def work() -> None:
         assert await ground.echoes(tls=True)

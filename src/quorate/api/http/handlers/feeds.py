@@ -108,6 +108,7 @@ async def _stream_events(call: Call, page: feeds.ChangesPage) -> web.StreamRespo
     headers = {"Content-Type": EVENT_STREAM, "Cache-Control": "no-store", "X-Accel-Buffering": "no"}
     response = web.StreamResponse(headers={**headers, "Quorate-Request-Id": call.request_id, "Server": "Quorate"})
     response.force_close()
+    call.connection.turn.end()
     repeats, sent_ms, clock = DuplicateFilter(), -inf, call.server.clock
     polled_ms = clock.monotonic_ms()
     with suppress(ConnectionError):

@@ -172,7 +172,7 @@ class Inspection(Component):
             live_bytes=sizes.get("live_bytes", UNSET),
             dead_bytes=sizes.get("dead_bytes", UNSET),
             spreading_advice=self._node.sizes.spreading_advice() or UNSET,
-            requests_in_flight_max=self._load.concurrency.limit,
+            requests_in_flight_max=self._load.queue.window if self._load.queue.is_full() else self._load.limit(),
             clients_held_bytes=self._load.memory.held_bytes + self._load.memory.reading_bytes,
             clients_held_bytes_max=self._load.memory.bytes_max,
             background_rate_per_s=round(self._load.background.rate_per_s),

@@ -15,7 +15,6 @@ from quorate.base.limits import (
     REQUEST_TIMEOUT_DEFAULT_MS,
     REQUEST_TIMEOUT_MAX_MS,
 )
-from quorate.dynamo.load import ROUND_TRIPS_MAX
 from quorate.dynamo.parts import Parts
 from quorate.node.common.parts.outages import QUIET_MS
 from quorate.node.common.parts.peers import NodePeers
@@ -47,11 +46,10 @@ class NodePressure:
         self._parts = parts
 
     def limit(self) -> int:
-        return self._parts.load.concurrency.limit
+        return self._parts.ports.options.in_flight_requests_max
 
     def network_ms(self) -> float:
-        # Twice the real time, so that a window that is based on it can grow.
-        return 2 * ROUND_TRIPS_MAX * self._parts.peers.patience_ms(self._parts.view.other_numbers)
+        return self._parts.load.network_ms()
 
     def put_limit_ms(self, request: PutRequest, size_bytes: int, changes: int) -> int:
         """A write's time limit: the client's if it gave one, or else this node's, extended for large writes."""

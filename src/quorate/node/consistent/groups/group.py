@@ -193,7 +193,7 @@ class Group:
             now_ms = node.ports.clock.monotonic_ms()
             node.load.in_flight -= len(replies)
             if ended:
-                node.load.on_answered(now_ms - ended[0].began_ms, now_ms, ())
+                node.load.on_answered(now_ms - ended[0].began_ms, now_ms)
             self._answer_all(replies)
 
     def _answerable_replies(self, ended: Round) -> list[Reply]:

@@ -75,7 +75,7 @@ class GetRepeatPolicy(RepeatPolicy):
         super().__init__(False)
         self._challenge = challenge
         self.may_take_over = may_lead
-        self.measures_load = True
+        self.has_sole_target = True
 
     def step_after(self, failure: Failure) -> int:
         if failure is UNCONFIRMED_GET:
@@ -117,7 +117,7 @@ class WriteRepeatPolicy(RepeatById):
         # A lock request may wait at the leader. That wait must not mark the leader as slow, or the
         # request to unlock would be sent to another replica.
         self.target_may_wait = may_wait(step)
-        self.measures_load = not self.target_may_wait
+        self.has_sole_target = not self.target_may_wait
 
     def extend_limit(self, parts: Parts, target: int, number: int, sent_ms: float) -> bool:
         """Return False: the client's node resends the write instead (`resends`)."""

@@ -270,7 +270,7 @@ class _CommitAttempt:
         self.changes_max = max([len(write.changes) for write in request.writes if write is not primary], default=0)
         """The largest number of changes in any one intent."""
         # A chunk above the node's own limit would be refused in part, in every attempt.
-        self.chunk_keys = min(keys_per_chunk(request.writes), max(1, node.load.concurrency.limit // 2))
+        self.chunk_keys = min(keys_per_chunk(request.writes), max(1, node.load.limit() // 2))
 
     async def prepare(self) -> CommitResult | Failure | None:
         """Store the intents. Return None on success, or else the result of this attempt, which has written nothing."""

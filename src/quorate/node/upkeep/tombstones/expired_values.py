@@ -146,10 +146,8 @@ class ExpiredValues(Component):
 
     async def _delete_all(self, expired: list[_Expired], on_deleted: Callable[[bytes], object]) -> None:
         holders = await self._holders_of(expired)
-        load = self._node.load
         while expired:
-            # Leave most of the node's concurrency to clients.
-            count = max(_DELETES_IN_FLIGHT_MIN, min(int(load.concurrency.limit) // 4, _DELETES_IN_FLIGHT_MAX))
+            count = _DELETES_IN_FLIGHT_MIN if self._node.load.queue.is_full() else _DELETES_IN_FLIGHT_MAX
             batch = expired[:count]
             expired = expired[count:]
             outcomes = await together([Wait[bool](partial(run, self._delete(one, holders[one.key]))) for one in batch])

@@ -12,7 +12,6 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from quorate.base.failure import Failure
-from quorate.base.options import NodeOptions
 from quorate.dynamo.gossip.failure_detector import (
     DISTANCE_WINDOW_MS,
     DISTANT_PROBE_INTERVAL_MS,
@@ -292,8 +291,7 @@ def test_a_node_whose_requests_wait_for_other_regions_is_not_mistaken_for_overlo
         cluster.world.run(1)
     cluster.world.run(1_000)
     assert {type(reply) for reply in replies} == {PutResult}
-    limits = {node.load.concurrency.limit for node in cluster.nodes.values()}
-    assert limits == {NodeOptions().in_flight_requests_max}
+    assert not cluster.counter("requests_shed")
 
 
 def test_the_first_write_of_a_replica_group_with_distant_members_meets_its_time_limit() -> None:

@@ -44,8 +44,8 @@ def test_a_follower_sheds_load_if_the_leader_is_slow():
     cluster = group_cluster()
     cluster.client(2).call("INCR", "b:x")
     cluster.delay_ms[1] = 120
-    write_for(cluster, 1_000, (2,) * 60)
-    assert cluster.nodes[2].admin.inspection.report()["requests_in_flight_max"] < 120
+    write_for(cluster, 1_000, (2,) * 100)
+    assert cluster.server(2).queue.window < 120
 
 
 def test_a_leader_that_keeps_stalling_is_replaced_only_once():

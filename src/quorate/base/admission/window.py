@@ -1,0 +1,34 @@
+"""Sizes the *window*: the number of requests that a node's clients may have in flight.
+
+It follows Little's law, so it needs no table of costs. At 30,000 requests a second, 3,000 requests are 100 ms of work.
+The window holds less work while a light client must not wait behind it, or while clients with short timeouts give up.
+It is not always that small, because slow disks need many requests in flight.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+WINDOW_INITIAL: Final = 256
+EFFICIENT_WINDOW: Final = 128
+"""A smaller window makes poor batches. It is used only if this one would hold more than the tolerated delay."""
+_WINDOW_MIN: Final = 32
+_WINDOW_MIN_FOR_SHORT_TIMEOUTS: Final = 8
+_WORK_MS: Final = 100.0
+_WORK_BESIDE_LIGHT_SHARE_MS: Final = 10.0
+_WORK_PART_OF_TIMEOUT: Final = 0.25
+DELAY_MS_MAX: Final = 200.0
+_DELAY_PART_OF_TIMEOUT: Final = 0.5
+
+
+def tolerated_delay_ms(timeout_ms: float) -> float:
+    """How long admitted requests may take if their clients give up after `timeout_ms`."""
+    return min(DELAY_MS_MAX, _DELAY_PART_OF_TIMEOUT * timeout_ms)
+
+
+def next_window(window: int, per_ms: float, timeout_ms: float, network_ms: float, has_light_share: bool) -> int:
+    """Move `window` halfway to the size that suits a rate of `per_ms`, and clients that give up after `timeout_ms`."""
+    work_ms = min(_WORK_PART_OF_TIMEOUT * timeout_ms, _WORK_BESIDE_LIGHT_SHARE_MS if has_light_share else _WORK_MS)
+    delay_ms = tolerated_delay_ms(timeout_ms)
+    wanted = max(min(float(EFFICIENT_WINDOW), per_ms * delay_ms), per_ms * (work_ms + network_ms))
+    return max(_WINDOW_MIN_FOR_SHORT_TIMEOUTS if delay_ms < DELAY_MS_MAX else _WINDOW_MIN, int(window + wanted) // 2)
