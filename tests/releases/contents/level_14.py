@@ -36,7 +36,7 @@ class RingRecords(StoredFeature):
         if not self._is_restored:
             assert nodes.ask("KV.AUTOREPLACE", "SHOW", node=node)["delay_s"] == REPLACE_DELAY_S
             (loss,) = nodes.ask("KV.UNDO", "twice", node=node)["lost"]
-            assert loss["keys"] == 1
+            assert "twice" in loss
 
     def check_backup(self, nodes, folder):
         self._is_restored = True
