@@ -12,11 +12,11 @@ from typing import Final
 
 from quorate.base import databases
 from quorate.base.errors import CallerError
-from quorate.base.keyspace import ALL_BUCKETS, DEFAULT_BUCKET, canonical_name, split_name
+from quorate.base.keyspace import ALL_BUCKETS, DEFAULT_BUCKET, TOKEN_BUCKET, canonical_name, split_name
 from quorate.base.limits import BUCKET_NAME_BYTES_MAX, KEY_BYTES_MAX
 from quorate.data.glob import compile_glob, literal_prefix, matches
 from quorate.interface.store import KeysPage, KeysRequest
-from quorate.metadata.table_names import BUCKET_PREFIX, TOKEN_BUCKET
+from quorate.metadata.table_names import BUCKET_PREFIX
 from quorate.metadata.users import Account, covers
 
 _PATTERN_BYTES_MAX: Final = BUCKET_NAME_BYTES_MAX + 1 + KEY_BYTES_MAX

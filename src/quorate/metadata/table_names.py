@@ -3,11 +3,10 @@
 import re
 from typing import Final
 
+from quorate.base.keyspace import TOKEN_BUCKET
 from quorate.dynamo.ring.buckets import BucketTable
 
 BUCKET_PREFIX: Final = b"dynamodb."
-TOKEN_BUCKET: Final = b"dynamodb"
-"""The bucket that holds the idempotency tokens of recent DynamoDB transactions, for all tables."""
 DESCRIPTION_KEY: Final = b"table"
 """The key, in a table's bucket, of the table's description."""
 ITEM_PREFIX: Final = b"i"

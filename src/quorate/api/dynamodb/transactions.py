@@ -13,6 +13,7 @@ from quorate.api.dynamodb.capacity import CAPACITY_PARAMETER, METRICS_PARAMETER,
 from quorate.api.dynamodb.clauses import NAMES_PARAMETER, Clauses, parse_clauses
 from quorate.api.dynamodb.items import TABLE_AND_CONDITION, ParsedWrite, parse_write, read_item, validate_write
 from quorate.api.dynamodb.shapes import Shape, list_of, required, structure
+from quorate.base.keyspace import TOKEN_BUCKET
 from quorate.data.keys import Key
 from quorate.data.tables import limits, reads, writes
 from quorate.data.tables.completions import Token
@@ -22,7 +23,6 @@ from quorate.data.tables.storage import ITEM_DECODER, load
 from quorate.data.tables.table import Table
 from quorate.data.tables.values import Item, checked_item, item_size, value_size
 from quorate.data.tables.writes import TransactionCancelled, Write
-from quorate.metadata.table_names import TOKEN_BUCKET
 
 T = TypeVar("T")
 

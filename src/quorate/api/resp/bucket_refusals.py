@@ -19,7 +19,7 @@ from quorate.api.resp.rights import MANY_KEYS, one_per_bucket
 from quorate.api.resp.traits import ConsensusOf
 from quorate.base.databases import FUNCTIONS_BUCKET
 from quorate.base.errors import CallerError
-from quorate.base.keyspace import split_name
+from quorate.base.keyspace import TOKEN_BUCKET, split_name
 from quorate.data.failures import Failed
 from quorate.data.keys import STREAMS_NEED, Key, require_no_conflicts, require_writable
 from quorate.data.tables.internal_keys import check_plain_write, is_imported_value
@@ -27,7 +27,7 @@ from quorate.data.transactions.quotas import require_room
 from quorate.data.typed.typed_values import MEDIA_TYPES
 from quorate.data.types.lists import LISTS_ERROR_PREFIX
 from quorate.interface.store import KeyStore, Store
-from quorate.metadata.table_names import BUCKET_PREFIX, DESCRIPTION_KEY, ITEM_PREFIX, TOKEN_BUCKET
+from quorate.metadata.table_names import BUCKET_PREFIX, DESCRIPTION_KEY, ITEM_PREFIX
 from quorate.values.elements.elements import LIST, STREAM
 
 _ERROR_PREFIXES_BY_COMMAND_GROUP: Final = {

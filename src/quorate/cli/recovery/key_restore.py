@@ -22,7 +22,7 @@ import click
 
 from quorate.base.errors import CallerError, QuorateError
 from quorate.base.feature_level import LEVEL_0_14
-from quorate.base.keyspace import canonical_name, slot_of_name, split_storage_key
+from quorate.base.keyspace import TOKEN_BUCKET, canonical_name, slot_of_name, split_storage_key
 from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
 from quorate.base.plain_text import printable, printable_line
 from quorate.cli.common.data_loss import warn_and_confirm
@@ -44,7 +44,7 @@ from quorate.cli.recovery.restored_properties import restore_properties
 from quorate.cli.recovery.time_window import TimeWindow
 from quorate.client.wire.protocol import Command, Safety, encode
 from quorate.dynamo.ring.buckets import read_only_message
-from quorate.metadata.table_names import BUCKET_PREFIX, TOKEN_BUCKET
+from quorate.metadata.table_names import BUCKET_PREFIX
 from quorate.server.backups.parts import Backup
 from quorate.server.backups.reader import BackupReader
 from quorate.values.intent_types import KeyName

@@ -30,7 +30,7 @@ from quorate.server.backups.parts import Backup
 from quorate.server.backups.reader import BUCKETS_LISTED_MAX
 from quorate.values.registers.register_types import NO_BALLOT
 from quorate.values.registers.registers import encode_register, trace_in
-from quorate.values.transactions.traces import ACROSS_BUCKETS, ANY
+from quorate.values.transactions.traces import ACROSS_BUCKETS, ANY, is_token_of
 
 NAMES_SHOWN_MAX: Final = 20
 
@@ -232,7 +232,8 @@ class PartialTransactionChecks:
     """Checks that a restore cannot load half a transaction. The checks raise `CallerError`, unless the operator has
     `accepted` that risk.
 
-    `target` is the new name of the only selected bucket, or empty.
+    `target` is the new name of the only selected bucket, or empty. Such a copy stands beside the buckets that shared
+    its transactions, so leaving those out only causes a warning.
     """
 
     def __init__(self, backup: Backup, target: bytes, left_out: SkippedBuckets, accepted: bool) -> None:
@@ -245,11 +246,16 @@ class PartialTransactionChecks:
         backup, loaded = self._backup, self._transactional_buckets
         if loaded and backup.uncovered()[0]:
             raise half_applied_error(loaded, "The backup may lack some of their writes", "choose a complete backup")
-        sharing = [one for one, trace in sorted(backup.traces.items()) if trace & ACROSS_BUCKETS]
-        others = sorted({*sharing, *backup.unselected_sharing} - set(loaded))
-        if others and (torn := sorted(set(sharing) & set(loaded))):
-            reason = f"They may also have written {format_bucket_list(others)}, which this command does not load"
-            raise half_applied_error(torn, reason, "restore all these buckets together, without --merge")
+        sharing = {one for one, trace in backup.traces.items() if trace & ACROSS_BUCKETS}
+        torn = sorted(sharing.intersection(loaded))
+        unloaded = (sharing | backup.unselected_sharing).difference(loaded)
+        others = sorted(other for other in unloaded if not all(is_token_of(one, other) for one in torn))
+        if not others:
+            return
+        reason = f"may also have written {format_bucket_list(others)}, which this command does not load"
+        if not self._target or self._target in torn:
+            raise half_applied_error(torn, f"They {reason}", "restore all these buckets together, without --merge")
+        show_message(f"warning: the transactions of {format_bucket_list(torn)} {reason}", err=True)
 
     def must_be_whole(self, bucket: bytes) -> bool:
         """True if `bucket` has had transactions, so that each of its keys must get the backup's value."""

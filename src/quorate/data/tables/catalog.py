@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from quorate.base import steps
 from quorate.base.errors import CallerError
 from quorate.base.failure import Code, Failure
+from quorate.base.keyspace import TOKEN_BUCKET
 from quorate.base.ranges import COUNT_MAX
 from quorate.data.failures import NOT_SERVING
 from quorate.data.fan_out import for_each
@@ -39,7 +40,7 @@ from quorate.interface.store import Admin, Store
 from quorate.interface.undo import RollbackPreview
 from quorate.metadata.bucket_epochs import Author
 from quorate.metadata.placement.regions import largest_region_size
-from quorate.metadata.table_names import BUCKET_PREFIX, TOKEN_BUCKET
+from quorate.metadata.table_names import BUCKET_PREFIX
 from quorate.metadata.undo import FEW_KEYS
 
 _CACHED_TABLES_MAX: Final = 2_500

@@ -25,6 +25,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from quorate.base.failure import Failure
+from quorate.base.keyspace import TOKEN_BUCKET
 from quorate.base.limits import KIB
 from quorate.data.keys import Key
 from quorate.data.rights import Need, require, require_flush
@@ -38,7 +39,6 @@ from quorate.data.tables.storage import encode, load, privileged_session, store
 from quorate.data.tables.table import bucket_of
 from quorate.data.tables.values import SET_TYPES, kind_of
 from quorate.data.tables.writes import Write, Written
-from quorate.metadata.table_names import TOKEN_BUCKET
 
 COMPLETIONS_BYTES_MAX: Final = 16 * KIB
 """The size limit for all completion records of one item. About 350 records with empty replies fit."""

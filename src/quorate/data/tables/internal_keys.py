@@ -12,12 +12,13 @@ import msgspec
 
 from quorate.base.databases import FUNCTIONS_BUCKET
 from quorate.base.errors import CallerError
+from quorate.base.keyspace import TOKEN_BUCKET
 from quorate.base.plain_text import printable
 from quorate.data.keys import Key
 from quorate.data.tables.table import JSON_TYPE, Table
 from quorate.data.typed.typed_values import MEDIA_TYPES
 from quorate.interface.store import Store
-from quorate.metadata.table_names import BUCKET_PREFIX, DESCRIPTION_KEY, ITEM_PREFIX, TABLE_KEY_PATTERN, TOKEN_BUCKET
+from quorate.metadata.table_names import BUCKET_PREFIX, DESCRIPTION_KEY, ITEM_PREFIX, TABLE_KEY_PATTERN
 from quorate.values.elements.elements import HASH
 
 _decode_item: Final = msgspec.json.Decoder(dict[str, dict[str, msgspec.Raw]]).decode

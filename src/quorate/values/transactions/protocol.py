@@ -18,6 +18,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple, Protocol
 
 from quorate.base.failure import Failure
+from quorate.base.keyspace import TOKEN_BUCKET, bucket_name
 from quorate.dynamo.requests import GetResult, Outcomes, PutResult
 from quorate.dynamo.versions.record_types import Context
 from quorate.net.messages import PeerMessage
@@ -117,12 +118,15 @@ def primary_of(writes: Sequence[PutRequest]) -> PutRequest:
     all abort.
 
     A write that installs a prebuilt large collection (`values.pages.adoption`) is preferred, because it cannot be
-    stored as an intent.
+    stored as an intent. The token of a table's transaction comes last, so that the table's `traces` show whether other
+    tables were written.
     """
-    conditional = [write for write in writes if write.condition]
-    return min(
-        conditional, key=lambda write: (not adopts_tree(write.changes), write.delivery is None, write.bucket, write.key)
-    )
+    return min([write for write in writes if write.condition], key=_rank_as_primary)
+
+
+def _rank_as_primary(write: PutRequest) -> tuple[bool, bool, bool, bytes, bytes]:
+    is_token = bucket_name(write.bucket) == TOKEN_BUCKET
+    return not adopts_tree(write.changes), write.delivery is None, is_token, write.bucket, write.key
 
 
 class CommitRequest(NamedTuple):

@@ -10,11 +10,12 @@ rejected: looking for intents and commit records, which would miss a replica tha
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Annotated, Final
 
 import msgspec
 
-from quorate.base.keyspace import bucket_of_storage_key
+from quorate.base.keyspace import TOKEN_BUCKET, bucket_name, bucket_of_storage_key
 from quorate.base.ranges import COUNT_MAX, Bucket, Count
 from quorate.values.intent_types import Pending, Trace
 
@@ -26,7 +27,7 @@ traces."""
 WRITTEN: Final = 1
 """A transaction wrote this key together with others."""
 ACROSS_BUCKETS: Final = 2
-"""The transaction that wrote this key also wrote a key in another bucket."""
+"""The transaction that wrote this key also wrote a key in another bucket. For a table, its token does not count."""
 ANY: Final = WRITTEN | ACROSS_BUCKETS
 
 
@@ -46,15 +47,26 @@ class Traces(msgspec.Struct, frozen=True, array_like=True):
 UNKNOWN_TRACES: Final = Traces({}, COUNT_MAX)
 
 
+def is_token_of(bucket: bytes, other: bytes) -> bool:
+    """True if `bucket` holds a table, and `other` the tokens of its transactions. A table is whole without them."""
+    return bucket_name(other) == TOKEN_BUCKET and bucket.startswith(TOKEN_BUCKET + b".")
+
+
+def trace_in_bucket(bucket: bytes, written: Iterable[bytes]) -> int:
+    """Return the trace that a transaction leaves in `bucket` if it writes keys in the buckets `written`."""
+    return WRITTEN if all(other == bucket or is_token_of(bucket, other) for other in written) else ANY
+
+
 def trace_left_by(pending: Pending, key: bytes) -> int:
     """Return the trace that `pending` leaves in `key`. A transaction that writes only one key leaves none.
 
     An intent names only its transaction's primary key, not the other keys. So a key with an intent may lack the flag
-    `ACROSS_BUCKETS`, but the primary always gets it.
+    `ACROSS_BUCKETS`, but the primary always gets it. If the primary is a token, which `protocol.primary_of` avoids, the
+    intent cannot tell whether other tables were written.
     """
+    bucket = bucket_of_storage_key(key)
     others = [name[0] for commit_record in pending.commit_records for name in commit_record.keys]
+    trace = trace_in_bucket(bucket, others) if others else 0
     if pending.intent is not None and pending.intent.write:
-        others.append(pending.intent.primary[0])
-    if not others:
-        return 0
-    return WRITTEN if others.count(bucket_of_storage_key(key)) == len(others) else ANY
+        trace |= WRITTEN if pending.intent.primary[0] == bucket else ANY
+    return trace

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.base.keyspace import slot_of_name
+from quorate.base.keyspace import bucket_name, slot_of_name
 from quorate.base.limits import SLOTS
+from quorate.values.transactions.traces import ACROSS_BUCKETS, WRITTEN
 from tests.support.clusters.table_cluster import TABLE, Refused, TableCluster, item
 from tests.unit.api.dynamodb.requests import increment_entry
 
@@ -97,3 +98,33 @@ def test_a_repeated_transaction_is_billed_as_a_read_of_its_items(shared: TableCl
     }
     assert shared.ask("TransactWriteItems", **request)["ConsumedCapacity"][0]["WriteCapacityUnits"] == 18
     assert shared.ask("TransactWriteItems", **request)["ConsumedCapacity"][0]["ReadCapacityUnits"] == 6
+
+
+@pytest.mark.parametrize("size", [3, pytest.param(5, marks=pytest.mark.extended)])
+@pytest.mark.parametrize("verb", ["Put", "Delete", "Update"])
+def test_a_token_does_not_make_a_table_share_its_transactions(size: int, verb: str) -> None:
+    """Three nodes commit in one log entry, and five need intents."""
+
+    def transact(*tables: str) -> None:
+        entries = []
+        for number, table in enumerate(tables * 3):
+            key = item(pk=str(number))
+            cluster.ask("PutItem", TableName=table, Item=key | item(n=0))
+            update = increment_entry(str(number), 1)["Update"]
+            entries.append(
+                {verb: {"Put": {"Item": key}, "Delete": {"Key": key}}.get(verb, update) | {"TableName": table}}
+            )
+        cluster.ask("TransactWriteItems", TransactItems=entries, ClientRequestToken="".join(tables))
+
+    def traced(flag: int) -> set[bytes]:
+        notes = [node.storage.registers.traced.traces().buckets for node in cluster.nodes.values()]
+        return {bucket_name(name) for note in notes for name, trace in note.items() if trace & flag} - {b"dynamodb"}
+
+    cluster = TableCluster(size)
+    for table in ("alone", "left", "right"):
+        cluster.create(TableName=table)
+    transact("alone")
+    transact("left", "right")
+    cluster.world.run(1_000)
+    assert traced(WRITTEN) - traced(ACROSS_BUCKETS) == {b"dynamodb.alone"}
+    assert traced(ACROSS_BUCKETS) == {b"dynamodb.left", b"dynamodb.right"}

@@ -86,6 +86,25 @@ def test_a_restore_of_a_bucket_with_transactions_fails_if_clients_overwrite_its_
     assert not PartialTransactionChecks(backup, b"copy", left_out, accepted=True).must_be_whole(b"bank")
 
 
+def check_table_restore(new_name: bytes, *unselected: bytes) -> None:
+    backup, _ = backup_and_state(traces={b"dynamodb.orders": ANY}, unselected_sharing=set(unselected))
+    left_out = SkippedBuckets(backup.newest.cluster(), {}, resumes=False)
+    PartialTransactionChecks(backup, new_name, left_out, accepted=False).check_backup()
+
+
+def test_a_table_restores_without_its_tokens_and_under_a_new_name_without_other_tables(
+    capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Backup, "uncovered", lambda self: ([], []))
+    check_table_restore(b"", b"dynamodb")
+    assert not capfd.readouterr().err
+    for same_name in (b"", b"dynamodb.orders"):
+        with pytest.raises(CallerError, match="written bucket 'dynamodb\\.stock',"):
+            check_table_restore(same_name, b"dynamodb", b"dynamodb.stock")
+    check_table_restore(b"dynamodb.before", b"dynamodb", b"dynamodb.stock")
+    assert "dynamodb.stock" in capfd.readouterr().err
+
+
 def test_a_merging_restore_is_refused_if_the_cluster_may_have_collected_tombstones(
     capfd: pytest.CaptureFixture[str],
 ) -> None:
