@@ -107,7 +107,7 @@ def _pop_redis_tls(options: dict[str, Any]) -> RedisTls:
     "  quorate import readings cassandra.csv --columns sensor,at,value --key sensor,at\n"
     "  quorate import dynamodb.orders scan.json\n"
     "  quorate import dynamodb.orders AWSDynamoDB/01693467621041-039fcf72\n"
-    "  quorate import redis://127.0.0.1:6379",
+    "  quorate import redis://127.0.0.1:6379 --follow",
 )
 @click.argument("bucket", metavar="URL|BUCKET")
 @click.argument(
@@ -126,6 +126,7 @@ def _pop_redis_tls(options: dict[str, Any]) -> RedisTls:
 )  # fmt: skip
 @concurrency_option
 @patience_option
+@click.option("--follow", "follows", is_flag=True, help="Keep up with Redis after the copy, until Ctrl-C.")
 @click.option("--restart", is_flag=True, help="Start from the beginning, even if an earlier import was interrupted.")
 @click.option(
     "--journal", "journal_path", type=LocalPath(dir_okay=False),
@@ -137,7 +138,7 @@ def _pop_redis_tls(options: dict[str, Any]) -> RedisTls:
 )  # fmt: skip
 @_redis_tls_options
 @node_options
-def import_command(bucket: str, file: Path | ObjectStore | None, as_json: bool, **options: Any) -> int:
+def import_command(bucket: str, file: Path | ObjectStore | None, follows: bool, as_json: bool, **options: Any) -> int:
     """Load FILE into BUCKET, or copy the running Redis or Redis Cluster at URL.
 
     FILE was written by `quorate export`: all keys get back their values, siblings, content types and TTLs. With
@@ -149,8 +150,9 @@ def import_command(bucket: str, file: Path | ObjectStore | None, as_json: bool, 
     also be JSON that `aws dynamodb` prints or takes, a model of NoSQL Workbench, or CSV from DynamoDB's console.
 
     URL is redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE], or rediss://… for TLS. The password may also be in
-    REDISCLI_AUTH. The copy is compared with Redis at the end. Run it again to copy what has changed since. The
-    import fails if Redis evicts keys, or is a replica that has lost its primary.
+    REDISCLI_AUTH. The copy is compared with Redis at the end. Run it again to copy what has changed since. Or
+    add --follow to keep copying changes: then stop Redis's writers, and press Ctrl-C to finish. The import
+    fails if Redis evicts keys, or is a replica that has lost its primary.
 
     A value replaces what its key holds, and siblings are added to it. Run the same command again to resume an
     interrupted import. Rows that cannot be stored are reported with their line numbers, and the exit code is then 1.
@@ -164,7 +166,9 @@ def import_command(bucket: str, file: Path | ObjectStore | None, as_json: bool, 
             raise click.UsageError("an import from Redis takes no FILE, and no options for files. Remove them")
         from quorate.cli.import_export.redis.migration import import_redis  # noqa: PLC0415 - it loads ssl
 
-        return import_redis(bucket, tls, settings, as_json)
+        return import_redis(bucket, tls, settings, follows, as_json)
+    if follows:
+        raise click.UsageError("--follow applies only to an import from a Redis URL. Remove it")
     if any(tls):
         raise click.UsageError("the options for Redis's TLS apply only to an import from a Redis URL. Remove them")
     if file != STDIN and not isinstance(file, ObjectStore):

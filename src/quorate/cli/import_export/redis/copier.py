@@ -18,6 +18,10 @@ from quorate.cli.import_export.redis.contents import KeyContent
 from quorate.cli.import_export.redis.servers import Command, KeyRefused, Server
 from quorate.cli.import_export.redis.source import Shard
 
+KEYS_PER_REQUEST = 4
+"""A batch has this many keys for each concurrent request that --batch allows."""
+ABSENT = b"none"
+"""The reply to TYPE for a key that does not exist."""
 WRITE_BYTES_MAX = 2 * MIB
 WRITE_COMMANDS_MAX = 512
 KEY_ARGUMENTS_MAX = 1_000
@@ -69,6 +73,39 @@ class Copier:
         if gone:
             self.check_source()  # Check before deleting: the keys may be missing because Redis has evicted them.
         return sum(self._retrier.for_keys(gone, partial(_run_on_each_key, self.target, b"DEL")).values())
+
+    def types(self, keys: list[bytes]) -> dict[bytes, bytes]:
+        """Return the type of each key in Redis."""
+
+        def read(left: list[bytes], results: dict[bytes, bytes]) -> None:
+            replies = list(self.shard.server.pipeline_commands((b"TYPE", key) for key in left))
+            results.update(zip(left, map(self.shard.server.raise_if_error, replies), strict=True))
+
+        return self._retrier.for_keys(keys, read)
+
+    def lacking_copies(self, keys: list[bytes]) -> list[bytes]:
+        """Return those `keys` that Redis has, and Quorate does not. Redis is asked last, as keys may expire."""
+        copies = self._retrier.for_keys(keys, partial(_run_on_each_key, self.target, b"EXISTS"))
+        return [key for key, kind in self.types([key for key in keys if not copies[key]]).items() if kind != ABSENT]
+
+    def delete_copies(self, keys: list[bytes]) -> tuple[list[bytes], dict[bytes, str]]:
+        """Delete `keys` in Quorate. Return those that it had, and the reason for each key that it still has."""
+        refusals: dict[bytes, str] = {}
+
+        def delete(left: list[bytes], counts: dict[bytes, int]) -> None:
+            for key, reply in zip(
+                left, list(self.target.pipeline_commands((b"DEL", key) for key in left)), strict=True
+            ):
+                try:
+                    counts[key] = self.target.raise_if_error(reply)
+                except KeyRefused as error:
+                    if self.target.ask(b"EXISTS", key) == 1:
+                        refusals[key] = f"Redis has deleted this key, but Quorate refuses to: {error}"
+                    counts[key] = 0
+
+        self.check_source()  # The keys may be missing because Redis has evicted them.
+        counts = self._retrier.for_keys([key for key in keys if not self._names_another_database(key)], delete)
+        return [key for key, count in counts.items() if count], refusals
 
     def libraries(self) -> dict[bytes, bytes]:
         """Return the code of each function library of Redis, by name. Raises `Forbidden`."""

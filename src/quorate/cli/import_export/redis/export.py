@@ -28,12 +28,11 @@ from quorate.cli.connections.tls import tls_context
 from quorate.cli.exit_codes import ERROR, OK, NotFound
 from quorate.cli.import_export.journal import REJECTS_SHOWN_MAX, ImportSettings, RedisTls, check_output_paths
 from quorate.cli.import_export.redis.contents import KeyContent
-from quorate.cli.import_export.redis.copier import Retrier, list_libraries
+from quorate.cli.import_export.redis.copier import KEYS_PER_REQUEST, Retrier, list_libraries
 from quorate.cli.import_export.redis.export_copier import NOT_OWN_REASON, ExportCopier
 from quorate.cli.import_export.redis.export_journal import Copies, open_journal
 from quorate.cli.import_export.redis.export_rows import read_rows
 from quorate.cli.import_export.redis.migration import (
-    KEYS_PER_REQUEST,
     connect_to_quorate,
     fetch_cluster_id,
     open_rejects_file,

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import socket
 import ssl
+import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -100,6 +101,13 @@ class Server:
             commands.append(command)
             total_bytes += reply_bytes
         yield from self.pipeline_commands(commands)
+
+    def pushes_until_pong(self) -> Iterator[list[Any]]:
+        """Send PING on the connection of `call`, and yield the RESP3 pushes that arrive before its reply."""
+        for reply in self._send_and_receive("single", encode((b"PING",)), sys.maxsize):
+            if not isinstance(self.raise_if_error(reply), list):
+                return
+            yield reply
 
     def info(self, *sections: bytes) -> Info:
         """Return the fields of the server's INFO reply."""

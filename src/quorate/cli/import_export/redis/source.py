@@ -18,13 +18,13 @@ from typing import NamedTuple
 from urllib.parse import unquote_to_bytes, urlsplit
 
 from quorate.base.databases import DATABASES
-from quorate.base.errors import CallerError, Forbidden, Unavailable
+from quorate.base.errors import CallerError, Forbidden, PeerError, Unavailable
 from quorate.base.keyspace import slot_of_name
 from quorate.base.limits import KIB, MIB
 from quorate.cli.connections.cluster_link import sleep_poll_interval
 from quorate.cli.connections.tls import client_context
 from quorate.cli.import_export.journal import RedisTls
-from quorate.cli.import_export.redis.servers import PAGE_BYTES, Command, Info, KeyRefused, Server
+from quorate.cli.import_export.redis.servers import PAGE_BYTES, RESHARDED_MESSAGE, Command, Info, KeyRefused, Server
 from quorate.cli.output.tables import show_message
 
 PORT_DEFAULT = 6379
@@ -82,7 +82,8 @@ class Source:
         """The run id of each primary. It changes when a primary restarts or is replaced, which invalidates its
         cursors."""
         self.shards: list[Shard] = []
-        for address in sorted({address for *_, address in self.slots}) or [self.address]:
+        self.primaries = sorted({address for *_, address in self.slots}) or [self.address]
+        for address in self.primaries:
             self._add_shards(address)
 
     def read_slots(self) -> list[tuple[int, int, Address]]:
@@ -99,6 +100,32 @@ class Source:
             (first, last, ((host or b"").decode() or self.address[0], port))
             for first, last, (host, port, *_), *_ in ranges
         )
+
+    def check_slots(self) -> None:
+        if self.read_slots() != self.slots:
+            raise PeerError(RESHARDED_MESSAGE)
+
+    def survey(self) -> tuple[list[Shard], list[int]]:
+        """Return the shards with their present counts, and the other databases that have keys.
+
+        Raises the errors of `HealthWatcher.check`.
+        """
+        infos = {}
+        for first in self._first_shards():
+            infos[first.address] = first.server.info()
+            first.health.judge(first.server, infos[first.address])
+        used = {database for info in infos.values() for database in _used_databases(info)}
+        _check_database_numbers(used if self.database is None else set())
+        others = sorted(used - {shard.database for shard in self.shards})
+        return [_with_counts(shard, infos[shard.address]) for shard in self.shards], others
+
+    def count_swaps(self) -> list[str]:
+        """Return the statistics of SWAPDB at each primary, which change with every call."""
+        return [first.server.info(b"commandstats").get("cmdstat_swapdb", "") for first in self._first_shards()]
+
+    def new_server(self, address: Address) -> Server:
+        """Return another client of a primary. The caller closes it."""
+        return self._make_server(address, 0, self.run_ids[self.primaries.index(address)])
 
     def shard_of(self, database: int, key: bytes) -> Shard:
         slot = slot_of_name(key) if self.slots else 0
@@ -117,24 +144,21 @@ class Source:
         for shard in self.shards:
             shard.server.close()
 
+    def _first_shards(self) -> list[Shard]:
+        return [shard for shard in self.shards if shard.database == (self.database or 0)]
+
     def _add_shards(self, address: Address) -> None:
         with closing(self._make_server(address, 0)) as server:
             info = server.info()
         self.run_ids.append(info.get("run_id", ""))
         wanted = _used_databases(info) if self.database is None else {self.database}
-        if max(wanted, default=0) >= DATABASES:
-            raise CallerError(
-                f"Quorate has the databases 0 to {DATABASES - 1}, but not {max(wanted)}. Move its keys to one of "
-                "these, or copy one database at a time: redis://HOST:PORT/DATABASE"
-            )
+        _check_database_numbers(wanted)
         recent = int(info.get("redis_version", "0").partition(".")[0]) >= 7
         health = HealthWatcher(info)
         # Include empty databases, because an earlier run may have copied keys that Redis has deleted since.
         for database in range(DATABASES) if self.database is None else wanted:
-            counts = dict(pair.split("=", 1) for pair in info.get(f"db{database}", "keys=0").split(","))
-            expiring_fields = any(counts.get(name, "0") != "0" for name in _FIELD_TTL_INFO_NAMES)
             server = self._make_server(address, database, self.run_ids[-1])
-            self.shards.append(Shard(address, database, server, health, int(counts["keys"]), recent, expiring_fields))
+            self.shards.append(_with_counts(Shard(address, database, server, health, 0, recent, False), info))
 
     def _make_server(self, address: Address, database: int, run_id: str = "") -> Server:
         greeting = [*self._login_commands, (b"SELECT", b"%d" % database)] if database else self._login_commands
@@ -158,6 +182,20 @@ class Source:
             raise Unavailable(
                 f"{_label_of(address)} did not complete the TLS handshake ({error}). If this port has no TLS, use redis://"
             ) from None
+
+
+def _check_database_numbers(wanted: set[int]) -> None:
+    if max(wanted, default=0) >= DATABASES:
+        raise CallerError(
+            f"Quorate has the databases 0 to {DATABASES - 1}, but not {max(wanted)}. Move its keys to one of "
+            "these, or copy one database at a time: redis://HOST:PORT/DATABASE"
+        )
+
+
+def _with_counts(shard: Shard, info: Info) -> Shard:
+    counts = dict(pair.split("=", 1) for pair in info.get(f"db{shard.database}", "keys=0").split(","))
+    has_field_ttls = any(counts.get(name, "0") != "0" for name in _FIELD_TTL_INFO_NAMES)
+    return shard._replace(keys=int(counts["keys"]), has_field_ttls=has_field_ttls)
 
 
 def _label_of(address: Address) -> str:
@@ -200,7 +238,10 @@ class HealthWatcher:
 
         Raises `CallerError` if Redis evicts keys or is about to, and `Unavailable` if it has lost its primary.
         """
-        info = server.info()
+        return self.judge(server, server.info())
+
+    def judge(self, server: Server, info: Info) -> ReplyLimits:
+        """Like `check`, with an `info` that was just read."""
         _check_replication_link(server, info)
         limit = int(info.get("maxmemory", 0))
         used = int(info.get("used_memory", 0)) - int(info.get("mem_not_counted_for_evict", 0))
