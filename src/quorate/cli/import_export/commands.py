@@ -143,8 +143,8 @@ def import_command(bucket: str, file: Path | ObjectStore | None, follows: bool, 
 
     FILE was written by `quorate export`: all keys get back their values, siblings, content types and TTLs. With
     --key, it contains JSON or CSV of another program, and each row becomes a JSON value. FILE may be compressed, or -
-    for standard input. It may also be the folder or manifest of a full or incremental DynamoDB export, or an s3:// URL.
-    For an RDB or AOF file, the command prints how to import it through Redis.
+    for standard input. It may also be an s3:// URL, a folder from DSBulk, or the folder or manifest of a full or
+    incremental DynamoDB export. For an RDB or AOF file, the command prints how to import it through Redis.
 
     If BUCKET is dynamodb.NAME, each row becomes an item of the table NAME, and --key is not needed. FILE may then
     also be JSON that `aws dynamodb` prints or takes, a model of NoSQL Workbench, or CSV from DynamoDB's console.
@@ -466,6 +466,8 @@ def _import_progress_bar(total_bytes: int) -> Iterator[Callable[[Progress], None
 def _print_import_summary(
     progress: Progress, repeats: Repeats, seconds: float, retries: int, rejects_path: Path, as_json: bool
 ) -> None:
+    if not (progress.imported or progress.rejected):
+        click.echo("warning: the file has no rows, so nothing was imported", err=True)
     if as_json:
         document = {
             "imported": progress.imported,

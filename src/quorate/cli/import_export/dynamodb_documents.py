@@ -5,6 +5,7 @@
     {"Responses": [{"Item": item}, …]}                  transact-get-items, batch-execute-statement
     {table: [{"PutRequest": …}, …]}                     batch-write-item, also inside "RequestItems"
     [{"Put": {"TableName": table, …}}, …]               transact-write-items, also inside "TransactItems"
+    {"TableName": table, "Item": item}                  put-item, which `keep_requests_for_one_table` reads
     {"DataModel": [{"TableData": [item, …], …}, …]}     NoSQL Workbench
 
 A file may have several documents, such as the pages of a scan. An ordinary row can have a field `Items` too, so an
@@ -14,12 +15,16 @@ object is a document only if all its fields are known. `dynamodb_items` interpre
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any, BinaryIO, Final
 
 from quorate.base.errors import CallerError
 from quorate.cli.import_export.dynamodb_items import BATCH_REQUESTS, TRANSACTION_ACTIONS
 from quorate.cli.import_export.json_stream import JsonStream, LineWriter
+from quorate.cli.import_export.row_keys import key_fields
+from quorate.cli.import_export.rows import BYTE_ORDER_MARK, ROW_BYTES_MAX
+from quorate.cli.import_export.workbench_items import with_all_types
 
 _CONTINUATION_FIELDS: Final = ("LastEvaluatedKey", "NextToken", "UnprocessedKeys")
 _IGNORED_FIELDS: Final = (
@@ -52,17 +57,74 @@ def extract_rows(source: BinaryIO, out: BinaryIO, chosen: str | None, target: st
     notes = []
     if found.continuation:
         notes.append(f"warning: the file's last page has {found.continuation}, so DynamoDB may have more items")
-    if not found.tables or (chosen is None and len(found.tables) == 1):
-        return notes
-    wanted = chosen or target
-    if wanted not in found.tables:
-        raise CallerError(f"its tables are {', '.join(found.tables)[:500]}. Choose one with --table")
-    if others := [name for name in found.tables if name != wanted]:
+    wanted, note = _choose_table(found.tables, chosen, target)
+    if wanted is not None:
         out.seek(0)
         out.truncate()
         _Extractor(source, out, key_field, wanted, found.model_tables).read_file()
-        notes.append(f"Only table {wanted} is imported. The file also has {', '.join(others)[:500]}")
+        notes.append(note)
     return notes
+
+
+def keep_requests_for_one_table(
+    source: BinaryIO, out: BinaryIO, chosen: str | None, target: str, key_field: str | None
+) -> list[str]:
+    """Copy JSON Lines without the requests for other tables, and return notes. Raises `NotADocument` if there are none.
+
+    The table is chosen as in `extract_rows`.
+    """
+    tables: dict[str, None] = {}
+    for _, table in _lines_with_tables(source, key_field):
+        if table is not None:
+            _add_table(tables, table)
+    wanted, note = _choose_table(tables, chosen, target)
+    if wanted is None:
+        raise NotADocument
+    for line, table in _lines_with_tables(source, key_field):
+        out.write(line if table in (None, wanted) else b"\n")  # The other rows keep their line numbers.
+    return [note]
+
+
+def _lines_with_tables(source: BinaryIO, key_field: str | None) -> Iterator[tuple[bytes, str | None]]:
+    source.seek(0)
+    for line in iter(partial(source.readline, ROW_BYTES_MAX), b""):
+        yield line, _table_of_request(line, key_field) if b'"TableName"' in line else None
+
+
+def _table_of_request(line: bytes, key_field: str | None) -> str | None:
+    """Return the table that a request for one item names, or None for any other row."""
+    try:
+        row = _decode(line.removeprefix(BYTE_ORDER_MARK))
+    except (ValueError, RecursionError):
+        return None
+    if not isinstance(row, dict) or (key_field and all(name in row for name in key_fields(key_field, row))):
+        return None
+    match next(iter(row.values())) if len(row) == 1 and next(iter(row)) in TRANSACTION_ACTIONS else row:
+        case {"TableName": str() as table, "Item": dict()} | {"TableName": str() as table, "Key": dict()}:
+            return _table_name(table)
+        case _:
+            return None
+
+
+def _choose_table(tables: dict[str, None], chosen: str | None, target: str) -> tuple[str | None, str]:
+    """Return the table to import and a note, or None if no rows are left out. Raises `CallerError`."""
+    if not tables or (chosen is None and len(tables) == 1):
+        return None, ""
+    wanted = chosen or target
+    if wanted not in tables:
+        raise CallerError(f"its tables are {', '.join(tables)[:500]}. Choose one with --table")
+    others = ", ".join(name for name in tables if name != wanted)
+    return (wanted, f"Only table {wanted} is imported. The file also has {others[:500]}") if others else (None, "")
+
+
+def _table_name(name_or_arn: object) -> str:
+    return str(name_or_arn).rpartition(":table/")[2]
+
+
+def _add_table(tables: dict[str, None], name: str, repeats: int = 0) -> None:
+    tables[name] = None
+    if max(len(tables), repeats) > _TABLES_MAX:
+        raise CallerError(f"it has more than {_TABLES_MAX} tables. Split it")
 
 
 class _Extractor:
@@ -186,16 +248,16 @@ class _Extractor:
 
     def _read_model_field(self, field: str, table: str | None) -> None:
         if field == "TableData" and self._json.peek() == "[":
-            self._copy_rows(table)
+            self._copy_rows(table, with_all_types)
         else:
             self._json.take_value()
 
-    def _copy_rows(self, table: str | None) -> None:
+    def _copy_rows(self, table: str | None, convert: Callable[[bytes], bytes] = bytes) -> None:
         if self._json.peek() != "[":
             raise NotADocument
         self._is_recognised = True
         for _ in self._json.elements():
-            self._write_row(self._json.line, self._json.take_value(), table)
+            self._write_row(self._json.line, convert(self._json.take_value()), table)
 
     def _write_row(self, line: int, text: bytes, table: object) -> None:
         self._is_recognised = True
@@ -203,10 +265,8 @@ class _Extractor:
             self._writer.write(line, text)
 
     def _note_table(self, name_or_arn: object) -> str:
-        name = str(name_or_arn).rpartition(":table/")[2]
-        self.tables[name] = None
-        if max(len(self.tables), len(self.model_tables)) > _TABLES_MAX:
-            raise CallerError(f"it has more than {_TABLES_MAX} tables. Split it")
+        name = _table_name(name_or_arn)
+        _add_table(self.tables, name, len(self.model_tables))
         return name
 
     def _fields(self) -> Iterator[str]:

@@ -13,8 +13,10 @@ from __future__ import annotations
 
 import gzip
 import hashlib
+import os
 import zlib
 from base64 import b64encode
+from collections.abc import Iterator
 from datetime import datetime
 from itertools import pairwise
 from pathlib import Path, PurePosixPath
@@ -27,8 +29,10 @@ from quorate.base.limits import MIB
 
 SUMMARY_MANIFEST: Final = "manifest-summary.json"
 FILES_MANIFEST: Final = "manifest-files.json"
-_DEPTH_MAX: Final = 4
-"""How many levels of subfolders are searched for an export."""
+DATA_PIPELINE_ADVICE: Final = "it is a backup of AWS Data Pipeline. Export the table to S3 as DynamoDB JSON instead"
+_START_MARKER: Final = "_started"
+"""An empty file that DynamoDB writes first. The manifests come last."""
+_FOLDERS_MAX: Final = 100_000
 _DOWNLOAD_ADVICE: Final = "Download the whole export again, such as with `aws s3 sync`"
 
 
@@ -126,15 +130,47 @@ def _find_exports(path: Path) -> list[Export]:
 def _find_export_folders(path: Path) -> list[Path]:
     if not path.is_dir():
         return [path.parent]
-    for depth in range(_DEPTH_MAX + 1):
-        if found := sorted(one.parent for one in path.glob("*/" * depth + SUMMARY_MANIFEST)):
-            return found
+    found = []
+    for folder, names in _walk(path):
+        if SUMMARY_MANIFEST in names:
+            found.append(folder)
+        elif _START_MARKER in names or FILES_MANIFEST in names or _is_named_as_export(folder):
+            raise CallerError(
+                f"the export in {folder} is unfinished, as it has no {SUMMARY_MANIFEST}. Wait until DynamoDB has "
+                "completed it, and download it again. If it has failed, remove that folder"
+            )
+    if found:
+        return sorted(found)
+    if (path / "manifest").is_file() and (path / "_SUCCESS").is_file():
+        raise CallerError(DATA_PIPELINE_ADVICE)
     if path.resolve().name == "data" and (path.resolve().parent / SUMMARY_MANIFEST).is_file():
         return [path.resolve().parent]
     raise CallerError(
         f"it is a folder, and contains no DynamoDB export ({SUMMARY_MANIFEST}). Name a file. To load a backup, use "
         "`quorate restore`"
     )
+
+
+def _is_named_as_export(folder: Path) -> bool:
+    return folder.parent.name == "AWSDynamoDB" and folder.name[:1].isdigit()
+
+
+def _walk(path: Path) -> Iterator[tuple[Path, list[str]]]:
+    """Yield `path` and all folders below it, each with the names of its files. Links are followed once."""
+
+    def fail(error: OSError) -> None:
+        if Path(error.filename).name != "lost+found":  # Only root can read this folder of each volume.
+            raise error
+
+    seen: set[str] = set()
+    for folder, subfolders, names in os.walk(path, onerror=fail, followlinks=True):
+        if (real := os.path.realpath(folder)) in seen:
+            subfolders.clear()
+            continue
+        seen.add(real)
+        if len(seen) > _FOLDERS_MAX:
+            raise CallerError(f"it has more than {_FOLDERS_MAX} subfolders. Name the folder of the exports")
+        yield Path(folder), names
 
 
 def read_manifests(folder: Path) -> Export:

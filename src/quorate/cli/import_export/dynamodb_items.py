@@ -59,10 +59,44 @@ def _object_in(row: dict[str, Any], field: str) -> dict[str, Any]:
     return found
 
 
+def checked_attributes(item: dict[str, Any]) -> dict[str, Any]:
+    """Return the canonical form of an item. Raises `CallerError` with the name of an invalid attribute."""
+    try:
+        return checked_item(item)
+    except CallerError as error:
+        name = next(name for name, value in item.items() if not _is_valid({name: value}))
+        raise CallerError(f"attribute '{name[:200]}': {error}") from None
+
+
+def _is_valid(item: dict[str, Any]) -> bool:
+    try:
+        checked_item(item)
+    except CallerError:
+        return False
+    return True
+
+
+def to_attribute_value(value: Any) -> dict[str, Any]:
+    """Give plain JSON the types that correspond to JSON's."""
+    match value:
+        case None:
+            return {"NULL": True}
+        case bool():
+            return {"BOOL": value}
+        case str():
+            return {"S": value}
+        case list():
+            return {"L": [to_attribute_value(one) for one in value]}
+        case dict():
+            return {"M": {name: to_attribute_value(one) for name, one in value.items()}}
+        case _:
+            return {"N": str(value)}
+
+
 def _write_for_bucket(row: dict[str, Any], key_field: str | None) -> Write:
     is_bare = key_field is not None and all(name in row for name in key_fields(key_field, row))
     write = Write(row) if is_bare and list(row) != ["Item"] else write_in(row)
-    return Write(checked_item(write.attributes), write.deletes)
+    return Write(checked_attributes(write.attributes), write.deletes)
 
 
 def begins_with_item(file: BinaryIO, key_field: str | None = None) -> bool:

@@ -26,8 +26,15 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
 from quorate.base.limits import ELEMENTS_BYTES_MAX, RECORD_BYTES_MAX, VALUE_BYTES_MAX_DEFAULT
-from quorate.cli.import_export.csv_escapes import Escapes, detect_escapes, protect_escapes, unescape
+from quorate.cli.import_export.csv_escapes import (
+    Escapes,
+    detect_escapes,
+    protect_escapes,
+    standardise_quoted_fields,
+    unescape,
+)
 from quorate.cli.import_export.csv_header import HEAD_BYTES_MAX, Layout, find_header
+from quorate.cli.import_export.dsbulk_folder import is_named_by_dsbulk
 from quorate.cli.import_export.export_format import JSON_TYPE, Value, read_line, refuse_newer_export, shows_expiries
 from quorate.cli.import_export.row_keys import key_fields, key_of
 
@@ -73,7 +80,7 @@ def open_rows(path: Path, file: BinaryIO, key_field: str | None, layout: Layout 
             f"{path} was not written by `quorate export`. To import rows of another program, name the field that "
             "contains their keys: --key FIELD"
         )
-    return CsvRows(file, key_field, layout) if is_csv(path, file, layout) else JsonRows(file, key_field)
+    return CsvRows(path, file, key_field, layout) if is_csv(path, file, layout) else JsonRows(file, key_field)
 
 
 def open_export(path: Path, file: BinaryIO, key_field: str | None) -> ExportRows | None:
@@ -225,7 +232,7 @@ class CsvRows(Rows):
     Empty rows, empty columns without a name, and repeats of the header (in concatenated files) are left out.
     """
 
-    def __init__(self, file: BinaryIO, key_field: str, layout: Layout = DETECT_LAYOUT) -> None:
+    def __init__(self, path: Path, file: BinaryIO, key_field: str, layout: Layout = DETECT_LAYOUT) -> None:
         super().__init__(file)
         self._key_field = key_field
         self._position_after_first_line = (0, 0)
@@ -239,7 +246,7 @@ class CsvRows(Rows):
             max(index for index, name in enumerate(self._columns) if name or name == key_field) + 1
         )
         self._first_row_position = (start + self.header.size, self.header.line)
-        self._escapes = self._detect_escapes(layout.escapes)
+        self._escapes = self._detect_escapes(path, layout.escapes)
         self.notes.append(self._escapes.note)
         if self.header.spaced or self.header.padded:
             self.notes.append("Spaces around column names and values are removed. To keep them, add --no-trim")
@@ -247,14 +254,16 @@ class CsvRows(Rows):
         self._empty_column_indexes = self._find_empty_columns()
         self.seek(*self._first_row_position)
 
-    def _detect_escapes(self, style: str | None) -> Escapes:
+    def _detect_escapes(self, path: Path, style: str | None) -> Escapes:
         self.seek(*self._first_row_position)
         pieces = iter(partial(self._file.read, HEAD_BYTES_MAX), b"")
         if self.header.delimiter == "\\" or not any(b"\\" in piece for piece in pieces):
             return Escapes()
         self.seek(*self._first_row_position)
         lines = iter(self._next_line, b"")
-        return detect_escapes(lines, self.header.delimiter, len(self._columns), style, self.bytes_max)
+        return detect_escapes(
+            lines, self.header.delimiter, len(self._columns), style, self.bytes_max, is_named_by_dsbulk(path)
+        )
 
     def _survey(self) -> Iterator[dict[str, str]]:
         """Yield the fields of all readable rows, and then return to the first row."""
@@ -334,6 +343,9 @@ class CsvRows(Rows):
     def _read_fields(self) -> list[str] | None:
         """Read one record, or return None at the end of the file."""
         read = partial(csv.reader, delimiter=self.header.delimiter, skipinitialspace=self.header.spaced, strict=True)
+        if self._escapes.only_in_quotes:
+            lines = standardise_quoted_fields(self._lines_of_record(), self.header.delimiter, self.header.spaced)
+            return next(read(lines), None)
         if not self._escapes.layers:
             return next(read(self._lines_of_record()), None)
         fields = next(read(map(protect_escapes, self._lines_of_record()), escapechar="\\"), None)

@@ -29,10 +29,10 @@ import msgspec
 from quorate.base.errors import CallerError
 from quorate.base.saved_text import encoding_of
 from quorate.cli.common.options import F, stack_decorators
-from quorate.cli.import_export import dynamodb_export
+from quorate.cli.import_export import dsbulk_folder, dynamodb_export
 from quorate.cli.import_export.csv_escapes import ESCAPE_STYLES
 from quorate.cli.import_export.csv_header import Layout
-from quorate.cli.import_export.dynamodb_documents import NotADocument, extract_rows
+from quorate.cli.import_export.dynamodb_documents import NotADocument, extract_rows, keep_requests_for_one_table
 from quorate.cli.import_export.json_stream import convert_to_json_lines
 from quorate.cli.import_export.redis_files import AOF_SIGNATURE, RDB_SIGNATURE
 from quorate.cli.import_export.rows import BYTE_ORDER_MARK, EXPORT_ROW_BYTES_MAX, is_csv
@@ -59,11 +59,14 @@ _ADVICE_BY_SIGNATURE = {
     rb"\x28\xb5\x2f\xfd": "it is compressed with zstd. Pipe it through `zstd -dc`, with - as the file's name",
     rb"(?s).{257}ustar(\x0000|  \0)": "it is a tar archive. Unpack it, or pipe one file of it with `tar -xOf`",
     rb"PAR1\x15": "it is a Parquet file. Convert it to CSV or JSON Lines",
+    rb"\$ion_1_0\s|\xe0\x01\x00\xea": "it is in Amazon's Ion format. Export the table as DynamoDB JSON instead",
+    rb'[^\0-\x1f]+\x03\{"\w+":': dynamodb_export.DATA_PIPELINE_ADVICE,
 }
 _OTHER_AWS_OUTPUT = re.compile(
     rb"([- ]*(ConsumedCapacity: null|Count: \d+)\s+)+Items:|None\t\d+\t\d+\r?\n[A-Z]|-+\s+\| +(Scan|Query) +\|"
 )
 """The beginning of a scan that the AWS CLI has printed as YAML, as text or as a table."""
+_DATA_PIPELINE_TYPES = frozenset(("s", "n", "b", "sS", "nS", "bS", "m", "l", "bOOL", "nULLValue"))
 _DELIMITERS_BY_NAME = {"tab": "\t", "\\t": "\t", "comma": ",", "semicolon": ";"}
 
 
@@ -145,15 +148,23 @@ def open_import_file(path: Path, layout: Layout, key_field: str | None = None, t
     def extract(source: BinaryIO, out: BinaryIO) -> None:
         show_notes(extract_rows(source, out, layout.table, target, key_field))
 
+    def keep_one_table(source: BinaryIO, out: BinaryIO) -> None:
+        show_notes(keep_requests_for_one_table(source, out, layout.table, target, key_field))
+
     with ExitStack() as stack:
         try:
             file: BinaryIO
-            if path != STDIN and dynamodb_export.is_export(path):
+            if path != STDIN and dsbulk_folder.files_in(path):
+                file = stack.enter_context(tempfile.TemporaryFile())
+                _join_dsbulk_files(path, layout, file)
+            elif path != STDIN and dynamodb_export.is_export(path):
                 file = stack.enter_context(tempfile.TemporaryFile())
                 show_notes(dynamodb_export.write_items(path, file))
             else:
                 file = sys.stdin.buffer if path == STDIN else stack.enter_context(path.open("rb"))
-                file = _convert_file(path, file, layout, extract, stack)
+                file = _unpack(file, layout, stack)
+                if not is_csv(path, file, layout):
+                    file = _to_json_lines(file, extract, keep_one_table, stack)
         except OSError as error:
             raise CallerError(f"cannot read {path}: {reason(error)}") from None
         except CallerError as error:
@@ -170,6 +181,8 @@ def show_notes(notes: Iterable[str]) -> None:
 def input_files_of(path: Path) -> list[Path]:
     if path == STDIN:
         return [Path("/dev/stdin")]
+    if files := dsbulk_folder.files_in(path):
+        return files
     return dynamodb_export.files_of(path) if dynamodb_export.is_export(path) else [path]
 
 
@@ -177,42 +190,70 @@ def size_of(file: BinaryIO) -> int:
     return os.fstat(file.fileno()).st_size
 
 
-def _convert_file(path: Path, file: BinaryIO, layout: Layout, extract: _Conversion, stack: ExitStack) -> BinaryIO:
-    def through(convert: _Conversion) -> BinaryIO:
-        out = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115 - the stack closes it
-        if file.seekable():
-            file.seek(0)
-        convert(file, out)
-        out.flush()
-        return out
+def _join_dsbulk_files(folder: Path, layout: Layout, out: BinaryIO) -> None:
+    paths = dsbulk_folder.files_in(folder)
+    show_notes(dsbulk_folder.check_folder(folder, paths))
+    joiner = dsbulk_folder.Joiner(out, has_headers=".csv" in paths[0].suffixes and not layout.columns)
+    for path in paths:
+        with ExitStack() as stack:
+            joiner.append(path.name, _unpack(stack.enter_context(path.open("rb")), layout, stack))
+    out.flush()
 
+
+def _converted(file: BinaryIO, convert: _Conversion, stack: ExitStack) -> BinaryIO:
+    out = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115 - the stack closes it
+    if file.seekable():
+        file.seek(0)
+    convert(file, out)
+    out.flush()
+    return out
+
+
+def _unpack(file: BinaryIO, layout: Layout, stack: ExitStack) -> BinaryIO:
+    """Return `file` as seekable, uncompressed UTF-8."""
     if not file.seekable():
-        file = through(shutil.copyfileobj)
+        file = _converted(file, shutil.copyfileobj, stack)
     for signature, (name, opener) in _DECOMPRESSORS_BY_SIGNATURE.items():
         if re.match(signature, _read_first_bytes(file)):
-            file = through(partial(_decompress, name, opener))
+            file = _converted(file, partial(_decompress, name, opener), stack)
     for signature, advice in _ADVICE_BY_SIGNATURE.items():
         if re.match(signature, _read_first_bytes(file)):
             raise CallerError(advice)
     encoding = layout.encoding or encoding_of(_read_first_bytes(file))
     if encoding != "utf-8":
-        file = through(partial(_transcode_to_utf_8, encoding))
+        file = _converted(file, partial(_transcode_to_utf_8, encoding), stack)
     elif layout.encoding is None:
         _check_utf_8(file)
     if not layout.columns and _OTHER_AWS_OUTPUT.match(_read_first_bytes(file).removeprefix(BYTE_ORDER_MARK)):
         raise CallerError("it is output of the AWS CLI, but not JSON. Run that command again with --output json")
-    if is_csv(path, file, layout):
-        return file
+    return file
+
+
+def _to_json_lines(file: BinaryIO, extract: _Conversion, keep_one_table: _Conversion, stack: ExitStack) -> BinaryIO:
     with suppress(NotADocument):
-        return through(extract)
-    if not (mark := _json_start(file)):
-        return file
+        return _converted(file, extract, stack)
+    if _is_from_data_pipeline(file):
+        raise CallerError(dynamodb_export.DATA_PIPELINE_ADVICE)
+    if mark := _json_start(file):
+        try:
+            file = _converted(file, convert_to_json_lines, stack)
+        except CallerError:
+            # Otherwise the file is JSON Lines whose first row is invalid, so it needs no conversion.
+            if mark == b"[" and not _continues_as_lines(file):
+                raise
+    with suppress(NotADocument):
+        return _converted(file, keep_one_table, stack)
+    return file
+
+
+def _is_from_data_pipeline(file: BinaryIO) -> bool:
+    """True if the first row is like DynamoDB JSON, but has its types in lower case."""
+    file.seek(0)
     try:
-        return through(convert_to_json_lines)
-    except CallerError:
-        if mark == b"[" and not _continues_as_lines(file):
-            raise
-        return file  # The file is JSON Lines whose first row is invalid, so it needs no conversion.
+        row = msgspec.json.decode(file.readline(_CHUNK_BYTES), type=dict[str, dict[str, msgspec.Raw]])
+    except (ValueError, RecursionError):
+        return False
+    return bool(row) and all(len(value) == 1 and value.keys() <= _DATA_PIPELINE_TYPES for value in row.values())
 
 
 def _read_first_bytes(file: BinaryIO) -> bytes:

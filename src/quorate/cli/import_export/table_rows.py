@@ -25,7 +25,13 @@ from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
 from quorate.cli.connections.link import Cluster, Link
 from quorate.cli.import_export.csv_header import Layout, NoKeyColumn
 from quorate.cli.import_export.csv_types import TYPED_COLUMN, ColumnTypes
-from quorate.cli.import_export.dynamodb_items import Write, begins_with_item, write_in
+from quorate.cli.import_export.dynamodb_items import (
+    Write,
+    begins_with_item,
+    checked_attributes,
+    to_attribute_value,
+    write_in,
+)
 from quorate.cli.import_export.export_format import DELETION, JSON_TYPE, Value
 from quorate.cli.import_export.row_keys import key_fields
 from quorate.cli.import_export.rows import (
@@ -41,7 +47,7 @@ from quorate.cli.import_export.rows import (
 from quorate.data.tables import limits
 from quorate.data.tables.numbers import canonical_number
 from quorate.data.tables.table import DESCRIPTION_KEY, Stream, Table, check_size
-from quorate.data.tables.values import SCALAR_TYPES, checked_item
+from quorate.data.tables.values import SCALAR_TYPES
 from quorate.metadata.table_names import BUCKET_PREFIX, TABLE_KEY_PATTERN
 
 _decode_json_row: Final = msgspec.json.Decoder(dict[str, Any], float_hook=Decimal).decode
@@ -81,7 +87,7 @@ class TableTarget:
         if not set(map(str.casefold, named)) <= set(map(str.casefold, keys)):
             raise CallerError(f"the key of table '{self._table_name}' is {' and '.join(keys)}. Leave out --key")
         if not begins_with_item(file) and is_csv(path, file, layout):
-            return _CsvItems(file, table, layout)
+            return _CsvItems(path, file, table, layout)
         refuse_types(layout)
         return _JsonItems(file, table)
 
@@ -165,7 +171,7 @@ class _ItemConverter:
             row = {name: self._typed_value(name, one) for name, one in row.items() if self._keeps_attribute(name, one)}
         if not deletes:
             return self.convert_item(row)
-        key = checked_item(row)
+        key = checked_attributes(row)
         self._table.check_key(key)
         return self._table.key_of(key)[1], [DELETION]
 
@@ -174,12 +180,10 @@ class _ItemConverter:
         return value is not None or name not in self.kinds
 
     def _typed_value(self, name: str, value: Any) -> dict[str, Any]:
-        return (
-            {self.kinds[name]: value} if name in self.kinds and isinstance(value, str) else _to_attribute_value(value)
-        )
+        return {self.kinds[name]: value} if name in self.kinds and isinstance(value, str) else to_attribute_value(value)
 
     def convert_item(self, given: dict[str, Any]) -> tuple[bytes, list[Value]]:
-        item = checked_item(given)
+        item = checked_attributes(given)
         check_size(item)
         self._table.check_item(item)
         return self._table.key_of(item)[1], [Value(msgspec.json.encode(item), JSON_TYPE, 0)]
@@ -190,22 +194,6 @@ def _is_key_value(value: Any) -> bool:
     if not isinstance(value, dict):
         return value is not None
     return any(isinstance(value.get(kind), str) for kind in SCALAR_TYPES)
-
-
-def _to_attribute_value(value: Any) -> dict[str, Any]:
-    match value:
-        case None:
-            return {"NULL": True}
-        case bool():
-            return {"BOOL": value}
-        case str():
-            return {"S": value}
-        case list():
-            return {"L": [_to_attribute_value(one) for one in value]}
-        case dict():
-            return {"M": {name: _to_attribute_value(one) for name, one in value.items()}}
-        case _:
-            return {"N": str(value)}
 
 
 class _JsonItems(LineRows):
@@ -221,15 +209,15 @@ class _JsonItems(LineRows):
 
 
 class _CsvItems(CsvRows):
-    def __init__(self, file: BinaryIO, table: Table, layout: Layout) -> None:
+    def __init__(self, path: Path, file: BinaryIO, table: Table, layout: Layout) -> None:
         key = table.key_schema[0]
         declared: dict[str, str] = {}
         try:
-            super().__init__(file, key.name, layout)
+            super().__init__(path, file, key.name, layout)
         except NoKeyColumn as error:
             # Only the key's column proves that the names have types: "force (N)" can also be a name with a unit.
             try:
-                super().__init__(file, f"{key.name} ({key.kind})", layout)
+                super().__init__(path, file, f"{key.name} ({key.kind})", layout)
             except NoKeyColumn:
                 raise error from None
             declared = self._take_types_from_names()

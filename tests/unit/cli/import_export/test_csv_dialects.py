@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import csv
+import gzip
 import io
 import json
 from itertools import product
@@ -14,6 +15,7 @@ from quorate.base.errors import CallerError
 from quorate.cli.import_export.csv_header import Layout
 from quorate.cli.import_export.row_keys import key_of
 from quorate.cli.import_export.rows import open_rows
+from quorate.cli.import_export.saved_files import open_import_file
 
 TEXTS = ["".join(letters) for letters in product('n"\\,\n\xa0', repeat=3)]
 ESCAPED = {"escapechar": "\\", "doublequote": False}
@@ -31,6 +33,15 @@ def write_csv(texts, **dialect):
 
 def write_as_cqlsh(texts):
     return write_csv([text.encode("unicode_escape").decode() for text in texts], **ESCAPED)
+
+
+def write_as_dsbulk(*rows):
+    def encode(text):
+        escaped = text.replace("\\", "\\\\").replace('"', '\\"')
+        return f'"{escaped}"' if set(text) & set('",\n') else text
+
+    lines = [f"{number},{encode(text)},{encode(other)}\n" for number, (text, other) in enumerate(rows)]
+    return "".join(["id,text,other\n", *lines])
 
 
 def texts_in(rows):
@@ -76,6 +87,41 @@ def test_a_file_from_cqlsh_is_exact_or_names_the_option():
         except CallerError as error:
             advice = str(error)
         assert not advice or "--escapes cqlsh" in advice, text
+
+
+def test_a_file_from_dsbulk_is_exact_or_names_the_option():
+    pairs = list(product(TEXTS[::7], TEXTS[::5]))
+    assert texts_in(open_csv(write_as_dsbulk(*pairs), escapes="dsbulk")) == [text for text, _ in pairs]
+    for text, other in product(TEXTS, ["", '"', "\\", "\\t", ",\\"]):
+        try:
+            rows = open_csv(write_as_dsbulk((text, other), (other, text)))
+            advice = "" if texts_in(rows) == [text, other] else f"misread: {rows.notes}"
+        except CallerError as error:
+            advice = str(error)
+        assert not advice or "--escapes dsbulk" in advice, (text, other)
+
+
+@pytest.mark.parametrize("text", [r"^\+[0-9]$", r"C:\Users", "C:\\"])
+def test_dsbulk_is_detected_by_a_backslash_that_no_other_style_writes(text):
+    texts = ['{"a":1}', r"CORP\tom", text]
+    assert texts_in(open_csv(write_as_dsbulk(*[(one, "") for one in texts]))) == texts
+
+
+def test_a_folder_from_dsbulk_is_read_whole(tmp_path, capsys):
+    def read():
+        with open_import_file(tmp_path, Layout(), "id") as file:
+            return texts_in(open_rows(tmp_path, file, "id"))
+
+    texts = ['{"a":1}', r"CORP\tom", "a,\\b"]
+    bodies = [write_as_dsbulk((texts[0], "")).rstrip(), "", write_as_dsbulk((texts[1], ""), (texts[2], ""))]
+    for number, body in enumerate(bodies, 1):
+        (tmp_path / f"output-{number:06}.csv.gz").write_bytes(gzip.compress(body.encode()))
+    assert read() == texts and not capsys.readouterr().err
+    (tmp_path / "output-000002.csv.gz").rename(tmp_path / "more.csv.gz")
+    assert read() == texts and capsys.readouterr().err.count("warning") == 2
+    (tmp_path / "output-000002.csv.gz").write_bytes(gzip.compress(b"id,name\n"))
+    with pytest.raises(CallerError, match="another header"):
+        read()
 
 
 @pytest.mark.parametrize("text", ['27" screen', 'Köln, "x"'])

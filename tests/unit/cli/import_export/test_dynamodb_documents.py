@@ -11,6 +11,7 @@ from quorate.base.errors import CallerError
 from quorate.cli.import_export import json_stream
 from quorate.cli.import_export.commands import open_any_rows
 from quorate.cli.import_export.csv_header import Layout
+from quorate.cli.import_export.dynamodb_items import checked_attributes
 from quorate.cli.import_export.rows import Rejected
 from quorate.cli.import_export.saved_files import open_import_file
 from tests.support.clusters.table_cluster import item
@@ -36,6 +37,8 @@ DOCUMENTS = {
     "whole batch request": [{"RequestItems": {"orders": PUTS}, "ReturnConsumedCapacity": "NONE"}],
     "transaction": [[{"Put": {"TableName": "other", "Item": OTHER}}, *ACTIONS]],
     "whole transaction request": [{"TransactItems": ACTIONS}],
+    "puts": [{"Item": OTHER, "TableName": "other"}, *[one["Put"] for one in ACTIONS]],
+    "array of puts": [[ACTIONS[0]["Put"], {"Put": {"TableName": "other", "Item": OTHER}}, ACTIONS[1]]],
     "model": [{"ModelName": "m", "DataModel": [{"TableName": "other", "TableData": [OTHER]}, MODEL_TABLE]}],
 }
 
@@ -139,3 +142,35 @@ def test_a_scan_on_one_line_is_not_held_in_memory(tmp_path):
         assert tracemalloc.get_traced_memory()[1] < path.stat().st_size / 3
     finally:
         tracemalloc.stop()
+
+
+def test_puts_for_one_other_table_load_only_if_no_table_is_chosen(read):
+    text = json.dumps({"TableName": "other", "Item": OTHER})
+    assert read(text) == [{"id": "other"}]
+    with pytest.raises(CallerError, match="its tables are other"):
+        read(text, table="orders")
+
+
+def test_a_model_may_have_plain_json_in_its_maps_and_lists(read):
+    plain = {"on": True, "size": {"M": 4, "L": 4.5}, "tags": ["a", None, {}]}
+    row = {"id": {"S": "a"}, "map": {"M": plain | {"n": {"N": "1"}}}, "list": {"L": [1, {"S": "x"}]}, "n": {"N": 2}}
+    model = {"DataModel": [{"TableName": "orders", "TableData": [row]}]}
+    assert read(json.dumps(model)) == [{"id": "a", "map": plain | {"n": 1}, "list": [1, "x"], "n": 2}]
+
+
+def test_an_invalid_attribute_is_named():
+    with pytest.raises(CallerError, match="'total'"):
+        checked_attributes({"id": {"S": "a"}, "total": {"M": {"net": {"N": "x"}}}})
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        ('$ion_1_0 {Item:{id:"a",n:1.}}', "Ion"),
+        ('{"id":{"s":"a"},"on":{"bOOL":true}}', "Data Pipeline"),
+        ('id\x03{"s":"a"}\x02n\x03{"n":"1"}', "Data Pipeline"),
+    ],
+)
+def test_other_formats_of_aws_are_refused_by_name(read, text, cause):
+    with pytest.raises(CallerError, match=cause):
+        read(text)

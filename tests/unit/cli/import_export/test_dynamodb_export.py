@@ -56,7 +56,7 @@ def test_a_dynamodb_export_can_be_named_by_any_of_its_paths(tmp_path, name):
         ("manifest-files.json", b"", "0 items"),
         ("manifest-files.json", b'{"itemCount"', "damaged"),
         ("manifest-files.json", None, "missing"),
-        ("manifest-summary.json", None, "no DynamoDB export"),
+        ("manifest-summary.json", None, "unfinished"),
         ("manifest-summary.json", b'{"outputFormat": "ION"}', "ION"),
         ("manifest-summary.json", b'{"exportType": "OTHER_EXPORT"}', "unknown type"),
     ],
@@ -104,4 +104,17 @@ def test_incremental_exports_follow_the_full_export_in_order_and_without_a_gap(t
     assert capsys.readouterr().err.count("overlaps") == 1
     write_changes(tmp_path / "c", 4, 5, tableId="another")
     with pytest.raises(CallerError, match="4 DynamoDB exports"):
+        read_export_lines(tmp_path)
+
+
+def test_exports_are_found_at_any_depth_and_an_unfinished_one_is_refused(tmp_path):
+    times = ["2027-01-01T00:00:00Z", "2027-01-02T00:00:00Z"]
+    write_export(tmp_path / "AWSDynamoDB/01", exportTime=times[0])
+    later = {"exportType": "INCREMENTAL_EXPORT", "exportFromTime": times[0], "exportToTime": times[1]}
+    write_export(tmp_path / "a/b/c/d/e/f/AWSDynamoDB/02", **later)
+    (tmp_path / "a/loop").symlink_to(tmp_path)
+    assert read_export_lines(tmp_path) == 2 * ITEM_LINES
+    (tmp_path / "running").mkdir()
+    (tmp_path / "running/_started").touch()
+    with pytest.raises(CallerError, match="running is unfinished"):
         read_export_lines(tmp_path)
