@@ -18,6 +18,7 @@ import sys
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager
+from functools import partial
 from math import inf
 from typing import Final
 
@@ -174,7 +175,7 @@ class _Follower:
     def finish(self) -> None:
         """Copy the last changes, and repeat that until Redis has been quiet."""
         self._show()
-        wait_for_primary(self._source.shards[0].server, self._patience_s)
+        self._retrier.request(partial(wait_for_primary, self._source.shards[0].server, self._patience_s))
         deadline_s = inf
         while not self._is_final():
             deadline_s = min(deadline_s, time.monotonic() + WRITERS_WAIT_S)
