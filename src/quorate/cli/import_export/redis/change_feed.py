@@ -39,7 +39,7 @@ class ChangeFeed:
     def __init__(self, server: Server, patience_s: float) -> None:
         self._server = server
         self._retrier = Retrier((server,), patience_s)
-        self._lock = threading.Lock()
+        self._lock = threading.Condition()
         self._names: set[bytes] = set()
         self._names_bytes = 0
         self._gap = ""
@@ -64,11 +64,10 @@ class ChangeFeed:
 
         Raises the error that has ended the feed, which a silent Redis causes after `patience_s`.
         """
-        while self._complete_s < since_s and self._failure is None:
-            time.sleep(PING_INTERVAL_S / 4)
-        if self._failure is not None:
-            raise self._failure
         with self._lock:
+            self._lock.wait_for(lambda: self._complete_s >= since_s or self._failure is not None)
+            if self._failure is not None:
+                raise self._failure
             changes = Changes(self._names, self._gap, self._complete_s)
             self._names, self._names_bytes, self._gap = set(), 0, ""
         return changes
@@ -88,14 +87,17 @@ class ChangeFeed:
             ) from None
 
     def _listen(self) -> None:
+        failure: QuorateError = CallerError(f"the import has stopped listening to {self._server.name}")
         try:
             while not self._closing.wait(PING_INTERVAL_S):
                 self._retrier.request(self._ping)
         except QuorateError as error:
-            self._failure = error
+            failure = error
         finally:
-            self._failure = self._failure or CallerError(f"the import has stopped listening to {self._server.name}")
             self._server.close()
+            with self._lock:
+                self._failure = failure
+                self._lock.notify()
 
     def _ping(self) -> None:
         """Read the notices up to the reply to a PING. After an error, the next call is on a new connection."""
@@ -111,6 +113,7 @@ class ChangeFeed:
         self._is_tracking = True
         with self._lock:
             self._complete_s, self._last_ping_s = self._last_ping_s, sent_s
+            self._lock.notify()
 
     def _note_names(self, names: list[bytes] | None) -> None:
         if names is None:
