@@ -493,7 +493,7 @@ class ServerState:
             del self._unauthenticated[connection]
             enlarge_receive_buffer(connection.transport)
         connection.user_counts = self.command_log.counts_of(login.account.name)
-        connection.turn.log_in(login.account.name, connection.user_counts)
+        connection.turn.log_in(login.account.name, connection.address, connection.user_counts)
         if login != connection.login:  # The user or the password has changed.
             connection.login = login
             self.logins.log_login(login, connection.address)

@@ -36,7 +36,8 @@ class Turn:
         self.waited_ms = 0.0
         """How long the current request has waited."""
 
-    def log_in(self, user: str, counts: UserCounts) -> None:
+    def log_in(self, user: str, address: str, counts: UserCounts) -> None:
+        self._seat.address = address
         self._user_counts = counts
         if self._presence.is_served:
             self._queue.join(self._seat, "" if user == DEFAULT_USER else user)

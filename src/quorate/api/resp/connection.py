@@ -96,6 +96,7 @@ class RespConnection(Client):
         self.presence.on_connected(self.flow.transport)
         peer = transport.get_extra_info("peername")
         self.state.address = f"{unmapped(peer[0])}:{peer[1]}" if isinstance(peer, tuple) else ""
+        self._turn.seat.address = self.state.address
         if lacks_certificate(transport):
             self.flow.transport.write(replies.error("ERR", "this cluster needs a client certificate"))
         elif self.server.limit.admit(self):

@@ -229,6 +229,9 @@ class FairQueue:
         """True while clients must wait."""
         return bool(self._heap)
 
+    def seats(self) -> list[Seat]:
+        return list(self._seats)
+
     def note_busy(self) -> None:
         """Start or continue adapting the window."""
         self._was_busy = True

@@ -45,6 +45,8 @@ class Seat:
 
     def __init__(self) -> None:
         self.share = Share("", False)
+        self.address = ""
+        """The client's IP address and port, for reports."""
         self.in_flight = 0
         self.is_overtaking = False
         self.allowance = 0
