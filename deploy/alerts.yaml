@@ -63,7 +63,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Spares that do not answer: {{ $value }}"
+          summary: "Spares that cannot be used: {{ $value }}"
 
       - alert: QuorateWorkerFailing
         expr: quorate_worker_failing == 1

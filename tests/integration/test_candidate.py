@@ -115,7 +115,9 @@ def test_a_joining_node_asks_all_members_until_a_ring_includes_it(run: Callable[
             ]
             await second.until(lambda: second.handler.candidacies != [])
             sent = wait.application.candidacy
-            assert second.handler.candidacies[0] == msgspec.structs.replace(sent, key=public_key(sent.key))
+            received = second.handler.candidacies[0]
+            assert received == msgspec.structs.replace(sent, key=public_key(sent.key), settings=received.settings)
+            assert "password" in received.settings
             assert not wait.task.done()
             joined = ring_of(*both, wait.member, version=2)
             second.handler.answer = CandidacyReply(joined, "", 77)

@@ -35,6 +35,11 @@ def test_a_spare_replaces_a_host_that_then_returns_and_becomes_the_next_spare(tm
         h1, h2, h3 = (start(number, workers=2, peers=peers, partitions=64, conflicts="none") for number in (1, 2, 3))
         for host in (h1, h2, h3):
             host.wait_ready()
+        h4 = start(4, workers=2, join=peers, spare=True, sentinel_name="other")
+        eventually("the unfit spare is listed", lambda: "h4 (other sentinel_name)" in h1.cli("auto-replace"))
+        plan = json.loads(h1.cli("replace", "h3", "--by", "h4", "--plan-only", "--json"))
+        assert any("sentinel_name" in warning for warning in plan["warnings"])
+        h4.process.terminate()
         h4 = start(4, workers=2, join=peers, spare=True)
         with h1.redis() as client:
             client.pipeline().set("a", "old").set("b", "old").execute()

@@ -19,6 +19,8 @@ from quorate.base.ranges import (
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.net.messages import PeerMessage
 
+_SETTINGS_MAX = 32
+
 
 class StandingReply(PeerMessage, frozen=True, tag=43):
     """The sender's progress in the running ring change (a *plan*).
@@ -91,6 +93,8 @@ class Candidacy(PeerMessage, frozen=True, tag=44):
     """The number of workers on the node's host if that is a spare, and otherwise 0."""
     room_bytes: Count | None = None
     """How much a spare's disk can still take."""
+    settings: Annotated[dict[Text, Text], Meta(max_length=_SETTINGS_MAX)] = {}
+    """Digests of the settings that clients depend on (`metadata.client_settings`). Sent only to members."""
 
 
 class CandidacyReply(PeerMessage, frozen=True, tag=45):

@@ -101,6 +101,7 @@ from quorate.server.runtime.recorder import LoopLag, Recorder
 from quorate.server.runtime.stopping import wait_unless_stopped, watch_stop
 from quorate.server.runtime.supervision import Supervision
 from quorate.server.runtime.watched_node import WatchedNode, wait_for_current_ring, wait_for_peers
+from quorate.server.settings.client_settings import client_settings
 from quorate.server.settings.own_addresses import with_derived_addresses
 from quorate.server.settings.reloading import ConfigurationReloader
 from quorate.server.settings.shared_addresses import configured_shared_addresses
@@ -455,6 +456,9 @@ class NodeProcess:
             node.disk_watch.measure_room = self._store.space().room
         transport.attach(node)
         node.admin.auto_replace.find_living = partial(find_living, transport.dialers, self._standing.listen["peer"])
+        node.ring_service.candidates.own_settings = lambda: client_settings(
+            self._reloading.current, self._standing.cluster.password, node.notifications.settings.as_redis
+        )
         self._tasks = node.ports.tasks
         return node
 

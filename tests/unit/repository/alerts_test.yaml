@@ -236,7 +236,7 @@ tests:
         eval_time: 30m
         exp_alerts:
           - exp_labels: {severity: warning, job: quorate}
-            exp_annotations: {summary: "Spares that do not answer: 1"}
+            exp_annotations: {summary: "Spares that cannot be used: 1"}
 
   - name: The first good backup is made after 28 hours.
     interval: 4m

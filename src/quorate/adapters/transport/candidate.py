@@ -69,7 +69,8 @@ async def ask(address: str, candidacy: Candidacy, secret: bytes, cluster_id: str
         link.allow_full_frames()
         founds = peer.number == CANDIDATE
         proof = proof_of(candidacy.key, link.channel) if candidacy.key and not founds else ""
-        link.write(encode_messages([replace(candidacy, key=proof, peers=candidacy.peers if founds else [])]))
+        sent = replace(candidacy, settings={}) if founds else replace(candidacy, peers=[])
+        link.write(encode_messages([replace(sent, key=proof)]))
         while True:
             for message in _CODEC.decode(await link.read_frame()):
                 if isinstance(message, Candidacy if founds else CandidacyReply):

@@ -72,5 +72,6 @@ def print_auto_replace(document: AutoReplaceDocument) -> None:
 
 
 def _spare_text(spare: SpareStatus) -> str:
-    details = [spare.state, spare.region and f"region {spare.region}", spare.zone and f"zone {spare.zone}"]
+    state = f"other {' and '.join(spare.differences)}" if spare.differences else spare.state
+    details = [state, spare.region and f"region {spare.region}", spare.zone and f"zone {spare.zone}"]
     return f"{spare.name} ({', '.join(filter(None, details))})"

@@ -42,6 +42,8 @@ class SpareStatus(msgspec.Struct, frozen=True):
     workers: int = 0
     zone: str = ""
     region: str = ""
+    differences: list[str] = []
+    """The settings in which it differs from the members. Such a spare cannot be used, so it is `down`."""
 
 
 class AutoReplaceDocument(msgspec.Struct, frozen=True):

@@ -129,6 +129,8 @@ class AutoReplaceReport(Struct, frozen=True):
     spares_ready: int = 0
     spares_down: int = 0
     last_began_s: int | None = None
+    differences: dict[str, list[str]] = {}
+    """For each waiting host, the settings that clients depend on, and in which it differs from this node."""
 
 
 class NodeReport(Struct, frozen=True, kw_only=True):

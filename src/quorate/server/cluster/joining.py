@@ -38,6 +38,7 @@ from quorate.base.errors import CallerError, PeerError, StartupError
 from quorate.base.limits import CANDIDACY_INTERVAL_MS, CANDIDACY_MEMBERS_MAX
 from quorate.base.members import Member
 from quorate.base.plain_text import quote_shell_word
+from quorate.metadata.client_settings import digests_of
 from quorate.metadata.contents import decode_ring_value
 from quorate.metadata.messages import Candidacy, CandidacyReply
 from quorate.metadata.paxos.protocol import RingValue, why_ring_is_invalid
@@ -58,6 +59,7 @@ from quorate.server.network.certificates import ClientTls, peer_tls
 from quorate.server.network.client_ports import check_addresses_free, free_shared_addresses
 from quorate.server.runtime.output import EventWriter, configure_node_log
 from quorate.server.runtime.stopping import wait_unless_stopped, watch_stop
+from quorate.server.settings.client_settings import client_settings
 
 log = logging.getLogger("quorate.server")
 
@@ -223,13 +225,15 @@ def prepare_application(configuration: NodeConfiguration, directory: DataDirecto
     )
 
 
-def _with_room(application: JoinApplication) -> Candidacy:
-    """Return the candidacy. A spare adds its present disk space, because it may wait for months."""
-    if application.candidacy.spare_workers:
+def _candidacy_to_send(application: JoinApplication) -> Candidacy:
+    """Return the candidacy with its settings. A spare adds its present disk space, because it may wait for months."""
+    settings = client_settings(application.settings, application.settings.password, False)
+    candidacy = replace(application.candidacy, settings=digests_of(settings, application.candidacy.id))
+    if candidacy.spare_workers:
         with suppress(OSError):
             disk = shutil.disk_usage(application.settings.data)
-            return replace(application.candidacy, room_bytes=max(0, int(disk.free - UNUSABLE_DISK_SHARE * disk.total)))
-    return application.candidacy
+            return replace(candidacy, room_bytes=max(0, int(disk.free - UNUSABLE_DISK_SHARE * disk.total)))
+    return candidacy
 
 
 class JoinWaiter:
@@ -342,7 +346,9 @@ class JoinWaiter:
         self._closed_addresses.discard(address)
         try:
             application = self._application
-            answer = await ask(address, _with_room(application), self._secret, self._cluster_id, application.tls)
+            answer = await ask(
+                address, _candidacy_to_send(application), self._secret, self._cluster_id, application.tls
+            )
         except HandshakeRefused as error:
             self._silent_addresses.discard(address)
             if error.code == RefusalCode.WRONG_SECRET:

@@ -70,6 +70,10 @@ class ConfigurationReloader:
         self.member: Callable[[], Member | None] = lambda: None
         """Returns this node's entry in the ring, or None if it is not a member."""
 
+    @property
+    def current(self) -> NodeConfiguration:
+        return self._current_settings
+
     def reload(self) -> None:
         for read in self.reread_callbacks:
             read()

@@ -13,7 +13,7 @@ ever both connect, the members refuse one of them (`node.admin.peers.known_incar
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -22,11 +22,12 @@ from quorate.base.errors import CallerError
 from quorate.base.limits import MEMBER_TEXT_CHARACTERS_MAX, MEMBER_WEIGHT_MAX, WORKERS_MAX
 from quorate.base.members import Member
 from quorate.base.plain_text import quote_shell_word
+from quorate.metadata.client_settings import ClientSettings, differing_settings
 from quorate.metadata.contents import without_secrets
 from quorate.metadata.messages import Candidacy, CandidacyReply
 from quorate.metadata.plans.removal_advice import names_for_command
 from quorate.metadata.secrets import node_id_of_key
-from quorate.metadata.workers import former_member, nodes_named, split_worker_name, workers_of
+from quorate.metadata.workers import former_member, named_hosts, nodes_named, split_worker_name, workers_of
 from quorate.net.address import split_address
 from quorate.net.waits import run
 from quorate.node.admin.plans.reachable_members import find_reachable
@@ -49,6 +50,8 @@ class Candidates(Component):
         super().__init__(node)
         self._announcements: dict[str, tuple[Candidacy, float]] = {}
         self.on_announcement: Callable[[bool], None] = lambda is_spare: None
+        self.own_settings: Callable[[], ClientSettings] = dict
+        """Returns this node's settings that clients depend on. Set by the server."""
 
     def on_candidacy(self, message: Candidacy, answer: Callable[[CandidacyReply], None]) -> None:
         """Record a candidate's announcement. Answer with the current ring, and with the reason if it is refused."""
@@ -116,6 +119,17 @@ class Candidates(Component):
                 f"start --name NAME --data DIR --region {region} --join {self._own_peer_address()}`"
             )
         return found
+
+    def setting_warnings(self, members: Sequence[Member]) -> list[str]:
+        """Warn of each candidate among a plan's `members` whose settings would fail some clients."""
+        waiting = {one.id: one for one, _ in self.current_candidates()}
+        own, own_name = self.own_settings(), self._peers.names([self._ports.number])[0]
+        return [
+            f"{name} differs from {own_name} in {', '.join(settings)}, so clients may fail there. Restart it with the "
+            "members' settings first"
+            for name, workers in named_hosts([member for member in members if member.id in waiting])
+            if (settings := differing_settings([waiting[one.id] for one in workers], own))
+        ]
 
     def rows(self) -> list[dict[str, Any]]:
         """Describe each current candidate for `quorate members`."""

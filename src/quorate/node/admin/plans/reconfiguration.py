@@ -134,6 +134,7 @@ class Reconfiguration(Component):
         document["blocked"] = plan_obstacles(self._view, self._peers, begun, removal.stopped)
         document["blocked"] += refusal_reasons(begun, survey, removal.remedy)
         document["warnings"] += [*self._liveness_warnings(change), *remedy_warnings(removal.remedy)]
+        document["warnings"] += self._candidates.setting_warnings(found.after.members)
         if len(found.after.members) > len(present.ring.members):
             document["warnings"] += balance_warnings(present.ring.partitions, len(found.after.members))
         return Admin(document)

@@ -28,7 +28,7 @@ from quorate.node.admin.plans.reconfiguration import Reconfiguration
 from quorate.node.admin.replacement import document
 from quorate.node.admin.replacement.absence import TICK_MS, Absences
 from quorate.node.admin.replacement.decision import Blocked, Scheduled, SpareFailed, decide
-from quorate.node.admin.replacement.spares import WaitingHost, known_spares, waiting_hosts
+from quorate.node.admin.replacement.spares import WaitingHost, compared_with_all, known_spares, waiting_hosts
 from quorate.node.admin.replacement.takeover import Situation, Takeover, lacks_room, rooms_by_host
 from quorate.node.common.component import Component, Reply, run_command
 from quorate.node.common.context import NodeContext
@@ -111,7 +111,8 @@ class AutoReplacement(Component):
     def report(self) -> AutoReplaceReport:
         names = self._view.names
         attempts = self._view.metadata.auto_replace.attempts
-        states = [spare.state for spare in self._spares()]
+        waiting = self._waiting()
+        states = [spare.state for spare in self._spares(waiting)]
         return AutoReplaceReport(
             silent_ms={names[one]: int(ms) for one, ms in self._absences.silent_ms.items() if one in names},
             living=[names[one] for one in self._living if one in names],
@@ -120,29 +121,29 @@ class AutoReplacement(Component):
             spares_ready=states.count("ready"),
             spares_down=states.count("down"),
             last_began_s=attempts[-1].began_ms // 1000 if attempts else None,
+            differences={host.name: list(host.differences) for host in waiting},
         )
 
     def describe(self, members: Sequence[MemberStatus]) -> AutoReplaceDocument:
-        return document.describe(self._situation(members), self._spares())
+        waiting = [compared_with_all(host, members) for host in self._waiting()]
+        return document.describe(self._situation(members), self._spares(waiting))
 
     def advise(self, members: Sequence[MemberStatus], lost: Collection[int]) -> str:
         return document.advise(self._situation(members), lost)
 
     def _situation(self, members: Sequence[MemberStatus]) -> Situation:
-        return Situation(self._view.metadata, self._view.quorums, members, self._waiting(), self._ports.clock.wall_ms())
+        usable = [host for host in self._waiting() if not compared_with_all(host, members).differences]
+        return Situation(self._view.metadata, self._view.quorums, members, usable, self._ports.clock.wall_ms())
 
     def _waiting(self) -> list[WaitingHost]:
-        return waiting_hosts([one for one, _ in self._candidates.current_candidates()], self._view.ring.members)
+        candidates = [one for one, _ in self._candidates.current_candidates()]
+        return waiting_hosts(candidates, self._view.ring.members, self._candidates.own_settings())
 
-    def _spares(self) -> list[SpareStatus]:
-        waiting = self._waiting()
-        ready = {
-            name: SpareStatus(name, "ready", len(workers), workers[0].zone, workers[0].region)
-            for name, workers, _, _ in waiting
-        }
+    def _spares(self, waiting: Sequence[WaitingHost]) -> list[SpareStatus]:
+        heard = {host.name: _status_of(host) for host in waiting}
         has_listened = self._ports.clock.monotonic_ms() - self._started_ms > CANDIDATE_EXPIRY_MS
         return [
-            ready.get(name) or SpareStatus(name, "down" if has_listened else "unknown")
+            heard.get(name) or SpareStatus(name, "down" if has_listened else "unknown")
             for name in known_spares(self._view.metadata, waiting)
         ]
 
@@ -241,6 +242,13 @@ class AutoReplacement(Component):
         if failure is None:
             self._ports.count("spares_given_up")
             log.warning("the spare %s was given up, because it %s", step.spare, step.reason)
+
+
+def _status_of(spare: WaitingHost) -> SpareStatus:
+    first, differences = spare.workers[0], list(spare.differences)
+    return SpareStatus(
+        spare.name, "down" if differences else "ready", len(spare.workers), first.zone, first.region, differences
+    )
 
 
 def _changed(present: ClusterMetadata, **changes: Any) -> ClusterMetadata:
