@@ -60,6 +60,7 @@ def test_chart_values_that_cannot_work_are_refused(values: dict[str, Any]) -> No
         ({"storage": {"size": "20GB"}}, "size"),
         ({"backup": {"kep": 3}}, "kep"),
         ({"users": [{"name": "ann", "secret": "ann", "write": "carts"}]}, "write"),
+        ({"settings": {"spare": True}}, "spare"),
         ({"settings": {"log_levl": "debug"}}, "log_levl"),
         ({"settings": {"cache_bytes_max": "1Gi"}}, "cache_bytes_max"),
         ({"settings": {"transfer_percent": 500}}, "transfer_percent"),

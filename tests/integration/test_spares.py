@@ -76,6 +76,26 @@ def test_a_spare_replaces_a_host_that_then_returns_and_becomes_the_next_spare(tm
 
 @pytest.mark.slow
 @pytest.mark.parametrize("workers", [1, 2])
+def test_a_spare_whose_plan_was_aborted_waits_again(tmp_path, workers):
+    with running_hosts(tmp_path, [1, 1, 1]) as (first, _, last):
+        join = [f"127.0.0.1:{first.port + 201}"]
+        with closing(ServiceHost(tmp_path, "spare", free_base_port(), workers=workers, join=join, spare=True)) as spare:
+            spare.process.start()
+            eventually("the spare waits", lambda: "spare (ready)" in first.cli("auto-replace"))
+            last.process.terminate()  # The plan waits for this host, and so cannot end before the abort.
+            with first.redis() as client:
+                change = json.dumps({"kind": "join", "node": "spare"})
+                plan = json.loads(client.execute_command("KV.PLAN", change))
+                client.execute_command("KV.COMMIT", plan["id"], change)
+                eventually("all workers have joined", lambda: len(list(spare.data.rglob("store"))) == workers)
+                client.execute_command("KV.ABORT")
+            eventually("its directory is emptied", (spare.data / "emptied").exists)
+            eventually("the spare waits again", lambda: "spare (ready)" in first.cli("auto-replace"))
+            assert spare.process.running
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("workers", [1, 2])
 def test_a_removed_host_serves_no_old_value_from_its_first_reply_on(tmp_path, workers):
     kinds = ("siblings", "lww", "none")
     keys = [f"{kind}:{number}" for kind in kinds for number in range(8)]

@@ -55,6 +55,7 @@ def _settings() -> dict[str, Schema]:
     types = {field.name: msgspec.json.schema(field.type) for field in fields}
     types |= {name: _integer(*bounds) for name, bounds in _RANGES.items()}
     types["workers"] = {"anyOf": [types["workers"], {"enum": ["auto"]}]}
+    types["spare"] = {"enum": [False]}  # Every pod is a founder or a member, and Kubernetes replaces a lost one.
     types["partitions"] = {"enum": [1 << power for power in range(limits.SLOTS.bit_length())]}
     return {one.name: types[one.name] for one in settings() if one.name not in SET_BY_CHART}
 

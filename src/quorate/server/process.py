@@ -62,6 +62,7 @@ from quorate.compat import first_release
 from quorate.compat.rings import migrate_ledger
 from quorate.dashboard.assets import load_assets
 from quorate.metadata.contents import decode_ring_value, read_ring
+from quorate.metadata.placement.stages import LONG_AGO_MS
 from quorate.metadata.plans.losses import format_bucket_names
 from quorate.net.handshake import Identity as PeerIdentity
 from quorate.node.admin.reports.relay import CommandRelay
@@ -82,6 +83,7 @@ from quorate.server.directory.data_directory import (
     set_private_umask,
     workers_on_host,
 )
+from quorate.server.directory.given_up_spare import NEVER_JOINED
 from quorate.server.host.worker_link import WorkerLink
 from quorate.server.network.certificates import ClientTls, PeerCertificate, peer_tls
 from quorate.server.network.client_ports import (
@@ -607,15 +609,25 @@ class NodeProcess:
             return
         identity = self._standing.identity
         ring = node.ring()
-        left = any(gone.id == identity.node_id for gone in ring.departed)
-        reason = f"has left cluster {ring.cluster_id}" if left else "never joined, because its plan was aborted"
+        own = [gone for gone in ring.departed if gone.id == identity.node_id]
+        # An abort records the joining nodes that may have data as having left long ago.
+        is_given_up = self.configuration.spare and all(gone.owes_since_ms == LONG_AGO_MS for gone in own)
+        left = bool(own) and not is_given_up
+        reason = f"has left cluster {ring.cluster_id}" if left else NEVER_JOINED
         at = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
         try:
             self.directory.retire(Retirement(identity.name, reason, at))
         except StartupError as error:
             log.error("%s", error)
             self._exit_code = 1
-        log.info("this node %s (ring version %d) and stops for good. %s", reason, ring.version, REUSE_ADVICE)
+        if is_given_up:
+            log.info(
+                "this spare was given up (ring version %d). It empties its data directory and waits again, at most "
+                "once a day. If it stays stopped, start it with an empty data directory",
+                ring.version,
+            )
+        else:
+            log.info("this node %s (ring version %d) and stops for good. %s", reason, ring.version, REUSE_ADVICE)
         self._events.emit("retired", reason=reason)
         self._stopping.set()
 

@@ -6,7 +6,9 @@ import json
 import os
 import shutil
 import sys
+from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -152,6 +154,30 @@ def start_command(
     if added:
         flags |= _FOUNDING_DEFAULTS
     configuration = configuration_of(config, flags)
+    run = partial(_run_node_or_host, configuration, config, flags, attached, supervised, host_link)
+    return _run_as_spare(Path(configuration.data), run) if configuration.spare and not attached else run()
+
+
+def _run_as_spare(data: Path, run: Callable[[], int]) -> int:
+    """Call `run`, and start this command again if the cluster has given up the spare."""
+    from quorate.server.directory.given_up_spare import empty_if_given_up, may_wait_again  # noqa: PLC0415 - as below
+
+    empty_if_given_up(data)
+    code = run()
+    if code == OK and may_wait_again(data):
+        sys.stdout.flush()
+        os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])
+    return code
+
+
+def _run_node_or_host(
+    configuration: NodeConfiguration,
+    config: Path | None,
+    flags: dict[str, Any],
+    attached: bool,
+    supervised: bool,
+    host_link: tuple[int, int] | None,
+) -> int:
     if host_link is not None or not has_workers(configuration):
         # These imports are late, so that a configuration error is reported without loading RocksDB.
         from quorate.server.cluster.returning_host import HostHasWorkers  # noqa: PLC0415

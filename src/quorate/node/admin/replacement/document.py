@@ -19,7 +19,7 @@ from quorate.node.admin.replacement.takeover import Situation, choose_takeover, 
 
 def describe(situation: Situation, spares: Sequence[SpareStatus]) -> AutoReplaceDocument:
     delay_s = situation.metadata.auto_replace.delay_s
-    warnings = [_spare_warning(spare) for spare in spares if spare.state == "down"]
+    warnings = [_spare_warning(situation, spare) for spare in spares if spare.state == "down"]
     document = AutoReplaceDocument(delay_s, "watching" if delay_s else "off", list(spares), warnings)
     step = decision.decide(situation)
     refusal = next(filter(None, [one.report.auto_replace.refusal for one in situation.members]), "")
@@ -56,15 +56,17 @@ def advise(situation: Situation, lost: Collection[int]) -> str:
     return f"run `{takeover.command}`"
 
 
-def _spare_warning(spare: SpareStatus) -> str:
+def _spare_warning(situation: Situation, spare: SpareStatus) -> str:
     if spare.differences:
         return (
             f"The spare {spare.name} is not used, because it differs from the members in "
             f"{', '.join(spare.differences)}. Restart it with their settings."
         )
+    was_one_used = any(attempt.spare_id for attempt in situation.metadata.auto_replace.attempts)
+    twice = " If it was given up twice within a day, empty its data directory first." if was_one_used else ""
     return (
         f"The spare {spare.name} does not answer. Start it, or run `quorate auto-replace --forget "
-        f"{quote_shell_word(spare.name)}`."
+        f"{quote_shell_word(spare.name)}`.{twice}"
     )
 
 
