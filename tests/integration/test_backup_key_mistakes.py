@@ -16,5 +16,6 @@ def test_backup_reports_a_misplaced_key_and_a_forgotten_one(make_cluster, tmp_pa
 
     refused = cluster.cli("backup", str(folder))
     assert refused.returncode == 1
+    assert b"has encrypted backups on" in refused.stdout, "the node must report that before any node starts"
     assert b"Add --key-file" in refused.stdout and b"failed on every node" in refused.stdout
     assert b"quorate status" not in refused.stdout and b"partitions" not in refused.stdout

@@ -110,7 +110,8 @@ def test_only_the_backup_job_gets_the_backup_key() -> None:
     assert [kind for (kind, _), one in chart.objects.items() if "our-key" in json.dumps(one)] == ["CronJob"]
     pod = chart.objects["CronJob", "quorate-backup"]["spec"]["jobTemplate"]["spec"]["template"]["spec"]
     (container,) = pod["containers"]
-    (volume,) = [one["name"] for one in pod["volumes"] if one.get("secret") == {"secretName": "our-key"}]
+    secret = {"secretName": "our-key", "defaultMode": 0o440}
+    (volume,) = [one["name"] for one in pod["volumes"] if one.get("secret") == secret]
     (folder,) = [one["mountPath"] for one in container["volumeMounts"] if one["name"] == volume]
     assert f"--key-file={folder}/backup.key" in container["args"]
 

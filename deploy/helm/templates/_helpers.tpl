@@ -69,7 +69,7 @@ a `secret` to mount at /job-secret, and the service `account` with which the job
 {{- $volumes := .root.Values.extraVolumes | default list }}
 {{- $mounts := .root.Values.extraVolumeMounts | default list }}
 {{- with .secret }}
-{{- $volumes = append $volumes (dict "name" "job-secret" "secret" (dict "secretName" .)) }}
+{{- $volumes = append $volumes (dict "name" "job-secret" "secret" (dict "secretName" . "defaultMode" 288)) }}
 {{- $mounts = append $mounts (dict "name" "job-secret" "mountPath" "/job-secret") }}
 {{- end }}
 {{- with .root.Values.tls.secret }}

@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from functools import partial
+from itertools import compress
 from pathlib import Path
 from typing import Any, Final
 
@@ -166,9 +167,14 @@ def create_command(
         if not members:
             raise CallerError(f"no node is in region '{region}'. `quorate members` lists them")
     options = [*(["FULL"] if full else []), *(["REGION"] if region is not None else [])]
-    copied = threading.Event()
-    with transactions_paused(everyone, cluster, copied) as silent:
-        parts = _write_parts(members, cluster, ["START", path, backup_id, *options], key, silent, copied)
+    silent: set[str] = set()
+    if key is None and isinstance(folder, Path) and (holders := _holders_of_encrypted_backups(members, cluster, path)):
+        reason = f"{path} has encrypted backups on {holders[0]}. Add --key-file, or choose another folder"
+        parts = {member["name"]: {"state": "failed", "reason": reason} for member in members}
+    else:
+        copied = threading.Event()
+        with transactions_paused(everyone, cluster, copied) as silent:
+            parts = _write_parts(members, cluster, ["START", path, backup_id, *options], key, silent, copied)
     document = {
         "id": backup_id,
         "folder": path,
@@ -192,6 +198,23 @@ def create_command(
     while time.monotonic() - began < 1:
         sleep_poll_interval()
     return NOT_PRUNED if document.get("keep_errors") else _exit_code(document["complete"], document["covered"])
+
+
+def _holders_of_encrypted_backups(members: list[dict[str, Any]], cluster: Cluster, path: str) -> list[str]:
+    """Return the members whose latest backup in `path` is encrypted. Each refuses to add plaintext to its own folder,
+    but a new host with a disk of its own would not know that the key was forgotten."""
+
+    def is_encrypted(member: dict[str, Any]) -> bool:
+        try:
+            with cluster.at(member).link(_REPLY_TIMEOUT_S) as link:
+                return bool(link.document("KV.BACKUP", "ENCRYPTED", path)["encrypted"])
+        except Forbidden:
+            raise
+        except QuorateError:  # The node is down, or runs Quorate 0.15.
+            return False
+
+    with ThreadPoolExecutor(min(len(members), CONCURRENT_NODES_MAX)) as pool:
+        return [member["name"] for member in compress(members, pool.map(is_encrypted, members))]
 
 
 def _write_parts(

@@ -10,6 +10,7 @@ import codecs
 import os
 import re
 import secrets
+import stat
 import time
 from pathlib import Path
 from typing import Final
@@ -19,6 +20,7 @@ import click
 from quorate._platform import sync_file
 from quorate.base.errors import CallerError
 from quorate.base.limits import MIB
+from quorate.base.plain_text import quote_shell_word
 from quorate.base.saved_text import encoding_of
 from quorate.cli.common.options import LocalPath, json_option
 from quorate.cli.output.tables import show_document, show_message
@@ -37,9 +39,17 @@ def read_keys(path: Path | None) -> list[BackupKey]:
     name = _KEY_PATTERN.sub("…", str(path))  # The key itself may have been given in place of its file.
     with raise_os_errors_as(CallerError, f"cannot read the key file {name}"), path.open("rb") as file:
         keys = _parse_keys(file.read(_FILE_BYTES_MAX + 1), name)
+        _warn_if_public(file.fileno(), name)
     if not keys:
         raise CallerError(f"{name} has no key. {_ADVICE}")
     return keys
+
+
+def _warn_if_public(descriptor: int, name: str) -> None:
+    """A group may read the file, because that is how a service gets a file of root. Windows has no such modes."""
+    mode = os.fstat(descriptor).st_mode
+    if os.name == "posix" and stat.S_ISREG(mode) and mode & stat.S_IROTH:
+        show_message(f"warning: all users can read the key file. Run `chmod o-r {quote_shell_word(name)}`", err=True)
 
 
 def _parse_keys(content: bytes, name: str) -> list[BackupKey]:
@@ -105,6 +115,7 @@ def new_key_command(path: Path, as_json: bool) -> None:
     ):
         content = file.read(_FILE_BYTES_MAX + 1)
         _parse_keys(content, str(path))  # Append to no other kind of file.
+        _warn_if_public(file.fileno(), str(path))
         file.write(_encode_addition(content, line))
         file.flush()
         sync_file(file.fileno())

@@ -38,6 +38,9 @@ class Backups(Protocol):
     def public_key(self) -> bytes:
         """Return the key with which to send a backup's key to this node. Raises `CallerError` if it cannot encrypt."""
 
+    def check_encrypted(self, folder: str, reply: Callable[[Admin | Failure], None]) -> None:
+        """Reply whether this cluster's latest backup in the local `folder` is `encrypted`."""
+
     def pause(self, stage: str, reply: Callable[[Admin | Failure], None]) -> None:
         """Enter `stage`, one of the `PAUSE_STAGES` that pause transactions during a backup. The reply's field `needed`
         says whether this cluster needs a pause at all."""

@@ -27,7 +27,7 @@ from quorate.node.node import Node
 from quorate.server.backups.encryption import KeyRecipient
 from quorate.server.backups.in_s3 import S3Archive, S3PartWriter
 from quorate.server.backups.object_store import SCHEME, ObjectStore
-from quorate.server.backups.parts import Part, StoredFile, is_backup_id
+from quorate.server.backups.parts import BackupFolder, Part, StoredFile, is_backup_id
 from quorate.server.backups.writer import BackupFailed, PartWriter, Progress, Writer, prune, record_good
 from quorate.server.directory.data_directory import DataDirectory, Identity
 from quorate.server.directory.json_files import read_as, reason, write_document
@@ -166,6 +166,15 @@ class BackupService:
     @cached_property
     def _key_recipient(self) -> KeyRecipient:
         return KeyRecipient()
+
+    def check_encrypted(self, folder: str, reply: Callable[[Admin | Failure], None]) -> None:
+        def check() -> dict[str, Any]:
+            archive = BackupFolder(Path(folder))
+            parts = (part for one in reversed(archive.ids()) for part in archive.read(one).parts.values())
+            latest = next(parts, None)
+            return {"encrypted": bool(latest and latest.key_id and latest.cluster_id == self._identity.cluster_id)}
+
+        self._reply_from_thread(check, f"cannot read {folder}", reply)
 
     def _publish_progress(self, written: _PartState) -> None:
         """Copy the backup thread's figures to the node's jobs, until the part has ended."""

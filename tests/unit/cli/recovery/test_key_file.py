@@ -45,3 +45,13 @@ def test_a_file_without_a_key_does_not_mean_no_encryption(name, tmp_path):
     with pytest.raises(CallerError) as raised:
         read_keys(tmp_path / name)
     assert DIGITS not in str(raised.value)
+
+
+@pytest.mark.parametrize(("mode", "warns"), [(0o600, False), (0o640, False), (0o644, True)])
+def test_a_key_file_that_all_users_can_read_gets_a_warning(mode, warns, tmp_path, capsys):
+    path = tmp_path / "backup.key"
+    path.write_text(DIGITS)
+    path.chmod(mode)
+    read_keys(path)
+    assert run(["backup", "new-key", str(path)]) == 0
+    assert capsys.readouterr().err.count("chmod") == 2 * warns

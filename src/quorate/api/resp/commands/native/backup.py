@@ -47,7 +47,7 @@ _BACKUP_USAGE: Final = "KV.BACKUP takes START folder id [FULL], STATUS, DONE id,
 
 def kv_backup(connection: Requester, arguments: list[bytes]) -> None:
     """KV.BACKUP START folder id [FULL] [REGION] [KEY wrapped] | PUBLICKEY | STATUS | DONE id | PAUSE stage | PRUNE
-    folder keep [id]"""
+    folder keep [id] | ENCRYPTED folder"""
     backups = _require_backups(connection)
     match [arguments[1].upper(), *arguments[2:]]:
         case [b"STATUS"]:
@@ -57,6 +57,8 @@ def kv_backup(connection: Requester, arguments: list[bytes]) -> None:
             connection.pending_reply().tell(Admin({"public_key": public_key.hex()}))
         case [b"START", folder, name, *options]:
             _start_backup(connection, _parse_folder_path(folder), _parse_backup_id(name), options)
+        case [b"ENCRYPTED", folder]:
+            backups.check_encrypted(_parse_folder_path(folder), connection.pending_reply().tell)
         case [b"DONE", name]:
             backups.record(_parse_backup_id(name), connection.pending_reply().tell)
         case [b"PAUSE", stage] if stage.upper().decode("latin-1") in PAUSE_STAGES:

@@ -1,0 +1,32 @@
+"""Without a key, no node starts a backup if another node's disk has encrypted ones."""
+
+from contextlib import nullcontext
+from types import SimpleNamespace
+
+import pytest
+
+from quorate.base.errors import CallerError, Unavailable
+from quorate.cli.connections.link import Cluster
+from quorate.cli.main import run
+from quorate.cli.recovery import backup
+
+
+@pytest.mark.extended
+def test_a_new_host_writes_no_plaintext_beside_another_hosts_encrypted_backups(monkeypatch, tmp_path, capsys):
+    answers = {"new": False, "down": Unavailable("down"), "old release": CallerError("usage"), "h1": True}
+    sent = []
+
+    def route(cluster, member):
+        def document(*words):
+            sent.append(words[1])
+            if isinstance(answer := answers[member["name"]], Exception):
+                raise answer
+            return {"encrypted": answer}
+
+        return SimpleNamespace(link=lambda timeout_s: nullcontext(SimpleNamespace(document=document)))
+
+    monkeypatch.setattr(backup, "routed_members", lambda cluster: [{"name": name} for name in answers])
+    monkeypatch.setattr(Cluster, "at", route)
+    assert run(["backup", str(tmp_path)]) == 1
+    assert sent == ["ENCRYPTED"] * 4
+    assert "on h1. Add --key-file" in capsys.readouterr().out
