@@ -53,7 +53,8 @@ _DATA: Final = (
      "Limits clients' writes only."),
     ("One write of a collection", f"{limits.ELEMENTS_MAX:,} elements and {_size(limits.ELEMENTS_BYTES_MAX)}",
      f"Also limits reading a collection as one value. Commands such as `SADD` can pass with up to "
-     f"{limits.CHANGES_MAX:,} elements, because a write has room for two more changes."),
+     f"{limits.CHANGES_MAX:,} elements, because a write has room for two more changes. `LPUSH` and "
+     f"`RPUSH` can write up to {_size(limits.COMMAND_BYTES_MAX)}, the size of a command."),
     ("One read of a collection", _size(limits.COLLECTION_READ_BYTES_MAX), "Scan it, or read a range."),
     ("Field name or member", _size(limits.ELEMENT_NAME_BYTES_MAX), "For hashes, sets and sorted sets."),
     ("TTL of a key", _time(buckets.TTL_S_MAX * 1000),

@@ -11,7 +11,7 @@ from tools.reference.markdown import code_list, document, table
 from quorate.api.resp.bucket_refusals import consensus_of
 from quorate.api.resp.command import Command
 from quorate.api.resp.commands import ALL_COMMANDS
-from quorate.api.resp.commands.refused import REASONS_BY_COMMAND
+from quorate.api.resp.commands.refused import REASONS_BY_COMMAND, REASONS_BY_SUBCOMMAND
 
 _GROUPS: Final = {
     "string": "Strings and counters",
@@ -92,6 +92,6 @@ def _names(commands: Iterable[Command]) -> str:
 
 def _missing() -> list[tuple[str, str]]:
     by_reason = defaultdict(list)
-    for name, reason in REASONS_BY_COMMAND.items():
+    for name, reason in (REASONS_BY_COMMAND | REASONS_BY_SUBCOMMAND).items():
         by_reason[reason].append(name.decode())
     return [(code_list(names), f"{reason[0].upper()}{reason[1:]}.") for reason, names in by_reason.items()]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -10,6 +11,7 @@ from msgspec.structs import replace
 
 from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
+from quorate.cli.access.secret import _wait_for_acceptance
 from quorate.cli.main import run
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.transition import Stage
@@ -17,8 +19,11 @@ from quorate.interface.membership import Join, Leave, MembershipChange, Region, 
 from quorate.interface.store import Admin
 from quorate.metadata.plans.removal_advice import removal
 from quorate.node.admin.reports.inspection import POSSIBLY_LOST_MS
+from quorate.node.common.ring.obstacles import removal_command
+from quorate.server.cluster.joining import advice_for_silent_host
 from tests.support.clusters.membership_cluster import KEYS, MembershipCluster
-from tests.support.clusters.small_cluster import member
+from tests.support.clusters.small_cluster import SmallCluster, member
+from tests.support.protocols.cluster_client import call
 from tests.support.scenarios.collecting import GRACE_HOURS, QUIET_MS, collect_tombstones, put_and_delete
 
 pytestmark = pytest.mark.cheap_cases
@@ -247,3 +252,29 @@ def test_the_suggested_commands_succeed_if_a_region_or_one_of_its_nodes_is_absen
     assert awaited_nodes_report(cluster)["remedy"] == "run `quorate leave --region us --stopped`"
     follow_advice(cluster, awaited_nodes_report(cluster)["remedy"])
     assert [member.region for member in cluster.ring_now().members] == ["eu", "ap"] * 3
+
+
+@pytest.mark.parametrize(("size", "command"), [(2, "force --lost n2"), (3, "replace n2")])
+def test_logs_advise_a_replacement_only_if_the_other_hosts_are_a_majority(size: int, command: str) -> None:
+    view = SmallCluster(size).nodes[1].view
+    for advice in (advice_for_silent_host(view.metadata, [2], "new", "h1:7401"), removal_command(view, [2])):
+        assert re.findall(r"`quorate ([^`]+)`", advice)[0].startswith(command)
+
+
+def test_a_write_that_only_one_host_can_store_says_that_it_needs_hosts() -> None:
+    cluster = SmallCluster(6, names=[f"h{host}.{worker}" for host in (1, 2, 3) for worker in (1, 2)])
+    for number in (3, 4, 5, 6):
+        cluster.kill(number)
+    cluster.world.run(3_000)
+    refusal = cluster.put(1, b"k", b"v")
+    assert isinstance(refusal, Failure) and "needs 2 hosts" in refusal.message
+
+
+def test_a_waiting_rotation_names_the_option_for_a_replaced_host(capsys: pytest.CaptureFixture[str]) -> None:
+    link = SimpleNamespace(ask_any_member=lambda *words: {"rotating": False})
+    _wait_for_acceptance(link, {"rotating": True, "owes": True}, 60)
+    assert "secret rotate --now" in capsys.readouterr().err
+
+
+def test_client_pause_is_refused_with_an_alternative() -> None:
+    assert "read_only" in str(call(SmallCluster(1), "CLIENT", "pause", "100"))

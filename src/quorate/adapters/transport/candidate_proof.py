@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey,
 from msgspec.structs import replace
 
 from quorate.base.plain_text import quote_shell_word
-from quorate.metadata.contents import decode_ring_value, without_secrets
+from quorate.metadata.contents import decode_ring_value, ring_votes, without_secrets
 from quorate.metadata.messages import CandidacyReply
 from quorate.net.address import split_address
 
@@ -55,7 +55,8 @@ async def check_identity_reply(reply: CandidacyReply, remote: str) -> CandidacyR
 
     Otherwise return a reply that withholds the identity and tells the operator what to do.
     """
-    member = next(member for member in decode_ring_value(reply.ring).ring.members if member.id == reply.returns_as)
+    metadata = decode_ring_value(reply.ring)
+    member = next(member for member in metadata.ring.members if member.id == reply.returns_as)
     host, port = split_address(member.peer_address)
     asking = split_address(remote)[0]
     try:
@@ -64,11 +65,14 @@ async def check_identity_reply(reply: CandidacyReply, remote: str) -> CandidacyR
         found = []
     if any(_is_same_address(asking, str(address[0])) for *_, address in found):
         return reply
+    name = quote_shell_word(member.name)
+    steps = f"`quorate replace {name} --by NAME --stopped`"
+    if ring_votes(metadata).blocks_majority([member.number]):
+        steps = f"`quorate force --lost {name}` and `quorate join NAME`"
     text = (
         f"{member.name} is a member at {member.peer_address}, and this node connects from {asking}. Start it there, or"
         " start it with --cluster FILE, a copy of a running member's cluster.json. To use another machine instead,"
-        " start a new node there with another --name, and run"
-        f" `quorate replace {quote_shell_word(member.name)} --by NAME --stopped`"
+        f" start a new node there with another --name, and run {steps}"
     )
     return replace(reply, ring=without_secrets(reply.ring), returns_as="", waits_for=text)
 

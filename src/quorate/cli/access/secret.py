@@ -111,7 +111,11 @@ def _wait_for_acceptance(link: ClusterLink, document: dict[str, Any], timeout_s:
         if time.monotonic() > ends_at:
             break
         if needed != said and timeout_s:
-            show_message(f"Both secrets are valid. Waiting for {', '.join(needed)}", err=True)
+            show_message(
+                f"Both secrets are valid. Waiting for {', '.join(needed)}. For a host that is gone for good, such as a "
+                "replaced one, press Ctrl-C and run `quorate secret rotate --now`",
+                err=True,
+            )
             said = needed
         sleep_poll_interval()
         document = link.ask_any_member("KV.SECRET", "STATUS")

@@ -87,8 +87,8 @@ class RecordLoader:
         """Raise `CallerError` if records were too large."""
         if self.too_large:
             raise CallerError(
-                f"{self.too_large} records are too large to be restored, {consequence}. Choose another backup, or add "
-                "--incomplete to skip them"
+                f"{self.too_large} records are too large to be restored, {consequence}. Add --incomplete to skip them, "
+                "or choose another backup with --id. `quorate backup list` shows the ids"
             )
 
     async def run(

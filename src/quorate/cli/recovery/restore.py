@@ -21,7 +21,7 @@ from quorate.cli.recovery.bucket_restore import BucketRestore
 from quorate.cli.recovery.key_file import key_file_option, read_keys
 from quorate.cli.recovery.key_restore import KeyRestore
 from quorate.cli.recovery.time_window import TimeWindow, parse_window, zone_notice
-from quorate.cli.recovery.verification import open_archive, verified_backup
+from quorate.cli.recovery.verification import open_archive, other_backup_advice, verified_backup
 from quorate.interface.backups.backups import ID_FORMAT
 from quorate.interface.partial_transactions import format_bucket_list
 from quorate.metadata.table_names import BUCKET_PREFIX
@@ -137,7 +137,7 @@ def restore_command(
     if window and backup_id is None:
         backup_id = _latest_backup_before(folder, window)
     with verified_backup(folder, backup_id, read_keys(key_file), needs_all=False, selection=selection) as backup:
-        _check_backup(backup, options.get("incomplete", False))
+        _check_backup(folder, backup, options.get("incomplete", False))
         if buckets and not keys:
             _check_buckets(backup, selection, target, options["cluster"])
         if keys or window:
@@ -193,18 +193,18 @@ def _latest_backup_before(place: Path | ObjectStore, window: TimeWindow) -> str:
     raise NotFound(f"{archive} has no backup from before {start}. Choose a later FROM, or name a backup with --id")
 
 
-def _check_backup(backup: Backup, incomplete: bool) -> None:
+def _check_backup(place: Path | ObjectStore, backup: Backup, incomplete: bool) -> None:
     """Refuse a backup that is unusable, or may lack acknowledged writes."""
     for name in dict.fromkeys([*backup.missing, *backup.problems]):
         how = "using what is readable in" if name in backup.readable else "without"
         show_message(f"{how} the part of {name}: {backup.problems.get(name, 'it is missing')}", err=True)
     if not backup.readable:
-        raise CallerError(f"backup {backup.id} has no usable part. Choose another backup")
+        raise CallerError(f"backup {backup.id} has no usable part. {other_backup_advice(place, backup.id)}")
     uncovered, partitions = backup.uncovered()
     if uncovered and not incomplete:
         raise CallerError(
             f"acknowledged writes may be missing in {uncovered} of {partitions} partitions. Add the missing parts "
-            f"to backup {backup.id}, choose another backup, or load what is there with --incomplete"
+            f"to backup {backup.id}, or load what is there with --incomplete. {other_backup_advice(place, backup.id)}"
         )
 
 

@@ -6,10 +6,12 @@ import shutil
 import signal
 import threading
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
+from typing import Final
 
+from quorate.base.errors import QuorateError
 from quorate.cli.import_export.s3 import temporary_folder, transfer_bar
 from quorate.cli.output.jobs import local_job
 from quorate.cli.output.tables import show_message
@@ -17,9 +19,11 @@ from quorate.server.backups.encryption import BackupKey
 from quorate.server.backups.in_s3 import S3Archive
 from quorate.server.backups.local_copy import drop_redundant_parts, fetch_backup, fetch_table
 from quorate.server.backups.object_store import ObjectStore
-from quorate.server.backups.parts import Archive, Backup, BackupFolder, chosen_backup, verify
+from quorate.server.backups.parts import Archive, Backup, BackupFolder, chosen_backup, read_existing, verify
 from quorate.server.backups.sealed_parts import unseal_backup
 from quorate.server.backups.selection import EVERYTHING, Selection
+
+_OTHER_BACKUPS_READ_MAX: Final = 20
 
 
 def open_archive(place: Path | ObjectStore) -> Archive:
@@ -58,6 +62,17 @@ def verified_backup(
         _verify_files_and_records(backup, selection)
         backup.problems = {node: text.replace(f"{folder}/", "") for node, text in backup.problems.items()}
         yield backup
+
+
+def other_backup_advice(place: Path | ObjectStore, unusable_id: str) -> str:
+    """Name the latest other backup that lists every acknowledged write. Its files are not read."""
+    archive = open_archive(place)
+    others = [one for one in reversed(archive.ids()) if one != unusable_id]
+    for backup_id in others[:_OTHER_BACKUPS_READ_MAX]:
+        with suppress(QuorateError):
+            if not read_existing(archive, backup_id).uncovered()[0]:
+                return f"To restore another backup, add `--id {backup_id}`"
+    return f"No other recent backup in {archive} has every acknowledged write"
 
 
 @contextmanager

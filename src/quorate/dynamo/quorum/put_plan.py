@@ -53,6 +53,12 @@ class PutPlan:
         return max([wanted - held for wanted, held in zip(needed, self.copies, strict=True)])
 
 
+def shortage_text(peers: Peers, placement: Placement, w: int, lacking: int) -> str:
+    """The end of the error for a write that lacks copies. Usually the workers of one host count only once."""
+    unit = "hosts" if spans_hosts(placement.read_replicas, peers.hosts) else "nodes"
+    return f"needs {w} {unit}, but only {w - lacking} can be reached. Check `quorate status`"
+
+
 def plan_put(peers: Peers, placement: Placement, strict: bool) -> PutPlan:
     """Plan a put that this node coordinates: as a replica, or as a fallback if no replica can be reached."""
     if not placement.coordinates:

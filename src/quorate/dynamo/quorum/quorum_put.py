@@ -16,7 +16,7 @@ from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.operations import Operations
 from quorate.dynamo.quorum.put_batches import BatchedPut, PutBatches
 from quorate.dynamo.quorum.put_operation import NewRecord
-from quorate.dynamo.quorum.put_plan import PutPlan, plan_put
+from quorate.dynamo.quorum.put_plan import PutPlan, plan_put, shortage_text
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.store.new_versions import PreparedPut
 from quorate.dynamo.store.records import PreviousRecord
@@ -39,7 +39,7 @@ class QuorumPut:
         plan = plan_put(self.peers, placement, strict)
         lacking = plan.lacks(bucket.needed(w, placement)) if placement.sides else w - plan.copies[0]
         if lacking > 0 or (strict and not placement.coordinates):
-            message = f"the write needs {w} nodes, but only {w - lacking} can be reached. Check `quorate status`"
+            message = f"the write {shortage_text(self.peers, placement, w, lacking)}"
             return self.load.count_failed_put(self.peers.failure("unavailable", message, plan.unusable))
         return plan
 

@@ -39,7 +39,7 @@ from quorate.base.limits import CANDIDACY_INTERVAL_MS, CANDIDACY_MEMBERS_MAX
 from quorate.base.members import Member
 from quorate.base.plain_text import quote_shell_word
 from quorate.metadata.client_settings import digests_of
-from quorate.metadata.contents import decode_ring_value
+from quorate.metadata.contents import ClusterMetadata, decode_ring_value, ring_votes
 from quorate.metadata.messages import Candidacy, CandidacyReply
 from quorate.metadata.paxos.protocol import RingValue, why_ring_is_invalid
 from quorate.metadata.plans.removal_advice import names_for_command
@@ -234,6 +234,20 @@ def _candidacy_to_send(application: JoinApplication) -> Candidacy:
             disk = shutil.disk_usage(application.settings.data)
             return replace(candidacy, room_bytes=max(0, int(disk.free - UNUSABLE_DISK_SHARE * disk.total)))
     return candidacy
+
+
+def advice_for_silent_host(metadata: ClusterMetadata, lost: list[int], name: str, address: str) -> str:
+    """Return a sentence on how the waiting host `name` can take the place of the `lost` members, if they are one
+    host. `address` belongs to a member that responds."""
+    down = names_for_command(metadata.ring.members, lost)
+    if len(down) != 1 or down == [name] or len(lost) == len(metadata.ring.members):
+        return ""
+    silent, start = quote_shell_word(down[0]), f". If {down[0]}, which does not respond, is lost for good"
+    if ring_votes(metadata).blocks_majority(lost):
+        command = f"quorate force --lost {silent}"
+        return f"{start}, remove it first, because the others are no majority: `{command} --node {address}`"
+    command = f"quorate replace {silent} --by {quote_shell_word(name)} --stopped"
+    return f"{start}, replace it instead: `{command} --node {address}`"
 
 
 class JoinWaiter:
@@ -507,13 +521,9 @@ class JoinWaiter:
         worker = split_worker_name(candidacy.name) if self._application.workers > 1 else None
         name = candidacy.name if worker is None else worker[0]
         text = f"`quorate join {quote_shell_word(name)} --node {first.client_address}`"
-        down = names_for_command(self._members, [member.number for member in self._members if member not in up])
-        if up and len(down) == 1 and down != [name] and not workers_of(self._members, name):
-            text += (
-                f". If {down[0]}, which does not respond, is lost for good, replace it instead:"
-                f" `quorate replace {quote_shell_word(down[0])} --by {quote_shell_word(name)} --stopped"
-                f" --node {first.client_address}`"
-            )
+        if self._newest_ring is not None and not workers_of(self._members, name):
+            lost = [member.number for member in self._members if member not in up]
+            text += advice_for_silent_host(decode_ring_value(self._newest_ring), lost, name, first.client_address)
         if candidacy.spare_workers:
             self._report_activity(f"waiting as a spare of cluster {self._cluster_id}; see `quorate auto-replace`")
         else:

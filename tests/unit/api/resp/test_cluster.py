@@ -228,7 +228,7 @@ def test_connection_commands_reply_as_in_redis() -> None:
     assert b"id=1 addr=127.0.0.1:50000 laddr= name=me " in session.call("CLIENT", "INFO")
     assert session.call("CLIENT", "LIST").count(b"\n") == 1
     assert "no spaces" in session.error("CLIENT", "SETNAME", "a b")
-    assert "'CLIENT PAUSE' with 1 arguments is not supported" in session.error("CLIENT", "PAUSE", "1")
+    assert "'CLIENT SLEEP' with 1 arguments is not supported" in session.error("CLIENT", "SLEEP", "1")
     assert session.call("RESET") == b"RESET"
     assert session.call("CLIENT", "GETNAME") is None
 

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from quorate.base.keyspace import storage_key
 from quorate.base.ports import Space
 from quorate.cli.recovery.backup import verify_command
+from quorate.cli.recovery.verification import other_backup_advice
 from quorate.dynamo.ring.buckets import BucketTable
 from quorate.dynamo.store.hint import Hint, hint_key, pack_hint
 from quorate.dynamo.versions.record import Record, Sibling, decode_record, encode_record
@@ -193,3 +194,13 @@ def test_a_backup_from_feature_level_2_is_treated_as_possibly_holding_transactio
         backup.parts[name] = replace(part, feature_level=level, traces=msgspec.msgpack.encode(noted).hex())
     read_records(backup)
     assert (backup.traces, backup.untraced) == (dict.fromkeys(expected, ANY), expected)
+
+
+@pytest.mark.extended
+def test_a_restore_names_the_latest_backup_that_it_could_use_instead(nodes: list[Node]) -> None:
+    first, good, partial, unusable = BACKUP_IDS
+    for backup_id, writers in ((first, nodes), (good, nodes), (partial, nodes[:1]), (unusable, nodes[:1])):
+        for node in writers:
+            node.back_up(backup_id)
+    assert f"--id {good}" in other_backup_advice(nodes[0].folder, unusable)
+    assert f"--id {first}" in other_backup_advice(nodes[0].folder, good)

@@ -16,6 +16,7 @@ from typing import Final, cast
 from quorate.api.arguments import parse_integer
 from quorate.api.resp import replies
 from quorate.api.resp.command import CONNECTION, USUAL_ARGUMENTS_MAX, Command
+from quorate.api.resp.commands.refused import REASONS_BY_SUBCOMMAND
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.listener import RespListener
 from quorate.api.resp.options import INTEGER_MAX, parse_int64, split_clauses
@@ -128,12 +129,18 @@ def _run_local_subcommand(connection: RespConnection, action: bytes, rest: list[
         case [b"NO-EVICT" | b"NO-TOUCH", _] | [b"SETINFO", _, _]:
             pass
         case _:
-            shown = replies.quotable_text(action)
-            raise CallerError(
-                f"'CLIENT {shown}' with {len(rest)} arguments is not supported. Supported subcommands: "
-                f"{_SUPPORTED_SUBCOMMANDS}"
-            )
+            raise _unsupported_error(action, len(rest))
     return replies.OK
+
+
+def _unsupported_error(action: bytes, argument_count: int) -> CallerError:
+    shown = replies.quotable_text(action)
+    if reason := REASONS_BY_SUBCOMMAND.get(b"CLIENT " + action.upper()):
+        return CallerError(f"'CLIENT {shown}' is not supported: {reason}")
+    return CallerError(
+        f"'CLIENT {shown}' with {argument_count} arguments is not supported. Supported subcommands: "
+        f"{_SUPPORTED_SUBCOMMANDS}"
+    )
 
 
 def validate_client_name(name: bytes) -> bytes:

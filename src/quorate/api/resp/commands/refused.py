@@ -18,6 +18,10 @@ _COMMANDS_BY_REASON: dict[str, str] = {
     "use DUMP and RESTORE for a key, or `quorate export` and `quorate import` for a bucket": "MIGRATE RESTORE-ASKING",
 }
 REASONS_BY_COMMAND = {name.encode(): reason for reason, names in _COMMANDS_BY_REASON.items() for name in names.split()}
+REASONS_BY_SUBCOMMAND = dict.fromkeys(
+    (b"CLIENT PAUSE", b"CLIENT UNPAUSE"),
+    "failovers need no pause. To stop writes, set the bucket property `read_only`",
+)
 
 
 def unsupported_command_error(name: bytes) -> bytes:

@@ -25,7 +25,7 @@ from quorate.base.keyspace import storage_key
 from quorate.base.steps import Wait, run
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.put_operation import NewRecord, PutOperation
-from quorate.dynamo.quorum.put_plan import plan_put, plan_record
+from quorate.dynamo.quorum.put_plan import plan_put, plan_record, shortage_text
 from quorate.dynamo.requests import GetReply, GetRequest, GetResult, PutReply, PutResult
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
@@ -172,10 +172,7 @@ class ExpiryOperation:
         plan = plan_put(node.peers, placement, strict) if as_hint else plan_record(node.peers, placement, strict, kept)
         lacking = plan.lacks(bucket.needed(bucket.w, placement))
         if lacking > 0:
-            message = (
-                f"changing the TTL needs {bucket.w} nodes, but only {bucket.w - lacking} can be reached. Check "
-                "`quorate status`"
-            )
+            message = f"changing the TTL {shortage_text(node.peers, placement, bucket.w, lacking)}"
             reply(node.load.count_failed_put(node.peers.failure("unavailable", message, plan.unusable)))
             return
         result = PutResult(context_of(record), len(without_losers(record.siblings)))

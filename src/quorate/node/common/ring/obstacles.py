@@ -203,8 +203,10 @@ def removal_command(view: NodeView, lost: Collection[int], may_plan: bool = True
     one to run after `quorate abort`."""
     before = view.joint.reads_before
     members = view.read_ring.members if before else view.ring.members
-    if ring_votes(view.metadata).blocks_majority(lost) and _cut_advice(view, lost):
-        return f"{_LOST_REGION_STEPS}, but never for a mere cut"
+    if ring_votes(view.metadata).blocks_majority(lost):
+        if _cut_advice(view, lost):
+            return f"{_LOST_REGION_STEPS}, but never for a mere cut"
+        may_plan = False
     return removal(members, lost, [quorum.before.n if before else quorum.n for quorum in view.quorums], may_plan)
 
 
