@@ -1,4 +1,4 @@
-"""Two copies of a write are on two hosts, also if each host runs several workers."""
+"""A quorum of two is on two hosts, also if each host runs several workers."""
 
 import pytest
 from msgspec.structs import replace
@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
 from quorate.dynamo.quorum.put_tally import JointPutTally
-from quorate.dynamo.requests import PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.interface.backups.coverage import replication_of, uncovered_partitions
 from quorate.values.requests import PutRequest
 from tests.support.clusters import small_cluster
@@ -28,6 +28,40 @@ def test_a_write_needs_acknowledgements_from_workers_on_two_hosts(down, is_ackno
         cluster.kill(number)
     cluster.world.run(2_000)  # By now, node 1 counts fallbacks.
     assert {isinstance(cluster.put(1, b"%d" % key, b"v"), PutResult) for key in range(30)} == {is_acknowledged}
+
+
+def reads_at_a_side(size, side, **options):
+    cluster = small_cluster.SmallCluster(size=size)
+    keys = [key for key in (b"%d" % n for n in range(20)) if {1, 2} & set(cluster.preference_list(key)[0])]
+    for key in keys:
+        cluster.put(1, key, b"v", w=3)
+    cluster.isolate(*side)
+    cluster.world.run(2_000)
+    return {type(cluster.get(node, key, **options)) for key in keys for node in (1, 2)}
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize(
+    ("size", "side", "r", "outcome"),
+    [(6, (1, 2), 2, Failure), (6, (1, 2), 1, GetResult), (10, (1, 2, 9), 2, GetResult), (6, (1, 2, 3, 4), 3, Failure)],
+)
+def test_a_read_needs_answers_from_r_hosts(size, side, r, outcome):
+    assert reads_at_a_side(size, side, r=r) == {outcome}
+
+
+@pytest.mark.sources
+def test_that_scenario_catches_a_host_that_is_its_own_fallback():
+    with caught("a-host-is-its-own-fallback"):
+        assert reads_at_a_side(6, (1, 2)) == {Failure}
+
+
+def test_each_of_two_hosts_serves_alone():
+    cluster = small_cluster.SmallCluster(size=4)
+    cluster.isolate(1, 2)
+    cluster.world.run(1_000)
+    for node in 1, 3:
+        assert isinstance(cluster.put(node, b"k", b"v"), PutResult)
+        assert cluster.get(node + 1, b"k").found
 
 
 def test_two_fallbacks_on_two_hosts_accept_a_write_whichever_hosts_its_replicas_have():

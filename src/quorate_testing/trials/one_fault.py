@@ -19,7 +19,7 @@ from quorate_testing.sim.base.fault_lengths import fault_length_ms
 from quorate_testing.sim.base.history import Violation
 from quorate_testing.sim.base.random_streams import SeededRng, Streams
 from quorate_testing.sim.mixed.redis_port import NOT_DONE, UNKNOWN, Words, to_model_reply
-from quorate_testing.sim.one_fault.clients import CONFLICTS, FAULTS, STAYS_CUT_OFF_MS, Clients, Exchange, Key
+from quorate_testing.sim.one_fault.clients import CONFLICTS, FAULTS, Clients, Exchange, Key
 from quorate_testing.sim.one_fault.commands import comparable
 from quorate_testing.trials.admin_client import ask
 from quorate_testing.trials.dialogues import exchange
@@ -78,7 +78,6 @@ class OneFaultTrial:
         self._log = folder / "faults.log"
         self._idle: dict[tuple[str, int], list[Connection]] = defaultdict(list)
         self._faulty: Host | None = None
-        self._unreachable: Host | None = None
         self._began_s = time.monotonic()
         self._busy_until_ms = 0.0
         self.clients = Clients(self, as_redis)
@@ -165,21 +164,10 @@ class OneFaultTrial:
             print(f"{time.strftime('%X', time.gmtime())}, {self.now_ms():.0f} ms: {event}", file=log)
 
     async def _cut_off(self, host: Host, length_ms: int) -> None:
-        def take_clients() -> None:
-            self._unreachable = host
-
-        timer = asyncio.get_running_loop().call_later(STAYS_CUT_OFF_MS / 1000, take_clients)
         number = self._hosts.index(host) + 1
         await self._network.isolate(number)
         await self._sleep_until_change(length_ms)
         await self._network.rejoin(number)
-        timer.cancel()
-        if self._unreachable is not None:
-            await self.sleep(
-                STAYS_CUT_OFF_MS
-            )  # Until its connections have timed out, the host passes its health check.
-            await host.wait_ready()
-            self._unreachable = None
 
     async def _sleep_until_change(self, duration_ms: float) -> None:
         lead_ms = min(duration_ms, _BUSY_MS / 2)
@@ -204,8 +192,6 @@ class OneFaultTrial:
         prelude = [("AUTH", self._password), ("SELECT", str(database))]
         replies = (await exchange(reader, writer, [*prelude, *pipeline], REPLY_TIMEOUT_S))[len(prelude) :]
         self._idle[host.ip, port].append((reader, writer))
-        if host is self._unreachable:
-            replies = [UNKNOWN] * len(pipeline)
         is_healthy = was_healthy and host is not self._faulty
         for words, reply in zip(pipeline, replies, strict=True):
             if is_healthy and to_model_reply(words, reply) in (UNKNOWN, NOT_DONE):
@@ -217,9 +203,7 @@ class OneFaultTrial:
         for _ in range(1_000):
             # Fewer requests go to a host in the midst of its fault, or all clients would soon wait there.
             is_avoided = self.now_ms() > self._busy_until_ms and rng.chance(0.7)
-            host = rng.choice(
-                [one for one in self._hosts if one is not (self._faulty if is_avoided else self._unreachable)]
-            )
+            host = rng.choice([one for one in self._hosts if not (is_avoided and one is self._faulty)])
             port = rng.choice(host.client_ports())
             idle = self._idle[host.ip, port]
             while idle:

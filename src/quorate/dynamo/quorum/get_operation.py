@@ -4,7 +4,8 @@ The coordinator reads its own record and asks the others only for digests. It fe
 digest differs. If an answer takes longer than most do, it *hedges*: it asks one more replica, and uses the first R
 answers. A budget limits hedges to a twentieth of all gets.
 
-Fallbacks replace unreachable replicas, because they may hold hints. But only replicas can prove "not found".
+Fallbacks replace unreachable replicas, because they may hold hints. But only replicas can prove "not found". As in a
+put, the workers of one host count once, so a host that is cut off is not its own fallback.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from quorate.base.limits import CLIENT_UNCOUNTED_BYTES
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.get_tally import ASK_ANOTHER, DONE, FAIL, FETCH, WAIT, GetTally
 from quorate.dynamo.quorum.messages import HintedRead, Read, ReadReply, Write
+from quorate.dynamo.quorum.put_tally import spans_hosts
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes, outcome_of
 from quorate.dynamo.requests import GetReply, GetRequest, GetResult
 from quorate.dynamo.ring.view import BucketView, Placement
@@ -79,6 +81,8 @@ class GetOperation:
         """The ring version under which the get runs."""
         self.outcomes = RequestOutcomes(parts, read=True) if outcomes is None else outcomes
         self.id = 0
+        self.hosts_needed = r
+        """How many hosts must answer, if the key's replicas are on different ones."""
         self.answered = False
         """True once the client has its reply, or this get has been abandoned."""
         self.may_wait = False
@@ -110,9 +114,13 @@ class GetOperation:
         if len(usable) == len(placement.read_replicas) - placement.coordinates:
             return replicas
         fallbacks = [one for one in placement.fallbacks if one != self.parts.ports.number and peers.usable(one)]
-        return (
-            usable + fallbacks[: len(placement.read_replicas)] + [member for member in replicas if member not in usable]
-        )
+        chosen = fallbacks[: len(placement.read_replicas)]
+        hosts = {peers.hosts.get(one) for one in (peers.own_number, *usable, *chosen)}
+        for member in fallbacks:  # The first fallbacks may all be workers of the same hosts.
+            if len(hosts) < len(placement.read_replicas) and peers.hosts.get(member) not in hosts:
+                hosts.add(peers.hosts.get(member))
+                chosen.append(member)
+        return usable + chosen + [member for member in replicas if member not in usable]
 
     # --- Asking ---
 
@@ -389,9 +397,9 @@ class GetOperation:
         return self._answer(live_result(self.key, record, self.parts.ports.clock.wall_ms()))
 
     def _answer(self, result: GetResult) -> int:
-        """Reply to the client, and repair outdated replicas. If too few replicas have confirmed a "not found", wait for
-        more answers instead."""
-        if self.tally.incomplete and not result.found and not self.tally.proves_absence():
+        """Reply to the client, and repair outdated replicas. If too few hosts have answered, or too few replicas have
+        confirmed a "not found", wait for more answers instead."""
+        if self.tally.incomplete and (self._lacks_hosts() or not (result.found or self.tally.proves_absence())):
             return self.tally.await_more_answers()
         self.answered = True
         self._release_and_record_latency()
@@ -403,6 +411,11 @@ class GetOperation:
         if self.id and not self.tally.awaited:
             self.parts.peers.requests.close(self.id)
         return DONE
+
+    def _lacks_hosts(self) -> bool:
+        hosts = self.parts.peers.hosts
+        answering = {hosts.get(member) for member in self.tally.answers}
+        return len(answering) < self.hosts_needed and spans_hosts(self.placement.read_replicas, hosts)
 
     def _fail(self) -> None:
         """Reply with a failure that names the replicas that did not answer."""

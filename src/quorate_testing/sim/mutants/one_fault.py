@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.node.common.parts.outages import Outages
 from quorate.values.plain import second_round
 from quorate.values.versions import algebra
@@ -11,6 +12,7 @@ from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.one_fault.clients import CHECK_NAME
 
 _PAUSES = SimOptions(workload="one-fault", seconds=20, faults=("pause",))
+_CUTS = SimOptions(workload="one-fault", seconds=20, faults=("isolate",))
 _WHY = "the other workloads allow what several faults can cause"
 
 
@@ -29,3 +31,8 @@ def a_returning_host_counts_fallbacks(patches: Patches) -> None:
 def a_late_set_replaces_its_repeat(patches: Patches) -> None:
     patches.replace(second_round, "_has_overtaken", lambda other, own: False)
     patches.replace(algebra, "is_retry_of", lambda sibling, attempt: False)
+
+
+@mutant("The workers of a host that is cut off make up a read quorum.", (CHECK_NAME,), _CUTS, _WHY)
+def a_host_is_its_own_fallback(patches: Patches) -> None:
+    patches.replace(GetOperation, "_lacks_hosts", lambda self: False)

@@ -23,9 +23,6 @@ CHECK_NAME: Final = "reply"
 SHAPES: Final = ((2, 2, 2), (1, 1, 1, 1, 1), (1, 2, 2), (3, 2, 1, 1))
 """The number of workers on each host."""
 FAULTS: Final = ("pause", "kill", "restart", "wipe", "isolate")
-STAYS_CUT_OFF_MS: Final = 1_000
-"""A host that is cut off for longer is a side of a partition, and may serve its own copies. So a cut then takes the
-host's clients with it, until the host has reached another."""
 CONFLICTS: Final = ("siblings", "lww", "none")
 """Each is also the name of a bucket of that kind."""
 FAILED_SHARE_MAX: Final = 0.05

@@ -35,9 +35,6 @@ class SpareSimulation(OneFaultSimulation):
         self._wait(self._is_ready, "the replacement did not finish")
         self._hosts = [[one.number for one in host] for _, host in named_hosts(cluster.ring.members)]
 
-    def _hears_another_host(self, number: int) -> bool:
-        return not self.cluster.machines[number].up or super()._hears_another_host(number)
-
     def _is_ready(self) -> bool:
         members = self.cluster.awaited_members()
         has_former = any(machine.up for number, machine in self.cluster.machines.items() if number not in members)

@@ -36,7 +36,7 @@ from quorate_testing.sim.cluster.swarm import has_bursts
 from quorate_testing.sim.mixed.operator import Operator, Stuck
 from quorate_testing.sim.mixed.redis_port import UNKNOWN, RedisPorts, Words, to_model_reply
 from quorate_testing.sim.observers.observer import Observer
-from quorate_testing.sim.one_fault.clients import CONFLICTS, FAULTS, SHAPES, STAYS_CUT_OFF_MS, Clients, Exchange, Key
+from quorate_testing.sim.one_fault.clients import CONFLICTS, FAULTS, SHAPES, Clients, Exchange, Key
 
 CLIENTS_DEFAULT: Final = 10
 PARTITIONS: Final = 32
@@ -182,12 +182,7 @@ class OneFaultSimulation:
         for pair in links:
             network.block(*pair)
             self.loop.after_ms(self._draw_silence_ms(length_ms), partial(network.unblock, *pair))
-        self._advance_to_change(min(length_ms, STAYS_CUT_OFF_MS))
-        if length_ms > STAYS_CUT_OFF_MS:
-            self._unreachable = workers
-            self._advance_to_change(length_ms - STAYS_CUT_OFF_MS)
-            self._wait(lambda: all(map(self._hears_another_host, workers)), "a host did not reconnect")
-            self._unreachable = []
+        self._advance_to_change(length_ms)
         self._wait(lambda: not any(network.links[pair].blocked for pair in links), "a cut did not end")
 
     def _draw_silence_ms(self, cut_ms: int) -> float:
@@ -196,12 +191,6 @@ class OneFaultSimulation:
             return cut_ms  # It was closed, or idle.
         sent_ms = self._rng.uniform(0, min(cut_ms, PEER_PING_INTERVAL_MS))
         return next(sent_ms + after_ms for after_ms in (200, 600, 1_400, 3_000) if sent_ms + after_ms >= cut_ms)
-
-    def _hears_another_host(self, number: int) -> bool:
-        node = self.cluster.machines[number].node
-        assert node is not None
-        others = [one for one in self.cluster.machines if one not in self._faulty]
-        return not all(map(node.router.pressure.is_quiet, others))
 
     def _stop_cleanly(self, number: int) -> None:
         node = self.cluster.machines[number].node

@@ -132,7 +132,7 @@ class ExpiryOperation:
         if lease.agreed_digest(r) != NO_PREVIOUS:
             r = 1
         get = self._node.new_get(bucket, placement, key, r, self._left_ms())
-        get.tally.needed_for_absence = min(r, bucket.properties.r_before_write)
+        get.hosts_needed = get.tally.needed_for_absence = min(r, bucket.properties.r_before_write)
         get.restart = self._read_again
         return get
 

@@ -442,10 +442,12 @@ class ElementOperation(PendingWrite):
         w = self._write_quorum()
         left_ms = self._left_ms()
         r = max(bucket.properties.r_before_write, w, self._majority_needed(placement), self._full_read_quorum())
+        hosts_needed = min(r, bucket.n)
         r = min(r + (not placement.coordinates), bucket.n)
         # If the read needs more nodes than the write, give it only half the time, so that the write can still run if
         # the read fails.
         get = self._node.new_get(bucket, placement, self._key, r, -(-left_ms // 2) if r > w else left_ms)
+        get.hosts_needed = hosts_needed
         get.start(partial(self.advance, partial(self._after_read, get)))
 
     def _after_read(self, get: GetOperation, result: GetResult | Failure) -> None:

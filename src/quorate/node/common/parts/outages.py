@@ -10,7 +10,8 @@ fallback F reconnects first. To A this looks like a partition, so it would serve
 the second. So after its own start, stall or cut, a node *doubts* its view of each peer, and expects that peer until it
 has had time to reconnect.
 
-A host that stays cut off is a side of a partition. It sets its doubts aside until it reaches another host.
+A host that is cut off sets its doubts aside until it reaches another. It has no quorum anyway, unless the cluster has
+fewer hosts than a key has replicas.
 """
 
 from __future__ import annotations
@@ -26,7 +27,6 @@ from quorate.dynamo.ring.view import ClusterView
 
 QUIET_MS: Final = 3.0 * PEER_PING_INTERVAL_MS
 """This outlasts TCP's second retransmission, and leaves a request enough of its default time limit for fallbacks."""
-STAYS_CUT_OFF_MS: Final = 1_200.0
 _SLOW_RETURN_MS: Final = float(HANDSHAKE_TIMEOUT_MS)
 """The time to reconnect after a long cut, during which attempts hang. It also applies after a lost disk: the node
 refuses its peers until it has its identity again, and they back off."""
@@ -66,10 +66,8 @@ class Outages:
 
     def has_doubts(self) -> bool:
         self.update()
-        serves_alone_ms = self._cut_off_since_ms + STAYS_CUT_OFF_MS
-        if serves_alone_ms == inf:
-            serves_alone_ms = self._running_since_ms + _SLOW_RETURN_MS
-        return bool(self._doubted) and not (self._is_alone and self._updated_ms >= serves_alone_ms)
+        is_starting = self._cut_off_since_ms == inf and self._updated_ms < self._running_since_ms + _SLOW_RETURN_MS
+        return bool(self._doubted) and (is_starting or not self._is_alone)
 
     def on_reconnected(self, member: int) -> None:
         self.update()
@@ -83,8 +81,6 @@ class Outages:
         is_alone = not self._hears_another_host()
         if now_ms - self._updated_ms > LONG_STALL_MS:
             self._running_since_ms = now_ms
-            if self._updated_ms < self._cut_off_since_ms + STAYS_CUT_OFF_MS:
-                self._cut_off_since_ms = inf  # The stall must not count as time without other hosts.
             self._begin_doubts()
         elif is_alone and not self._is_alone:
             if not self._doubted or now_ms > self._running_since_ms + LONG_STALL_MS:
