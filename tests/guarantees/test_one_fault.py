@@ -93,6 +93,55 @@ def test_a_side_with_one_replica_serves_within_two_seconds(is_restarted, command
     assert cluster.world.now_ms - began_ms < 100
 
 
+def replies_across_a_bad_link(fault, place, commands, setup="SET b:k 7"):
+    """A node misses a write, and reaches no replica. Returns the replies to the first command there, and to the
+    others at a healthy replica."""
+    cluster = five_nodes()
+    faulty = cluster.replicas[0] if place == "replica" else cluster.others[1]
+    healthy = cluster.replicas[1]
+    unreached = set(cluster.replicas) - {faulty}
+    if fault == "closed":
+        for one in unreached:
+            cluster.cut(faulty, one)
+    else:
+        cluster.drops = lambda sender, target, message: (
+            (sender == faulty and target in unreached) or (target == faulty and sender in unreached)
+        )
+        for one in unreached:
+            cluster.nodes[faulty].peers.detector.suspect(one, cluster.nodes[faulty].ports.clock.monotonic_ms(), "test")
+    run(cluster, healthy, setup)
+    return [run(cluster, healthy if number else faulty, command) for number, command in enumerate(commands)]
+
+
+@pytest.mark.sample(4)
+@pytest.mark.parametrize(("fault", "place"), [("silent", "replica"), ("closed", "replica"), ("closed", "fallback")])
+@pytest.mark.parametrize(
+    ("commands", "right"),
+    [
+        (["GET b:k"], [b"7"]),
+        (["SET b:k 8", "GET b:k"], [b"OK", b"8"]),
+        (["INCR b:k", "GET b:k"], [8, b"8"]),
+    ],
+)
+def test_a_node_reaches_silent_replicas_through_its_fallback(fault, place, commands, right):
+    assert replies_across_a_bad_link(fault, place, commands) == right
+
+
+@pytest.mark.extended
+def test_a_large_collection_is_read_and_changed_through_a_fallback():
+    setup = "SADD b:k " + " ".join(f"member{number:0100}" for number in range(2_000))
+    assert replies_across_a_bad_link("closed", "replica", ["SCARD b:k"], setup) == [2_000]
+    assert replies_across_a_bad_link("closed", "replica", ["SADD b:k new", "SCARD b:k"], setup) == [1, 2_001]
+
+
+def test_a_partition_costs_few_requests_a_round_trip():
+    cluster = five_nodes()
+    replica = cluster.replicas[0]
+    cluster.isolate(replica, cluster.others[0])
+    assert [run(cluster, replica, "INCR b:k") for _ in range(10)] == list(range(1, 11))
+    assert cluster.counter("indirect_requests") == 2
+
+
 def ttl_after_a_repeated_set(conflicts, write, change, hides_delay=True):
     """The target returns a first attempt that it knows to be late. On a slow link it serves it."""
     cluster = five_nodes(conflicts)
@@ -234,6 +283,8 @@ def test_a_resent_write_that_was_refused_stops_the_attempts_of_a_relay():
 def test_these_scenarios_catch_their_planted_bugs():
     with caught("a-returning-host-counts-fallbacks"):
         assert reply_of_a_returning_replica("pause", "GET b:k") != b"7"
+    with caught("a-lossy-host-counts-fallbacks"):
+        assert replies_across_a_bad_link("closed", "replica", ["SET b:k 8", "GET b:k"]) == [b"OK", b"8"]
     for conflicts in ALWAYS_WRITABLE:
         with caught("a-late-set-replaces-its-repeat"):
             assert ttl_after_a_repeated_set(conflicts, "SET b:k v", "EXPIRE b:k 500") == {500}

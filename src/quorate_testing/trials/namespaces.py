@@ -141,10 +141,18 @@ class Namespaces:
     async def rejoin(self, number: int) -> None:
         await self._run_in_namespace(number, "nft", "delete table inet isolation")
 
+    async def lose_both_ways(self, number: int, percent: int) -> None:
+        """Drop `percent` of the packets between one node and all others, at random. `heal` ends that."""
+        await self.lose(number, percent)
+        for other in self._node_numbers:
+            if other != number:
+                rule = f"ip saddr {self._ip_address(number)} numgen random mod 100 < {percent} counter drop"
+                await self._add_nft_rule(other, rule)
+
     async def lose(self, target: int, percent: int) -> None:
         """Drop `percent` of the packets from other nodes to `target`, at random."""
         assert 0 < percent < 100
-        nodes = ", ".join(self._ip_address(number) for number in self._node_numbers)
+        nodes = ", ".join(self._ip_address(number) for number in self._node_numbers if number != target)
         await self._add_nft_rule(target, f"ip saddr {{ {nodes} }} numgen random mod 100 < {percent} counter drop")
 
     async def delay(self, source: int, delay_ms: int) -> None:

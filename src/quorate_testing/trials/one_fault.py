@@ -19,7 +19,7 @@ from quorate_testing.sim.base.fault_lengths import fault_length_ms
 from quorate_testing.sim.base.history import Violation
 from quorate_testing.sim.base.random_streams import SeededRng, Streams
 from quorate_testing.sim.mixed.redis_port import NOT_DONE, UNKNOWN, Words, to_model_reply
-from quorate_testing.sim.one_fault.clients import CONFLICTS, FAULTS, Clients, Exchange, Key
+from quorate_testing.sim.one_fault.clients import CONFLICTS, FAULTS, FLAP_MAX_MS, LOSS_PERCENTS, Clients, Exchange, Key
 from quorate_testing.sim.one_fault.commands import comparable
 from quorate_testing.trials.admin_client import ask
 from quorate_testing.trials.dialogues import exchange
@@ -33,6 +33,9 @@ REPLY_TIMEOUT_S: Final = 45.0
 _THINKING_MS: Final = 400.0
 _BUSY_MS: Final = 700.0
 """For this long around a fault's start and end, clients think a tenth as long."""
+_BAD_LINK_MS: Final = (3_000, 15_000)
+_RECOVERY_OF_TCP_MS: Final = 2_000
+"""After lost packets, a connection can stay silent until it times out, although the host passes its health check."""
 
 Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
@@ -140,7 +143,11 @@ class OneFaultTrial:
             kinds = kinds or rng.sample(pool, len(pool))
             await self._sleep_until_change(rng.uniform(1_000, 3_000))
             self._faulty = rng.choice(self._hosts)
-            await self._inject(kinds.pop(), self._faulty, fault_length_ms(rng))
+            kind = kinds.pop()
+            if kind in ("loss", "flap"):
+                await self._disturb_link(kind, self._faulty, rng)
+            else:
+                await self._inject(kind, self._faulty, fault_length_ms(rng))
             await self.sleep(_BUSY_MS)
             await self._wait_ready()
             self._faulty = None
@@ -158,6 +165,23 @@ class OneFaultTrial:
             await asyncio.to_thread({"kill": host.kill, "restart": host.stop, "wipe": host.wipe}[kind])
             await self.sleep(length_ms)
             host.start()
+
+    async def _disturb_link(self, kind: str, host: Host, rng: SeededRng) -> None:
+        length_ms = rng.uniform(*_BAD_LINK_MS)
+        self.faults[kind] += 1
+        self._busy_until_ms = ends_ms = self.now_ms() + length_ms
+        if kind == "loss":
+            percent = rng.choice(LOSS_PERCENTS)
+            self._note(f"loss of {percent}% at {host.name} for {length_ms:.0f} ms")
+            await self._network.lose_both_ways(self._hosts.index(host) + 1, percent)
+            await self.sleep(length_ms)
+            await self._network.heal()
+        else:
+            self._note(f"flap of {host.name} for {length_ms:.0f} ms")
+            while self.now_ms() < ends_ms:
+                await self._cut_off(host, fault_length_ms(rng, FLAP_MAX_MS))
+                await self._sleep_until_change(fault_length_ms(rng, FLAP_MAX_MS))
+        await self.sleep(_RECOVERY_OF_TCP_MS)
 
     def _note(self, event: str) -> None:
         with self._log.open("a") as log:

@@ -50,6 +50,8 @@ class PutFacts:
         """True if the client still waits, and the cluster is slow rather than down."""
         self.expected: tuple[int, ...] = ()
         """The replicas that may yet answer, if the quorum is complete only with fallbacks or bootstrapping replicas."""
+        self.unconfirmed: tuple[int, ...] = ()
+        """If none is expected: the silent replicas, unless another host has confirmed that it cannot reach them."""
         self.witnesses = Need.MET
         """Whether enough replicas have stored a removal. A fallback lacks the value, so it is no *witness*."""
         self.unasked_witnesses: tuple[int, ...] = ()
@@ -95,6 +97,7 @@ AWAIT_WITNESSES: Final = Verdict(Step.WAIT, "too few replicas have stored the re
 AWAIT_REPORT: Final = Verdict(Step.WAIT, "a replica may yet report versions that the write must replace")
 AWAIT_REGIONS: Final = Verdict(Step.WAIT, "another region has yet to store the write")
 ASK_EXPECTED_REPLICAS: Final = Verdict(Step.ASK, "fallbacks do not count while a replica may yet answer")
+ASK_INDIRECTLY: Final = Verdict(Step.ASK, "the silence may be this host's own bad link, so try through another")
 ASK_SUSPECTED_WITNESSES: Final = Verdict(Step.ASK, "the removal needs a suspected replica, which may be merely slow")
 RESEND_FOR_WAITING_CLIENT: Final = Verdict(Step.RESEND, "the replicas are slow, and the client would rather wait")
 RESEND_AFTER_CATCH_UP: Final = Verdict(Step.RESEND, "a bootstrapping replica can report more once it has caught up")
@@ -128,11 +131,12 @@ def decide(facts: PutFacts) -> Verdict:
 
 def _guard_fallbacks(facts: PutFacts) -> Verdict | None:
     """A read of two replicas can miss a write that only the third and a fallback hold. So fallbacks count only in a
-    partition: when no further replica is expected (`node.common.parts.outages`)."""
-    if not facts.expected:
+    partition: when no further replica is expected (`node.common.parts.outages`), and another host cannot reach one
+    either (`node.common.parts.indirect_requests`)."""
+    if not facts.expected and not facts.unconfirmed:
         return None
     if not facts.has_timed_out:
-        return ASK_EXPECTED_REPLICAS
+        return ASK_EXPECTED_REPLICAS if facts.expected else ASK_INDIRECTLY
     return RESEND_FOR_WAITING_CLIENT if facts.may_resend else _unknown_outcome(facts)
 
 

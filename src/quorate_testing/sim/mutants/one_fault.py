@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from quorate.dynamo.quorum.get_operation import GetOperation
+from quorate.node.common.parts.indirect_requests import IndirectRequests
 from quorate.node.common.parts.outages import Outages
 from quorate.values.plain import second_round
 from quorate.values.versions import algebra
@@ -13,12 +14,14 @@ from quorate_testing.sim.one_fault.clients import CHECK_NAME
 
 _PAUSES = SimOptions(workload="one-fault", seconds=20, faults=("pause",))
 _CUTS = SimOptions(workload="one-fault", seconds=20, faults=("isolate",))
+_LOSSES = SimOptions(workload="one-fault", seconds=10, faults=("loss",))
 _WHY = "the other workloads allow what several faults can cause"
 
 
 @mutant("A host that returns takes its own fault for a partition, and counts fallbacks.", (CHECK_NAME,), _PAUSES, _WHY)
 def a_returning_host_counts_fallbacks(patches: Patches) -> None:
     patches.replace(Outages, "has_doubts", lambda self: False)
+    a_lossy_host_counts_fallbacks(patches)  # Otherwise its indirect requests would hide the bug.
 
 
 @mutant(
@@ -36,3 +39,8 @@ def a_late_set_replaces_its_repeat(patches: Patches) -> None:
 @mutant("The workers of a host that is cut off make up a read quorum.", (CHECK_NAME,), _CUTS, _WHY)
 def a_host_is_its_own_fallback(patches: Patches) -> None:
     patches.replace(GetOperation, "_lacks_hosts", lambda self: False)
+
+
+@mutant("A host that loses packets takes silent replicas for a partition.", (CHECK_NAME,), _LOSSES, _WHY)
+def a_lossy_host_counts_fallbacks(patches: Patches) -> None:
+    patches.replace(IndirectRequests, "is_confirmed_gone", lambda self, member, began_ms: True)

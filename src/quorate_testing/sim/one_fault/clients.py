@@ -22,7 +22,11 @@ from quorate_testing.sim.one_fault.single_redis import ModelKey
 CHECK_NAME: Final = "reply"
 SHAPES: Final = ((2, 2, 2), (1, 1, 1, 1, 1), (1, 2, 2), (3, 2, 1, 1))
 """The number of workers on each host."""
-FAULTS: Final = ("pause", "kill", "restart", "wipe", "isolate")
+FAULTS: Final = ("pause", "kill", "restart", "wipe", "isolate", "loss", "flap")
+LOSS_PERCENTS: Final = (5, 15, 30, 50)
+"""How many of the packets to and from a host are lost in the fault `loss`."""
+FLAP_MAX_MS: Final = 2_000
+"""In the fault `flap`, the host's link is down and up in turn, each for at most this long."""
 CONFLICTS: Final = ("siblings", "lww", "none")
 """Each is also the name of a bucket of that kind."""
 FAILED_SHARE_MAX: Final = 0.05

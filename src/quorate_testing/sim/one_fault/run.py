@@ -35,8 +35,18 @@ from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.cluster.swarm import has_bursts
 from quorate_testing.sim.mixed.operator import Operator, Stuck
 from quorate_testing.sim.mixed.redis_port import UNKNOWN, RedisPorts, Words, to_model_reply
+from quorate_testing.sim.network.network import Pair
 from quorate_testing.sim.observers.observer import Observer
-from quorate_testing.sim.one_fault.clients import CONFLICTS, FAULTS, SHAPES, Clients, Exchange, Key
+from quorate_testing.sim.one_fault.clients import (
+    CONFLICTS,
+    FAULTS,
+    FLAP_MAX_MS,
+    LOSS_PERCENTS,
+    SHAPES,
+    Clients,
+    Exchange,
+    Key,
+)
 
 CLIENTS_DEFAULT: Final = 10
 PARTITIONS: Final = 32
@@ -44,6 +54,11 @@ WAIT_LIMIT_MS: Final = 180_000
 _FAULT_COST_MS: Final = 1_000
 _THINKING_MS: Final = 200.0
 _CROWD_SIZE: Final = IN_FLIGHT_MAX + 4
+_RETRANSMIT_MS: Final = 200.0
+"""TCP resends a lost packet after this long, and then doubles the delay."""
+_PACKET_INTERVAL_MS: Final = 100.0
+_LOSS_MAX_MS: Final = 8_000
+"""Clients stay busy while a link is bad, so a longer fault would fill the run."""
 
 
 class OneFaultSimulation:
@@ -151,12 +166,17 @@ class OneFaultSimulation:
     # --- Faults ---
 
     def _inject(self, kind: str, workers: list[int], length_ms: int) -> None:
+        if kind in ("loss", "flap"):
+            length_ms = round(self._rng.uniform(0.1, 1) * _LOSS_MAX_MS)
         self._faults[kind] += 1
         self._note(KIND_FAULT, f"FAULT {kind} of {workers} for {length_ms} ms")
         if kind == "pause":
             self._pause(workers, length_ms)
         elif kind == "isolate":
             self._cut_off(workers, length_ms)
+        elif kind in ("loss", "flap"):
+            disturb = self._lose_packets if kind == "loss" else self._flap
+            disturb(self._links_of(workers), self.now_ms() + length_ms)
         else:
             stop = {"kill": self.cluster.kill, "wipe": self.cluster.wipe, "restart": self._stop_cleanly}[kind]
             for number in workers:
@@ -176,17 +196,61 @@ class OneFaultSimulation:
             self.cluster.network.process_paused(number, until_us)
         self._advance_to_change(length_ms)
 
+    def _links_of(self, workers: list[int]) -> list[Pair]:
+        return [pair for pair in self.cluster.network.links if (pair[0] in workers) != (pair[1] in workers)]
+
     def _cut_off(self, workers: list[int], length_ms: int) -> None:
+        links = self._links_of(workers)
+        self._cut(links, length_ms)
+        self._wait_until_open(links)
+
+    def _cut(self, links: list[Pair], length_ms: int) -> None:
         network = self.cluster.network
-        links = [pair for pair in network.links if (pair[0] in workers) != (pair[1] in workers)]
         for pair in links:
-            network.block(*pair)
-            self.loop.after_ms(self._draw_silence_ms(length_ms), partial(network.unblock, *pair))
+            if not network.links[pair].blocked:
+                network.block(*pair)
+                self.loop.after_ms(self._draw_silence_ms(length_ms), partial(network.unblock, *pair))
         self._advance_to_change(length_ms)
-        self._wait(lambda: not any(network.links[pair].blocked for pair in links), "a cut did not end")
+
+    def _flap(self, links: list[Pair], ends_ms: float) -> None:
+        while self.now_ms() < ends_ms:
+            self._cut(links, fault_length_ms(self._rng, FLAP_MAX_MS))
+            self._advance_to_change(fault_length_ms(self._rng, FLAP_MAX_MS))
+        self._wait_until_open(links)
+
+    def _lose_packets(self, links: list[Pair], ends_ms: float) -> None:
+        """Stall each direction of each link on its own, as TCP does until it has resent a lost packet."""
+        network, rng = self.cluster.network, self._rng
+        share = rng.choice(LOSS_PERCENTS) / 100
+
+        def stall_later(pair: Pair) -> None:
+            delay_ms = rng.exponential(_PACKET_INTERVAL_MS * (1 - share) / share)
+            if self.now_ms() + delay_ms < ends_ms:
+                self.loop.after_ms(delay_ms, partial(stall, pair))
+
+        def stall(pair: Pair) -> None:
+            network.block(*pair)
+            silence_ms = _RETRANSMIT_MS
+            # A packet or its acknowledgement may be lost.
+            while silence_ms < PEER_SILENCE_TIMEOUT_MS and not rng.chance((1 - share) ** 2):
+                silence_ms += silence_ms + _RETRANSMIT_MS
+            self.loop.after_ms(silence_ms, partial(resume, pair))
+
+        def resume(pair: Pair) -> None:
+            network.unblock(*pair)
+            stall_later(pair)
+
+        for pair in links:
+            stall_later(pair)
+        while self.now_ms() < ends_ms:
+            self._advance_to_change(rng.uniform(1, 3) * _THINKING_MS)
+        self._wait_until_open(links)
+
+    def _wait_until_open(self, links: list[Pair]) -> None:
+        self._wait(lambda: not any(self.cluster.network.links[pair].blocked for pair in links), "a cut did not end")
 
     def _draw_silence_ms(self, cut_ms: int) -> float:
-        """Draw when a connection resumes. TCP resends a lost packet after 200 ms, and then doubles that delay."""
+        """Draw when a connection resumes: at TCP's first retransmission after the cut."""
         if cut_ms > PEER_SILENCE_TIMEOUT_MS or self._rng.chance(0.3):
             return cut_ms  # It was closed, or idle.
         sent_ms = self._rng.uniform(0, min(cut_ms, PEER_PING_INTERVAL_MS))

@@ -14,6 +14,7 @@ VALUES = {
     "left_ms": (0, 100, 900),
     "may_resend": YES_OR_NO,
     "expected": ((), (2,)),
+    "unconfirmed": ((), (2,)),
     "witnesses": tuple(Need),
     "unasked_witnesses": ((), (3,)),
     "awaits_report": YES_OR_NO,
@@ -33,7 +34,11 @@ def facts_with(**values):
 
 def is_possible(facts):
     is_awaiting = Need.PENDING in (facts.quorum, facts.witnesses) or facts.awaits_report
-    return not (facts.has_timed_out and (is_awaiting or facts.left_ms))
+    return not (facts.has_timed_out and (is_awaiting or facts.left_ms)) and not (facts.expected and facts.unconfirmed)
+
+
+def awaits_replicas(facts):
+    return facts.expected or facts.unconfirmed
 
 
 @pytest.fixture(scope="module")
@@ -58,7 +63,7 @@ def test_the_cases_cover_every_fact_and_reach_every_verdict(cases):
 def test_a_put_is_done_exactly_if_it_lacks_nothing(cases):
     for facts, verdict in cases:
         are_needs_met = facts.quorum is facts.witnesses is facts.regions is Need.MET
-        is_in_doubt = facts.expected or facts.awaits_report or facts.has_conflicts or facts.lacks_overlap
+        is_in_doubt = awaits_replicas(facts) or facts.awaits_report or facts.has_conflicts or facts.lacks_overlap
         assert (verdict.step is Step.REPLY) == (are_needs_met and not is_in_doubt)
 
 
@@ -70,20 +75,20 @@ def test_a_put_waits_only_for_an_answer_that_can_come(cases):
     for facts in leading_to(cases, Step.WAIT):
         assert Need.PENDING in (facts.quorum, facts.witnesses, facts.regions) or facts.awaits_report
     for facts in leading_to(cases, Step.ASK):
-        assert facts.expected or facts.unasked_witnesses
+        assert awaits_replicas(facts) or facts.unasked_witnesses
 
 
 def test_a_put_with_a_quorum_does_not_give_up_while_an_answer_can_come(cases):
     for facts in leading_to(cases, Step.UNKNOWN):
         if facts.quorum is not Need.MISSED and not facts.has_timed_out:
             assert Need.PENDING not in (facts.quorum, facts.witnesses, facts.regions)
-            assert not (facts.expected or facts.awaits_report)
+            assert not (awaits_replicas(facts) or facts.awaits_report)
 
 
 def test_a_second_round_begins_only_with_all_reports(cases):
     for facts in leading_to(cases, Step.SECOND_ROUND):
         assert facts.has_conflicts and facts.quorum is facts.witnesses is Need.MET
-        assert not (facts.expected or facts.awaits_report)
+        assert not (awaits_replicas(facts) or facts.awaits_report)
 
 
 def test_a_put_is_resent_only_for_a_waiting_client_or_within_its_time_limit(cases):

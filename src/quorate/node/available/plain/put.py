@@ -16,6 +16,7 @@ from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.messages import Conflict, WriteReply
 from quorate.dynamo.quorum.put_decision import (
     ASK_EXPECTED_REPLICAS,
+    ASK_INDIRECTLY,
     ASK_SUSPECTED_WITNESSES,
     REPLACE_MISSED_VERSIONS,
     RESEND_AFTER_CATCH_UP,
@@ -35,6 +36,7 @@ from quorate.net.messages import PeerMessage, PeerReply, Status
 from quorate.node.available.witnesses import Witnesses, witnesses_of
 from quorate.node.common.buckets.live_buckets import BUCKET_REPLACED
 from quorate.node.common.context import NodeContext
+from quorate.node.common.parts.indirect_requests import Answer, IndirectTally
 from quorate.node.common.parts.pressure import RECHECK_MS, RESENT_BYTES_MAX
 from quorate.node.common.requests.get import ExtendedGet
 from quorate.replica.pages.messages import PagesPush
@@ -47,6 +49,7 @@ _OK: Final = int(Status.OK)
 _CONFLICT: Final = int(Status.CONFLICT)
 _UNCERTAIN: Final = int(Status.UNCERTAIN)
 _WANTS_WHOLE: Final = int(Status.WANTS_WHOLE)
+_STORED: Final = (_OK, _CONFLICT, _UNCERTAIN)
 
 
 def witnesses_for(
@@ -143,6 +146,7 @@ class ExtendedPut(PutOperation):
         timeout. It keeps its version, so the write takes effect once."""
         self._statuses: dict[int, int] = {}
         """The answer of each member that has given one."""
+        self._indirect: IndirectTally | None = None
 
     def take_over(self, version: int, acknowledged: list[int]) -> None:
         super().take_over(version, acknowledged)
@@ -179,13 +183,21 @@ class ExtendedPut(PutOperation):
                     return
                 self.conflicts.append(message)
         self._statuses[member] = status
-        is_stored = status in (_OK, _CONFLICT, _UNCERTAIN)
+        is_stored = status in _STORED
         if is_stored and self.witnesses is not None:
             self.witnesses.on_stored(member, status != _UNCERTAIN)
         if status == _UNCERTAIN:
             self.uncertain_copies += 1
             self._uncertain_peers += 1
         super()._on_status(member, _OK if is_stored else status, message)
+
+    def _on_indirect_answer(self, replica: int, answer: Answer | None) -> None:
+        if answer is None or replica in self._statuses:
+            self._advance()
+        elif self.stage is Stage.RUNNING and self.tally.timed_out is None:
+            if replica not in self.tally.awaited:
+                self.tally.await_also(replica, replica)
+            self._on_status(replica, answer.status, answer)
 
     def _on_region_answer(self, stored: bool) -> None:
         self._regions_awaited -= 1
@@ -217,8 +229,14 @@ class ExtendedPut(PutOperation):
         facts.has_conflicts = bool(self.conflicts)
         facts.regions = self._regions
         facts.awaits_report = self.element_coordinator in self.tally.awaited
-        if self.hinted or self.uncertain_copies or not self.placement.coordinates:
-            facts.expected = self._expected_replicas()
+        is_sloppy = self.hinted or self.uncertain_copies or not self.placement.coordinates
+        if is_sloppy and (silent := self._silent_replicas()):
+            waited_ms = self.timeout_ms - facts.left_ms
+            facts.expected = tuple([one for one in silent if self.node.peers.outages.expects(one, waited_ms)])
+            if not facts.expected:
+                facts.unconfirmed = self._indirect_tally().unconfirmed(
+                    silent, self._holders(), self.outcomes.started_ms
+                )
         if self.witnesses is not None and not self.witnesses.suffice():
             facts.witnesses = Need.PENDING if self._awaited_replicas() else Need.MISSED
             facts.unasked_witnesses = self._unasked_witnesses(self.witnesses)
@@ -233,7 +251,8 @@ class ExtendedPut(PutOperation):
             return False
         return any(limit.may_wait(self.node.pressure) for limit in self.limits)
 
-    def _expected_replicas(self) -> tuple[int, ...]:
+    def _silent_replicas(self) -> list[int]:
+        """The replicas that have not answered, if the quorum would be incomplete without fallbacks."""
         placement = self.placement
         others = placement.other_read_replicas
         needed = min(self.tally.needed, majority(len(placement.read_replicas)))
@@ -242,10 +261,16 @@ class ExtendedPut(PutOperation):
             needed - is_complete_here - len([one for one in others if self._statuses.get(one) in (_OK, _CONFLICT)])
         )
         if needed < 2 or lacking <= 0 or self.plan.strict:
-            return ()
-        outages = self.node.peers.outages
-        waited_ms = self.timeout_ms - self._left_ms()
-        return tuple([one for one in others if one not in self._statuses and outages.expects(one, waited_ms)])
+            return []
+        return [one for one in others if one not in self._statuses]
+
+    def _holders(self) -> list[int]:
+        return [member for member, status in self._statuses.items() if status in _STORED]
+
+    def _indirect_tally(self) -> IndirectTally:
+        if self._indirect is None:
+            self._indirect = IndirectTally(self.node.indirect_requests, self.node.peers, self._on_indirect_answer)
+        return self._indirect
 
     def _awaited_replicas(self) -> list[int]:
         own = self.node.ports.number
@@ -265,6 +290,8 @@ class ExtendedPut(PutOperation):
     def _carry_out(self, verdict: Verdict, facts: PutFacts) -> None:
         if verdict is ASK_EXPECTED_REPLICAS:
             self._ask_expected_replicas(facts.expected)
+        elif verdict is ASK_INDIRECTLY:
+            self._indirect_tally().ask(facts.unconfirmed, self._holders(), self._build_write(max(1, facts.left_ms)))
         elif verdict is ASK_SUSPECTED_WITNESSES:
             self._ask_witnesses(facts.unasked_witnesses)
         elif verdict is RESEND_FOR_WAITING_CLIENT:

@@ -79,8 +79,14 @@ async def catch_up(node: NodeContext, put: Put, request: PutRequest) -> Failure 
 
 
 def _needs_answer(node: NodeContext, request: PutRequest, member: int) -> bool:
-    """A repeated DEL reports whether its key has existed, so it cannot go on without a replica that is expected."""
-    return request.delete and request.forward_id != 0 and node.peers.outages.expects(member, 0.0)
+    """A repeated DEL reports whether its key has existed, so it cannot go on without a replica that is expected, or
+    that another host may reach."""
+    if not (request.delete and request.forward_id):
+        return False
+    indirect, peers = node.indirect_requests, node.peers
+    is_unconfirmed = not indirect.is_confirmed_gone(member, node.ports.clock.monotonic_ms())
+    has_intermediary = any(map(peers.connected, indirect.on_other_hosts(node.view.other_numbers)))
+    return peers.outages.expects(member, 0.0) or (is_unconfirmed and has_intermediary)
 
 
 def _lacks_version(node: NodeContext, key: bytes, request: PutRequest) -> bool:

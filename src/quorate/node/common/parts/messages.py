@@ -1,4 +1,4 @@
-"""The messages of cross-region replication, and those about sizes, clocks and forwarded writes."""
+"""The messages of cross-region replication, and those about sizes, clocks, forwarded and indirect requests."""
 
 from __future__ import annotations
 
@@ -15,9 +15,11 @@ from quorate.base.ranges import (
     Small,
     StorageKey,
 )
-from quorate.dynamo.quorum.messages import ForwardReply, WriteReply
+from quorate.dynamo.quorum.messages import Conflict, ForwardReply, Read, ReadReply, Write, WriteReply
+from quorate.dynamo.versions.record import record_of_peer
 from quorate.metadata.users import PATTERNS_MAX
-from quorate.net.messages import PeerMessage, PeerReply, PeerRequest
+from quorate.net.checks import Checks
+from quorate.net.messages import LIGHT_BYTES, PeerMessage, PeerReply, PeerRequest
 from quorate.replica.retries.messages import DeduplicationReply
 from quorate.values.crdt.messages import PartialWrite
 
@@ -71,6 +73,32 @@ class WaitingAsk(PeerMessage, frozen=True, tag=168):
     """The request ids with which the writes were forwarded."""
 
     replies = (WaitingReply,)
+
+
+class IndirectReply(PeerReply, frozen=True, tag=181):
+    """The replica's `answer` to an `IndirectRequest`, or None if the intermediary does not reach it either."""
+
+    answer: ReadReply | WriteReply | Conflict | None
+
+
+class IndirectRequest(PeerMessage, frozen=True, tag=180):
+    """Asks a node to pass `request` on to `replica` (`node.common.parts.indirect_requests`). Since level 15."""
+
+    id: Count
+    replica: Number
+    request: Read | Write
+
+    replies = (IndirectReply,)
+
+    def weigh(self) -> int:
+        """Return an upper bound on the size of the encoded message, in bytes."""
+        return LIGHT_BYTES + (len(self.request.body) if isinstance(self.request, Write) else 0)
+
+    def check(self, checks: Checks) -> None:
+        """Check what the replica would, or it would blame the intermediary."""
+        checks.key_of(self.request)
+        if isinstance(self.request, Write):
+            record_of_peer(self.request.body)
 
 
 class BacklogAsk(PeerMessage, frozen=True, tag=235):

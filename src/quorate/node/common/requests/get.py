@@ -7,16 +7,17 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import key_hash
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.get_tally import FAIL, WAIT
-from quorate.dynamo.quorum.messages import ReadReply
+from quorate.dynamo.quorum.messages import Read, ReadReply
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Record, encode_record
 from quorate.dynamo.versions.record_types import TOMBSTONE
-from quorate.net.messages import ABSENT_DIGEST
+from quorate.net.messages import ABSENT_DIGEST, Status
 from quorate.net.waits import run
 from quorate.node.common.context import NodeContext
+from quorate.node.common.parts.indirect_requests import Answer, IndirectTally
 from quorate.node.common.parts.late_attempts import question_about
 from quorate.node.common.requests.rules import rules_of
 from quorate.storage.element_types import Expiry
@@ -78,10 +79,11 @@ class ExtendedGet(GetOperation):
         self._is_checking = False
         self._has_refused_fallbacks = False
         """True once the get could have replied, but only with answers that may lack writes."""
+        self._indirect: IndirectTally | None = None
 
     def expects_quorum(self) -> bool:
         """True if the get lacks a quorum without fallbacks, and the expected replicas would make one up."""
-        return 0 < self._count_lacking_replicas() <= len(self._expected_replicas())
+        return 0 < self._count_lacking_replicas() <= len(self._expected_replicas() or self._unconfirmed_replicas())
 
     def _count_lacking_replicas(self) -> int:
         tally = self.tally
@@ -90,12 +92,28 @@ class ExtendedGet(GetOperation):
         complete = [one for one in replicas if one in tally.answers and one not in tally.incomplete]
         return needed - len(complete) if needed > 1 else 0
 
-    def _expected_replicas(self) -> list[int]:
-        """The replicas to wait for before fallbacks count (`outages`)."""
+    def _silent_replicas(self) -> list[int]:
+        """The replicas that have not answered, if the quorum would be incomplete without fallbacks."""
         if self._count_lacking_replicas() <= 0:
             return []
         heard = [*self.tally.answers, *self.tally.incomplete]
-        return [one for one in self.placement.other_read_replicas if one not in heard and self._expects(one)]
+        return [one for one in self.placement.other_read_replicas if one not in heard]
+
+    def _expected_replicas(self) -> list[int]:
+        """The replicas to wait for before fallbacks count (`outages`)."""
+        return [one for one in self._silent_replicas() if self._expects(one)]
+
+    def _unconfirmed_replicas(self) -> tuple[int, ...]:
+        """The replicas to try through another host before fallbacks count (`indirect_requests`)."""
+        silent = self._silent_replicas()
+        return (
+            self._indirect_tally().unconfirmed(silent, self.tally.answers, self.outcomes.started_ms) if silent else ()
+        )
+
+    def _indirect_tally(self) -> IndirectTally:
+        if self._indirect is None:
+            self._indirect = IndirectTally(self.node.indirect_requests, self.node.peers, self._on_indirect_answer)
+        return self._indirect
 
     def _set_aside_replicas(self) -> list[int]:
         """The replicas that are catching up, and whose answers are missing although fallbacks count. They may lack some
@@ -128,6 +146,27 @@ class ExtendedGet(GetOperation):
         tally.decided = not any(one in tally.awaited for one in expected)
         return FAIL if tally.decided else WAIT
 
+    def _ask_indirectly(self, unconfirmed: tuple[int, ...]) -> int:
+        self._has_refused_fallbacks = True
+        self.tally.decided = False
+        read = Read(self.id, max(1, int(self._remaining_ms())), self.version, self.key, True)
+        self._indirect_tally().ask(unconfirmed, self.tally.answers, read)
+        return WAIT
+
+    def _on_indirect_answer(self, replica: int, answer: Answer | None) -> None:
+        tally = self.tally
+        if self.answered:
+            return
+        if not isinstance(answer, ReadReply) or replica in tally.answers:
+            self._apply_verdict(tally.verdict())
+            return
+        tally.unasked = [one for one in tally.unasked if one != replica]
+        if replica not in tally.awaited:
+            tally.awaited.append(replica)
+        if answer.status == Status.NOT_READY:  # Count it now, because it cannot be asked again later.
+            tally.incomplete.append(replica)
+        self.on_reply(replica, answer)
+
     def _on_slow(self, waited_ms: float, hedge_ms: float, retry_ms: float) -> None:
         super()._on_slow(waited_ms, hedge_ms, retry_ms)
         if self._has_refused_fallbacks:
@@ -147,6 +186,8 @@ class ExtendedGet(GetOperation):
         """Reply with the merged `record`, unless replicas are still expected, or must be asked about retries in it."""
         if self.tally.incomplete and (expected := self._expected_replicas() or self._set_aside_replicas()):
             return self._await_replicas(expected)
+        if self.tally.incomplete and (unconfirmed := self._unconfirmed_replicas()):
+            return self._ask_indirectly(unconfirmed)
         if record is not None and len(record.siblings) > 1:
             record = self._without_late_retries(record)
             if self._check_retries_if_needed(record):
