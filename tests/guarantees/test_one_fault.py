@@ -143,7 +143,7 @@ def test_a_partition_costs_few_requests_a_round_trip():
 
 
 def ttl_after_a_repeated_set(conflicts, write, change, hides_delay=True):
-    """The target returns a first attempt that it knows to be late. On a slow link it serves it."""
+    """The target drops a first attempt that it knows to be late. If it cannot see the delay, it serves it."""
     cluster = five_nodes(conflicts)
     target = cluster.replicas[0]
     cluster.talking.remove(target)

@@ -54,10 +54,6 @@ class PlainPutRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     strict: bool = False
     """True if only replicas count towards `w`, even if the bucket allows fallbacks."""
 
-    def may_replace(self) -> bool:
-        """True if running late could undo a later write."""
-        return True
-
 
 class Collection(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """A hash, set, sorted set, list or stream in the result of a get (`values.crdt`). Not in the paper."""

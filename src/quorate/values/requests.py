@@ -18,7 +18,7 @@ from quorate.dynamo.requests import PlainPutRequest
 from quorate.net.checks import Checks
 from quorate.net.codec import weigh_elements
 from quorate.net.messages import LIGHT_BYTES, PeerRequest
-from quorate.values.elements.changes import ADD, ALWAYS, IF_UNCHANGED, Changes, adds_data, are_well_formed
+from quorate.values.elements.changes import ALWAYS, IF_UNCHANGED, Changes, adds_data, are_well_formed
 from quorate.values.step_types import CommitAll, CommitLarge, RunBatch, Step
 
 AGE_MAX_MS: Final = 1 << 40
@@ -82,9 +82,6 @@ class PutRequest(PlainPutRequest, frozen=True):
     """The operation id that the client's node has chosen for a SET or DEL (`node.available.retries.forwarded`)."""
     publication: Body = b""
     """What the group's leader publishes if this put is done (`data.workspaces.publications`)."""
-
-    def may_replace(self) -> bool:
-        return not self.changes or any(change.action != ADD for change in self.changes)
 
 
 def may_grow(request: PutRequest) -> bool:

@@ -8,10 +8,12 @@ from quorate.base.admission.limit import Limit
 from quorate.dynamo.quorum.messages import ReadReply, Write
 from quorate.interface.store import ExpiryRequest
 from quorate.node.available.expiry.forward import forward_expiry
+from quorate.node.common.parts.messages import WaitingAsk, WaitingReply
 from quorate.values.requests import ForwardPut
 from tests.support.clusters.small_cluster import messages_of, no_messages
 from tests.support.clusters.stalls import pause, start
 from tests.support.protocols.cluster_client import ClusterClient
+from tests.support.scenarios.planted_bugs import caught
 
 pytestmark = pytest.mark.cheap_cases
 
@@ -168,15 +170,60 @@ def test_a_write_that_a_short_cut_has_delayed_does_not_run_after_its_client_has_
 
 
 @pytest.mark.every_case
-@pytest.mark.parametrize(("command", "delay_ms"), [("SADD b:k m", 100), ("INCR b:k", 450)])
-def test_a_write_over_a_slow_link_is_returned_only_once(command, delay_ms):
+@pytest.mark.parametrize(("command", "delay_ms"), [("SADD b:k m", 100), ("INCR b:k", 450), ("INCR b:k", 900)])
+def test_a_write_over_a_congested_link_is_sent_once(command, delay_ms):
     cluster, servers = start("siblings")
-    client = ClusterClient(cluster, servers[cluster.preference_list(b"k")[0][1] - 1])
-    cluster.holds = messages_of(ForwardPut)
+    target, origin, _ = cluster.preference_list(b"k")[0]
+    cluster.holds = lambda sender, to, message: (sender, to) == (origin, target)
+    client = ClusterClient(cluster, servers[origin - 1])
     client.send(command)
-    deliver_held_write(cluster, delay_ms)
-    deliver_held_write(cluster, delay_ms)
+    for _ in range(2):  # The write, and then the answer to the target's question.
+        cluster.run_until(lambda: any(isinstance(one, ForwardPut | WaitingReply) for *_, one in cluster.held_back))
+        delayed, cluster.held_back = cluster.held_back, []
+        cluster.world.run(delay_ms)
+        for *_, message in delayed:
+            cluster.nodes[target].on_message(origin, message, delay_ms)
     assert client.reply() == 1
+    assert cluster.counter("forwards") == 1
+
+
+def values_after_timed_out_writes(conflicts, write, stalls):
+    """Each stall of the target delays three forwarded writes, whose clients time out, and set their keys again."""
+    cluster, servers = start(conflicts, 5)
+    replicas, (origin, *_) = cluster.preference_list(b"{k}")
+    values = []
+    for stall in range(stalls):
+        keys = [f"b:{{k}}{stall}.{number}" for number in range(3)]
+        patient = ClusterClient(cluster, servers[replicas[1] - 1])
+        patient.pipeline(*[f"SET {key} first" for key in keys])
+        cluster.holds = messages_of(ForwardPut)
+        clients = [ClusterClient(cluster, servers[origin - 1]) for _ in keys]
+        for client, key in zip(clients, keys, strict=True):
+            client.send(write.format(key))
+        cluster.world.run(70)
+        for client in clients:
+            client.connection.eof_received()
+        delayed, cluster.held_back, cluster.holds = cluster.held_back, [], no_messages
+        assert len(delayed) == len(keys)
+        patient.pipeline(*[f"SET {key} kept" for key in keys])
+        for sender, target, message in delayed:
+            cluster.nodes[target].on_message(sender, message, 100)
+        cluster.world.run(1_200)
+        values += patient.pipeline(*[f"GET {key}" for key in keys])
+    return set(values), sum(isinstance(message, WaitingAsk) for *_, message in cluster.sent)
+
+
+@pytest.mark.sample(3)
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize("write", ["DEL {}", "SET {} late", "APPEND {} late", "GETDEL {}"])
+def test_timed_out_writes_are_dropped_after_each_stall_with_one_question(conflicts, write):
+    assert values_after_timed_out_writes(conflicts, write, 3) == ({b"kept"}, 3)
+
+
+@pytest.mark.sources
+def test_that_scenario_catches_a_late_write_that_does_not_ask():
+    with caught("a-late-write-does-not-ask"):
+        assert values_after_timed_out_writes("siblings", "DEL {}", 2)[0] == {b"kept"}
 
 
 @pytest.mark.every_case

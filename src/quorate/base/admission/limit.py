@@ -51,6 +51,7 @@ def _has_given_up() -> bool:
 
 class Limit:
     __slots__ = (
+        "_asked_ms",
         "_clock",
         "_confirmed_ms",
         "began_ms",
@@ -75,6 +76,7 @@ class Limit:
         """The member that has forwarded the write, if it can tell whether the client still waits."""
         self.forward_number = 0
         self._confirmed_ms = self.began_ms
+        self._asked_ms = 0.0
 
     def start(self, duration_ms: int) -> int:
         """Set the end, unless there is one already. Returns the time that is left."""
@@ -100,13 +102,24 @@ class Limit:
     def is_abandoned(self) -> bool:
         return self.gave_up is not None and self.gave_up()
 
+    def note_age(self, age_ms: float) -> None:
+        """Note that the request was on its way for `age_ms`, during which its client may have left."""
+        self._confirmed_ms -= age_ms
+
     def is_in_doubt(self) -> bool:
         """True if the `sender` must be asked before the write creates a version (`parts.waiting_clients`)."""
         return self.sender != 0 and self._clock.monotonic_ms() - self._confirmed_ms > HELD_UP_MS
 
-    def on_sender_answer(self, is_client_waiting: bool) -> None:
+    def on_sender_asked(self) -> None:
+        self._asked_ms = self._clock.monotonic_ms()
+
+    def on_sender_answer(self, left_ms: int | None) -> None:
+        """`left_ms` is what was left of the sender's limit, or None if it no longer wants the write. It counts from the
+        question, so that this limit never outlasts the sender's."""
         self._confirmed_ms = self._clock.monotonic_ms()
-        if not is_client_waiting:
+        if left_ms is not None:
+            self.ends_ms = max(self.ends_ms, self._asked_ms + left_ms)
+        else:
             self.gave_up = _has_given_up
             self.sender = 0
 

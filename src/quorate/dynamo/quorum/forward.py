@@ -14,13 +14,11 @@ from functools import partial
 from math import inf
 from typing import Any, ClassVar, Final
 
-from quorate.base.admission.limit import EXPIRED, HELD_UP_MS, PEER, Limit
+from quorate.base.admission.limit import EXPIRED, PEER, Limit
 from quorate.base.errors import CallerError, PeerError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name, check_bucket_name, check_key
-from quorate.base.limits import BYTES_PER_MS_MIN
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.load import STALL_MS
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.jobs import Get, Put, partition_of
 from quorate.dynamo.quorum.messages import ForwardGet, ForwardReply
@@ -30,8 +28,6 @@ from quorate.dynamo.requests import PlainPutRequest
 FORWARDS_SEEN_MAX: Final = 32_768
 """How many forwarded writes each of two generations remembers, to detect duplicates. It exceeds the number that can
 arrive within one request's time limit."""
-SLOW_LINK_MS: Final = 2_000
-"""For this long after a peer's delayed write was returned, further delays count as a slow link."""
 
 
 def reachable_replicas(peers: Peers, replicas: list[int], or_suspects: bool) -> list[int]:
@@ -303,14 +299,13 @@ class ForwardTarget:
         self._older_requests: dict[tuple[int, int], bool] = {}
         self._seen_since_ms = -inf
         self._older_since_ms = -inf
-        self._returned_ms: dict[tuple[int, bool], float] = {}
-        """(Member, whether the delay was long) → when this node last began to return such writes."""
 
     def on_forward(self, member: int, message: Any, age_ms: float) -> None:
         parts = self._parts
         request = message.request
         remaining_ms = int(message.remaining_ms - age_ms)
-        if (remaining_ms <= 0 or age_ms > HELD_UP_MS) and self._drop_if_too_old(member, message, remaining_ms, age_ms):
+        if remaining_ms <= 0:
+            self._drop_expired(member, message)
             return
         if message.ring_version != parts.view.version:
             if parts.rings.admits(member, message, age_ms) is None:
@@ -329,38 +324,17 @@ class ForwardTarget:
             check_key(request.key)
         except CallerError as error:
             raise PeerError(f"a peer forwarded a bad request: {error}") from error
-        self._serve(member, message.id, request, Limit(parts.ports.clock, PEER, remaining_ms))
+        limit = Limit(parts.ports.clock, PEER, remaining_ms)
+        limit.note_age(age_ms)
+        self._serve(member, message.id, request, limit)
 
-    def _drop_if_too_old(self, member: int, message: Any, remaining_ms: int, age_ms: float) -> bool:
-        """Drop an expired request. Also return a write without a deadline that a stall or a short cut has delayed: only
-        its sender knows whether the client still waits, and sends it again if so."""
-        parts = self._parts
+    def _drop_expired(self, member: int, message: Any) -> None:
+        """Return an expired write without a deadline or id to its sender, which resends it if its client waits."""
+        self._parts.ports.count("expired_requests_dropped")
         request = message.request
         has_id = isinstance(request, PlainPutRequest) and request.operation != 0
-        is_returned = type(message) is not ForwardGet and not (request.timeout_ms or has_id)
-        if remaining_ms > 0 and not (is_returned and self._was_held_up(member, request, age_ms)):
-            return False
-        parts.ports.count("expired_requests_dropped")
-        if is_returned:
+        if type(message) is not ForwardGet and not (request.timeout_ms or has_id):
             self.refuse(member, message, EXPIRED)
-        return True
-
-    def _was_held_up(self, member: int, request: object, age_ms: float) -> bool:
-        """False if a write is old only because it is large or its link is slow, so that a repeat would be as old."""
-        if self._parts.load.has_just_stalled():
-            return True
-        size_bytes = len(request.value) if isinstance(request, PlainPutRequest) else 0
-        delay_ms = age_ms - size_bytes // BYTES_PER_MS_MIN
-        # A late increment replaces nothing, and a node before level 14 sends several of a pipeline at once.
-        is_increment = isinstance(request, PlainPutRequest) and not request.may_replace()
-        if delay_ms <= (STALL_MS if is_increment else HELD_UP_MS):
-            return False
-        # A busy link has short delays all the time, and these must not make a cut count as a slow link.
-        kind = (member, delay_ms > STALL_MS)
-        now_ms = self._parts.ports.clock.monotonic_ms()
-        if now_ms - self._returned_ms.get(kind, -inf) > SLOW_LINK_MS:
-            self._returned_ms[kind] = now_ms
-        return now_ms - age_ms < self._returned_ms[kind]
 
     def refuse(self, member: int, message: Any, failure: Failure) -> None:
         """Refuse a request without serving it. A duplicate gets no reply, because the original may have run."""

@@ -56,6 +56,10 @@ class RepeatPolicy:
     def on_quiet(self, target: int) -> None:
         """Called when `target` has stopped responding, is late, or has disconnected."""
 
+    def is_superseded(self) -> bool:
+        """True if another attempt is running or has answered the client, so that the target must create no version."""
+        return False
+
     def as_repeat(self, request: Any) -> Any:
         """Return the form of `request` to resend if an earlier attempt may already have been served."""
         return request

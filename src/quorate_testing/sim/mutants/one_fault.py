@@ -29,7 +29,7 @@ def a_returning_host_counts_fallbacks(patches: Patches) -> None:
     (CHECK_NAME,),
     _PAUSES,
     _WHY,
-    unseen_because="a replica returns a write that is over 50 ms late, unless its link is slow; a scenario covers that",
+    unseen_because="a replica drops a repeated write, unless it cannot see the delay; a scenario covers that",
 )
 def a_late_set_replaces_its_repeat(patches: Patches) -> None:
     patches.replace(second_round, "_has_overtaken", lambda other, own: False)

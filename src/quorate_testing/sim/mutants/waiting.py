@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from quorate.api.client_presence import WAIT_MS, ClientPresence
+from quorate.base.admission.limit import Limit
 from quorate.node.common.parts.pressure import NodePressure
 from quorate.node.common.requests.forward import RepeatById
 from quorate_testing.sim.base.check_names import Check
@@ -19,6 +20,17 @@ _WHY = "only the mixed workload has Redis clients that time out"
 @mutant("A write is started or retried after its client has timed out.", (Check.WRITE_ORDER,), _WITH_SILENT_HOST, _WHY)
 def an_abandoned_write_runs(patches: Patches) -> None:
     patches.replace(ClientPresence, "_measure_wait", lambda self, is_reset: 0.0)
+
+
+@mutant(
+    "A forwarded write that was delayed on its way runs without asking its sender.",
+    (Check.WRITE_ORDER,),
+    _WITH_SILENT_HOST,
+    _WHY,
+    unseen_because="the client must time out before its node repeats the write or gives up; a scenario covers that",
+)
+def a_late_write_does_not_ask(patches: Patches) -> None:
+    patches.replace(Limit, "note_age", lambda self, age_ms: None)
 
 
 @mutant("Every client that closes during a stall counts as timed out.", (Check.LOST_WRITE,), _WITH_SILENT_HOST, _WHY)

@@ -352,7 +352,8 @@ class PendingWrite:
     def _must_ask_senders(self) -> bool:
         if not any(one.limit.is_in_doubt() for one in self._requests):
             return False  # Nearly always, and this costs less than `_overwrites`.
-        return any(one.limit.is_in_doubt() for one in self._overwrites())
+        # A pop's prepare goes to its client's node anyway.
+        return any(one.limit.is_in_doubt() and one.request.origin_node is None for one in self._overwrites())
 
     def _ends_ms(self) -> float:
         ends_ms = 0.0

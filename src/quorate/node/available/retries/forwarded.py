@@ -4,7 +4,8 @@ Redis clients send no operation ids, so the client's node gives the write one (`
 stores it with the new version. The repeat is then an ordinary retry (`repeats`).
 
 Say A forwards `SET k 1` with the id 7 to B, which has frozen. After `SILENCE_MS`, A sends it to C, and the client goes
-on to `SET k 2`. That version lists 7 as replaced. So if B wakes in time to store its copy, readers ignore that.
+on to `SET k 2`. That version lists 7 as replaced. When B wakes, it normally asks A, and drops the write. But if B had
+already stored its copy, or cannot see the delay, readers ignore that copy.
 
 The first attempt stays open, because the target may only have paused. The write succeeds if either attempt does.
 """
@@ -88,6 +89,9 @@ class RepeatAfterSilence(RepeatById):
             and node.pressure.is_quiet(target, silence_ms - _LAST_BYTES_MS)
         ):
             self._repeat(target)
+
+    def is_superseded(self) -> bool:
+        return self._is_repeating or self._reply is None
 
     def step_after(self, failure: Failure) -> int:
         is_only_attempt = self._reply is not None and not self._is_repeating and self._repeat_in_doubt is None

@@ -14,6 +14,7 @@ from quorate.base.ranges import (
     Numbers,
     Small,
     StorageKey,
+    WaitMs,
 )
 from quorate.dynamo.quorum.messages import Conflict, ForwardReply, Read, ReadReply, Write, WriteReply
 from quorate.dynamo.versions.record import record_of_peer
@@ -62,6 +63,8 @@ class WaitingReply(PeerReply, frozen=True, tag=169):
     """The writes of a `WaitingAsk` whose clients still wait."""
 
     numbers: Annotated[list[Count], Meta(max_length=1 << 16)]
+    left_ms: Annotated[list[WaitMs], Meta(max_length=1 << 16)] = []
+    """What is left of each one's time limit. Nodes before 0.16 omit it."""
 
 
 class WaitingAsk(PeerMessage, frozen=True, tag=168):

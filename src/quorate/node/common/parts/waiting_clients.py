@@ -1,17 +1,27 @@
 """Lets the target of a forwarded write ask its sender whether the client still waits.
 
-Say A forwards `HSET k f 1` to B, which is then cut off from the other replicas. The client times out, and writes
-`HSET k f 2` elsewhere. If the cut heals within the time limit, B would create a version that replaces that write. Only
-A has seen the client leave. So after a wait of `HELD_UP_MS`, B asks A before it creates a version.
+**A forwarded write creates a version only within `HELD_UP_MS` of word from its sender.** The forward itself is such
+word, from the moment at which it was sent. The sender says no once its client has left, or it has begun a repeat.
+
+Say A forwards `DEL k` to B, which has paused. The client times out, and sets the key elsewhere. If B resumes within the
+time limit, it would delete that value. Only A has seen the client leave. So B asks A, and drops the write. It asks
+again after any later wait: for a lease, a read, or the replicas' reports before a second round.
+
+Rejected: return a late write to its sender, to be sent again. On a congested link the next copy is as late, so the
+target would have to guess which delays are stalls.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from itertools import zip_longest
 from typing import Final
 
 from quorate.base.admission.limit import Limit
+from quorate.base.admission.pressure import Pressure
+from quorate.base.limits import COMMAND_WAIT_MS_MAX, REQUEST_TIMEOUT_DEFAULT_MS
+from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.answers import Answers, GatherOperation, serve_questions
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.forward import ForwardOperation
@@ -22,7 +32,41 @@ _ANSWER_MS: Final = 500
 """The key's other writes wait too, so a silent sender must leave them a part of their time limit."""
 
 
-def ask_senders(peers: Peers, limits: list[Limit], then: Callable[[], None]) -> None:
+class LateWrites:
+    """Holds the forwarded writes that are late before they begin. All those of one iteration of the event loop share
+    one question to each sender, because a stall or a congested link delays many."""
+
+    def __init__(self, ports: Ports, peers: Peers) -> None:
+        self._ports: Final = ports
+        self._peers: Final = peers
+        self._by_sender: dict[int, list[tuple[Limit, Callable[[], None]]]] = {}
+
+    def ask_sender(self, limit: Limit, then: Callable[[], None]) -> None:
+        self._ports.count("late_writes_asked")
+        if limit.sender not in self._by_sender:
+            self._ports.scheduler.call_soon(partial(self._ask, limit.sender))
+        self._by_sender.setdefault(limit.sender, []).append((limit, then))
+
+    def _ask(self, sender: int) -> None:
+        writes = self._by_sender.pop(sender)
+
+        # No other write waits for these, so they can wait for a congested link.
+        ask_senders(self._peers, [limit for limit, _ in writes], partial(_call_all, writes), COMMAND_WAIT_MS_MAX)
+
+
+def _call_all(writes: list[tuple[Limit, Callable[[], None]]]) -> None:
+    """Continue the writes while the answer is fresh. If one raises an exception, the others still run."""
+    failure: Exception | None = None
+    for _, then in writes:
+        try:
+            then()
+        except Exception as error:
+            failure = error
+    if failure is not None:
+        raise failure
+
+
+def ask_senders(peers: Peers, limits: list[Limit], then: Callable[[], None], timeout_ms: int = _ANSWER_MS) -> None:
     """Call `then` once `Limit.may_write` reflects the clients of these writes. A write that may not go on is returned
     to its sender, or ends as unknown if it is stored."""
     doubtful = [limit for limit in limits if limit.is_in_doubt()]
@@ -32,26 +76,36 @@ def ask_senders(peers: Peers, limits: list[Limit], then: Callable[[], None]) -> 
     numbers: dict[int, list[int]] = {}
     for limit in doubtful:
         numbers.setdefault(limit.sender, []).append(limit.forward_number)
-    gather = GatherOperation(peers, _ANSWER_MS + peers.patience_ms(numbers), partial(_on_answers, doubtful, then))
+        limit.on_sender_asked()
+    gather = GatherOperation(peers, timeout_ms + peers.patience_ms(numbers), partial(_on_answers, doubtful, then))
     gather.send({sender: WaitingAsk(gather.id, asked) for sender, asked in numbers.items()})
 
 
 def _on_answers(limits: list[Limit], then: Callable[[], None], answers: Answers) -> None:
-    waiting = {(sender, number) for sender, reply in answers.items() for number in reply.numbers}
+    left_ms = {
+        (sender, number): left
+        for sender, reply in answers.items()
+        for number, left in zip_longest(reply.numbers, reply.left_ms, fillvalue=0)
+    }
     for limit in limits:
         if limit.sender in answers:
-            limit.on_sender_answer((limit.sender, limit.forward_number) in waiting)
+            limit.on_sender_answer(left_ms.get((limit.sender, limit.forward_number)))
         else:
             limit.on_sender_silent()
     then()
 
 
-def answer_targets(peers: Peers) -> None:
-    def is_awaited(number: int) -> bool:
+def answer_targets(peers: Peers, pressure: Pressure) -> None:
+    def waiting_limit(number: int) -> Limit | None:
         forward = peers.requests.pending.get(number)
-        return isinstance(forward, ForwardOperation) and not forward.job.limit.is_abandoned()
+        if not isinstance(forward, ForwardOperation) or forward.policy.is_superseded():
+            return None
+        return None if forward.job.limit.is_abandoned() else forward.job.limit
 
     async def answer(question: WaitingAsk) -> WaitingReply:
-        return WaitingReply(question.id, Status.OK, [number for number in question.numbers if is_awaited(number)])
+        limits = {number: limit for number in question.numbers if (limit := waiting_limit(number))}
+        for limit in limits.values():  # On a congested link, the answer takes as long as the write has.
+            limit.extend(pressure, REQUEST_TIMEOUT_DEFAULT_MS)
+        return WaitingReply(question.id, Status.OK, list(limits), [max(0, one.left_ms()) for one in limits.values()])
 
     serve_questions(peers, WaitingAsk, answer)
