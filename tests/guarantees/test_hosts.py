@@ -55,6 +55,13 @@ def test_that_scenario_catches_a_host_that_is_its_own_fallback():
         assert reads_at_a_side(6, (1, 2)) == {Failure}
 
 
+def test_regions_that_reuse_host_names_have_separate_hosts_and_votes():
+    cluster = small_cluster.SmallCluster(size=6, regions=("eu", "us"))  # Each name is on one member of each region.
+    view = cluster.nodes[1].view
+    assert len(set(view.hosts.values())) == 6
+    assert view.other_hosts.is_majority([2, 3, 5]) and not view.other_hosts.is_majority([3, 4])
+
+
 def test_each_of_two_hosts_serves_alone():
     cluster = small_cluster.SmallCluster(size=4)
     cluster.isolate(1, 2)

@@ -78,7 +78,7 @@ def equal_votes(members: Iterable[int]) -> Votes:
 
 def host_votes(members: Sequence[Member]) -> Votes:
     """Give each host one vote, in equal parts for those of its members that are listed."""
-    hosts = _hosts_by_member(members)
+    hosts = hosts_by_member(members)
     sizes = Counter(hosts.values())
     whole = lcm(*sizes.values())
     return Votes({number: whole // sizes[host] for number, host in hosts.items()})
@@ -86,11 +86,15 @@ def host_votes(members: Sequence[Member]) -> Votes:
 
 def votes_of_other_hosts(members: Sequence[Member], own_number: int) -> Votes:
     """Like `host_votes`, without the host of member `own_number`, whose workers share that member's faults."""
-    hosts = _hosts_by_member(members)
+    hosts = hosts_by_member(members)
     return host_votes([member for member in members if hosts[member.number] != hosts.get(own_number)])
 
 
-def _hosts_by_member(members: Sequence[Member]) -> dict[int, tuple[str, str]]:
-    """Regions may reuse host names. In a cluster on one machine, each member stands for a host."""
+def hosts_by_member(members: Sequence[Member]) -> dict[int, str]:
+    """Name each member's *host*: the unit that fails together, and that counts once in a quorum or a vote.
+
+    Regions may reuse `host` labels. In a cluster on one machine, each member stands for a host. Only placement goes by
+    the bare labels, because another rule would move data.
+    """
     is_local = len({member.host for member in members}) == 1
-    return {member.number: (member.region, member.name if is_local else member.host) for member in members}
+    return {member.number: f"{member.region}/{member.name if is_local else member.host}" for member in members}

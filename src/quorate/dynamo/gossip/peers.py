@@ -148,7 +148,7 @@ class Peers:
 
     @property
     def hosts(self) -> dict[int, str]:
-        """Maps each member number to the name of its host."""
+        """Maps each member number to its host (`base.members.hosts_by_member`)."""
         return self._view.hosts
 
     def names(self, numbers: list[int]) -> list[str]:

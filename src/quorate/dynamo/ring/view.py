@@ -14,7 +14,7 @@ from itertools import groupby
 from typing import Any
 
 from quorate.base.keyspace import bucket_of_storage_key
-from quorate.base.members import votes_of_other_hosts
+from quorate.base.members import hosts_by_member, votes_of_other_hosts
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties, BucketTable
 from quorate.dynamo.ring.preference import PreferenceLists, Replicas
 from quorate.dynamo.ring.schemes import TOGETHER, Quorum, Scheme, placement_partition
@@ -164,7 +164,7 @@ class ClusterView:
         self.ring = ring
         self.version = ring.version
         self.names = {member.number: member.name for member in ring.members}
-        self.hosts = {member.number: member.host for member in ring.members}
+        self.hosts = hosts_by_member(ring.members)
         self.other_hosts = votes_of_other_hosts(ring.members, self._self_number)
         """Weighs the members of other hosts, so that each of those hosts counts once."""
         self.is_member = self._self_number in self.names

@@ -53,8 +53,6 @@ class LocalReads:
     def _reaches_most_hosts(self, members: frozenset[int]) -> bool:
         node = self._node
         hosts = node.view.hosts
-        if len({hosts.get(one) for one in members}) == 1:  # Members with one `host` label count singly.
-            hosts = node.view.names
         reached = {hosts.get(one) for one in members if one == node.ports.number or not node.pressure.is_quiet(one)}
         return 2 * len(reached) > len({hosts.get(one) for one in members})
 

@@ -142,12 +142,9 @@ class Clocks:
     def _offsets_ms(self) -> tuple[list[float], int]:
         """Return this clock's lead over each host that has sent its time, and the number of hosts in the cluster.
 
-        Members on one host share a clock, so they count once. But if all members have the same `host` label, each
-        counts as a host of its own.
+        Members on one host share a clock, so they count once.
         """
-        members, clock = self._view.ring.members, self._ports.clock.system
-        has_hosts = len({member.host for member in members}) > 1
-        host_of = {member.number: member.host if has_hosts else member.name for member in members}
+        host_of, clock = self._view.hosts, self._ports.clock.system
         own_ms = clock.wall_ms() - clock.monotonic_ms()
         offsets_ms = {
             host_of[peer]: own_ms - peer_offset_ms

@@ -101,3 +101,12 @@ def test_all_nodes_keep_serving_unless_a_majority_agrees_which_clock_is_wrong(
     cluster.world.run(30_000)
     assert serving_nodes(cluster) == list(cluster.nodes)
     assert sum("clock" in node.admin.inspection.report()["reason"] for node in cluster.nodes.values()) == reporting
+
+
+@pytest.mark.parametrize("wrong", [1, 2])
+def test_the_clocks_of_hosts_with_equal_names_in_two_regions_count_separately(wrong):
+    names = ["a.1", "a.2", "b.1", "b.2"]
+    cluster = SmallCluster(4, regions=("eu", "us"), names=names, options=NodeOptions(clock_check_interval_ms=250))
+    cluster.ports[wrong].skew_ms = HOUR_MS
+    cluster.world.run(5_000)
+    assert serving_nodes(cluster) == [one for one in cluster.nodes if one != wrong]
