@@ -18,6 +18,7 @@ from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.dynamo.gossip.gossip import MemberFacts
 from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.interface.reports.node_report import BEING_FILLED
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
@@ -124,7 +125,7 @@ class Readiness(Component):
         )
 
     def _is_cut_off(self) -> bool:
-        """True if, in every partition that this node coordinates, too few replicas are connected for a read with the
+        """True if, in every partition that this node coordinates, too few nodes are connected for a quorum of the
         default r. With `placement=together`, all keys share one set of replicas, which is checked even if this node is
         not in it."""
         if not self._peers.disconnected:
@@ -136,10 +137,22 @@ class Readiness(Component):
         cut_off = False
         for placement in bucket.placements:
             if placement.coordinates or bucket.properties.placement:
-                if placement.coordinates + sum(map(connected, placement.other_read_replicas)) >= bucket.r:
+                if self._reaches_quorum(bucket, placement):
                     return False
                 cut_off = True
         return cut_off
+
+    def _reaches_quorum(self, bucket: BucketView, placement: Placement) -> bool:
+        """True if r replicas are connected, or r hosts with replicas or fallbacks. In an always-writable bucket, those
+        accept every write. Each zone has only one replica of a key, so a zone that is cut off depends on them."""
+        connected, hosts = self._peers.connected, self._view.hosts
+        reached = list(filter(connected, placement.read_replicas))
+        if len(reached) >= bucket.r:
+            return True
+        if bucket.serialised or bucket.is_strict(placement):
+            return False
+        reached += filter(connected, placement.fallbacks)
+        return len({hosts.get(member) for member in reached}) >= bucket.r
 
     def _others_can_take_over(self) -> bool:
         """True if enough other hosts can take over this node's clients: at least half are connected and, according to

@@ -104,6 +104,27 @@ def test_all_nodes_stay_ready_when_the_cluster_splits_into_two_halves() -> None:
     assert ready_nodes(cluster) == [1, 2, 3, 4, 5, 6]
 
 
+@pytest.mark.parametrize(
+    ("settings", "side", "is_ready"),
+    [
+        ({}, (1, 2, 3, 4), True),
+        ({}, (1, 2), False),
+        ({"strict": True}, (1, 2, 3, 4), False),
+        ({"strict": True, "conflicts": "none"}, (1, 2, 3, 4), False),
+    ],
+)
+def test_a_side_within_one_zone_is_ready_exactly_if_it_accepts_writes(monkeypatch, settings, side, is_ready):
+    member, hosts, zones = small_cluster.member, "112234", "aaaabc"
+    monkeypatch.setattr(
+        small_cluster, "member", lambda n, region: replace(member(n, region), host=hosts[n - 1], zone=zones[n - 1])
+    )
+    cluster = SmallCluster(size=6, defaults=BucketProperties(**settings))
+    cluster.isolate(*side)
+    cluster.world.run(2_000)
+    assert {not cluster.nodes[one].lacking() for one in side} == {is_ready}
+    assert {isinstance(cluster.put(1, b"%d" % key, b"v"), PutResult) for key in range(5)} == {is_ready}
+
+
 def test_suspected_peers_do_not_make_a_node_unready() -> None:
     """In an overloaded cluster, every node suspects every other, so all of them would become unready together."""
     cluster = SmallCluster()
