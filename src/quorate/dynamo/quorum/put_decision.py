@@ -46,6 +46,7 @@ class PutFacts:
         self.has_timed_out = has_timed_out
         """True once the time limit has ended. No node of this region is awaited after that."""
         self.left_ms = 0
+        """The time that is left for asking further replicas, or for another attempt."""
         self.may_resend = False
         """True if the client still waits, and the cluster is slow rather than down."""
         self.expected: tuple[int, ...] = ()

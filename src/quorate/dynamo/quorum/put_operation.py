@@ -363,16 +363,19 @@ class PutOperation:
     def _advance(self) -> None:
         """Take the put's next step. Close the operation once it has ended, and awaits no node."""
         if self.stage is Stage.RUNNING:
-            facts = self._gather_facts()
-            self._carry_out(decide(facts), facts)
+            facts = PutFacts(self.tally.quorum, self.tally.timed_out is not None)
+            self._add_facts(facts)
+            verdict = decide(facts)
+            if verdict.step is not Step.WAIT:
+                self._carry_out(verdict, facts)
         if self.stage is Stage.ENDED and not self.tally.awaited:
             self._close()
 
-    def _gather_facts(self) -> PutFacts:
-        return PutFacts(self.tally.quorum, self.tally.timed_out is not None)
+    def _add_facts(self, facts: PutFacts) -> None:
+        """Add what the put needs beside its quorum. The paper's put needs nothing."""
 
     def _carry_out(self, verdict: Verdict, facts: PutFacts) -> None:
-        """Take a step that the paper's put has: reply, end as unknown, or wait."""
+        """Take a step that the paper's put has: reply, or end as unknown."""
         tally = self.tally
         if verdict.step is Step.REPLY:
             self._answer(self.result, tally.awaited)

@@ -45,10 +45,13 @@ class PutTally:
         self.acknowledged += 1
         if self.joint is not None:
             self.joint.covered.append(self.joint.replica_of[member])
-        if self.acknowledged >= self.needed if self.joint is None else self.joint.suffice(()):
-            self._settle(Need.MET)
+        if self.quorum is not Need.PENDING:
+            return
+        is_met = self.acknowledged >= self.needed if self.joint is None else self.joint.suffice(())
+        if is_met:
+            self.quorum = Need.MET
         elif not self.awaited:  # A ring change has left fewer than W nodes to ask.
-            self._settle(Need.MISSED)
+            self.quorum = Need.MISSED
 
     def on_failed(self, member: int) -> None:
         """Note that `member` has refused or cannot be reached."""

@@ -219,17 +219,18 @@ class ExtendedPut(PutOperation):
 
     # --- Facts (see `PutFacts`) ---
 
-    def _gather_facts(self) -> PutFacts:
-        facts = super()._gather_facts()
+    def _add_facts(self, facts: PutFacts) -> None:
         if facts.has_timed_out or (facts.quorum is Need.MISSED and self.node.pressure.is_reconnecting()):
             facts.may_resend = self._may_resend()
         if facts.quorum is not Need.MET:
-            return facts
-        facts.left_ms = self._left_ms()
+            return
         facts.has_conflicts = bool(self.conflicts)
         facts.regions = self._regions
         facts.awaits_report = self.element_coordinator in self.tally.awaited
         is_sloppy = self.hinted or self.uncertain_copies or not self.placement.coordinates
+        if not is_sloppy and self.witnesses is None:
+            return
+        facts.left_ms = self._left_ms()
         if is_sloppy and (silent := self._silent_replicas()):
             waited_ms = self.timeout_ms - facts.left_ms
             facts.expected = tuple([one for one in silent if self.node.peers.outages.expects(one, waited_ms)])
@@ -244,7 +245,6 @@ class ExtendedPut(PutOperation):
             facts.awaits_report |= any(map(self.node.peers.usable, self._awaited_replicas()))
             facts.lacks_overlap = self.plan.strict and not self._overlaps_earlier_quorums()
             facts.may_catch_up = self.sent and (self._uncertain_peers > 0 or not self.node.bootstrap.partitions)
-        return facts
 
     def _may_resend(self) -> bool:
         if len(self.body) > RESENT_BYTES_MAX or not all(limit.may_extend for limit in self.limits):

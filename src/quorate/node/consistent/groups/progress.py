@@ -42,8 +42,8 @@ class Progress:
     def __init__(self, number: int) -> None:
         self.number: Final = number
         self.state = State.REPLICATING
-        self._backoff_ms = 0.0
-        """Grows with each refusal in a row. It is 0 exactly in REPLICATING."""
+        self.backoff_ms = 0.0
+        """The pause in BACKING_OFF. It grows with each refusal in a row, and is 0 exactly in REPLICATING."""
         self.restarted_serial = 0
         """The round in which the leader last went back. A refusal of an earlier round is outdated, and is ignored."""
 
@@ -90,33 +90,24 @@ class Progress:
 
     def on_accepted(self, message: Accepted, now_ms: float) -> None:
         self.state = State.REPLICATING
-        self._backoff_ms = 0.0
+        self.backoff_ms = 0.0
         self.serial = max(self.serial, message.serial)
         self.end = max(self.end, message.last.step)
         self.synced = max(self.synced, message.synced)
         self.applied = max(self.applied, message.applied)
         self.responsive_until_ms = now_ms + RESPONSIVE_MS
         if message.is_read_only:
-            if not self.is_read_only(now_ms):
+            if self.read_only_until_ms <= now_ms:
                 self.read_only_until_ms = now_ms + READ_ONLY_MS
             self._go_back_to(self.end)
 
     def on_refused(self, shared_entry: int, serial: int) -> None:
         """Go back to `shared_entry`, the last that both logs are known to have. The round `serial` resends the rest."""
         self.state = State.PROBING if self.state is State.REPLICATING else State.BACKING_OFF
-        self._backoff_ms = min(self._backoff_ms + _BACKOFF_STEP_MS, _BACKOFF_MAX_MS)
+        self.backoff_ms = min(self.backoff_ms + _BACKOFF_STEP_MS, _BACKOFF_MAX_MS)
         self.restarted_serial = serial
         self._go_back_to(shared_entry)
 
     def _go_back_to(self, entry: int) -> None:
         self.sent = entry
         self.asked_to_sync = 0
-
-    def is_paused(self, now_ms: float) -> bool:
-        return self.state is State.BACKING_OFF and now_ms < self.sent_ms + self._backoff_ms
-
-    def is_read_only(self, now_ms: float) -> bool:
-        return now_ms < self.read_only_until_ms
-
-    def takes_early_replies(self, now_ms: float) -> bool:
-        return self.state is State.REPLICATING and now_ms < self.responsive_until_ms and not self.is_read_only(now_ms)
