@@ -11,7 +11,7 @@ each replica that has not acknowledged has a hint: at a fallback, or else at the
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from enum import Enum, auto
 from typing import ClassVar, Final
 
@@ -202,7 +202,7 @@ class PutOperation:
     def refuse(self, failure: Failure) -> None:
         """Fail the put before anything was stored or sent."""
         self.tally.stop_waiting()
-        self._answer(failure, ())
+        self._answer(failure)
         self._close()
 
     # --- Replication ---
@@ -378,17 +378,17 @@ class PutOperation:
         """Take a step that the paper's put has: reply, or end as unknown."""
         tally = self.tally
         if verdict.step is Step.REPLY:
-            self._answer(self.result, tally.awaited)
+            self._answer(self.result)
         elif verdict.step is Step.UNKNOWN:
             text = verdict.reason.format(stored=tally.acknowledged, needed=tally.needed)
             missing = tally.missing() if facts.quorum is Need.MISSED else tally.failed
-            self._answer(self.parts.peers.failure("unknown", text, missing), facts.expected or tally.missing())
+            self._answer(self.parts.peers.failure("unknown", text, missing))
 
     def _end(self) -> None:
         self.stage = Stage.ENDED
         self.parts.load.in_flight -= 1
 
-    def _answer(self, result: PutResult | Failure, awaited: Sequence[int]) -> None:
+    def _answer(self, result: PutResult | Failure) -> None:
         """Record the put's latency and outcome, and reply to the client."""
         load = self.parts.load
         weight = self.outcomes.weight
@@ -433,7 +433,7 @@ class PutOperation:
         self.replicas_needing_hints.clear()
         bucket = parts.view.bucket_of(self.key)
         if failure := self._why_no_restart(bucket):
-            self._answer(failure, [])
+            self._answer(failure)
             self._close()
             return
         placement = bucket.placement_of(self.key)

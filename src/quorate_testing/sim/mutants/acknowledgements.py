@@ -110,7 +110,7 @@ def an_acknowledgement_that_comes_twice_counts_twice(patches: Patches) -> None:
 def unknown_is_called_not_done(patches: Patches) -> None:
     def carry_out(self: Any, verdict: Any, facts: Any) -> None:
         if verdict is TOO_FEW_COPIES:
-            self._answer(self.parts.peers.failure("unavailable", "not done", []), ())
+            self._answer(self.parts.peers.failure("unavailable", "not done", []))
         else:
             genuine(self, verdict, facts)
 
