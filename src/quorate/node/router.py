@@ -47,7 +47,6 @@ from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.key_queues import KeyQueues, WaitingRequest
 from quorate.node.common.parts.peers import NodePeers
 from quorate.node.common.parts.pressure import may_outlast_limit
-from quorate.node.common.parts.waiting_clients import LateWrites
 from quorate.node.common.requests.admission import Admission, needs_consensus_failure
 from quorate.node.consistent.groups.path import GroupPath, change_register_expiry
 from quorate.node.consistent.local_reads import LocalReads
@@ -73,7 +72,6 @@ class Router(NodeContext):
         self.queues = KeyQueues(self.parts, self._serve_queued)
         self.leases = Leases(self)
         self.live_buckets = LiveBuckets(self)
-        self._late_writes = LateWrites(ports, peers)
         self.lone_writes = LoneWrites(self)
         operations, admission = PlainOperations(self), Admission(self, self.live_buckets, self.lone_writes)
         self._plain_path = PlainPath(operations, admission, self.leases.requeuer)
@@ -122,7 +120,7 @@ class Router(NodeContext):
             self.ports.clock.after_doubt(partial(self.route_put, request, reply, limit, caught_up))
             return
         if limit.is_in_doubt():
-            self._late_writes.ask_sender(limit, partial(self.route_put, request, reply, limit, caught_up))
+            self.peers.late_writes.ask_sender(limit, partial(self.route_put, request, reply, limit, caught_up))
             return
         may_be_cold = self._cold_reads.is_on and limit.origin == CLIENT and not caught_up
         if may_be_cold and self.cold_requests.parks(request, reply, partial(self.route_put, limit=limit)):
@@ -159,7 +157,7 @@ class Router(NodeContext):
             self.ports.clock.after_doubt(partial(self.route_expiry, request, reply, limit))
             return
         if limit.is_in_doubt():
-            self._late_writes.ask_sender(limit, partial(self.route_expiry, request, reply, limit))
+            self.peers.late_writes.ask_sender(limit, partial(self.route_expiry, request, reply, limit))
             return
         if self._cold_reads.is_on and self.cold_requests.parks(request, reply, partial(self.route_expiry, limit=limit)):
             return

@@ -25,7 +25,6 @@ from quorate.metadata.grace import GracePeriods
 from quorate.metadata.local_copies import LocalCopies
 from quorate.metadata.view import NodeView
 from quorate.node.common.parts.cross_region import CrossRegionReplication
-from quorate.node.common.parts.indirect_requests import IndirectRequests
 from quorate.node.common.parts.key_queues import KeyQueues
 from quorate.node.common.parts.late_attempts import LateAttempts
 from quorate.node.common.parts.peers import NodePeers
@@ -73,7 +72,6 @@ class NodeContext:
         self.pressure = NodePressure(self.parts)
         self.write_holds = WriteHolds(ports.clock)
         self.cross_region = CrossRegionReplication(ports, read_only_mode, view, peers, rings, storage)
-        self.indirect_requests = IndirectRequests(ports, view, peers, storage)
         self.late_attempts = LateAttempts(ports, read_only_mode, view, peers, load, storage)
         self.sizes = Sizes(ports, view, peers, storage, bootstrap, load.background)
         self.quotas = Quotas(self.parts, view, storage, self.sizes)

@@ -269,7 +269,7 @@ class ExtendedPut(PutOperation):
 
     def _indirect_tally(self) -> IndirectTally:
         if self._indirect is None:
-            self._indirect = IndirectTally(self.node.indirect_requests, self.node.peers, self._on_indirect_answer)
+            self._indirect = IndirectTally(self.node.peers.indirect, self.node.storage, self._on_indirect_answer)
         return self._indirect
 
     def _awaited_replicas(self) -> list[int]:

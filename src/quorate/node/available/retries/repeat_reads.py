@@ -83,10 +83,11 @@ def _needs_answer(node: NodeContext, request: PutRequest, member: int) -> bool:
     that another host may reach."""
     if not (request.delete and request.forward_id):
         return False
-    indirect, peers = node.indirect_requests, node.peers
-    is_unconfirmed = not indirect.is_confirmed_gone(member, node.ports.clock.monotonic_ms())
-    has_intermediary = any(map(peers.connected, indirect.on_other_hosts(node.view.other_numbers)))
-    return peers.outages.expects(member, 0.0) or (is_unconfirmed and has_intermediary)
+    if node.peers.outages.expects(member, 0.0):
+        return True
+    indirect = node.peers.indirect
+    is_gone = indirect.is_confirmed_gone(member, node.ports.clock.monotonic_ms())
+    return not is_gone and bool(indirect.intermediaries(node.view.other_numbers))
 
 
 def _lacks_version(node: NodeContext, key: bytes, request: PutRequest) -> bool:

@@ -27,12 +27,12 @@ from quorate.base.limits import CATCH_UP_PAUSE_MS, PAGES_ASKED_MAX, PAGES_TIMEOU
 from quorate.base.node_ports import Ports
 from quorate.base.steps import run
 from quorate.dynamo.gossip.answers import answer
+from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.messages import Conflict, Read, ReadReply, Write, WriteReply
 from quorate.metadata.view import NodeView
 from quorate.net.messages import Status
 from quorate.node.common.parts.messages import IndirectReply, IndirectRequest
-from quorate.node.common.parts.outages import QUIET_MS
-from quorate.node.common.parts.peers import NodePeers
+from quorate.node.common.parts.outages import QUIET_MS, Outages
 from quorate.replica.pages.messages import PagesOffer
 from quorate.replica.storage import NodeStorage
 from quorate.values.pages.missing import LongMerge
@@ -46,11 +46,11 @@ _PASSED_ON_MS_MAX: Final = 4 * QUIET_MS
 class IndirectRequests:
     """Sends this node's indirect requests, and passes on those of others."""
 
-    def __init__(self, ports: Ports, view: NodeView, peers: NodePeers, storage: NodeStorage) -> None:
+    def __init__(self, ports: Ports, view: NodeView, peers: Peers, outages: Outages) -> None:
         self._ports: Final = ports
         self._view: Final = view
         self._peers: Final = peers
-        self._storage: Final = storage
+        self._outages: Final = outages
         self._confirmed_ms: dict[int, float] = {}
         """When an intermediary last reported that it does not reach each member."""
         peers.dispatch.register({IndirectRequest: self._pass_on, IndirectReply: peers.dispatch.on_reply})
@@ -58,15 +58,22 @@ class IndirectRequests:
     def is_confirmed_gone(self, member: int, began_ms: float) -> bool:
         """True if a request that began at `began_ms` need not try `member` indirectly. A recent report serves all
         requests, so that a partition does not cost each of them a round trip."""
-        confirmed_ms = self._confirmed_ms.get(member, -inf)
-        is_recent = confirmed_ms > began_ms - QUIET_MS and not self._peers.has_connected_since(member, confirmed_ms)
-        return is_recent or self._view.level < LEVEL_0_16
+        return self._confirmed_ms.get(member, -inf) > began_ms - QUIET_MS or self._view.level < LEVEL_0_16
+
+    def on_reconnected(self, member: int) -> None:
+        self._confirmed_ms.pop(member, None)
 
     def on_other_hosts(self, members: Iterable[int]) -> list[int]:
         hosts = self._view.hosts
         return [one for one in members if hosts.get(one) != hosts.get(self._ports.number)]
 
-    async def ask(self, intermediary: int, replica: int, request: Read | Write) -> IndirectReply | None:
+    def intermediaries(self, members: Iterable[int]) -> list[int]:
+        """Return the connected `members` on other hosts, healthy ones first."""
+        return self._peers.in_order(tuple(self.on_other_hosts(members)))
+
+    async def ask(
+        self, intermediary: int, replica: int, request: Read | Write, storage: NodeStorage
+    ) -> IndirectReply | None:
         """Send `request` to `replica` through `intermediary`. Returns None if no usable reply comes."""
         self._ports.count("indirect_requests")
         question = partial(IndirectRequest, replica=replica, request=request)
@@ -79,11 +86,13 @@ class IndirectRequests:
             self._confirmed_ms[replica] = self._ports.clock.monotonic_ms()
             return reply
         is_usable = type(reply.answer) in request.replies
-        return reply if is_usable and await self._fetch_pages(intermediary, request.key, reply.answer) else None
+        return (
+            reply if is_usable and await self._fetch_pages(intermediary, request.key, reply.answer, storage) else None
+        )
 
-    async def _fetch_pages(self, intermediary: int, key: bytes, found: Answer) -> bool:
+    async def _fetch_pages(self, intermediary: int, key: bytes, found: Answer, storage: NodeStorage) -> bool:
         """Fetch the pages of a large collection in the replica's answer, also through the intermediary."""
-        merges = self._storage.page_merges
+        merges = storage.page_merges
         body = found.body if isinstance(found, ReadReply) else found.held if isinstance(found, Conflict) else b""
         try:
             missing = merges.missing_pages_error(key, body)
@@ -96,7 +105,7 @@ class IndirectRequests:
 
     def _pass_on(self, member: int, message: IndirectRequest, age_ms: float) -> None:
         if message.request.remaining_ms > age_ms:
-            _PassedOn(self._ports, self._peers, member, message).on_time()
+            _PassedOn(self._ports, self._peers, self._outages, member, message).on_time()
         else:
             self._ports.count("expired_requests_dropped")
 
@@ -104,9 +113,10 @@ class IndirectRequests:
 class _PassedOn:
     """An indirect request at its intermediary, which waits for the replica as long as a request of its own would."""
 
-    def __init__(self, ports: Ports, peers: NodePeers, sender: int, message: IndirectRequest) -> None:
+    def __init__(self, ports: Ports, peers: Peers, outages: Outages, sender: int, message: IndirectRequest) -> None:
         self._clock: Final = ports.clock
         self._peers: Final = peers
+        self._outages: Final = outages
         self._sender: Final = sender
         self._message: Final = message
         self._began_ms: Final = ports.clock.monotonic_ms()
@@ -117,7 +127,7 @@ class _PassedOn:
     def on_time(self) -> None:
         peers, replica, request = self._peers, self._message.replica, self._message.request
         waited_ms = self._clock.monotonic_ms() - self._began_ms
-        if not peers.outages.expects(replica, waited_ms):
+        if not self._outages.expects(replica, waited_ms):
             self._reply(None)
         elif waited_ms > _PASSED_ON_MS_MAX:
             peers.requests.close(self.id)
@@ -151,10 +161,12 @@ class _PassedOn:
 class IndirectTally:
     """The indirect requests of one get or put. Each replica is tried once."""
 
-    def __init__(self, service: IndirectRequests, peers: NodePeers, done: Callable[[int, Answer | None], None]) -> None:
+    def __init__(
+        self, service: IndirectRequests, storage: NodeStorage, done: Callable[[int, Answer | None], None]
+    ) -> None:
         """`done` gets each replica's answer, or None if the intermediary does not reach it either."""
         self._service: Final = service
-        self._peers: Final = peers
+        self._storage: Final = storage
         self._done: Final = done
         self._asked: list[int] = []
         self._settled: list[int] = []
@@ -169,11 +181,12 @@ class IndirectTally:
 
     def ask(self, replicas: tuple[int, ...], answered: Iterable[int], request: Read | Write) -> None:
         """Try `replicas` through a node that has `answered`. It has the pages that a write refers to."""
-        for intermediary in self._peers.in_order(tuple(self._service.on_other_hosts(answered)))[:1]:
+        for intermediary in self._service.intermediaries(answered)[:1]:
             for replica in replicas:
                 if replica not in self._asked:
                     self._asked.append(replica)
-                    run(self._service.ask(intermediary, replica, request), partial(self._on_reply, replica))
+                    asking = self._service.ask(intermediary, replica, request, self._storage)
+                    run(asking, partial(self._on_reply, replica))
 
     def _on_reply(self, replica: int, reply: IndirectReply | None) -> None:
         if reply is not None:

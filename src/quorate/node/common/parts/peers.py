@@ -12,8 +12,10 @@ from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.peers import Peers
 from quorate.metadata.view import NodeView
 from quorate.node.common.parts.clocks import Clocks
+from quorate.node.common.parts.indirect_requests import IndirectRequests
 from quorate.node.common.parts.one_way_latencies import OneWayLatencies
 from quorate.node.common.parts.outages import Outages
+from quorate.node.common.parts.waiting_clients import LateWrites
 from quorate.values.versions.lost_contacts import LostContacts
 from quorate.values.versions.write_rules import EXPIRED_KEPT_MS
 
@@ -25,6 +27,8 @@ class NodePeers(Peers):
         super().__init__(ports, read_only_mode, view)
         self.clocks = Clocks(ports, view, self)
         self.outages = Outages(ports, view, self)
+        self.indirect = IndirectRequests(ports, view, self, self.outages)
+        self.late_writes = LateWrites(ports, self)
         self.latencies = OneWayLatencies(ports.clock.monotonic_ms())
         self._connected_ms: dict[int, float] = {}
         self._became_unusable_ms = 0.0
@@ -92,6 +96,7 @@ class NodePeers(Peers):
         if is_new:
             self._connected_ms[member] = self._ports.clock.monotonic_ms()
             self.outages.on_reconnected(member)
+            self.indirect.on_reconnected(member)
         if member in self._disconnected_members:
             self._disconnected_members.remove(member)
             self.note_return(member)

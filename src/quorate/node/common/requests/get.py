@@ -112,7 +112,7 @@ class ExtendedGet(GetOperation):
 
     def _indirect_tally(self) -> IndirectTally:
         if self._indirect is None:
-            self._indirect = IndirectTally(self.node.indirect_requests, self.node.peers, self._on_indirect_answer)
+            self._indirect = IndirectTally(self.node.peers.indirect, self.node.storage, self._on_indirect_answer)
         return self._indirect
 
     def _set_aside_replicas(self) -> list[int]:
