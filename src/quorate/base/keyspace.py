@@ -33,6 +33,8 @@ TOKEN_BUCKET: Final = b"dynamodb"
 BATCH_KEY_PREFIX: Final = b"\0quorate batch "
 """The prefix of internal keys that store the replies to a batch of commands, so that a retry of the batch does not run
 it twice (`node.consistent.groups.batches`)."""
+SCRIPT_ROUTING_KEY: Final = BATCH_KEY_PREFIX + b"script"
+"""Chooses the leader for a script that declares no keys. It is never read or written."""
 _DEFAULT_PREFIX: Final = DEFAULT_BUCKET + b":"
 _SLOT_MASK: Final = SLOTS - 1
 _ASCII_SPACE: Final = 0x20

@@ -293,6 +293,9 @@ class FakeTransactions:
     def is_paused_for(self, keys: Any) -> bool:
         return False
 
+    def reaches_majority(self, group: tuple[int, ...]) -> bool:
+        return bool(group)
+
     def only_group_of(self, name: bytes) -> tuple[int, ...]:
         return ()
 

@@ -152,6 +152,9 @@ class CommandTable:
         others = [name for name in pops if not re.search(_POP_SUFFIX, name)]
         self.pop_pattern = re.compile(b"|".join([_POP_SUFFIX, *others]), re.IGNORECASE)
         """Finds the name of a pop in Lua code."""
+        keyless = [re.escape(name) for name, command in commands.items() if not command.first_key]
+        self.key_call_pattern = re.compile(rb"""\.p?call\b(?!\s*\(\s*['"](?i:%b)['"])""" % b"|".join(keyless))
+        """Finds a `redis.call` in Lua code, unless it names a command without keys, such as TIME."""
 
     def find(self, name: bytes) -> Command | None:
         return self.all.get(name) or self.all.get(name.upper())

@@ -232,6 +232,10 @@ class LeaderKeys(Protocol):
     def decline(self) -> Failure:
         """Discard the running program, so that its client's node runs it. Returns the failure for its next steps."""
 
+    def retry_soon(self) -> bool:
+        """Discard the running program, and run it again after a few milliseconds. After several such attempts, it is
+        declined. Returns False if it is discarded already."""
+
     def postpone(self) -> None:
         """Defer the running program to the next batch. The first program of a batch must not be deferred."""
 
@@ -257,6 +261,9 @@ class LeaderBatches(Protocol):
 
     def only_group_of(self, name: bytes) -> Group:
         """Return the group that runs programs on all keys of this bucket, or () if there is no such group."""
+
+    def reaches_majority(self, group: Group) -> bool:
+        """True if most of the group's replicas seem to be up."""
 
     def is_paused_for(self, keys: Sequence[KeyName]) -> bool:
         """True if these are several keys, which have no group only because a backup or snapshot pauses transactions."""

@@ -21,7 +21,7 @@ from quorate.api.resp.call import Call, DataCommand
 from quorate.api.resp.command import Command
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.leader.messages import Program, Ran
-from quorate.api.resp.leader.programs import ARGUMENTS_MAX, SentProgram
+from quorate.api.resp.leader.programs import ARGUMENTS_MAX, SentProgram, keys_for_undeclared
 from quorate.api.resp.leader.script_programs import SentScript
 from quorate.api.resp.pops import LOCKED_IN_DOUBT_MS, NonBlockingPop, Requeueable, may_miss_reply
 from quorate.api.resp.traffic.pipeline import CHANGES, PendingReply
@@ -107,7 +107,10 @@ class Route:
             for pattern in [] if self._find_patterns is None else self._find_patterns(arguments):
                 if not connection.store.bucket_properties(state.key(pattern)[0]).serialised:
                     return []
-            return [state.key(name) for name in self._command.keys(arguments)[:_ROUTING_KEYS_MAX]]
+            names = self._command.keys(arguments)
+            if not names and self._command.script is not None:
+                return keys_for_undeclared(connection, self._command.script, arguments[1])
+            return [state.key(name) for name in names[:_ROUTING_KEYS_MAX]]
         except CallerError:
             return []
 

@@ -1,23 +1,31 @@
 """Counts the subscribers on other nodes for a script's PUBLISH, which cannot wait for a channel's directory.
 
 If this node has not cached a channel, the run goes on with 0, and is then discarded. The next run gets the counts of
-all such channels. There is no third run, because a script may make up new channel names each time.
+all such channels. There is no third run, because a script may make up new channel names each time. A leader keeps
+nothing between two runs, so its next run finds the counts in the node's cache (`leader.runner`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Hashable
 from functools import partial
+from typing import NamedTuple
 
 from quorate.base.steps import Wait
 from quorate.data.workspaces.workspace import Workspace
 from quorate.interface.notifications.channels import Channels, Counts, Subject, add_up
 
 
-class ScriptCounts:
-    """The counts on `members` for one run of a script. `name` tells the scripts of one transaction apart."""
+class CountsName(NamedTuple):
+    """Names a script's counts among the listings of its transaction."""
 
-    def __init__(self, channels: Channels, workspace: Workspace, name: Hashable, members: list[int] | None) -> None:
+    earlier_effects: int
+    """Tells the scripts of one transaction apart."""
+
+
+class ScriptCounts:
+    """The counts on `members` for one run of a script."""
+
+    def __init__(self, channels: Channels, workspace: Workspace, name: CountsName, members: list[int] | None) -> None:
         self._members = members
         self._channels = channels
         self._workspace = workspace

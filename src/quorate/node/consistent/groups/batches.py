@@ -55,9 +55,7 @@ class BatchRun:
         self._has_run = False
         self._replies_bytes = self._writing_programs = self._reading_programs = 0
         self.is_held = False
-        """True if all of the batch's programs come from one connection, and the first must wait for another
-        transaction.
-        """
+        """True if all of the batch's programs come from one connection, and the first must wait briefly."""
 
     def run(self, encoded: bytes) -> None:
         """Run the programs of an encoded batch. Raises `CallerError`. If `keys.cold` then lists any keys, the caller

@@ -8,6 +8,7 @@ from typing import Final
 import msgspec
 
 from quorate.base import limits, steps
+from quorate.base.keyspace import SCRIPT_ROUTING_KEY
 from quorate.dynamo.ring.view import BucketView
 from quorate.node.common.context import NodeContext
 from quorate.node.consistent.groups.service import Groups
@@ -84,6 +85,9 @@ class BatchPuts:
             group = self._only_groups[bucket] = groups.pop() if len(groups) == 1 else ()
         return group
 
+    def reaches_majority(self, group: Group) -> bool:
+        return 2 * sum([self._node.peers.usable(one) for one in group]) > len(group)
+
     def is_paused_for(self, keys: Sequence[KeyName]) -> bool:
         if not self._backup_pause.holds or not 1 < len(set(keys)) <= limits.ONE_ROUND_KEYS_MAX:
             return False
@@ -100,6 +104,8 @@ class BatchPuts:
     ) -> tuple[PutRequest, Callable[[], None]]:
         traffic = self._node.load.traffic
         for (bucket, key), writes in uses:
+            if key == SCRIPT_ROUTING_KEY:
+                continue
             traffic.countdown -= 1
             if traffic.countdown <= 0:
                 traffic.sample(bucket, key, writes)
