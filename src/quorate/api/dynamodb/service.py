@@ -8,6 +8,7 @@ from quorate.api.dynamodb import batches, items, queries, statements, streams, t
 from quorate.api.dynamodb.call import Call, Document, Operation
 from quorate.api.dynamodb.decoding import decode_large_request, decode_small_request
 from quorate.api.dynamodb.definitions import ADVICE_BY_OPERATION
+from quorate.base.admission.limit import ABANDONED
 from quorate.base.errors import Forbidden
 from quorate.base.failure import Failure
 from quorate.data.tables.errors import TableError
@@ -73,6 +74,8 @@ async def respond(call: Call, target: str, body: bytes) -> Reply:
     """Run the operation named `target`, and turn a failure of the store into a DynamoDB error."""
     outcome = await call.session.outcome(_decode_and_run(call, target, body))
     if isinstance(outcome, Failure):
+        if outcome.kind == "caller" and call.session.is_write_abandoned():
+            outcome = ABANDONED  # The client's retry may be waiting for this reply, and must be able to try again.
         status, kind = _ERRORS_BY_FAILURE_KIND.get(outcome.kind, (503, "ServiceUnavailable"))
         return error_reply(TableError(kind, outcome.message), status)
     return outcome

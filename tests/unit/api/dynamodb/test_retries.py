@@ -39,6 +39,7 @@ class Client:
             "ReturnValues": "UPDATED_NEW",
             **values(n=1),
         }
+        self.gave_up = lambda: False
         cluster.create()
 
     def send(self, invocation: str, attempt: int, key: str = "a", user: str = "", node: int = 1) -> list[service.Reply]:
@@ -49,7 +50,9 @@ class Client:
         body = json.dumps({"TableName": TABLE, "Key": item(pk=key), **self.update_parameters}).encode()
 
         def run(attempt: completions.Attempt | None) -> Operation[service.Reply]:
-            return service.respond(Call(Session(database), catalog, attempt=attempt), target, body)
+            session = Session(database)
+            session.gave_up = self.gave_up
+            return service.respond(Call(session, catalog, attempt=attempt), target, body)
 
         replies: list[service.Reply] = []
         steps.run(self.retries_by_node[node].run_once(user, headers, body, run), replies.append)
@@ -308,3 +311,15 @@ def test_a_table_can_be_created_without_a_retry_while_a_node_is_down(size, down)
     cluster.create()
     cluster.ask("PutItem", Item=item(pk="a"))
     assert cluster.items() == [item(pk="a")]
+
+
+def test_a_retry_gets_no_permanent_error_from_an_attempt_that_its_client_gave_up() -> None:
+    client = Client(TableCluster())
+    stores = [client.cluster.parts(node)[0].store for node in (1, 2, 3)]
+    client.gave_up = lambda: any(store.ports.counters.get("transaction_retries") for store in stores)
+    answers = []
+    for node in (1, 2, 3):
+        client.send(f"id{node}", 1, node=node)
+        answers.append(client.send(f"id{node}", 2, node=node))
+    client.cluster.until(lambda: all(answers))
+    assert {replies[0].status for replies in answers} == {200, 503}
