@@ -27,6 +27,8 @@ MESSAGE: Final = Cost(6)
 ROW_WRITE: Final = Cost(8, 0.01)
 ACCEPT: Final = Cost(60)
 CLOSE: Final = Cost(25)
+DROP: Final = Cost(15)
+"""Accepting and closing a connection whose client has left."""
 REDIS_READ: Final = Cost(8, 0.02)
 REDIS_WRITE: Final = Cost(10, 0.1)
 HTTP_READ: Final = Cost(25, 0.02)
@@ -37,15 +39,18 @@ class Meter:
     """Charges work to the node whose callback is running."""
 
     def __init__(self, cores: VirtualCores) -> None:
-        self._cores = cores
+        self.cores = cores
         self._slowdown = 1.0
 
     def slow_down(self, slowdown: float) -> None:
         self._slowdown = slowdown
-        self._cores.callback_us = slowdown * CALLBACK.fixed_us
+        self.cores.callback_us = slowdown * CALLBACK.fixed_us
 
     def spend(self, cost: Cost, size_bytes: int = 0) -> None:
-        self._cores.spend(self._slowdown * (cost.fixed_us + cost.per_byte_us * size_bytes))
+        self.cores.spend(self._slowdown * (cost.fixed_us + cost.per_byte_us * size_bytes))
+
+    def duration_ms(self, cost: Cost) -> float:
+        return self._slowdown * cost.fixed_us / 1000
 
     def watch(self, network: Network) -> None:
         network.on_frame = lambda size_bytes: self.spend(FRAME, size_bytes)

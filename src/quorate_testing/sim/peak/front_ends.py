@@ -67,7 +67,7 @@ class FrontEnds:
         rng = self._cluster.streams.stream("commands", number, machine.incarnations)
         redis.database.random = http.database.random = rng.random
         machine.front_ends += [redis, http]
-        host = Host(self._cluster.loop, process, event_loop, self._meter, self._backlog)
+        host = Host(self._meter.cores, process, event_loop, self._meter, self._backlog, redis.queue)
         ports: dict[Protocol, Port] = {
             "redis": Port(host, redis.connect, costs.REDIS_READ, costs.REDIS_WRITE),
             "http": Port(host, http, costs.HTTP_READ, costs.HTTP_WRITE),

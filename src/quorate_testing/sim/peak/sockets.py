@@ -2,7 +2,7 @@
 
 - The kernel completes a connection and buffers its input while the node is busy. Beyond the backlog, it drops the
   connection's first packet, and the client resends that after a second.
-- The event loop accepts one connection in each iteration.
+- The node accepts connections as `server.network.intake` does, with the production budget and backlog.
 - A client's close is read after its data, and not while reading is paused. The kernel knows of it earlier.
 - A closed client answers a reply with a reset.
 """
@@ -17,7 +17,12 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from quorate._platform import TrafficAges
-from quorate_testing.sim.base.loop import Callback, Process, VirtualLoop
+from quorate.api.client_presence import WAIT_MS
+from quorate.base.admission.accept_budget import PAUSE_MS, AcceptBudget
+from quorate.base.admission.backlog import Backlog
+from quorate.base.admission.fair_queue import FairQueue
+from quorate_testing.sim.base.loop import Callback, Process
+from quorate_testing.sim.machine.cores import VirtualCores
 from quorate_testing.sim.machine.event_loop import run_in
 from quorate_testing.sim.peak import costs
 
@@ -28,11 +33,12 @@ RESEND_MS: Final = 1_000
 class Host(NamedTuple):
     """What the ports of one process share."""
 
-    loop: VirtualLoop
+    loop: VirtualCores
     process: Process
     event_loop: asyncio.AbstractEventLoop
     meter: costs.Meter
     backlog: int
+    queue: FairQueue
 
     def run_soon(self, callback: Callback) -> None:
         self.process.call_soon(partial(run_in, self.event_loop, callback))
@@ -50,7 +56,10 @@ class Port:
         self.sockets: dict[Socket, None] = {}
         """Every connection that the node has not closed, including those that wait in the backlog."""
         self._make_protocol = make_protocol
-        self._backlog: deque[Socket] = deque()
+        self._unaccepted: deque[Socket] = deque()
+        self._backlog = Backlog(host.backlog, lambda length: None, host.process.call_later)
+        self._budget = AcceptBudget(host.queue, *self._read_clocks_ms())
+        self._is_accept_due = False
 
     def connect(self, on_data: Callable[[bytes], None], on_closed: Callback) -> Socket:
         socket = Socket(self, on_data, on_closed)
@@ -66,18 +75,50 @@ class Port:
     def _enter_backlog(self, socket: Socket) -> None:
         if socket.closed_by_client_us is not None:
             socket.release()
-        elif len(self._backlog) >= self.host.backlog:
+        elif len(self._unaccepted) > self._backlog.length:
             self.host.loop.after_ms(RESEND_MS, partial(self._enter_backlog, socket))
         else:
-            self._backlog.append(socket)
-            if len(self._backlog) == 1:
-                self.host.run_soon(self._accept)
+            socket.note_arrival()
+            self._unaccepted.append(socket)
+            if not self._is_accept_due:
+                self._accept_soon()
+
+    def _accept_soon(self) -> None:
+        self._is_accept_due = bool(self._unaccepted)
+        if self._is_accept_due:
+            self.host.run_soon(self._accept)
 
     def _accept(self) -> None:
-        self.host.meter.spend(costs.ACCEPT)
-        self._backlog.popleft().serve(self._make_protocol())
-        if self._backlog:
-            self.host.run_soon(self._accept)
+        budget = self._budget
+        budget.refill(*self._read_clocks_ms())
+        while self._unaccepted and budget.may_accept():
+            budget.spend(self._serve(self._unaccepted.popleft()))
+        if budget.is_used_up():
+            self.host.process.call_later(PAUSE_MS, self._accept_soon)
+        else:
+            self._accept_soon()
+
+    def _serve(self, socket: Socket) -> float:
+        """Serve a client, unless it has already given up on a busy node. Returns the cost in milliseconds."""
+        queue = self.host.queue
+        meter = self.host.meter
+        if queue.is_peak or queue.is_full():
+            ages = socket.traffic_ages()
+            if lateness := self._budget.lateness(ages.data_ms):
+                self._backlog.on_late_client(lateness)
+            if (waited_ms := ages.data_ms - ages.packet_ms) >= WAIT_MS:
+                meter.spend(costs.DROP)
+                socket.release()
+                queue.note_lost_wait(waited_ms)
+                return meter.duration_ms(costs.DROP)
+        meter.spend(costs.ACCEPT)
+        socket.serve(self._make_protocol())
+        return meter.duration_ms(costs.ACCEPT) + meter.duration_ms(costs.CLOSE)
+
+    def _read_clocks_ms(self) -> tuple[float, float]:
+        """Return the time, and the node's processor time."""
+        loop = self.host.loop
+        return loop.now_us / 1000, loop.used_us[self.host.process] / 1000
 
 
 class _Input(Enum):
@@ -130,6 +171,16 @@ class Socket(asyncio.Transport):
             self._is_reading = False  # The event loop no longer polls it, so only the next write fails.
 
     # The event loop's side.
+
+    def note_arrival(self) -> None:
+        """Record that the kernel has completed the connection, and received the data that was waiting for that."""
+        self._sent_us = self._received_us = self._host.loop.now_us
+
+    def traffic_ages(self) -> TrafficAges:
+        packet_us = self.closed_by_client_us or max(self._received_us, self._sent_us)
+        now_us = self._host.loop.now_us
+        sent_ms, data_ms, packet_ms = [(now_us - one) / 1000 for one in (self._sent_us, self._received_us, packet_us)]
+        return TrafficAges(sent_ms, data_ms, packet_ms, ONE_WAY_MS)
 
     def serve(self, protocol: Any) -> None:
         self._protocol = protocol
@@ -213,10 +264,5 @@ class Socket(asyncio.Transport):
         if name == "peer_closed":
             return self._is_closing or self._input is not _Input.OPEN
         if name == "traffic_ages":
-            packet_us = self.closed_by_client_us or max(self._received_us, self._sent_us)
-            now_us = self._host.loop.now_us
-            sent_ms, data_ms, packet_ms = [
-                (now_us - one) / 1000 for one in (self._sent_us, self._received_us, packet_us)
-            ]
-            return TrafficAges(sent_ms, data_ms, packet_ms, ONE_WAY_MS)
+            return self.traffic_ages()
         return ("127.0.0.1", 50_000) if name == "peername" else default
