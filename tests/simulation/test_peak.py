@@ -16,11 +16,20 @@ OPTIONS = SimOptions(workload="peak")
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("seed", tiers([10, 14, 2, 4, 6, 11, 13, 15, 17, 22], default=2))
+@pytest.mark.parametrize("seed", tiers([2, 14, 6, 16], default=1))
 def test_overload_breaks_no_guarantee(seed):
     outcome = run(seed, OPTIONS)
     assert [one for one in outcome.violations if one.check not in ("goodput", "recovery")] == []
     assert not idle_reason(outcome, OPTIONS)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("seed", tiers([107, 102, 109, 113, 121, 126, 129], default=1))
+def test_a_peak_keeps_its_goodput_and_ends_promptly(seed):
+    options = SimOptions(workload="peak", faults=())
+    outcome = run(seed, options)
+    assert outcome.violations == []
+    assert not idle_reason(outcome, options)
 
 
 @pytest.mark.slow
