@@ -213,6 +213,7 @@ def start(connection: RespConnection, command: Command, arguments: list[bytes]) 
                 return
         is_abandoned = connection.presence.has_given_up and "write" in command.flags
         handler = _refuse_abandoned if is_abandoned else command.handler
+        pipeline.started_on_keys += int(command.kind != NO_KEYS)
         handler(connection, arguments)
         if memory.reading_bytes > read_before:
             pipeline.pending[-1].hold(memory.reading_bytes - read_before)

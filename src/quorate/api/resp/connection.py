@@ -390,6 +390,7 @@ class RespConnection(Client):
         pipeline = self.pipeline
         load = self._turn.load()
         unanswered = len(pipeline.pending)
+        on_keys = pipeline.started_on_keys
         self.server.queue.begin_turn(self._turn.seat, admitted is not None, has_waited or unanswered > 0)
         try:
             if admitted is not None:
@@ -407,7 +408,7 @@ class RespConnection(Client):
         except ProtocolError as error:
             self.reply(replies.caller_error(error))
             self.flow.close_after_replies()
-        self._turn.count_started(load, len(pipeline.pending) - unanswered, self.flush_due)
+        self._turn.count_started(load, len(pipeline.pending) - unanswered, pipeline.started_on_keys - on_keys)
 
     def _run_commands(self) -> bool:
         """Run commands until a limit is reached or the input is used up. Returns True if the caller must call it

@@ -27,6 +27,7 @@ from __future__ import annotations
 
 from functools import partial
 from heapq import heapify, heappop, heappush
+from math import inf
 from typing import Final
 
 from quorate.base.admission.departures import Departures
@@ -35,6 +36,7 @@ from quorate.base.admission.seats import Resume, Seat, Share
 from quorate.base.admission.window import (
     EFFICIENT_WINDOW,
     WINDOW_INITIAL,
+    WINDOW_MIN,
     next_window,
     tolerated_delay_ms,
 )
@@ -60,6 +62,8 @@ _USAGE_DECAY_PER_TICK: Final = 0.9
 _STUCK_TICKS: Final = 10
 """A client that gets no reply for this long stops counting, or waiting for one locked key could block all others."""
 _OUTWAITED_FACTOR: Final = 1.25
+_LAST_MOMENTS_MS: Final = 1_000.0
+_RATE_WEIGHT_AT_PEAK: Final = 0.3
 
 
 def weight_of(size_bytes: int) -> int:
@@ -98,10 +102,13 @@ class FairQueue:
         self._was_busy = False
         self._ticked_ms = 0.0
         self._light_until_ms = 0.0
+        self._per_ms = 0.0
+        self._ended = 0
         self._turns = 0
         self._prompt_turns = 0
         self._slow_turns = 0
-        """Since the last tick: the turns that began, and those that ended within the tolerated delay, or after it."""
+        """Since the last tick: the requests that have ended, the turns that have begun, and the turns that have ended
+        within the tolerated delay, or after it."""
 
     # Connections.
 
@@ -138,11 +145,13 @@ class FairQueue:
             self._overtaking += in_flight - seat.in_flight
         else:
             self.in_flight += in_flight - seat.in_flight
-            if self.is_peak and (in_flight == 0) != (seat.in_flight == 0):
+            if self._is_ticking and (in_flight == 0) != (seat.in_flight == 0):
                 self._time_turn(seat)
+        if in_flight < seat.in_flight:
+            self._ended += seat.in_flight - in_flight
         seat.in_flight = in_flight
         seat.counted_at_tick = self._ticks
-        if self.in_flight > EFFICIENT_WINDOW:
+        if self.in_flight > WINDOW_MIN:
             self.note_busy()
 
     def count_started(self, seat: Seat, started: int, in_flight: int) -> None:
@@ -219,9 +228,11 @@ class FairQueue:
         while self._heap and self.in_flight < self.window:
             share = heappop(self._heap)[2]
             share.is_in_heap = False
+            seat = next(reversed(share.waiting) if share.is_crowd else iter(share.waiting), None)
+            if seat is None or (share.is_crowd and self._is_about_to_leave(seat)):
+                continue  # The share queues again with its next client.
             try:
-                if share.waiting:
-                    self._end_wait(next(reversed(share.waiting) if share.is_crowd else iter(share.waiting)), True)
+                self._end_wait(seat, True)
             finally:
                 self._enqueue(share)
 
@@ -238,11 +249,12 @@ class FairQueue:
         if not self._is_ticking:
             self._is_ticking = True
             self._ticked_ms = self._clock.monotonic_ms()
-            self._turns = 0
+            self._turns = self._ended = 0
             self._scheduler.call_later(_TICK_MS, self._tick)
             for seat in self._seats:
                 seat.share.started = seat.in_flight
                 seat.share.earlier_usage = 0.0
+                seat.began_ms = self._ticked_ms
 
     def _end_wait(self, seat: Seat, is_admitted: bool) -> None:
         resume = seat.share.waiting[seat]
@@ -286,6 +298,11 @@ class FairQueue:
         if not share.seat_count:
             self._shares.pop((share.user, share.is_crowd), None)
 
+    def _is_about_to_leave(self, seat: Seat) -> bool:
+        patience_ms = self.departures.patience_ms
+        left_ms = patience_ms - (self._clock.monotonic_ms() - seat.waiting_since_ms)
+        return left_ms < min(patience_ms / 2, _LAST_MOMENTS_MS)
+
     def _belongs_to_crowd(self, seat: Seat, waited_ms: float) -> bool:
         """Decide during a peak whether a client that has waited for `waited_ms` is likely to give up."""
         patience_ms = self.departures.patience_ms
@@ -298,7 +315,7 @@ class FairQueue:
     # The periodic work of a busy node.
 
     def _tick(self) -> None:
-        if not (self._was_busy or self.is_peak or self._heap or self.in_flight > EFFICIENT_WINDOW):
+        if not (self._was_busy or self.is_peak or self._heap or self.in_flight > WINDOW_MIN):
             self._is_ticking = False
             self._heaviest_usage = 0.0
             self.window = WINDOW_INITIAL
@@ -309,9 +326,10 @@ class FairQueue:
         self._ticks += 1
         now_ms = self._clock.monotonic_ms()
         self.is_peak = self.departures.tick(now_ms, self._turns)
-        self._resize_window(now_ms, self._decay_usage(now_ms))
+        self._decay_usage(now_ms)
+        self._resize_window(now_ms)
         self._ticked_ms = now_ms
-        self._turns = self._prompt_turns = self._slow_turns = 0
+        self._ended = self._turns = self._prompt_turns = self._slow_turns = 0
         for seat in list(self._seats):
             self._review(seat, now_ms)
         for _, _, share in self._heap:
@@ -331,13 +349,10 @@ class FairQueue:
         elif (self.is_peak and self._belongs_to_crowd(seat, waited_ms)) != seat.share.is_crowd:
             self._move(seat, seat.share.user, not seat.share.is_crowd)
 
-    def _decay_usage(self, now_ms: float) -> int:
-        """Let each share's usage decay, and return the number of requests that were started since the last tick."""
-        started = 0
+    def _decay_usage(self, now_ms: float) -> None:
         usages: list[float] = []
         for share in dict.fromkeys([seat.share for seat in self._seats]):
             if share.started:
-                started += share.started
                 usages.append(share.usage())
             share.earlier_usage = share.usage() * _USAGE_DECAY_PER_TICK
             share.started = 0
@@ -347,19 +362,22 @@ class FairQueue:
         crowd = self._shares.get(("", True))
         if crowd is not None:  # It stands for many users, so it gets as much as all others together.
             crowd.weight = max(1, len(usages) - 1)
-        return started
 
-    def _resize_window(self, now_ms: float, started: int) -> None:
-        per_ms = started / max(_TICK_MS, now_ms - self._ticked_ms)
+    def _resize_window(self, now_ms: float) -> None:
+        per_ms = self._ended / max(_TICK_MS, now_ms - self._ticked_ms)
+        # A small window of costly requests starts them in bursts, so one tick says little about the rate.
+        self._per_ms += (_RATE_WEIGHT_AT_PEAK if self.is_peak else 1.0) * (per_ms - self._per_ms)
         has_light_share = now_ms < self._light_until_ms
-        window = next_window(self.window, per_ms, self._timeout_ms(), self._capacity.network_ms(), has_light_share)
+        window = next_window(
+            self.window, self._per_ms, self._timeout_ms(), self._capacity.network_ms(), has_light_share
+        )
         if self._prompt_turns > self._slow_turns:  # A fault delays only some requests. A smaller window would not help.
-            window = max(window, self.window)
+            window = max(window, self.window if self.is_peak else min(self.window, EFFICIENT_WINDOW))
         # Leave a quarter of the node's limit to peers.
         self.window = min(window, self._capacity.limit() * 3 // 4 + 1)
 
     def _timeout_ms(self) -> float:
-        return self.departures.typical_wait_ms if self.is_peak else COMMAND_WAIT_MS_MAX
+        return self.departures.typical_wait_ms if self.is_peak else inf
 
     def _time_turn(self, seat: Seat) -> None:
         now_ms = self._clock.monotonic_ms()

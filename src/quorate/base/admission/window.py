@@ -7,13 +7,14 @@ It is not always that small, because slow disks need many requests in flight.
 
 from __future__ import annotations
 
+from math import inf
 from typing import Final
 
 WINDOW_INITIAL: Final = 256
 EFFICIENT_WINDOW: Final = 128
 """A smaller window makes poor batches. It is used only if this one would hold more than the tolerated delay."""
-_WINDOW_MIN: Final = 32
-_WINDOW_MIN_FOR_SHORT_TIMEOUTS: Final = 8
+WINDOW_MIN: Final = 32
+_WINDOW_MIN_AT_PEAK: Final = 8
 _WORK_MS: Final = 100.0
 _WORK_BESIDE_LIGHT_SHARE_MS: Final = 10.0
 _WORK_PART_OF_TIMEOUT: Final = 0.25
@@ -27,8 +28,8 @@ def tolerated_delay_ms(timeout_ms: float) -> float:
 
 
 def next_window(window: int, per_ms: float, timeout_ms: float, network_ms: float, has_light_share: bool) -> int:
-    """Move `window` halfway to the size that suits a rate of `per_ms`, and clients that give up after `timeout_ms`."""
+    """Move `window` halfway to the size that suits a rate of `per_ms`. `timeout_ms` is infinite outside a peak."""
     work_ms = min(_WORK_PART_OF_TIMEOUT * timeout_ms, _WORK_BESIDE_LIGHT_SHARE_MS if has_light_share else _WORK_MS)
-    delay_ms = tolerated_delay_ms(timeout_ms)
-    wanted = max(min(float(EFFICIENT_WINDOW), per_ms * delay_ms), per_ms * (work_ms + network_ms))
-    return max(_WINDOW_MIN_FOR_SHORT_TIMEOUTS if delay_ms < DELAY_MS_MAX else _WINDOW_MIN, int(window + wanted) // 2)
+    efficient = min(float(EFFICIENT_WINDOW), per_ms * tolerated_delay_ms(timeout_ms))
+    wanted = max(efficient, per_ms * (work_ms + network_ms))
+    return max(WINDOW_MIN if timeout_ms == inf else _WINDOW_MIN_AT_PEAK, int(window + wanted + 1) // 2)

@@ -68,7 +68,7 @@ def load_is_taken_for_silence(patches: Patches) -> None:
 
 @mutant("Followers forward without limit to a slow leader.", (Check.AVAILABILITY,), unseen_because=WHY_UNDETECTED)
 def followers_shed_no_load(patches: Patches) -> None:
-    patches.replace(FairQueue, "_resize_window", lambda self, now_ms, started: None)
+    patches.replace(FairQueue, "_resize_window", lambda self, now_ms: None)
 
 
 @mutant("A voter that keeps stalling takes the lead.", (Check.AVAILABILITY,), unseen_because=WHY_UNDETECTED)

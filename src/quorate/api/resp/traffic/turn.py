@@ -31,9 +31,10 @@ class Turn:
     def recount(self) -> None:
         self._queue.count(self.seat, self.load())
 
-    def count_started(self, earlier_load: int, commands: int, has_replies: bool) -> None:
-        """Count the `commands` that have just started. Those that have ended too count until their replies leave."""
-        load = max(self.load(), commands) if has_replies else self.load()
+    def count_started(self, earlier_load: int, commands: int, on_keys: int) -> None:
+        """Count the `commands` that have just arrived. `on_keys` of them have started on keys, and count at least until
+        their replies leave, even if they have already ended."""
+        load = self.load() if self._pipeline.blocked else max(self.load(), on_keys)
         if load > earlier_load:
             self._queue.count_started(self.seat, max(load - earlier_load, commands), load)
 

@@ -29,6 +29,7 @@ BACKOFF_MS: Final = 500.0
 BACKOFF_FACTOR_MAX: Final = 16
 CHURN_BACKOFF_FACTOR: Final = 4
 BUSY_IN_FLIGHT_MIN: Final = 16
+SILENCE_AT_PEAK_MS: Final = 1_000.0
 SILENCE_LATENCY_FACTOR: Final = 4
 BACKOFF_RESET_MS: Final = 120_000.0
 """A voter's backoff is reset once this long has passed since it last lost the lead."""
@@ -49,6 +50,8 @@ class Election:
         self._backoff_factor = 1
         self._last_stable_entry = 0
         self._last_progress_ms = float("-inf")
+        self._silence_ms_min = LEADER_SILENCE_MS
+        """Set with each message of the leader, because its silence makes clients give up too."""
 
     def on_new_leader(self) -> None:
         self._last_prompt_message_ms = self._last_progress_ms = self._ports.clock.monotonic_ms()
@@ -57,6 +60,7 @@ class Election:
         """Note a message from the leader. New entries alone do not count as progress, because a leader that receives no
         acknowledgements still sends them."""
         now_ms = self._ports.clock.monotonic_ms()
+        self._silence_ms_min = SILENCE_AT_PEAK_MS if self._load.queue.is_peak else LEADER_SILENCE_MS
         if age_ms < LEADER_SILENCE_MS or age_ms < self._silence_ms():
             self._last_prompt_message_ms = now_ms
         if message.stable != self._last_stable_entry or message.early_replies or not self._tail.entries:
@@ -65,11 +69,12 @@ class Election:
     def _silence_ms(self) -> float:
         """How long the leader may be silent before it counts as stopped. Under load, the limit grows with the time that
         the leader's replies take."""
-        if self._load.in_flight < BUSY_IN_FLIGHT_MIN:
-            return LEADER_SILENCE_MS
+        least_ms = self._silence_ms_min if self._load.queue.is_peak else LEADER_SILENCE_MS
+        if self._load.in_flight < BUSY_IN_FLIGHT_MIN and not self._load.queue.is_full():
+            return least_ms
         detector, leader = self._peers.detector, self._tail.promised.proposer
         usual_ms = detector.latency_ms(leader) - self._peers.patience_ms((leader,))
-        return min(max(LEADER_SILENCE_MS, SILENCE_LATENCY_FACTOR * usual_ms), float(PEER_SILENCE_TIMEOUT_MS))
+        return min(max(least_ms, SILENCE_LATENCY_FACTOR * usual_ms), float(PEER_SILENCE_TIMEOUT_MS))
 
     def is_leader_stuck(self) -> bool:
         """True if the group's log has made no progress for too long, even if the leader still sends messages."""
