@@ -17,8 +17,8 @@ gets a second share, its *crowd*, in which the newest goes first. A third of the
 leave without having cost any work. This is the adaptive LIFO of Maurer, "Fail at Scale" (2015).
 
 A connection joins the crowd if it is new, or has waited for half of the timeout. It leaves the crowd once it has
-outwaited those that give up. So a job queue that never times out waits for one timeout at most, and then has its own
-share again.
+outwaited those that give up. So a job queue that never times out waits once for a little over one timeout, and then has
+its own share again.
 
 A request with a deadline needs no such guess. It waits until half of its time is over, and is then refused.
 """

@@ -119,3 +119,120 @@ def test_stuck_commands_do_not_block_the_others_for_long(busy, monkeypatch):
     for _ in range(12):
         client.pass_time(100)
     assert client.replies() == [b"OK"]
+
+
+def wait_for(busy, milliseconds):
+    """Let time pass in ticks, while the window stays full."""
+    for _ in range(milliseconds // 100):
+        busy.server.queue.count(busy.connection._turn.seat, 10_000)
+        busy.pass_time(100)
+    busy.server.queue.window = 2
+
+
+def begin_peak(busy):
+    """Three clients give up after a second."""
+    crowd = [connect(busy, "GET gone") for _ in range(3)]
+    wait_for(busy, 1_000)
+    for client in crowd:
+        client.close_its_side()
+    wait_for(busy, 100)
+    assert busy.server.queue.is_peak
+
+
+@pytest.mark.parametrize("commands", [["GET k"], ["MGET a b", "GET k"], ["MULTI", "INCR k", "EXEC"]])
+def test_a_client_that_gives_up_in_the_queue_costs_no_work_and_no_connection(busy, commands):
+    client = connect(busy, *commands)
+    busy.clock.monotonic += 100
+    client.close_its_side()
+    assert client.transport.closed and len(busy.server.connections) == 1
+    assert finish(busy) == []
+    assert busy.server.queue.departures.total == 1
+
+
+def test_one_client_that_gives_up_begins_no_peak(busy):
+    connect(busy, "GET gone").time_out()
+    wait_for(busy, 200)
+    assert not busy.server.queue.is_peak
+
+
+@pytest.mark.parametrize("user", ["", "shop"])
+def test_the_newest_goes_first_while_clients_give_up(busy, user):
+    begin_peak(busy)
+    connect(busy, "GET first", "GET second", user=user)  # This one may overtake.
+    for name in "xyz":
+        connect(busy, f"GET {name}", user=user)
+    assert [key for key in finish(busy) if len(key) == 1] == [b"z", b"y", b"x"]
+
+
+def test_a_client_that_is_about_to_give_up_starts_only_once_it_has_outwaited_the_others(busy):
+    begin_peak(busy)
+    client = connect(busy, "GET k")
+    wait_for(busy, 600)
+    assert finish(busy) == []
+    for _ in range(7):
+        busy.pass_time(100)
+    assert finish(busy) == [b"k"] and client.replies() == [None]
+
+
+def test_a_patient_client_goes_before_the_crowd_from_then_on(busy):
+    begin_peak(busy)
+    patient = connect(busy, "GET patient")
+    wait_for(busy, 1_300)
+    finish(busy)
+    busy.send("GET a", "GET b")
+    patient.send("GET again")
+    for _ in range(20):
+        connect(busy, "GET crowd")
+    assert finish(busy).index(b"again") < 8
+
+
+def test_a_pipeline_that_has_begun_finishes_at_a_peak(busy):
+    begin_peak(busy)
+    connect(busy, "GET other")
+    connect(busy, *[f"GET {number}" for number in range(200)])
+    assert finish(busy)[-1] == b"other"
+
+
+def test_the_oldest_goes_first_again_after_the_peak(busy):
+    begin_peak(busy)
+    wait_for(busy, 4_000)
+    assert not busy.server.queue.is_peak
+    for name in "xyz":
+        connect(busy, f"GET {name}", user="shop")
+    assert finish(busy) == [b"x", b"y", b"z"]
+
+
+def test_a_command_with_a_deadline_waits_with_the_time_that_is_left(busy):
+    connect(busy, "KV.GET k TIMEOUT 1000")
+    busy.clock.monotonic += 300
+    assert finish(busy) == [b"k"]
+    assert busy.store.requests[-1].timeout_ms == 700
+
+
+def test_commands_that_have_used_half_of_their_time_are_refused_but_not_those_behind_them(busy):
+    sent_ms = 5_000
+    client = connect(busy, *[f"KV.GET {key} TIMEOUT {limit}@{sent_ms}" for key, limit in ("a9", "b9", ("c", 900))])
+    client.pass_time(7)
+    assert finish(busy) == [b"c"]
+    assert [str(reply).split()[0] for reply in client.replies()[:2]] == ["OVERLOADED"] * 2
+
+
+def test_large_values_wait_their_turn():
+    first = Session()
+    first.store.mode = "held"
+    clients = [connect(first, ["SET", f"k{number}", bytes(1_000_000)]) for number in range(20)]
+    assert 2 <= len(first.store.requests) <= 9
+    finish(first)
+    assert [client.replies() for client in clients] == [[b"OK"]] * 20
+
+
+def test_commands_that_end_at_once_fill_the_window_until_their_replies_leave():
+    first = Session()
+    first.server.queue.window = 2
+    clients = [Session(server=first.server) for _ in range(5)]
+    for client in clients:
+        client.send("GET k")
+    assert len(first.store.requests) == 2
+    first.scheduler.run()
+    assert [client.replies() for client in clients] == [[None]] * 5
+    assert first.server.queue.in_flight == 0
