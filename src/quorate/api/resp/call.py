@@ -308,10 +308,20 @@ async def execute(call: Call, command: Command, arguments: list[bytes]) -> bytes
 
 def execute_at_leader(call: Call, command: Command, arguments: list[bytes]) -> bytes:
     """Like `execute`, where no command waits. The caller has checked the rights."""
-    assert command.run is not None and isinstance(call.workspace, LeaderWorkspace)
     call.command = arguments
     started_ms = call.database.clock.monotonic_ms()
-    return _counted_reply(call, command, call.workspace.outcome(command.run, call, arguments), started_ms)
+    return _counted_reply(call, command, outcome_at_leader(call, command, arguments), started_ms)
+
+
+def outcome_at_leader(call: Call, command: Command, arguments: list[bytes]) -> bytes | Failure:
+    """Run a data command on the leader's open keys. As in Redis, each key of a read counts as a hit or a miss."""
+    workspace = call.workspace
+    assert command.run is not None and isinstance(workspace, LeaderWorkspace)
+    result = workspace.outcome(command.run, call, arguments)
+    if command.reads_keys and isinstance(result, bytes):
+        for name in command.keys(arguments):
+            workspace.count_read(call.key(name))
+    return result
 
 
 def _counted_reply(call: Call, command: Command, result: bytes | Failure, started_ms: float) -> bytes:

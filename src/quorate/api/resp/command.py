@@ -85,6 +85,7 @@ class Command:
         self.sources = traits.get("sources", _NO_ARGUMENTS)
         self.script = traits.get("script")
         self.writes_keys = first_key > 0 and "write" in flags and self.script is None
+        self.reads_keys = first_key > 0 and "readonly" in flags and self.script is None
         order: tuple[int, slice] = traits.get("order", (_ordering_kind_of(flags), _NO_ARGUMENTS))
         self.kind = order[0]
         self.members = order[1]

@@ -114,6 +114,9 @@ class LeaderWorkspace(Workspace):
     def get_all(self, keys: Sequence[Key]) -> list[GetResult] | Failure:
         return self._keys.get_all(keys)
 
+    def count_read(self, key: Key) -> None:
+        self._keys.count_read(key)
+
     def open_value(self, key: Key) -> OpenValue | None:
         return self._keys.open_value(key)
 

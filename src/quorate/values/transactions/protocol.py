@@ -203,6 +203,9 @@ class LeaderKeys(Protocol):
     def get_all(self, names: Sequence[KeyName]) -> list[GetResult] | Failure:
         """Read up to `ISOLATED_KEYS_MAX` keys. For keys that are not written, this is cheaper than `get`."""
 
+    def count_read(self, name: KeyName) -> None:
+        """Count a key that a read command has just used as a hit or a miss."""
+
     def key_count(self) -> int:
         """Return an upper bound on the number of keys that the running program has used."""
 

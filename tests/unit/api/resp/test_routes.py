@@ -100,3 +100,26 @@ def test_functions_of_several_libraries_keep_their_order_and_never_run_replaced_
         assert len(puts_sent(client, "MULTI", *calls, "EXEC")) == 1
     first, missing, last = client.pipeline("INCR count", "FCALL missing 1 count", "INCR count")
     assert (first, last) == (1, 2) and isinstance(missing, ReplyError)
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [
+        ["GET s", "GET none", "GET none"],
+        ["MGET s none other"],
+        ["HGET h absent", "LLEN none", "TTL none", "HSET h f 2"],
+        ["MULTI", "GET to", "SET to 1", "EXISTS to none", "EXEC"],
+        [("EVAL", "redis.call('GET', 'none') redis.call('ZCARD', 'none') return redis.call('ZCARD', 'z')", 1, "z")],
+    ],
+)
+def test_each_key_that_a_program_reads_counts_as_a_hit_or_a_miss(client, commands):
+    def counts():
+        gets = [node.load.measures.gets for node in client.cluster.nodes.values()]
+        return [sum(one[outcome] for one in gets) for outcome in ("ok", "not_found")]
+
+    client.pipeline(*commands)
+    client.cluster.world.run(1_100)
+    client.pipeline(*SET_UP, "DEL other")
+    before = counts()
+    client.pipeline(*commands)
+    assert [after - earlier for after, earlier in zip(counts(), before, strict=True)] == [1, 2]

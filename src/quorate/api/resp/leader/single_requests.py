@@ -78,7 +78,9 @@ def run_request(program: bytes, keys: LeaderKeys) -> bytes | None:
     """Apply a get or put at the leader. Returns the encoded result, or None to decline. Raises
     `msgspec.DecodeError`."""
     if program.startswith(GET_MARKER):
-        found = keys.get(_decode_key(program[1:]))
+        key: Key = _decode_key(program[1:])
+        found = keys.get(key)
+        keys.count_read(key)
         return _encode(found.siblings) if isinstance(found, GetResult) and found.collection is None else None
     request: PutRequest = _decode_put(program[1:])
     result = keys.put(request)

@@ -53,7 +53,7 @@ class BatchRun:
         self._ends_ms = clock.monotonic_ms() + _BATCH_MS_MAX
         self._outcomes: list[Outcome] = []
         self._has_run = False
-        self._replies_bytes = self._writing_programs = self._reading_programs = 0
+        self._replies_bytes = self._puts = self._hits = self._misses = 0
         self.is_held = False
         """True if all of the batch's programs come from one connection, and the first must wait briefly."""
 
@@ -107,10 +107,11 @@ class BatchRun:
         if self._replies_bytes + len(reply) > (BATCH_REPLIES_BYTES_MAX if is_stored else read_bytes_max):
             keys.postpone()
             return None
+        self._puts += bool(changed) or not keys.hits + keys.misses
+        self._hits += keys.hits
+        self._misses += keys.misses
         keys.keep_program(changed)
         self._has_run = True
-        self._writing_programs += bool(changed)
-        self._reading_programs += not changed
         self._replies_bytes += len(reply)
         return reply
 
@@ -141,8 +142,9 @@ class BatchRun:
     def count(self, load: Load, writes: list[KeyWrite]) -> None:
         """Count the programs in the request metrics, and pass the keys that may have grown to the large-key report. The
         batch has already been counted as one put."""
-        load.measures.puts["ok"] += max(0, self._writing_programs - 1)
-        load.measures.gets["ok"] += self._reading_programs
+        load.measures.puts["ok"] += max(0, self._puts - 1)
+        load.measures.gets["ok"] += self._hits
+        load.measures.gets["not_found"] += self._misses
         for write in writes[1:]:
             record = write.value.record
             if write.body and record is not None and (record.elements or len(write.body) >= LARGE_PUT_BYTES):

@@ -17,6 +17,7 @@ from quorate.base.errors import StorageError
 from quorate.base.keyspace import key_hash, storage_key
 from quorate.base.limits import MIB
 from quorate.dynamo.gossip.answers import answer, serve_questions
+from quorate.dynamo.quorum.request_outcomes import outcome_of
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.waits import concurrently
@@ -60,7 +61,8 @@ class BulkReads:
         if view.version != version:
             return {}
         found = {name: result for name, key in keys.items() if (result := self._result(key, copies[key])) is not None}
-        node.load.measures.gets["ok"] += len(found)
+        for result in found.values():
+            node.load.measures.gets[outcome_of(result)] += 1
         return found
 
     def _key_and_majority(self, name: KeyName, rotation: int) -> tuple[bytes, list[int]]:
