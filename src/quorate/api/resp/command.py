@@ -74,10 +74,10 @@ class Command:
         self.group = group
         self.lists = lists or not first_key or "find_patterns" in traits
         """True if the command may read keys that it does not name, so it must run alone on its connection."""
-        self.on_one_key = last_key == 1 and not self.lists and "find_keys" not in traits
+        self.on_one_key = last_key == 1 and not (self.lists or count_at) and "find_keys" not in traits
         self.count_at = count_at
         """The position of a `numkeys` argument, as in SINTERCARD, or 0. That argument gives the number of keys that
-        follow it. A destination key may precede it."""
+        follow it, `key_step` apart. A destination key may precede it."""
         self.traits = traits
         """The rest of the declaration. The traits that most requests need are also attributes, which are faster."""
         self.find_keys = traits.get("find_keys")
@@ -131,8 +131,9 @@ class Command:
         if at:
             count = arguments[at]
             # Accept every count that the handler accepts. Otherwise some keys would bypass the permission check.
-            end = at + 1 + (int(count) if count.isdigit() and len(count) <= INTEGER_DIGITS_MAX else 0)
-            return arguments[self.first_key : at] + arguments[at + 1 : end]
+            key_count = int(count) if count.isdigit() and len(count) <= INTEGER_DIGITS_MAX else 0
+            end = at + 1 + key_count * self.key_step
+            return arguments[self.first_key : at] + arguments[at + 1 : end : self.key_step]
         last = self.last_key if self.last_key > 0 else len(arguments) + self.last_key
         return arguments[self.first_key : last + 1 : self.key_step]
 

@@ -30,6 +30,7 @@ from quorate.api.resp.commands import (
     transactions,
 )
 from quorate.api.resp.commands.discovery import cluster, sentinel
+from quorate.api.resp.commands.refused import REASONS_BY_COMMAND
 from quorate.api.resp.commands.reports import info
 from quorate.api.resp.leader.routes import routed
 from quorate.api.resp.traffic.pipeline import SETS
@@ -76,6 +77,7 @@ ALL_COMMANDS = {
     **connection.HTTP_TRAP_COMMANDS,
 }
 """All commands, by name in upper case."""
+assert ALL_COMMANDS.keys().isdisjoint(REASONS_BY_COMMAND), "remove a command that is implemented from refused.py"
 COMMANDS_BEFORE_AUTHENTICATION = {
     **_build_command_table(connection.BEFORE_AUTHENTICATION),
     **connection.HTTP_TRAP_COMMANDS,

@@ -340,7 +340,7 @@ def _store_command(name: str, operator: Operator, summary: str) -> Command:
         summary,
         WRITE,
         _GROUP,
-        (1, 3, 2),
+        (1, 1, 1),
         count_at=2,
         sources=slice(1, None),
         events=stores("z", name.encode()),
