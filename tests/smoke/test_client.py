@@ -6,12 +6,13 @@ import asyncio
 import operator
 from collections.abc import Iterator
 from datetime import timedelta
+from functools import partial
 
 import pytest
 
 import quorate
 import quorate.aio
-from quorate.base.errors import CallerError, SiblingsError
+from quorate.base.errors import CallerError, SiblingsError, WrongType
 from tests.support.processes.cluster import PATIENT_TIMEOUT_MS, Cluster
 from tests.support.processes.settled import eventually
 
@@ -125,3 +126,12 @@ def test_a_ttl_can_be_a_timedelta(db: quorate.Client) -> None:
     assert bucket.configure(ttl=timedelta(milliseconds=1))["ttl"] == 1, "0 would mean that values never expire"
     with pytest.raises(CallerError, match="ttl"):
         bucket.put("k", 1, ttl=timedelta(milliseconds=-1))
+
+
+def test_a_whole_number_can_be_added_to_a_fraction(db: quorate.Client) -> None:
+    bucket = db.bucket("takings")
+    for add in (bucket.counter("total").increment, partial(bucket.map("by-day").increment, "monday")):
+        assert [add(19.5), add(5), add(), add(0.5), add(-1)] == [19.5, 24.5, 25.5, 26, 25]
+    bucket.map("by-day").put("note", "closed")
+    with pytest.raises(WrongType, match="not a number"):
+        bucket.map("by-day").increment("note")

@@ -58,3 +58,9 @@ def test_a_value_of_the_maximum_size_can_be_sent_through_every_node(shared_clust
     for number in (1, 2, 3):
         assert retry_until_answered(partial(decided, number, "GET")).body == value
     assert send_http_request(shared_cluster, 1, "PUT", path, value + b"x").status == 413
+
+
+@pytest.mark.parametrize("path", ["/v1/buckets/takings/keys/total", "/v1/buckets/takings/keys/by-day/cells/monday"])
+def test_a_whole_number_can_be_added_to_a_fraction(shared_cluster: Cluster, path: str) -> None:
+    sums = [send_http_request(shared_cluster, 1, "POST", path, amount).body for amount in (b"19.5", b"5", b"0.5", b"1")]
+    assert sums == [b"19.5", b"24.5", b"25", b"26"]

@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, ItemsView, Mapping
 from functools import partial
-from math import inf, isnan
+from math import inf, isfinite, isnan
 from types import NoneType
 from typing import Any, Final, TypeVar
 
@@ -24,6 +24,8 @@ from quorate.client.wire.protocol import Command, Safety, encode
 T = TypeVar("T")
 Number = int | float
 
+_EXACT_FLOAT_MAX: Final = 2**53
+_NOT_A_NUMBER: Final = "the stored value is not a number; use another key or field, or delete it"
 _NAME_AND_READER_BY_TYPE: Final = {
     "string": ("a plain value", "bucket.get"),
     "hash": ("a map", "bucket.map"),
@@ -86,11 +88,21 @@ class _TypedKey:
         )
 
     async def _increment(self, verb: str, *field: bytes, amount: Number) -> Number:
-        """Run INCRBY or HINCRBY, or its form for floats."""
+        """Run INCRBY or HINCRBY, or its form for floats if the amount or the stored number has a fraction."""
         if isinstance(_check_amount(amount), int):
-            return await self._run_command(self._build_command(verb, *field, b"%d" % amount, safety=Safety.ONCE), int)
+            command = self._build_command(verb, *field, b"%d" % amount, safety=Safety.ONCE)
+            try:
+                return await self._run_command(command, int)
+            except CallerError as error:
+                if "value is not an integer" not in str(error) or abs(amount) >= _EXACT_FLOAT_MAX:
+                    raise
         command = self._build_command(f"{verb}FLOAT", *field, _encode_number(amount), expects=bytes, safety=Safety.ONCE)
-        return await self._run_command(command, _parse_number)
+        try:
+            return await self._run_command(command, _parse_number)
+        except CallerError as error:
+            if not str(error).endswith(("not a valid float", "not a float")):
+                raise
+        raise WrongType(f"key {self._key!r}: {_NOT_A_NUMBER}")
 
     async def _wrong_type_error(self, timeout_ms: float | None) -> WrongType:
         """Return the error for a key of another type, which names that type if it can be read."""
@@ -123,9 +135,7 @@ class Counter(_TypedKey):
 
     async def get(self) -> Number:
         """Return the counter's value, or 0 if it does not exist."""
-        return await self._run_command(
-            self._build_command("GET", expects=bytes, also=NoneType), lambda reply: _parse_number(reply or b"0")
-        )
+        return await self._run_command(self._build_command("GET", expects=bytes, also=NoneType), _value_of_counter)
 
     async def increment(self, amount: Number = 1) -> Number:
         """Add `amount`, which may be negative, and return the new value."""
@@ -327,6 +337,16 @@ def _check_amount(amount: Number) -> Number:
 
 def _encode_number(number: Number) -> bytes:
     return repr(_check_amount(number)).encode()
+
+
+def _value_of_counter(reply: bytes | None) -> Number:
+    try:
+        number = 0 if reply is None else _parse_number(reply)
+    except ValueError:
+        raise WrongType(_NOT_A_NUMBER) from None
+    if isinstance(number, float) and not isfinite(number):
+        raise WrongType(_NOT_A_NUMBER)
+    return number
 
 
 def _parse_number(reply: bytes) -> Number:

@@ -176,7 +176,9 @@ async def compare_with_clients(node: Node, redis_socket: socket.socket, random: 
                 # A new connection for each round: the jump of the node's clock would make the commands seem late.
                 async with aio.connect(f"127.0.0.1:{redis_socket.getsockname()[1]}") as python:
                     for words in commands:
-                        node.redis.call(*in_bucket("alone", [words])[0])
+                        name, *arguments = in_bucket("alone", [words])[0]
+                        # Python and HTTP have one increment for any number, and Redis has another for fractions.
+                        node.redis.call("INCRBYFLOAT" if name == "INCRBY" else name, *arguments)
                         await run_in_python_client(python.bucket("python"), words)
                         if words[0] in ("EXPIRE", "PERSIST"):  # HTTP changes a TTL only together with a write.
                             node.redis.call(*in_bucket("http", [words])[0])

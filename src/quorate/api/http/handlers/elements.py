@@ -8,6 +8,7 @@ a request that got no answer.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from aiohttp import web
@@ -88,8 +89,8 @@ async def add_to_element(call: Call) -> web.StreamResponse:
     key, member, amount = call.key, call.path["cell"], await _read_increment(call)
     total: ElementValue
     if kind == HASH:
-        total = await _write_with_ttl(
-            call, lambda session, expiry_ms: hashes.add(session, key, member, amount, expiry_ms)
+        total = await _add_to_any_number(
+            call, amount, lambda amount, session, expiry_ms: hashes.add(session, key, member, amount, expiry_ms)
         )
     else:
         total = await _write_with_ttl(
@@ -100,8 +101,22 @@ async def add_to_element(call: Call) -> web.StreamResponse:
 
 async def add_to_value(call: Call) -> web.StreamResponse:
     amount = await _read_increment(call)
-    total = await _write_with_ttl(call, lambda session, expiry_ms: counters.add(session, call.key, amount, expiry_ms))
+    total = await _add_to_any_number(
+        call, amount, lambda amount, session, expiry_ms: counters.add(session, call.key, amount, expiry_ms)
+    )
     return await _send_element_value(call, total)
+
+
+async def _add_to_any_number(
+    call: Call, amount: float, add: Callable[[float, Session, int], Operation[Result]]
+) -> Result:
+    """Run `add`. The data layer follows Redis, where only a float can be added to a number with a fraction."""
+    try:
+        return await _write_with_ttl(call, partial(add, amount))
+    except Problem as problem:
+        if "value is not an integer" not in problem.detail or float(amount) != amount:
+            raise
+    return await _write_with_ttl(call, partial(add, float(amount)))
 
 
 async def _read_increment(call: Call) -> float:
@@ -122,7 +137,7 @@ def _requested_type(call: Call) -> bytes:
 def _parse_number(body: bytes) -> Number:
     number = number_of(body)
     if number is None:
-        raise Problem("bad-request", "the body must be a number, such as 1 or -0.5")
+        raise Problem("bad-request", "the body must be a number, such as 1 or -0.5. To store a value, use PUT")
     return number
 
 
