@@ -32,7 +32,7 @@ from quorate.client.options import SEEDS_DEFAULT, connection_options, traced
 from quorate.client.policy.pauses import CONTENDED_REQUEST_MS, UpdateTime
 from quorate.client.type_variables import Read, Written
 from quorate.client.typed import codec_of, encode_update
-from quorate.client.values import Codec, Got, Merging, got_of_reply, merged_value, not_met
+from quorate.client.values import Codec, Got, Merging, got_of_reply, merged_value, not_met, refuse_collection
 from quorate.client.wire import commands
 from quorate.client.wire.commands import Context, Key, Seconds
 from quorate.client.wire.protocol import Command
@@ -374,7 +374,7 @@ class Bucket(Generic[Written, Read]):
         `ttl` works as in `put`. With `keep_ttl`, an existing key keeps its expiry, and `ttl` applies only to a new key.
 
         Stored fields that the bucket's type lacks are kept. `WrongType` is raised if siblings differ in such a field,
-        or if `change` alters an item of a list that has one.
+        or if `change` alters an item of a list that has one. It is also raised for a map, set or other collection.
 
         In a `conflicts=none` bucket, the update is atomic. If another client writes first, `change` is called again
         with the new value, so it should have no side effects. If that goes on for `timeout_ms` (by default a minute),
@@ -423,6 +423,7 @@ class Bucket(Generic[Written, Read]):
                     got = Got("", [])
                     time.restart(monotonic() * 1000)
                 time.extend_deadline(command.waited_ms)
+                refuse_collection(got, key)
                 value = change(merged_value(got, merge))
                 try:
                     await self._write_update_result(

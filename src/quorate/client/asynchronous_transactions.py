@@ -15,7 +15,7 @@ from quorate.client.indexed_writes import codec_for_write
 from quorate.client.policy.pauses import TransactionTime
 from quorate.client.type_variables import Read, Written
 from quorate.client.typed import codec_of, encode_update
-from quorate.client.values import Codec, Got, encode_value, got_of_reply
+from quorate.client.values import Codec, Got, encode_value, got_of_reply, refuse_collection
 from quorate.client.wire import commands
 from quorate.client.wire.commands import Key, Seconds
 from quorate.client.wire.protocol import Command, Reply, Safety, encode
@@ -157,6 +157,7 @@ class TransactionBucket(Generic[Written, Read]):
         got = await self.get(key)
         if name in clauses:  # Another task of this transaction may have written the key during the read.
             got = await self.get(key)
+        refuse_collection(got, key)
         value = change(got.value)
         data, content_type = encode_update(writer, value, got, key)
         if keep_ttl and got:

@@ -8,6 +8,7 @@ refuse NaN instead of writing null.
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import reduce
@@ -21,6 +22,10 @@ BYTES_TYPE: Final = "application/octet-stream"
 TEXT_TYPE: Final = "text/plain; charset=utf-8"
 JSON_TYPE: Final = "application/json"
 
+_COLLECTION_TYPE_PATTERN: Final = re.compile(
+    rb"application/vnd\.quorate\.(hash|list|set|sorted-set|stream|hyperloglog)\+json"
+)
+_METHOD_BY_COLLECTION_TYPE: Final = {"hash": "map", "set": "set", "sorted-set": "sorted_set"}
 _encode_json: Final = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
 
 
@@ -260,6 +265,19 @@ def not_met(verb: str, reply: list[Any], codec: Codec | None, key: object = None
     got = got_of_reply(reply, codec, key)
     found = "something else" if got else "nothing"
     return ConditionNotMet(f"{verb} was not done, because its condition is not met: the key holds {found}", got)
+
+
+def refuse_collection(got: Got, key: object) -> None:
+    """Raise `WrongType` if an update would replace a map, set or other collection by a plain value."""
+    for row in got._rows:
+        if match := _COLLECTION_TYPE_PATTERN.fullmatch(row[1]):
+            kind = match[1].decode()
+            method = _METHOD_BY_COLLECTION_TYPE.get(kind)
+            remedy = "with a Redis client" if method is None else f"with bucket.{method}({key!r})"
+            raise WrongType(
+                f"the key {key!r} holds a {kind}, which update would turn into a plain value. Change it {remedy}, or "
+                f"replace it with put(…, content_type={row[1].decode()!r})"
+            )
 
 
 def merged_value(got: Got, merge: Callable[[Any, Any], Any] | None) -> Any:
