@@ -645,6 +645,7 @@ class Bucket(Generic[Written, Read]):
         `Unavailable` if the change is aborted.
 
         Only admins may change properties. For the bucket's other users, the call succeeds if they have these values.
+        A call that repeats earlier ones succeeds even without a majority.
         """
         try:
             found = await document(self._calls, commands.bucket_command(self._name, changes))

@@ -73,7 +73,8 @@ class Index:
         defaults to "number", and one on a `datetime` to "time". There, `field` may be the Python name or an alias:
         the index gets the stored name. A field that is not always stored, such as a computed one, is refused.
 
-        Waits up to `wait` seconds until the existing keys are indexed, and returns the `status` at that time.
+        Waits up to `wait` seconds until the existing keys are indexed, and returns the `status` at that time. It does
+        not wait while too many nodes are down for queries.
         """
         ends = monotonic() + (wait.total_seconds() if isinstance(wait, timedelta) else wait)
         field = self._name if field is None else field
@@ -89,7 +90,10 @@ class Index:
         self._calls.indexed_fields.pop(self._bucket, None)
         while status["state"] != "ready" and monotonic() < ends:
             await self._calls.sleep(_POLL_S)
-            status = await self.status()
+            state = await _run_admin_command(self._calls, "KV.INDEX", "LIST", self._bucket)
+            status = self._find_own_index(state.get("indexes", []))
+            if state.get("stalled"):
+                break
         return status
 
     async def _find_stored_name(self, typed: TypedCodec, path: str) -> str:
@@ -380,7 +384,7 @@ async def set_feed(calls: Calls, bucket: bytes, on: bool) -> None:
         state = await _run_admin_command(calls, "KV.INDEX", "LIST", bucket)
         if (state.get("feed") in ("building", "ready")) != bool(on):
             raise
-    while state.get("feed") == "building":
+    while state.get("feed") == "building" and not state.get("stalled"):
         await calls.sleep(POLL_MS / 1000)
         state = await _run_admin_command(calls, "KV.INDEX", "LIST", bucket)
 

@@ -109,6 +109,8 @@ class IndexesDocument(msgspec.Struct, frozen=True):
     """The nodes that did not answer."""
     feed: Literal["off", "building", "ready"] = "off"
     """The state of the bucket's change feed."""
+    stalled: bool = False
+    """True if so many nodes are down that no index can be shown as ready until they return."""
 
 
 def build_subject(bucket: bytes, index: str) -> str:

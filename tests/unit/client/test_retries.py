@@ -315,3 +315,16 @@ def test_a_call_that_times_out_reports_its_earlier_failure_instead_of_the_final_
     operation.failed(node, AttemptFailure(FailureKind.NOT_SENT, "no connection within 3 ms"), 3.0, TIMEOUT_MS)
     with pytest.raises(Unavailable, match="another cluster"):
         operation.next(TIMEOUT_MS)
+
+
+@pytest.mark.parametrize("refusal_ms", [5, 130, 400])
+def test_a_slowly_refused_change_of_settings_is_never_interrupted_by_the_deadline(refusal_ms: int) -> None:
+    _, operation = start_operation(bucket_command(b"carts", {"conflicts": "none"}))
+    now = 0.0
+    with pytest.raises(Unavailable):
+        while True:
+            node, limit_ms = operation.next(now)
+            now += limit_ms if node is None else min(limit_ms, refusal_ms)
+            if node is not None:
+                kind = FailureKind.UNAVAILABLE if refusal_ms <= limit_ms else FailureKind.TIMED_OUT
+                operation.failed(node, make_failure(kind), limit_ms, now)

@@ -38,7 +38,16 @@ from quorate.base.errors import (
 from quorate.base.limits import ATTEMPTS_PER_ROUND_MAX, RETRY_TOKENS_MAX, RETRY_TOKENS_PER_CALL, RETRY_TOKENS_PER_S
 from quorate.client.policy.pauses import Pauses
 from quorate.client.policy.routing import NodeT, Router
-from quorate.client.wire.protocol import MAY_BE_DONE, AttemptFailure, Command, FailureKind, Reply, Safety, failure_of
+from quorate.client.wire.protocol import (
+    MAY_BE_DONE,
+    NO_SLOT,
+    AttemptFailure,
+    Command,
+    FailureKind,
+    Reply,
+    Safety,
+    failure_of,
+)
 
 _REASONS_SHOWN: Final = 12
 """The most failure reasons that the message of an error lists."""
@@ -48,6 +57,9 @@ _ERRORS_BY_PERMANENT_FAILURE: Final = {
     FailureKind.BUCKET_FULL: BucketFull,
     FailureKind.FORBIDDEN: Forbidden,
 }
+_REFUSAL_MARGIN: Final = 2
+"""A change of settings is retried only if this many times the duration of its refusal is left. Every node takes about
+as long to refuse it, and an attempt that the deadline interrupts would make the outcome unknown."""
 _TIMER_ERROR_MS: Final = 1
 """How early a timer may fire, since uvloop rounds its timers to milliseconds."""
 
@@ -84,6 +96,7 @@ class Operation(Generic[NodeT]):
     """The retry state of one call, from its first attempt to its outcome."""
 
     __slots__ = (
+        "_attempt_began_ms",
         "_attempt_count",
         "_bucket",
         "_budget",
@@ -93,6 +106,7 @@ class Operation(Generic[NodeT]):
         "_next_is_retry",
         "_pauses",
         "_reasons",
+        "_refusal_ms",
         "_router",
         "_timeout_ms",
         "_tokens_spent",
@@ -118,6 +132,9 @@ class Operation(Generic[NodeT]):
         self._waited_ms = command.waited_ms
         """The part of `command.waited_ms` that has already been added to the deadline."""
         self._attempt_count = 0
+        self._attempt_began_ms = started_ms
+        self._refusal_ms = 0.0
+        """The longest time that a node has taken to refuse a change of the cluster's settings."""
         self._next_is_retry = False
         """True if the next attempt is a retry, and costs a token."""
         self._tokens_spent = 0
@@ -149,7 +166,7 @@ class Operation(Generic[NodeT]):
         node = None
         if not self._next_is_retry and len(self._tried_nodes) < ATTEMPTS_PER_ROUND_MAX:
             node = self._router.choose(self._bucket, self._command, self._tried_nodes)
-        if remaining_ms <= 0:
+        if remaining_ms <= _REFUSAL_MARGIN * self._refusal_ms:
             raise self._final_error()
         if node is not None:
             far_ms = self._router.far_ms(self._bucket, self._command)
@@ -157,6 +174,7 @@ class Operation(Generic[NodeT]):
                 node, self._command, self._timeout_ms, remaining_ms, self._attempt_count, far_ms
             )
             self._command.address = node.address
+            self._attempt_began_ms = now_ms
             return node, limit_ms
         pause_ms = self._pauses.next_ms(now_ms)
         if not pause_ms:
@@ -198,6 +216,12 @@ class Operation(Generic[NodeT]):
             self._command.may_be_done = True
             if self._command.safety is not Safety.REPLAYABLE:
                 raise self._final_error()
+        if (
+            failure.kind is FailureKind.UNAVAILABLE
+            and self._command.safety is Safety.ONCE
+            and self._command.slot == NO_SLOT
+        ):
+            self._refusal_ms = max(self._refusal_ms, now_ms - self._attempt_began_ms)
         self._next_is_retry = failure.kind not in (FailureKind.NOT_SENT, FailureKind.NO_ROOM, FailureKind.DENIED)
         self._needs_pause = failure.kind is FailureKind.OVERLOADED
 

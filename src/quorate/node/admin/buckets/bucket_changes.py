@@ -117,7 +117,24 @@ class BucketChanges(Component):
 
     def set(self, bucket: bytes, changes: Mapping[str, str], reply: Reply) -> None:
         """Change properties of a bucket, as described for `interface.store.ClusterAdmin.set_bucket`."""
-        run_command(self._set_properties(bucket, changes), reply)
+        run_command(self._set_or_confirm_properties(bucket, changes), reply)
+
+    async def _set_or_confirm_properties(self, bucket: bytes, changes: Mapping[str, str]) -> Admin | Failure:
+        """A request that changes nothing in this node's ring needs no majority, so that a service can start during a
+        partition. It still tries to reach one, because this node's ring may be outdated."""
+        if bucket != DEFAULTS:
+            check_bucket_name(bucket)
+        was_unchanged = self._changes_nothing(bucket, changes)
+        result = await self._set_properties(bucket, changes)
+        is_undecided = isinstance(result, Failure) and result.kind != "caller"
+        if is_undecided and was_unchanged and self._changes_nothing(bucket, changes):
+            return Admin(self.document(bucket))
+        return result
+
+    def _changes_nothing(self, bucket: bytes, changes: Mapping[str, str]) -> bool:
+        if not self._view.serves or "becomes" in self.document(bucket):
+            return False
+        return _table_after(self._view.metadata, bucket, changes) == self._view.metadata.buckets
 
     async def _set_properties(self, bucket: bytes, changes: Mapping[str, str]) -> Admin | Failure:
         if not self._view.serves:
@@ -126,8 +143,6 @@ class BucketChanges(Component):
         ends_ms = self._ports.clock.monotonic_ms() + PLAN_WAIT_MS + PLAN_ROUND_TRIPS * round_trip_ms
         if "conflicts" in changes:
             ends_ms += CONVERSION_WAIT_MS
-        if bucket != DEFAULTS:
-            check_bucket_name(bucket)
         # Refuse an invalid change first, even if no majority is reachable.
         before, table = self._view.metadata.buckets, _table_after(self._view.metadata, bucket, changes)
         if stuck := await wait_for_majority(self._node) or await self._incomplete_data_failure(before, table):

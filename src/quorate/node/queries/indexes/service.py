@@ -99,7 +99,16 @@ class IndexService(Component):
             ring = replace(present.ring, version=present.ring.version + 1)
             return replace(present, ring=ring, used_indexes=changed(present.indexes, change, ring.version))
 
-        return await self._decisions.apply(following) or await self._collect_progress(change.bucket)
+        failure = await self._decisions.apply(following)
+        if failure is not None and (failure.kind == "caller" or not self._changes_nothing(change)):
+            return failure
+        return await self._collect_progress(change.bucket)
+
+    def _changes_nothing(self, change: IndexChange) -> bool:
+        """True if this node's ring has the change already. Repeating it then needs no majority."""
+        declared = self.declared(change.bucket)
+        has_all = all(any(one.is_like(wanted) for one in declared) for wanted in change.create)
+        return has_all and not any(one.name in change.drop for one in declared)
 
     async def _collect_progress(self, bucket: bytes) -> IndexesDocument | Failure:
         if not self._view.serves:
@@ -120,7 +129,10 @@ class IndexService(Component):
             for one in indexes
         }
         feed = shown.pop(FEED.name, None)
-        return IndexesDocument(list(shown.values()), self._peers.names(missing), "off" if feed is None else feed.state)
+        is_stalled = not self._have_quorums(bucket, [*reports, *filter(self._peers.connected, missing)])
+        return IndexesDocument(
+            list(shown.values()), self._peers.names(missing), "off" if feed is None else feed.state, is_stalled
+        )
 
     def _have_quorums(self, name: bytes, members: Container[int]) -> bool:
         """True if `members` include r replicas of each partition."""
