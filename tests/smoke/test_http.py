@@ -64,3 +64,19 @@ def test_a_value_of_the_maximum_size_can_be_sent_through_every_node(shared_clust
 def test_a_whole_number_can_be_added_to_a_fraction(shared_cluster: Cluster, path: str) -> None:
     sums = [send_http_request(shared_cluster, 1, "POST", path, amount).body for amount in (b"19.5", b"5", b"0.5", b"1")]
     assert sums == [b"19.5", b"24.5", b"25", b"26"]
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
+def test_the_headers_of_a_hash_of_counters_fit_a_proxy_and_still_work(shared_cluster: Cluster, conflicts: str) -> None:
+    with redis.Redis(port=shared_cluster.port(1), socket_timeout=EVENT_TIMEOUT_S) as resp:
+        resp.execute_command("KV.BUCKET", f"counted-{conflicts}", f"conflicts={conflicts}")
+        pipeline = resp.pipeline(transaction=False)
+        for number in range(90):
+            pipeline.hincrby(f"counted-{conflicts}:today", f"page{number}")
+        pipeline.execute()
+    send = partial(send_http_request, shared_cluster, 1, path=f"/v1/buckets/counted-{conflicts}/keys/today")
+    headers = send("GET").headers
+    assert 1_000 < sum(len(f"{name}: {value}\r\n") for name, value in headers.items()) < 4_000
+    assert send("GET", If_None_Match=headers["etag"]).status == 304
+    seen = {"If_Match": headers["etag"]} if conflicts == "none" else {"Quorate_Context": headers["quorate-context"]}
+    assert [send("DELETE", **seen).status, send("GET").status] == [204, 404]

@@ -47,12 +47,15 @@ _decode: Final = msgspec.msgpack.Decoder(Context).decode
 _BAD_CONTEXT_ADVICE: Final = "pass the unchanged context from a get or put of this key, or leave it out"
 
 
-def encode_context(context: Context) -> str:
-    return context_token(context).decode("ascii")
+def encode_context(context: Context, wanted_bytes_max: int = CONTEXT_TOKEN_BYTES_MAX) -> str:
+    return context_token(context, wanted_bytes_max).decode("ascii")
 
 
-def context_token(context: Context) -> bytes:
-    """Encode `context` in at most `CONTEXT_TOKEN_BYTES_MAX` bytes. Equal contexts have equal tokens."""
+def context_token(context: Context, wanted_bytes_max: int = CONTEXT_TOKEN_BYTES_MAX) -> bytes:
+    """Encode `context` in at most `CONTEXT_TOKEN_BYTES_MAX` bytes. Equal contexts have equal tokens.
+
+    To reach `wanted_bytes_max`, it leaves out counter totals, but nothing else.
+    """
     clock = context.clock
     if not clock and not context.key_hash:
         return b""
@@ -64,7 +67,9 @@ def context_token(context: Context) -> bytes:
     shown = context.shown
     if shown is not None and len(clock) + len(shown) > CONTEXT_ENTRIES_MAX:
         context = replace(context, shown=shown[: CONTEXT_ENTRIES_MAX - len(clock)])
-    payload = _TOKEN_VERSION + (_pack_with_latest_totals(context) if context.marks else _pack_context(context, ()))
+    payload = _TOKEN_VERSION + (
+        _pack_with_latest_totals(context, wanted_bytes_max) if context.marks else _pack_context(context, ())
+    )
     packed: bytes = payload + _checksum(payload)
     return _base64(packed)[: (4 * len(packed) + 2) // 3].translate(_TO_BASE64URL)  # The slice drops the padding.
 
@@ -105,13 +110,14 @@ def _pack_context(context: Any, resets: Sequence[ObservedReset]) -> bytes:
     return _encode(fields if context.operations else fields[: 6 if context.shown is not None else 5 if resets else 4])
 
 
-def _pack_with_latest_totals(context: Context) -> bytes:
+def _pack_with_latest_totals(context: Context, wanted_bytes_max: int) -> bytes:
     """Encode `context` with as many of its latest counter totals (`marks`) as fit into a token. If some are omitted,
     the entry `PARTIAL` is added."""
     resets = sorted(context.marks, key=lambda mark: (-mark.time, mark.actor, mark.run))
     while True:
         encoded = _pack_context(context, resets)
-        if 4 * (len(_TOKEN_VERSION) + len(encoded) + _CHECKSUM_BYTES + 2) <= 3 * CONTEXT_TOKEN_BYTES_MAX:
+        bytes_max = CONTEXT_TOKEN_BYTES_MAX if resets == [PARTIAL] else wanted_bytes_max
+        if 4 * (len(_TOKEN_VERSION) + len(encoded) + _CHECKSUM_BYTES + 2) <= 3 * bytes_max:
             return encoded
         if resets == [PARTIAL]:
             return _pack_context(context, ())

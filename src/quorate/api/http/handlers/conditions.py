@@ -18,7 +18,7 @@ from multidict import CIMultiDict
 
 from quorate.api.http.bodies import send
 from quorate.api.http.call import Call
-from quorate.api.http.handlers.siblings import documents_of
+from quorate.api.http.handlers.siblings import documents_of, header_token
 from quorate.api.http.preconditions import Tags, is_unchanged
 from quorate.api.http.problems import PROBLEM_TYPE, Problem, overloaded
 from quorate.base.errors import CallerError
@@ -28,7 +28,7 @@ from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import needs_consensus_message
 from quorate.dynamo.versions.record import Context
 from quorate.values.elements.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
-from quorate.values.versions.context_tokens import decode_context, encode_context
+from quorate.values.versions.context_tokens import decode_context
 
 CONDITION_HEADERS: Final = ("If-Match", "If-None-Match", "If-Unmodified-Since")
 ATTEMPTS_MAX: Final = 8
@@ -92,7 +92,7 @@ async def _write_if_match(
 
 def _preconditions_hold(call: Call, found: GetResult) -> bool:
     options, siblings = call.options, siblings_of(found)
-    tag = encode_context(found.context) if siblings else None
+    tag = header_token(call, found.context) if siblings else None
     modified_ms = max([sibling.time >> 16 for sibling in siblings], default=0)
     if not is_unchanged(options.get("If-Match"), options.get("If-Unmodified-Since"), tag, modified_ms):
         return False
@@ -116,7 +116,7 @@ def _refuse_condition(detail: str) -> None:
 
 async def precondition_problem(call: Call, before: GetResult) -> web.StreamResponse:
     """The 412 response to a write whose condition is not met. It includes the key's current value, `before`."""
-    token, siblings = encode_context(before.context), siblings_of(before)
+    token, siblings = header_token(call, before.context), siblings_of(before)
     problem = Problem(
         "condition-not-met",
         "the key's value has changed; `siblings` has the current one" if siblings else "the key does not exist",

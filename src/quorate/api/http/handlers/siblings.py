@@ -34,6 +34,8 @@ from quorate.values.versions.context_tokens import encode_context
 
 MULTIPART_TYPE: Final = "multipart/mixed"
 CONTENT_TYPE_DEFAULT: Final = "application/octet-stream"
+_HEADER_TOKENS_BYTES_MAX: Final = 3_400
+"""With the other headers, this stays below 4 KiB, beyond which nginx answers 502 by default."""
 VALUE_SECURITY_HEADERS: Final = {
     "Cache-Control": "no-cache",
     "X-Content-Type-Options": "nosniff",
@@ -42,10 +44,15 @@ VALUE_SECURITY_HEADERS: Final = {
 }
 
 
+def header_token(call: Call, context: Context) -> str:
+    """Encode a context for a response's headers. In a `conflicts=none` bucket, they have it twice: also as ETag."""
+    return encode_context(context, _HEADER_TOKENS_BYTES_MAX // (2 if call.supports_conditions else 1))
+
+
 async def respond_to_get(call: Call, result: GetResult) -> web.StreamResponse:
     """The response to a get that has returned `result`. Raises `Problem` if the key has no value."""
     siblings = siblings_of(result)
-    token = encode_context(result.context)
+    token = header_token(call, result.context)
     if not siblings:
         detail = "the key does not exist"
         if result.context.clock:

@@ -16,7 +16,7 @@ from quorate.api.arguments import content_type
 from quorate.api.http.bodies import read_body, read_value
 from quorate.api.http.call import Call
 from quorate.api.http.handlers.conditions import is_conditional, precondition_problem, write_if_met
-from quorate.api.http.handlers.siblings import respond_to_get
+from quorate.api.http.handlers.siblings import header_token, respond_to_get
 from quorate.api.http.problems import Problem
 from quorate.data.keys import condition_of_context
 from quorate.data.session import Session
@@ -26,7 +26,6 @@ from quorate.data.typed.typed_values import is_typed
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.versions.record import Context
 from quorate.values.requests import PutRequest
-from quorate.values.versions.context_tokens import encode_context
 
 _DELETE_BODY_BYTES_MAX = 64 * 1024
 """The size limit for the body of a DELETE, which is read and discarded."""
@@ -81,7 +80,7 @@ async def _write_and_respond(call: Call, request: PutRequest, conditional: bool)
         except Problem:
             # The write has succeeded, so a failure to read it back must not be reported as an error.
             pass
-    token = encode_context(result.context)
+    token = header_token(call, result.context)
     headers = {"Quorate-Context": token}
     if call.supports_conditions and not (request.delete or typed):
         headers["ETag"] = f'"{token}"'
