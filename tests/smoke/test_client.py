@@ -189,3 +189,9 @@ def test_a_transaction_changes_a_counter_and_a_map(db: quorate.Client) -> None:
 
     db.transaction(visit)
     assert (shop.counter("visits").increment(), shop.map("ann").all()) == (3, {"milk": 2, "tea": 5})
+
+
+def test_add_stores_each_value_under_a_new_key(db: quorate.Client) -> None:
+    bucket = db.bucket("added")
+    keys = [bucket.add({"n": number}, ttl=600) for number in range(2)]
+    assert [bucket.get(key).value for key in keys] == [{"n": 0}, {"n": 1}] and 0 < bucket.ttl(keys[0]) <= 600

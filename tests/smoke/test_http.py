@@ -80,3 +80,14 @@ def test_the_headers_of_a_hash_of_counters_fit_a_proxy_and_still_work(shared_clu
     assert send("GET", If_None_Match=headers["etag"]).status == 304
     seen = {"If_Match": headers["etag"]} if conflicts == "none" else {"Quorate_Context": headers["quorate-context"]}
     assert [send("DELETE", **seen).status, send("GET").status] == [204, 404]
+
+
+def test_a_post_creates_one_key_for_each_operation(shared_cluster: Cluster) -> None:
+    def post(node: int, **headers: str) -> str:
+        reply = send_http_request(shared_cluster, node, "POST", "/v1/buckets/new%20keys/keys", b"tea", **headers)
+        assert reply.status == 201 and reply.headers["location"].endswith(f"/{reply.body.decode()}")
+        return reply.headers["location"]
+
+    paths = [post(1), post(1), post(1, Quorate_Operation="a"), post(1, Quorate_Operation="b")]
+    assert len(set(paths)) == 4 and post(2, Quorate_Operation="a") == paths[2]
+    assert [send_http_request(shared_cluster, 1, "GET", path).body for path in paths] == [b"tea"] * 4

@@ -9,6 +9,7 @@ from functools import partial
 from time import monotonic
 from types import GenericAlias, UnionType
 from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar, overload
+from uuid import uuid4
 
 from quorate.base.errors import (
     CallerError,
@@ -226,6 +227,35 @@ class Bucket(Generic[Written, Read]):
             commands.condition_of(context, if_absent, if_present, if_context),
         )
         return await self._write(command, key, codec, timeout_ms)
+
+    async def add(
+        self,
+        value: Written,
+        *,
+        w: int | None = None,
+        ttl: Seconds | None = None,
+        content_type: str | None = None,
+        timeout_ms: float | None = None,
+        strict: bool = False,
+    ) -> str:
+        """Store `value` under a new, random key, and return that key. The arguments are those of `put`.
+
+        After `OutcomeUnknown`, its `retry()` returns the key, and creates no second one.
+        """
+        key = uuid4().hex
+        writer = await codec_for_write(self._calls, self._name, self._codec, timeout_ms)
+        command = commands.put_command(
+            self._name, key, value, commands.operation_id(), None, w, ttl, content_type, writer, strict
+        )
+        return await self._write_new_key(command, key, timeout_ms)
+
+    async def _write_new_key(self, command: Command, key: str, timeout_ms: float | None) -> str:
+        try:
+            await self._write(command, key, self._codec, timeout_ms)
+        except OutcomeUnknown as error:
+            error.repeat = partial(self._write_new_key, command, key)
+            raise
+        return key
 
     async def get(
         self,

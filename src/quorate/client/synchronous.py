@@ -172,6 +172,7 @@ class Bucket(Blocking[aio.Bucket], Generic[Written, Read]):
         self._name = name
         self._codec = codec
 
+    add = blocking(aio.Bucket[Written, Read].add)
     get_many = blocking(aio.Bucket[Written, Read].get_many)
     put_many = blocking(aio.Bucket[Written, Read].put_many)
     delete_many = blocking(aio.Bucket.delete_many)

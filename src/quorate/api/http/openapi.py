@@ -29,7 +29,7 @@ _RESPONSE_HEADERS: dict[str, tuple[str, Document]] = {
     "Content-Range": ("The bytes that are sent, and the length of the value.", {"type": "string"}),
     "Retry-After": ("Seconds.", {"type": "integer", "minimum": 1}),
     "Vary": ("The answer depends on these headers.", {"type": "string"}),
-    "Location": ("The target of the redirect.", {"type": "string"}),
+    "Location": ("The path of the new key, or the target of the redirect.", {"type": "string"}),
     "Allow": ("The allowed methods.", {"type": "string"}),
 }
 _REQUEST_ID_HEADER = {"description": "The request's id.", "schema": {"type": "string"}, "required": True}

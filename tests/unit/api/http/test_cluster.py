@@ -266,7 +266,7 @@ def test_a_get_request_cannot_start_an_operator_action() -> None:
         for action in ("join", "leave", "replace", "weight", "relocate", "abort", "force"):
             reply = await http.get(f"/v1/cluster/{action}")
             assert (reply.status, reply.headers["Allow"]) == (405, "POST")
-        assert (await http.ask("POST", "/v1/buckets/carts/keys", b"x")).status == 405
+        assert (await http.ask("PUT", "/v1/buckets/carts/keys", b"x")).status == 405
         assert http.store.requests == []
 
     run(story)

@@ -1,4 +1,4 @@
-"""Handlers for GET, HEAD, PUT and DELETE of a key.
+"""Handlers for GET, HEAD, PUT and DELETE of a key, and for the POST that creates one.
 
 A write without a context replaces all of the key's values. A write with a context replaces only those that the context
 covers, so with an empty context it adds a sibling.
@@ -8,6 +8,10 @@ can be written in one second, and a cache would keep the first.
 """
 
 from __future__ import annotations
+
+import secrets
+from hashlib import blake2b
+from urllib.parse import quote
 
 from aiohttp import web
 from msgspec.structs import replace
@@ -27,6 +31,7 @@ from quorate.dynamo.requests import PutResult
 from quorate.dynamo.versions.record import Context
 from quorate.values.requests import PutRequest
 
+_NEW_KEY_BYTES = 16
 _DELETE_BODY_BYTES_MAX = 64 * 1024
 """The size limit for the body of a DELETE, which is read and discarded."""
 
@@ -43,6 +48,22 @@ async def put_value(call: Call) -> web.StreamResponse:
     return await _write_and_respond(
         call, PutRequest(*call.key, value, kind, ttl_ms=ttl_ms, operation=operation), conditional
     )
+
+
+async def create_value(call: Call) -> web.StreamResponse:
+    """Store a value under a new key. The key follows from the operation id, if any, so a retry creates no second."""
+    operation = call.request.headers.get("Quorate-Operation")
+    if operation is None:
+        key = secrets.token_hex(_NEW_KEY_BYTES)
+    else:
+        key = blake2b(repr((call.account.name, operation)).encode(), digest_size=_NEW_KEY_BYTES).hexdigest()
+    call.path["key"] = key.encode()
+    call.check_written_key()
+    headers = {
+        "Quorate-Context": (await put_value(call)).headers["Quorate-Context"],
+        "Location": f"/v1/buckets/{quote(call.path['bucket'], safe='')}/keys/{key}",
+    }
+    return web.Response(status=201, text=key, headers=headers)
 
 
 async def delete_value(call: Call) -> web.StreamResponse:
