@@ -28,12 +28,14 @@ from quorate.dynamo.requests import GetResult
 from quorate.interface.index_queries import TERM_BYTES_MAX, EntriesPage, EntriesRequest, IndexRange
 from quorate.interface.store import KeysPage, Store
 from quorate.values.indexes.declarations import Index, find_index
+from quorate.values.indexes.numeric_ranges import NumericRange, numeric_range
 from quorate.values.indexes.terms import TEXT_BYTES_MAX, shown_terms, term_of
 
 FOREIGN_CURSOR_ERROR: Final = (
     "the cursor is not from this query, or the bucket or its index was replaced. Start again without a cursor"
 )
 _CURSOR_TAG_BYTES: Final = 8
+_SAMPLED_KEYS: Final = 50
 FIRST_BATCH_KEYS: Final = 8
 """How many keys the first batch reads. Later batches are sized by the largest value seen so far."""
 
@@ -70,9 +72,24 @@ async def query(session: Session, node: Store, request: Query) -> KeysPage:
         span = _range_after_cursor(span, request.cursor, tag)
     walk = IndexWalk(session, node, bucket, index, span, is_partial=request.partial)
     hits, rest = await _collect_page(session, walk, min(request.limit, LIST_PAGE_KEYS_MAX), span.reverse)
+    if (numbers := numeric_range(index, request.start, request.stop)) is not None:
+        has_numbers = [numbers.check(hit.result.siblings) for hit in hits]
+        if not request.cursor and (any(has_numbers) or not hits):
+            await _check_ends_of_index(session, node, request, numbers)
     cursor = b"" if rest is None else tag + (rest.end if span.reverse else rest.begin)
     values = [await value_to_send(session, (bucket, hit.key), hit.result) for hit in hits if request.values]
     return KeysPage([hit.key for hit in hits], urlsafe_b64encode(cursor).decode().rstrip("="), values, walk.incomplete)
+
+
+async def _check_ends_of_index(session: Session, node: Store, request: Query, numbers: NumericRange) -> None:
+    """Look for numbers that a query has missed, among the first and last entries of its text index."""
+    for reverse in (False, True):
+        whole = IndexRange(b"", b"", reverse)
+        walk = IndexWalk(session, node, request.bucket, numbers.declared, whole, is_partial=request.partial)
+        hits, rest = await _collect_page(session, walk, _SAMPLED_KEYS, reverse)
+        has_numbers = [numbers.check(hit.result.siblings) for hit in hits]
+        if rest is None or not any(has_numbers):
+            return
 
 
 async def read_listed(session: Session, key: Key, incomplete: bool) -> GetResult | None:

@@ -101,11 +101,26 @@ def _terms_of_documents(index: Index, documents: Iterable[dict[str, msgspec.Raw]
     return found
 
 
-def _term_of_document(index: Index, document: dict[str, msgspec.Raw]) -> bytes | None:
+def raw_fields(index: Index, siblings: Sequence[Sibling]) -> list[bytes]:
+    """The JSON text of the indexed field, in each sibling that has it."""
+    found = []
+    for document in _parse_json_objects(siblings):
+        try:
+            found.append(_raw_field(index, document))
+        except (KeyError, ValueError, *_JSON_ERRORS):
+            continue
+    return found
+
+
+def _raw_field(index: Index, document: dict[str, msgspec.Raw]) -> bytes:
     *outer, name = index.field.split(".")
     for part in outer:
         document = _decode_object(document[part])
-    text = bytes(document[name])
+    return bytes(document[name])
+
+
+def _term_of_document(index: Index, document: dict[str, msgspec.Raw]) -> bytes | None:
+    text = _raw_field(index, document)
     if text[:1] in b"[{n":
         return None
     return term_of(index, _decode_string(text).encode() if text[:1] == b'"' else text)
