@@ -147,6 +147,12 @@ def test_invalid_input_is_named_in_the_error_and_changes_nothing(
     assert shared_cluster.cli("get", "b", "k").returncode == 4
 
 
+def test_put_takes_json_as_a_type_and_warns_if_it_is_invalid(shared_cluster: Cluster) -> None:
+    done = shared_cluster.cli("put", "b", "half", '{"a":', "--type", "json")
+    assert done.returncode == 0 and b"not valid JSON" in done.stderr
+    assert b"application/json" in shared_cluster.output("get", "b", "half", "--json")
+
+
 def test_a_value_that_is_too_large_is_refused(shared_cluster: Cluster) -> None:
     done = shared_cluster.cli("put", "b", "large", "--file", "-", stdin=b"x" * (8 * 1024 * 1024 + 1))
     assert done.returncode == 1

@@ -7,6 +7,7 @@ people go to stderr.
 from __future__ import annotations
 
 import contextlib
+import json
 import mimetypes
 import os
 import sys
@@ -27,6 +28,7 @@ from quorate.cli.output.json_values import json_line, key_fields, key_line, sibl
 from quorate.cli.output.tables import show_message
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 
+JSON_TYPE = "application/json"
 TEXT_TYPE = "text/plain; charset=utf-8"
 
 w_option = click.option(
@@ -59,7 +61,9 @@ if_context_option = click.option(
 @click.option(
     "--ttl", type=Duration(click.IntRange(0, TTL_S_MAX)), help="Time until it expires, such as 60 or 1h; 0: never."
 )
-@click.option("--type", "content_type", help="Content type.  [default: by the file's name, else text or bytes]")
+@click.option(
+    "--type", "content_type", help="Content type, or json.  [default: by the file's name, else text or bytes]"
+)
 @click.option("--strict", is_flag=True, help="Count only the key's own replicas, not fallbacks.")
 @timeout_option
 @node_options
@@ -96,7 +100,9 @@ def put_command(
         raise click.UsageError("give either a VALUE or --file")
     body = _read_value(source) if source is not None else (value or "").encode("utf-8", "surrogateescape")
     name, condition = _canonical_key_name(bucket, key), "ABSENT" if if_absent else if_context
-    content_type = content_type or _guess_content_type(body, source)
+    content_type = JSON_TYPE if content_type == "json" else content_type or _guess_content_type(body, source)
+    if content_type == JSON_TYPE:
+        _warn_if_invalid_json(body)
     options = _option_arguments(CTX=context, IF=condition, W=w, TTL=ttl, TYPE=content_type, TIMEOUT=timeout_ms)
     with cluster.link(patience_ms=timeout_ms) as link:
         reply = link.command("KV.PUT", name, body, *options, *["STRICT"] * strict, write=True)
@@ -267,6 +273,13 @@ def _read_value(source: IO[bytes]) -> bytes:
     if len(body) > COMMAND_BYTES_MAX:
         raise CallerError(f"the value exceeds the largest size that a node can accept ({COMMAND_BYTES_MAX} bytes)")
     return body
+
+
+def _warn_if_invalid_json(body: bytes) -> None:
+    try:
+        json.loads(body)
+    except (ValueError, RecursionError) as error:
+        show_message(f"warning: the value is not valid JSON, so clients cannot decode it: {error}", err=True)
 
 
 def _guess_content_type(body: bytes, source: IO[bytes] | None) -> str:

@@ -102,6 +102,8 @@ def _no_ring_error(failures: list[tuple[str, AttemptFailure]]) -> QuorateError:
         return Overloaded(f"{overload.message}; retry in {overload.retry_after_ms} ms", overload.retry_after_ms)
     may_pass = FailureKind.DENIED not in latest and latest.keys() - {FailureKind.REFUSED, FailureKind.MALFORMED}
     reasons = "; ".join(f"{address}: {_describe_failure(failure)}" for address, failure in failures)
+    if latest.keys() == {FailureKind.NOT_SENT} and all(one.startswith(("127.", "localhost:")) for one, _ in failures):
+        reasons += ". If no cluster is running on this machine, start one with `quorate up`"
     return (Unavailable if may_pass else CallerError)(f"cannot connect to the cluster: {reasons}")
 
 
