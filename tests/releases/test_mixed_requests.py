@@ -118,3 +118,20 @@ def test_a_mixed_cluster_forwards_failures_and_completes_plans(nodes):
     assert not nodes.ask("KV.TRANSFERS")["plan"]
     with closing(nodes.redis(1)) as client:
         assert client.mget(keys) == [b"xx"] * len(keys)
+
+
+def test_a_script_without_keys_runs_once_at_a_leader_of_either_release(nodes):
+    script = "redis.call('PUBLISH', 'news', 1) return redis.call('INCR', ARGV[1])"
+    nodes.up(PREVIOUS, 3, "--nodes", 3, "--as-redis")
+    nodes.stop()
+    nodes.start(PREVIOUS, 1, 2, 3)
+    for upgraded in (3, 1):
+        nodes.stop(upgraded)
+        nodes.start(CURRENT, upgraded)
+        counts = []
+        for node in (1, 2, 3):
+            with nodes.redis(node) as db:
+                eventually("a leader serves", lambda: db.exists("absent") == 0)
+                counts += [db.eval(script, 0, upgraded), db.eval(script, 0, upgraded)]
+                counts += db.pipeline().eval(script, 0, upgraded).eval(script, 0, upgraded).execute()
+        assert counts == list(range(1, 13))
