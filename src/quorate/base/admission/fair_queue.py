@@ -12,7 +12,7 @@ A *light* client overtakes the queue: its share has used little, or it sends one
 requests have their own room, a quarter of the window's size, so neither kind of client can starve the other.
 
 **A peak.** Say clients time out after a second, and three times as many arrive as the node can serve. The oldest has
-then always waited for 999 ms, and leaves while it is being served. So while clients give up (`departures`), each user
+then always waited for 999 ms, and leaves while it is being served. So while clients give up (`departures`), their user
 gets a second share, its *crowd*, in which the newest goes first. A third of them are served promptly, and the others
 leave without having cost any work. This is the adaptive LIFO of Maurer, "Fail at Scale" (2015).
 
@@ -90,6 +90,8 @@ class FairQueue:
         self.window = WINDOW_INITIAL
         self.departures: Final = Departures()
         self.is_peak = False
+        self._impatient_users: dict[str, None] = {}
+        """The users whose clients have given up since the node became busy. Only they have a crowd."""
         self._seats: dict[Seat, None] = {}
         self._shares: dict[tuple[str, bool], Share] = {}
         """The shares that several connections may have, by their user and whether they are its crowd."""
@@ -114,10 +116,8 @@ class FairQueue:
 
     def join(self, seat: Seat, user: str) -> None:
         """Give `seat` the share of `user`, or one of its own if `user` is empty."""
-        if seat not in self._seats:
-            self._move(seat, user, self.is_peak)
-        elif seat.share.user != user:
-            self._move(seat, user, seat.share.is_crowd)
+        if seat not in self._seats or seat.share.user != user:
+            self._move(seat, user, not seat.has_had_turn and self._has_crowd(user))
 
     def leave(self, seat: Seat) -> None:
         if seat in self._seats:
@@ -130,6 +130,7 @@ class FairQueue:
         """Record that the client of `seat` has given up after `waited_ms`. Only the first call counts."""
         if not seat.has_left:
             seat.has_left = True
+            self._impatient_users[seat.share.user] = None
             self.note_lost_wait(waited_ms)
 
     def note_lost_wait(self, waited_ms: float) -> None:
@@ -298,6 +299,9 @@ class FairQueue:
         if not share.seat_count:
             self._shares.pop((share.user, share.is_crowd), None)
 
+    def _has_crowd(self, user: str) -> bool:
+        return self.is_peak and (not user or user in self._impatient_users)
+
     def _is_about_to_leave(self, seat: Seat) -> bool:
         patience_ms = self.departures.patience_ms
         left_ms = patience_ms - (self._clock.monotonic_ms() - seat.waiting_since_ms)
@@ -320,6 +324,7 @@ class FairQueue:
             self._heaviest_usage = 0.0
             self.window = WINDOW_INITIAL
             self.departures.forget()
+            self._impatient_users.clear()
             return
         self._scheduler.call_later(_TICK_MS, self._tick)
         self._was_busy = False
@@ -346,7 +351,7 @@ class FairQueue:
         waited_ms = now_ms - seat.waiting_since_ms if seat in seat.share.waiting else 0.0
         if waited_ms >= COMMAND_WAIT_MS_MAX:
             self._end_wait(seat, False)
-        elif (self.is_peak and self._belongs_to_crowd(seat, waited_ms)) != seat.share.is_crowd:
+        elif (self._has_crowd(seat.share.user) and self._belongs_to_crowd(seat, waited_ms)) != seat.share.is_crowd:
             self._move(seat, seat.share.user, not seat.share.is_crowd)
 
     def _decay_usage(self, now_ms: float) -> None:

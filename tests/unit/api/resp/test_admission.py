@@ -129,9 +129,9 @@ def wait_for(busy, milliseconds):
     busy.server.queue.window = 2
 
 
-def begin_peak(busy):
+def begin_peak(busy, user=""):
     """Three clients give up after a second."""
-    crowd = [connect(busy, "GET gone") for _ in range(3)]
+    crowd = [connect(busy, "GET gone", user=user) for _ in range(3)]
     wait_for(busy, 1_000)
     for client in crowd:
         client.close_its_side()
@@ -157,11 +157,19 @@ def test_one_client_that_gives_up_begins_no_peak(busy):
 
 @pytest.mark.parametrize("user", ["", "shop"])
 def test_the_newest_goes_first_while_clients_give_up(busy, user):
-    begin_peak(busy)
+    begin_peak(busy, user)
     connect(busy, "GET first", "GET second", user=user)  # This one may overtake.
     for name in "xyz":
         connect(busy, f"GET {name}", user=user)
     assert [key for key in finish(busy) if len(key) == 1] == [b"z", b"y", b"x"]
+
+
+def test_another_users_clients_keep_their_order_and_wait_for_no_proof_of_patience(busy):
+    begin_peak(busy)
+    for name in "xyz":
+        connect(busy, f"GET {name}", user="jobs")
+    wait_for(busy, 700)
+    assert finish(busy) == [b"x", b"y", b"z"]
 
 
 def test_a_client_that_is_about_to_give_up_starts_only_once_it_has_outwaited_the_others(busy):
