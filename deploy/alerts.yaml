@@ -25,12 +25,23 @@ groups:
           summary: "The slowest 1% of {{ $labels.kind }} requests take {{ $value | humanizeDuration }} or more"
 
       - alert: QuorateOverloaded
-        expr: rate(quorate_requests_shed_total[5m]) > 0
+        expr: rate(quorate_overloaded_seconds_total[2m]) > 0.5 or rate(quorate_requests_shed_total[5m]) > 0
         for: 5m
         labels:
           severity: critical
         annotations:
-          summary: "{{ or $labels.worker $labels.instance }} refuses {{ $value | humanize }} requests per second"
+          summary: >-
+            {{- $node := printf "{job=%q, instance=%q, worker=%q}" $labels.job $labels.instance $labels.worker -}}
+            {{ or $labels.worker $labels.instance }} is overloaded
+            {{- range printf "topk(1, quorate_user_overload_fraction%s)" $node | query }}
+            by user {{ .Labels.user }} ({{ .Value | humanizePercentage }} of the load)
+            {{- end }}
+            {{- range printf "rate(quorate_clients_gave_up_total%s[2m]) > 0" $node | query -}}
+            ; {{ .Value | humanize }} clients per second give up
+            {{- end }}
+            {{- range printf "rate(quorate_requests_shed_total%s[5m]) > 0" $node | query -}}
+            ; it refuses {{ .Value | humanize }} requests per second
+            {{- end }}
 
       # Nodes
       - alert: QuorateNodeDown

@@ -11,12 +11,14 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
+import msgspec
 import pytest
 import redis
 from selenium import webdriver
 from selenium.webdriver.common.action_chains import ActionChains
 from selenium.webdriver.common.keys import Keys
 
+from quorate.interface.reports.node_report import OverloadReport
 from tests.browser.browser import DEADLINE_S, Page, create_orders, open_browser
 from tests.integration.running_up import UpProcess
 from tests.support.processes.boto_clients import BOTO_SESSION, connection_options
@@ -358,6 +360,21 @@ def test_the_summary_gives_the_reason_why_a_host_is_not_ready(page: Page) -> Non
     )
     warnings = [one["text"] for one in summary["findings"] if one["level"] == "warning"]
     assert warnings == ["h1 is not ready: a reason.", "h1 cannot vote: another."]
+
+
+def test_the_summary_names_overloaded_hosts_and_their_users(page: Page) -> None:
+    judge = """const [members, done] = arguments;
+        import("./health.js").then(({ judge }) =>
+          done(judge({ members }, {}, { defaults: { n: 1, r: 1, w: 1 }, buckets: [] }, true)))"""
+    overload = OverloadReport(is_overloaded=True, gave_up_per_s=20, users={"shop": 0.9}, addresses={"10.0.0.5": 1.0})
+    report = {"state": "up", "overload": msgspec.to_builtins(overload)}
+    members = [{"name": f"h1.{n}", "host": "h1", "report": report} for n in (1, 2)]
+    earlier_release = {"name": "h2", "host": "h2", "report": {"state": "up"}}
+    page.open("cluster")
+    summary = page.driver.execute_async_script(judge, [*members, earlier_release])
+    (warning,) = [one["text"] for one in summary["findings"] if one["level"] == "warning"]
+    assert summary["level"] == "warning" and warning.startswith("h1 is overloaded")
+    assert all(part in warning for part in ("40/s", "`shop` 90", "`10.0.0.5` 100"))
 
 
 def test_the_overview_shows_a_long_job_while_it_runs(page: Page, client: Any) -> None:

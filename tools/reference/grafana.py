@@ -38,6 +38,14 @@ PANELS: tuple[tuple[str, str, tuple[tuple[str, str], ...]], ...] = (
         (_rate("quorate_reads_retried_total"), "retried " + _BY_NODE),
         (_rate("quorate_writes_to_fallbacks_total"), "fallbacks " + _BY_NODE),
     )),
+    ("Overloaded, share of the time", "percentunit", ((_rate("quorate_overloaded_seconds_total"), _BY_NODE),)),
+    ("Clients that give up, and refusals", "ops", (
+        (_rate("quorate_clients_gave_up_total"), "gave up " + _BY_NODE),
+        (_rate("quorate_requests_shed_total"), "refused " + _BY_NODE),
+    )),
+    ("Users: share of an overload", "percentunit", (
+        ("topk(10, max by (user) (quorate_user_overload_fraction))", "{{user}}"),
+    )),
     ("Hints by replica", "short", (("sum by (home) (quorate_hints)", "{{home}}"),)),
     ("Hints delivered", "ops", ((_rate("quorate_hints_delivered_total"), _BY_NODE),)),
     ("Peers seen as up", "short", (("sum by (peer) (quorate_peer_up)", "{{peer}}"),)),

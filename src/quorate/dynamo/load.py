@@ -8,6 +8,7 @@ from quorate.base.admission.background import BackgroundAdmission
 from quorate.base.admission.client_memory import ClientMemory
 from quorate.base.admission.fair_queue import FairQueue
 from quorate.base.admission.hedging import LatencyQuantile, TokenBudget
+from quorate.base.admission.overload import OverloadMeter
 from quorate.base.admission.transfers import Transfers
 from quorate.base.admission.window import DELAY_MS_MAX
 from quorate.base.failure import Failure
@@ -54,6 +55,8 @@ class Load:
         self.memory = ClientMemory(ports.clock, ports.options.clients_held_bytes_max)
         self._in_flight_max = ports.options.in_flight_requests_max
         self.queue = FairQueue(ports.clock, ports.scheduler, self)
+        self.overload = OverloadMeter(self.queue, now_ms)
+        self._ports = ports
         self.background = BackgroundAdmission(now_ms)
         self.transfers = Transfers(ports)
         self.hedges = TokenBudget(HEDGE_FRACTION, 50.0)
@@ -91,13 +94,14 @@ class Load:
         self.background.on_foreground(latency_ms, now_ms)
 
     def tick(self) -> None:
-        """Notice stalls, and adjust the sampling of latencies. `dynamo.health` calls this."""
+        """Notice stalls and overload, and adjust the sampling of latencies. `dynamo.health` calls this."""
         now_ms = self._clock.monotonic_ms()
         if now_ms - self._ticked_ms > LONG_STALL_MS:
             self._resumed_ms = now_ms
         if now_ms - self._ticked_ms > STALL_MS:
             self._backlog_ends_ms = now_ms + _READING_BACKLOG_MS
         self._ticked_ms = now_ms
+        self.overload.tick(now_ms, self._ports.counters.get("requests_shed", 0))
         busy = self.requests_made - self._requests_at_last_tick > BUSY_REQUESTS_PER_TICK
         self.transfers.share.has_clients = self.requests_made > self._requests_at_last_tick
         self._requests_at_last_tick = self.requests_made

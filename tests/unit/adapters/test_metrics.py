@@ -14,6 +14,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from quorate.adapters.host_metrics import WORKER_SERIES
 from quorate.adapters.metrics import SERIES, Metrics, NodeFacts
 from quorate.base.measures import BUCKETS, LatencyHistogram, RequestStatistics
+from quorate.interface.reports.usage import UsageTotals
 
 DEPLOY = Path(__file__).parents[3] / "deploy"
 PROCESS_SERIES = ("process_", "python_gc_")
@@ -31,6 +32,7 @@ def make_facts(**report: Any) -> NodeFacts:
             "feature_level": 2,
             "in_flight_requests": 1,
             "requests_in_flight_max": 100,
+            "overload": {"is_overloaded": True, "overloaded_s": 4.0, "gave_up": 70, "waiting": 9, "users": {"shop": 1}},
             "clients_held_bytes": 40_000,
             "clients_held_bytes_max": 1_000_000,
             "disk_wait_s": 0.0,
@@ -97,6 +99,14 @@ def test_scraped_values_match_the_nodes_state() -> None:
     assert found["quorate_connections", (("interface", "redis"),)] == 4
     assert not [name for name, _ in found if name == "quorate_anti_entropy_age_seconds"], "not known yet"
     assert abs(found["quorate_time_seconds", ()] - time.time()) < 60
+
+
+def test_overload_is_exported_but_its_users_only_with_the_usage() -> None:
+    found = scrape_samples(make_facts())
+    assert (found["quorate_overloaded", ()], found["quorate_overloaded_seconds_total", ()]) == (1, 4)
+    assert (found["quorate_clients_gave_up_total", ()], found["quorate_clients_waiting", ()]) == (70, 9)
+    assert b"shop" not in Metrics(make_facts).scrape()[1]
+    assert b'{user="shop"} 1.0' in Metrics(make_facts).scrape(UsageTotals(overload_shares={"shop": 1}))[1]
 
 
 def test_a_fenced_node_is_reported_as_down_in_the_metrics() -> None:

@@ -18,6 +18,27 @@ tests:
           - exp_labels: {severity: critical, job: quorate, kind: put}
             exp_annotations: {summary: 5% of all put requests fail}
 
+  - name: Clients give up on one worker, an earlier release refuses requests, and another worker has a short peak.
+    interval: 1m
+    input_series:
+      - {series: 'quorate_overloaded_seconds_total{job="quorate", instance="a", worker="a.1"}', values: 0+60x10 600x9}
+      - {series: 'quorate_clients_gave_up_total{job="quorate", instance="a", worker="a.1"}', values: 0+6000x10}
+      - {series: 'quorate_requests_shed_total{job="quorate", instance="a", worker="a.1"}', values: 0x20}
+      - {series: 'quorate_user_overload_fraction{job="quorate", instance="a", worker="a.1", user="shop"}', values: 0.9x10}
+      - {series: 'quorate_user_overload_fraction{job="quorate", instance="a", worker="a.1", user="mail"}', values: 0.1x10}
+      - {series: 'quorate_overloaded_seconds_total{job="quorate", instance="a", worker="a.2"}', values: 0 60 90x18}
+      - {series: 'quorate_requests_shed_total{job="quorate", instance="b"}', values: 0+120x8 960x11}
+    alert_rule_test:
+      - {alertname: QuorateOverloaded, eval_time: 4m}
+      - alertname: QuorateOverloaded
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: quorate, instance: a, worker: a.1}
+            exp_annotations: {summary: a.1 is overloaded by user shop (90% of the load); 100 clients per second give up}
+          - exp_labels: {severity: critical, job: quorate, instance: b}
+            exp_annotations: {summary: b is overloaded; it refuses 2 requests per second}
+      - {alertname: QuorateOverloaded, eval_time: 14m}
+
   - name: One worker keeps failing, and the disk of all workers fills up.
     interval: 1m
     input_series:

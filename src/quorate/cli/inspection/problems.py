@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 
 from quorate.cli.inspection.links import unstable_lines
+from quorate.cli.inspection.overload import overload_lines
 from quorate.cli.output.regions import regions_behind, small_region_warnings
 from quorate.cli.output.tables import duration_text, names_text
 from quorate.interface.reports.documents import ClusterDocument, MemberStatus
@@ -30,6 +31,7 @@ def problems_of(document: Document) -> list[str]:
     status = msgspec.convert(document, ClusterDocument)
     return [
         *_unhealthy_node_lines(status),
+        *overload_lines(status),
         *_cluster_problems(status),
         *(line for host, workers in status.hosts for line in _host_problems(status, host, workers)),
         *unstable_lines(status),
@@ -43,6 +45,7 @@ def problems_of(document: Document) -> list[str]:
 def troubled_nodes(status: ClusterDocument) -> set[str]:
     """Return the names of the nodes that are not up, or have another problem of their own."""
     names = {name for name, health in status.peer_health.items() if health.state != "up"}
+    names |= {member.name for member in status.members if member.report.overload.is_overloaded}
     for member in status.members:
         report = member.report
         if report.state != "up" or report.reason or _host_problems(status, member.name, [member]):

@@ -59,7 +59,7 @@ def status_command(cluster: Cluster, as_json: bool, all_workers: bool, wide: boo
     With --wide:
     dead        size of the deleted and expired keys that are still stored
     gets, puts  requests that the node has coordinated since it started
-    in flight   current requests, and the limit above which the node sheds load
+    in flight   current requests, and their limit, which is lower while clients wait
     compared    partitions that were compared with another replica since the start,
                 and the time in which all of them were
     background  current rate limit of hints and other background work
@@ -76,7 +76,7 @@ def status_command(cluster: Cluster, as_json: bool, all_workers: bool, wide: boo
     `quorate transfers` and `quorate staleness`.
 
     Exits with 1 if a node is down, is not ready or cannot vote, or if a bucket refuses requests because too few nodes
-    are left.
+    are left. Overload does not change the exit code.
     """
     with cluster.link() as link:
         document = link.document("KV.STATUS")

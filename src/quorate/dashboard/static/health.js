@@ -2,6 +2,7 @@
 
 import { byId, counted, duration, h, prose, show, sum } from "./dom.js";
 import { byHost, namesText } from "./hosts.js";
+import { isOverloaded, overloadFindings } from "./overload.js";
 import { usageFindings } from "./usage.js";
 
 const DISK_LOW = 0.1;
@@ -24,6 +25,7 @@ export function judge(cluster, transfers, { defaults, buckets }, isLocal, usage 
   const isTrial = isLocal && new Set(members.map((member) => member.host)).size === 1;
   const warnings = (cluster.warnings ?? []).filter(({ refused }) => refused || !isTrial);
   const findings = [
+    ...overloadFindings(members),
     ...ofNodes(cluster, down),
     ...ofCluster({ ...cluster, warnings }, transfers),
     ...usageFindings(usage),
@@ -70,6 +72,13 @@ export function judge(cluster, transfers, { defaults, buckets }, isLocal, usage 
       text: "Reads and writes continue. Some keys have fewer copies than usual until all nodes are back.",
       findings,
     };
+  if (members.some(isOverloaded))
+    return {
+      level: "warning",
+      title: `All nodes are up, but ${members.every(isOverloaded) ? "the cluster" : "part of the cluster"} is overloaded`,
+      text: "",
+      findings,
+    };
   if (findings.some((one) => one.level === "warning"))
     return { level: "warning", title: "All nodes are up, but something needs attention", text: "", findings };
   const text = `${members.length === 1 ? "The node is" : `All ${sizeText(members)} are`} up. By default each key has ${counted(defaults.n, "replica")}, and a write waits for ${defaults.w}.`;
@@ -106,7 +115,9 @@ function downText(members, down) {
 }
 
 export const isTroubled = (cluster, member) =>
-  member.report.state !== "up" || ofHost(cluster, { name: member.name, workers: [member] }).length > 0;
+  member.report.state !== "up" ||
+  isOverloaded(member) ||
+  ofHost(cluster, { name: member.name, workers: [member] }).length > 0;
 
 function ofNodes(cluster, down) {
   const found = byHost(cluster.members).flatMap((host) => ofHost(cluster, host));

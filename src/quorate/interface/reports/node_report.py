@@ -133,6 +133,26 @@ class AutoReplaceReport(Struct, frozen=True):
     """For each waiting host, the settings that clients depend on, and in which it differs from this node."""
 
 
+class OverloadReport(Struct, frozen=True):
+    """Whether a node is overloaded, and by whom. The rates, the longest wait and the shares describe the last few
+    seconds, and are set only while it is."""
+
+    is_overloaded: bool = False
+    overloaded_s: float = 0.0
+    """The total time for which the node has been overloaded since it started."""
+    gave_up: int = 0
+    """The clients that have closed their connections while they waited for a reply, since the node started."""
+    waiting: int = 0
+    """The connections that now wait for their turn."""
+    gave_up_per_s: float = 0.0
+    refused_per_s: float = 0.0
+    longest_wait_s: float = 0.0
+    users: dict[str, float] = {}
+    """The users with the largest shares, from 0 to 1, of the requests that run or wait."""
+    addresses: dict[str, float] = {}
+    """The same by the clients' IP addresses."""
+
+
 class NodeReport(Struct, frozen=True, kw_only=True):
     """A node's report about itself. If it is `silent` or `unreachable`, only `state` and `reason` are present."""
 
@@ -175,6 +195,8 @@ class NodeReport(Struct, frozen=True, kw_only=True):
     spreading_advice: str | UnsetType = UNSET
     """Set if most of this node's data is kept together, so that a new host would not relieve its disk."""
     requests_in_flight_max: int = 0
+    """The window while clients wait for their turn, and otherwise the node's hard bound."""
+    overload: OverloadReport = field(default_factory=OverloadReport)
     clients_held_bytes: int = 0
     clients_held_bytes_max: int = 0
     background_rate_per_s: int = 0

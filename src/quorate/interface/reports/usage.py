@@ -48,7 +48,7 @@ class UserUsage(msgspec.Struct):
     received_bytes_per_s: float = 0
     sent_bytes_per_s: float = 0
     waited_ms_per_s: float = 0
-    """The time that the user's Redis connections have waited for busy nodes, added up."""
+    """The time that the user's connections have waited for busy nodes, added up."""
 
 
 class UsageDocument(msgspec.Struct, frozen=True):
@@ -69,3 +69,5 @@ class UsageTotals(msgspec.Struct, frozen=True):
 
     counts: Figures = {}
     sizes: list[BucketUsage] = []
+    overload_shares: dict[str, float] = {}
+    """`OverloadReport.users`. It is here because only some users may see these names."""

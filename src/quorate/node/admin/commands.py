@@ -16,6 +16,7 @@ from quorate.metadata.bucket_epochs import Author
 from quorate.metadata.users import PasswordHash, UserChange
 from quorate.node.admin.replacement.service import AutoReplacement
 from quorate.node.admin.reports.inspection import Inspection
+from quorate.node.admin.reports.overload import overload_report
 from quorate.node.admin.reports.readiness import Readiness
 from quorate.node.admin.reports.staleness.service import Staleness
 from quorate.node.admin.service import RingService
@@ -44,6 +45,7 @@ class AdminCommands:
             ring_service.plan_bootstrap.report,
             ring_service.out_of_touch_advice,
             self.readiness.lacking,
+            lambda: overload_report(node.load),
         )
         self.inspection.groups = groups.report
         self.undo = ring_service.undo

@@ -29,6 +29,7 @@ from quorate.interface.reports.node_report import (
     HomeHints,
     KeptHints,
     NodeReport,
+    OverloadReport,
     PeerHealth,
     RecentLatency,
     SweepReport,
@@ -97,6 +98,7 @@ class Inspection(Component):
         transfer: Callable[[], dict[str, Any]],
         out_of_touch: Callable[[], str],
         lacking: Callable[[], str],
+        overload: Callable[[], OverloadReport],
     ) -> None:
         super().__init__(node)
         self._anti_entropy_report = anti_entropy
@@ -104,6 +106,7 @@ class Inspection(Component):
         self._plan_bootstrap_report = transfer
         self._out_of_touch_advice = out_of_touch
         self._not_ready_reason = lacking
+        self._overload_report = overload
         self.last_backup_s = 0
         """When the last backup that contains every acknowledged write began, in Unix seconds, or 0. Set by the
         server."""
@@ -173,6 +176,7 @@ class Inspection(Component):
             dead_bytes=sizes.get("dead_bytes", UNSET),
             spreading_advice=self._node.sizes.spreading_advice() or UNSET,
             requests_in_flight_max=self._load.queue.window if self._load.queue.is_full() else self._load.limit(),
+            overload=self._overload_report(),
             clients_held_bytes=self._load.memory.held_bytes + self._load.memory.reading_bytes,
             clients_held_bytes_max=self._load.memory.bytes_max,
             background_rate_per_s=round(self._load.background.rate_per_s),

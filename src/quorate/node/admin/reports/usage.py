@@ -28,6 +28,7 @@ from quorate.interface.reports.usage import (
 from quorate.metadata.redis_settings import NO_EVICTION
 from quorate.metadata.size_limits import ALL_DATABASES, is_in_database
 from quorate.metadata.users import DEFAULT_USER
+from quorate.node.admin.reports.overload import overload_report
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.limit_survey import Measure
@@ -97,7 +98,7 @@ class UsageMeter(Component):
             figure: _highest(values if figure in _USER_FIGURES else zeros | values)
             for figure, values in self._totals.items()
         }
-        return UsageTotals(counts, sizes)
+        return UsageTotals(counts, sizes, overload_report(self._load).users)
 
     async def sizes(self) -> list[BucketUsage]:
         """The cluster's counted sizes, with their limits."""
