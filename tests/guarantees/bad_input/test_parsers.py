@@ -9,6 +9,7 @@ import struct
 import tracemalloc
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import product
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -147,7 +148,9 @@ PARSERS = {
     "address": Parser(lambda text: split_address(text.decode("latin-1")), (CallerError,), b"[::1]:7401"),
     "listener": Parser(lambda text: parse_address(text.decode("latin-1")), (StartupError,), b"127.0.0.1:7401"),
     "json rows": Parser(read_rows(JsonRows), (), b'{"id": "a", "n": [1, {"b": null}]}\n{"id": 7}\n'),
-    "csv rows": Parser(read_rows(CsvRows), (CallerError,), b'id,name\na,"one\ntwo"\nb,three\n'),
+    "csv rows": Parser(
+        read_rows(partial(CsvRows, Path("rows.csv"))), (CallerError,), b'id,name\na,"one\ntwo"\nb,three\n'
+    ),
 }
 
 
