@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from quorate.dynamo.quorum.messages import Read, Write, WriteReply
+from quorate.dynamo.quorum.messages import HintedRead, Read, Write, WriteReply
 from quorate.dynamo.requests import PutResult
 from quorate.values.requests import ForwardPut
 from tests.support.clusters.small_cluster import no_messages
@@ -132,6 +132,18 @@ def test_a_large_collection_is_read_and_changed_through_a_fallback():
     setup = "SADD b:k " + " ".join(f"member{number:0100}" for number in range(2_000))
     assert replies_across_a_bad_link("closed", "replica", ["SCARD b:k"], setup) == [2_000]
     assert replies_across_a_bad_link("closed", "replica", ["SADD b:k new", "SCARD b:k"], setup) == [1, 2_001]
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize("has_slow_third_node", [False, True])
+def test_a_side_without_replicas_accepts_a_write_whose_read_has_too_few_nodes(has_slow_third_node):
+    cluster, _ = start("siblings", 6)
+    cluster.follow_key(b"k")
+    side = cluster.others[: 2 + has_slow_third_node]
+    cluster.isolate(*side)
+    cluster.world.run(2_000)
+    cluster.holds = lambda sender, target, message: target in side[2:] and isinstance(message, HintedRead)
+    assert run(cluster, side[0], "HSET b:k f 1") == 1
 
 
 def test_a_partition_costs_few_requests_a_round_trip():

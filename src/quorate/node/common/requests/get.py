@@ -83,7 +83,9 @@ class ExtendedGet(GetOperation):
 
     def expects_quorum(self) -> bool:
         """True if the get lacks a quorum without fallbacks, and the expected replicas would make one up."""
-        return 0 < self._count_lacking_replicas() <= len(self._expected_replicas() or self._unconfirmed_replicas())
+        # A get that fails for too few nodes sends no indirect request. The write that follows it does.
+        unconfirmed = self._unconfirmed_replicas() if self._has_refused_fallbacks else ()
+        return 0 < self._count_lacking_replicas() <= len(self._expected_replicas() or unconfirmed)
 
     def _count_lacking_replicas(self) -> int:
         tally = self.tally
