@@ -42,6 +42,8 @@ class Mirror:
         outdated = copier.differing_keys(old) if old and compares_first else old
         self._copied.add(database, new)
         refusals = copier.copy([*new, *outdated], persist=True)
+        if refusals and self.first_refusal is None:  # Do not warn of a key that changed its type while it was read.
+            refusals = copier.copy(list(refusals), persist=True)
         written = [key for key in (*new, *outdated) if key not in refusals]
         differing = copier.differing_keys(written)
         problems = refusals | dict.fromkeys(differing, STILL_DIFFERS_REASON)
