@@ -16,6 +16,7 @@ which relays them while the leader answers.
 
 from __future__ import annotations
 
+from math import inf
 from typing import Final
 
 from quorate.base.limits import PEER_SILENCE_TIMEOUT_MS
@@ -49,6 +50,8 @@ class Election:
         """
         self._backoff_factor = 1
         self._last_stable_entry = 0
+        self._is_idle = True
+        """True if all entries were stable after the leader's last message."""
         self._last_progress_ms = float("-inf")
         self._silence_ms_min = LEADER_SILENCE_MS
         """Set with each message of the leader, because its silence makes clients give up too."""
@@ -58,12 +61,15 @@ class Election:
 
     def on_accept(self, message: Accept, age_ms: float) -> None:
         """Note a message from the leader. New entries alone do not count as progress, because a leader that receives no
-        acknowledgements still sends them."""
+        acknowledgements still sends them. The first after an idle time does, because none was due until then."""
         now_ms = self._ports.clock.monotonic_ms()
         self._silence_ms_min = SILENCE_AT_PEAK_MS if self._load.queue.is_peak else LEADER_SILENCE_MS
         if age_ms < LEADER_SILENCE_MS or age_ms < self._silence_ms():
             self._last_prompt_message_ms = now_ms
-        if message.stable != self._last_stable_entry or message.early_replies or not self._tail.entries:
+        was_idle = self._is_idle
+        self._is_idle = self._tail.last.step <= message.stable
+        has_advanced = message.stable != self._last_stable_entry or bool(message.early_replies)
+        if has_advanced or not self._tail.entries or (was_idle and not self._is_idle):
             self._last_stable_entry, self._last_progress_ms = message.stable, now_ms
 
     def _silence_ms(self) -> float:
@@ -76,10 +82,14 @@ class Election:
         usual_ms = detector.latency_ms(leader) - self._peers.patience_ms((leader,))
         return min(max(least_ms, SILENCE_LATENCY_FACTOR * usual_ms), float(PEER_SILENCE_TIMEOUT_MS))
 
-    def is_leader_stuck(self) -> bool:
-        """True if the group's log has made no progress for too long, even if the leader still sends messages."""
+    def is_leader_stuck(self, waited_ms: float = inf) -> bool:
+        """True if the group's log has made no progress for too long, even if the leader still sends messages.
+
+        An idle log makes none either, so then only the time counts for which a request has `waited_ms`.
+        """
         patience_ms = self._silence_ms() + self._peers.patience_ms(self._tail.voters)
-        return self._ports.clock.monotonic_ms() - self._last_progress_ms > 2 * patience_ms
+        stuck_ms = self._ports.clock.monotonic_ms() - self._last_progress_ms
+        return (min(stuck_ms, waited_ms) if self._is_idle else stuck_ms) > 2 * patience_ms
 
     def has_stuck_entries(self) -> bool:
         return bool(self._tail.entries) and self.is_leader_stuck()
@@ -124,7 +134,7 @@ class Election:
         tail, wait_ms = self._tail, self._backoff_factor * RETAKE_LEAD_AFTER_MS
         if self._ports.clock.monotonic_ms() - term_ms <= wait_ms or self.has_stalled_within(wait_ms):
             return False
-        is_overloaded = self._silence_ms() > LEADER_SILENCE_MS
+        is_overloaded = self._load.queue.is_peak or self._silence_ms() > LEADER_SILENCE_MS
         return (
             not is_overloaded and is_same_term(tail.last, tail.promised) and all(map(self._peers.usable, tail.voters))
         )

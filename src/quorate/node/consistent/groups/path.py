@@ -130,7 +130,9 @@ class GroupPath(Path):
         if self._must_refuse_forward(get):
             get.reply(self._cannot_serve_failure(get))
         else:
-            challenge = LeaderChallenge(self.groups, get.placement, targets[0] if targets and may_lead else 0)
+            challenge = LeaderChallenge(
+                self.groups, get.placement, targets[0] if targets and may_lead else 0, get.limit
+            )
             forward = ForwardOperation(self.parts, get, targets, GetRepeatPolicy(challenge, may_lead))
             forward.start(partial(self._on_forwarded_get_unserved, challenge), self.restart_get)
 
@@ -196,7 +198,7 @@ class GroupPath(Path):
         is_relayed = delivery is not None and (put.is_routed or delivery.member != self.ports.number)
         self._assign_sequence_number(put)
         targets, may_lead = self._targets(put)
-        challenge = LeaderChallenge(self.groups, put.placement, targets[0] if targets and may_lead else 0)
+        challenge = LeaderChallenge(self.groups, put.placement, targets[0] if targets and may_lead else 0, put.limit)
         if is_relayed and delivery is not None and delivery.attempt and challenge.on_repeated():
             self._take_lead_or_fail_put(challenge, put)
             return

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from quorate.base.admission.limit import Limit
 from quorate.base.failure import Code, Failure
 from quorate.dynamo.load import Load
 from quorate.dynamo.parts import Parts
@@ -36,8 +37,9 @@ class LeaderChallenge:
     `target` is 0 if this node cannot lead, or had no voter to ask.
     """
 
-    def __init__(self, groups: Groups, placement: Placement, target: int) -> None:
+    def __init__(self, groups: Groups, placement: Placement, target: int, limit: Limit) -> None:
         self._groups, self._placement, self._target = groups, placement, target
+        self._limit = limit
         self._is_refused = False
 
     def on_refused(self) -> bool:
@@ -47,7 +49,7 @@ class LeaderChallenge:
 
     def on_late(self, is_last_third: bool, has_target_stopped: bool) -> bool:
         """Handle a late reply. True if another leader should try the request. A stuck leader counts as refusing it."""
-        if is_last_third and self._groups.election_of(self._placement).is_leader_stuck():
+        if is_last_third and self._groups.election_of(self._placement).is_leader_stuck(self._limit.waited_ms()):
             return self.on_refused()
         return (is_last_third or has_target_stopped) and not self.is_target_only_busy()
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorate.dynamo.quorum.messages import ForwardReply
-from quorate.replica.registers.messages import Hurry, LoadAsk
+from quorate.replica.registers.messages import Accept, Accepted, Hurry, LoadAsk
 from tests.support.scenarios.planted_bugs import caught
 from tests.unit.node.consistent.groups.group_cluster import GROUP, group_cluster, leaders_of
 
@@ -29,6 +29,24 @@ def test_a_busy_leader_is_not_replaced():
     assert write_for(cluster, 4_000) == 0
     cluster.drops = lambda sender, target, message: False
     assert cluster.client(2).call("INCR", "b:x") == 1
+
+
+def test_a_request_with_a_short_time_limit_does_not_depose_the_leader_of_an_idle_group():
+    cluster = group_cluster()
+    cluster.drops = lambda sender, target, message: isinstance(message, (Accept, ForwardReply))
+    cluster.talking.add(1)
+    cluster.client(2).send(["KV.PUT", "b:x", 1, "TIMEOUT", 150])
+    cluster.world.run(200)
+    assert leaders_of(cluster) == [1]
+
+
+def test_the_idle_time_before_a_write_does_not_count_as_a_lack_of_progress():
+    cluster = group_cluster()
+    cluster.nodes[1].consensus.groups.groups[GROUP].leader.answers_early = False
+    cluster.drops = lambda sender, target, message: isinstance(message, Accepted)
+    cluster.client(2).send(["KV.PUT", "b:x", 1, "TIMEOUT", 450])
+    cluster.world.run(500)
+    assert leaders_of(cluster) == [1]
 
 
 def test_an_overloaded_leader_gets_a_longer_timeout_before_a_takeover():
