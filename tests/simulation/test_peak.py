@@ -1,7 +1,10 @@
 """Overload in the simulator: impatient crowds on slow virtual cores."""
 
+from math import inf
+
 import pytest
 
+from quorate.base.admission.window import WindowSizes, next_window
 from quorate_testing.sim.base.history import FAILED, OK, UNKNOWN
 from quorate_testing.sim.base.loop import Process
 from quorate_testing.sim.machine.cores import VirtualCores
@@ -36,6 +39,13 @@ def test_a_peak_keeps_its_goodput_and_ends_promptly(seed):
 def test_the_peak_workload_is_deterministic():
     options = SimOptions(workload="peak", features=("http", "dynamodb"), faults=("kill",))
     assert run(1, options) == run(1, options)
+
+
+def test_a_window_keeps_to_the_sizes_that_it_is_given():
+    sizes = WindowSizes(initial=9, efficient=5, least=3, least_at_peak=2)
+    assert next_window(1, 0.0, inf, 0.0, False, sizes) == 3
+    assert next_window(1, 0.0, 100.0, 0.0, False, sizes) == 2
+    assert next_window(5, 0.1, inf, 0.0, True, sizes) == 5
 
 
 def test_work_delays_only_its_own_node():

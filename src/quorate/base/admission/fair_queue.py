@@ -33,13 +33,7 @@ from typing import Final
 from quorate.base.admission.departures import Departures
 from quorate.base.admission.pressure import Capacity
 from quorate.base.admission.seats import Resume, Seat, Share
-from quorate.base.admission.window import (
-    EFFICIENT_WINDOW,
-    WINDOW_INITIAL,
-    WINDOW_MIN,
-    next_window,
-    tolerated_delay_ms,
-)
+from quorate.base.admission.window import WINDOW_INITIAL, WINDOW_SIZES, next_window, tolerated_delay_ms
 from quorate.base.failure import Failure
 from quorate.base.limits import (
     COMMAND_WAIT_MS_MAX,
@@ -87,6 +81,7 @@ class FairQueue:
         self._overtaking = 0
         """The requests in flight outside the window. They are not part of `in_flight`."""
         self._heaviest_usage = 0.0
+        self.sizes = WINDOW_SIZES
         self.window = WINDOW_INITIAL
         self.departures: Final = Departures()
         self.is_peak = False
@@ -152,7 +147,7 @@ class FairQueue:
             self._ended += seat.in_flight - in_flight
         seat.in_flight = in_flight
         seat.counted_at_tick = self._ticks
-        if self.in_flight > WINDOW_MIN:
+        if self.in_flight > self.sizes.least:
             self.note_busy()
 
     def count_started(self, seat: Seat, started: int, in_flight: int) -> None:
@@ -319,10 +314,10 @@ class FairQueue:
     # The periodic work of a busy node.
 
     def _tick(self) -> None:
-        if not (self._was_busy or self.is_peak or self._heap or self.in_flight > WINDOW_MIN):
+        if not (self._was_busy or self.is_peak or self._heap or self.in_flight > self.sizes.least):
             self._is_ticking = False
             self._heaviest_usage = 0.0
-            self.window = WINDOW_INITIAL
+            self.window = self.sizes.initial
             self.departures.forget()
             self._impatient_users.clear()
             return
@@ -374,10 +369,10 @@ class FairQueue:
         self._per_ms += (_RATE_WEIGHT_AT_PEAK if self.is_peak else 1.0) * (per_ms - self._per_ms)
         has_light_share = now_ms < self._light_until_ms
         window = next_window(
-            self.window, self._per_ms, self._timeout_ms(), self._capacity.network_ms(), has_light_share
+            self.window, self._per_ms, self._timeout_ms(), self._capacity.network_ms(), has_light_share, self.sizes
         )
         if self._prompt_turns > self._slow_turns:  # A fault delays only some requests. A smaller window would not help.
-            window = max(window, self.window if self.is_peak else min(self.window, EFFICIENT_WINDOW))
+            window = max(window, self.window if self.is_peak else min(self.window, self.sizes.efficient))
         # Leave a quarter of the node's limit to peers.
         self.window = min(window, self._capacity.limit() * 3 // 4 + 1)
 

@@ -8,7 +8,7 @@ It is not always that small, because slow disks need many requests in flight.
 from __future__ import annotations
 
 from math import inf
-from typing import Final
+from typing import Final, NamedTuple
 
 WINDOW_INITIAL: Final = 256
 EFFICIENT_WINDOW: Final = 128
@@ -22,14 +22,33 @@ DELAY_MS_MAX: Final = 200.0
 _DELAY_PART_OF_TIMEOUT: Final = 0.5
 
 
+class WindowSizes(NamedTuple):
+    """The sizes that do not follow the rate. They suit a real core, so the simulator scales them to its slow ones."""
+
+    initial: int
+    efficient: int
+    least: int
+    least_at_peak: int
+
+
+WINDOW_SIZES: Final = WindowSizes(WINDOW_INITIAL, EFFICIENT_WINDOW, WINDOW_MIN, _WINDOW_MIN_AT_PEAK)
+
+
 def tolerated_delay_ms(timeout_ms: float) -> float:
     """How long admitted requests may take if their clients give up after `timeout_ms`."""
     return min(DELAY_MS_MAX, _DELAY_PART_OF_TIMEOUT * timeout_ms)
 
 
-def next_window(window: int, per_ms: float, timeout_ms: float, network_ms: float, has_light_share: bool) -> int:
+def next_window(
+    window: int,
+    per_ms: float,
+    timeout_ms: float,
+    network_ms: float,
+    has_light_share: bool,
+    sizes: WindowSizes = WINDOW_SIZES,
+) -> int:
     """Move `window` halfway to the size that suits a rate of `per_ms`. `timeout_ms` is infinite outside a peak."""
     work_ms = min(_WORK_PART_OF_TIMEOUT * timeout_ms, _WORK_BESIDE_LIGHT_SHARE_MS if has_light_share else _WORK_MS)
-    efficient = min(float(EFFICIENT_WINDOW), per_ms * tolerated_delay_ms(timeout_ms))
+    efficient = min(float(sizes.efficient), per_ms * tolerated_delay_ms(timeout_ms))
     wanted = max(efficient, per_ms * (work_ms + network_ms))
-    return max(WINDOW_MIN if timeout_ms == inf else _WINDOW_MIN_AT_PEAK, int(window + wanted + 1) // 2)
+    return max(sizes.least if timeout_ms == inf else sizes.least_at_peak, int(window + wanted + 1) // 2)

@@ -47,6 +47,7 @@ MUTANT_MODULES: Final = (
     "leases",
     "one_fault",
     "replacement",
+    "overload",
 )
 ALIASES: Final = {
     "a-replica-accepts-below-its-promise": "a-voter-follows-a-deposed-leader",

@@ -13,7 +13,9 @@ from quorate_testing.sim.peak.front_ends import Protocol
 from quorate_testing.sim.peak.patient import TAKEN_JOBS, WAITING_JOBS
 from quorate_testing.sim.peak.requests import FIXED_VALUE, dynamodb_request
 
+GROUPS_BUCKET: Final = "groups"
 _KEYS_PER_READ: Final = 200
+_KEYS_FOR_ALL_GROUPS: Final = 40
 _TABLE_DEFINITION: Final = {
     "KeySchema": [{"AttributeName": "id", "KeyType": "HASH"}],
     "AttributeDefinitions": [{"AttributeName": "id", "AttributeType": "S"}],
@@ -36,6 +38,14 @@ async def prepare(world: World, has_table: bool) -> None:
     await _ask(world, pipeline(*[f"SET {key} {FIXED_VALUE}" for key in world.keys.fixed]))
     if has_table:
         await _ask(world, dynamodb_request("CreateTable", _TABLE_DEFINITION), "http")
+
+
+async def use_every_group(world: World) -> None:
+    """Write to each replica group through each node, because only a request makes a voter take the lead."""
+    for number in list(world.front_ends.servers):
+        connection = Connection(world.front_ends, number, "redis")
+        await connection.ask(pipeline(*[f"SET {GROUPS_BUCKET}:{key} 1" for key in range(_KEYS_FOR_ALL_GROUPS)]))
+        connection.close()
 
 
 async def audit(world: World, taken_jobs: list[bytes]) -> None:

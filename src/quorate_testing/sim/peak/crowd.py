@@ -8,6 +8,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from quorate.base import steps
+from quorate.client.policy.retries import RetryBudget
 from quorate.data.session import Operation
 from quorate_testing.sim.base.history import OK
 from quorate_testing.sim.base.loop import VirtualLoop
@@ -71,7 +72,8 @@ class Crowd:
         self._plan = plan
         self._targets = targets
         self._idle: dict[tuple[str, int], list[Connection]] = {}
-        """The open connections without a request, by the kind of request and the node."""
+        """The open connections without a request, by their pool and their node."""
+        self._retry_budget = RetryBudget()
         self.timeout_ms = plan.timeout_ms
         self.attempts: list[Attempt] = []
         """The attempts that have ended."""
@@ -95,7 +97,7 @@ class Crowd:
         for _ in range(count):
             kind = self._rng.choice(self._plan.kinds)
             connection = await self._connect(kind, self._world.pick_node(self._targets))
-            self._idle.setdefault((kind, connection.number), []).append(connection)
+            self._idle.setdefault((KINDS[kind].pool(), connection.number), []).append(connection)
             await self._world.sleep(0.2)
 
     def disconnect(self) -> None:
@@ -107,8 +109,11 @@ class Crowd:
         world = self._world
         kind = self._rng.choice(self._plan.kinds)
         request = KINDS[kind](world.keys)
-        for _ in range(1 + self._plan.retries):
+        self._retry_budget.calls += request.has_retry_budget
+        for retry in range(1 + self._plan.retries):
             sent_ms = world.now_ms()
+            if retry and request.has_retry_budget and not self._retry_budget.spend(sent_ms):
+                return
             self.unanswered += 1
             is_served = await self._attempt(kind, request)
             self.unanswered -= 1
@@ -123,7 +128,7 @@ class Crowd:
         world = self._world
         deadline_ms = world.now_ms() + self.timeout_ms
         number = world.pick_node(self._targets)
-        idle = self._idle.setdefault((kind, number), [])
+        idle = self._idle.setdefault((request.pool(), number), [])
         while idle and not idle[-1].is_open:
             idle.pop()
         connection = idle.pop() if idle else await self._connect(kind, number)

@@ -8,6 +8,8 @@ from typing import Final, Literal, NamedTuple
 from quorate.api.http_server import HttpServer
 from quorate.api.logins import logins_for_password
 from quorate.api.resp.server import RespServer
+from quorate.base.admission.window import WINDOW_SIZES, WindowSizes
+from quorate.base.limits import CLIENT_CONNECTIONS_MAX, HTTP_CONNECTIONS_MAX
 from quorate.metadata.users import User, hash_generated_password
 from quorate.server.network.client_ports import LISTEN_BACKLOG
 from quorate_testing.sim.cluster.cluster import Cluster
@@ -19,6 +21,8 @@ Protocol = Literal["redis", "http"]
 
 OTHER_USER: Final = "reports"
 OTHER_PASSWORD: Final = "the password of a simulated user"
+_SCALED_COUNT_MIN: Final = 2
+"""With fewer requests in flight, a node would idle whenever it waits for a peer."""
 _USERS: Final = {OTHER_USER: User(write=["*"], passwords=[hash_generated_password(OTHER_PASSWORD.encode(), bytes(16))])}
 
 
@@ -35,8 +39,7 @@ class FrontEnds:
         self._cluster = cluster
         self._meter = meter
         self._as_redis = as_redis
-        # A full backlog then takes as long to accept as at a real node.
-        self._backlog = int(LISTEN_BACKLOG / slowdown)
+        self._slowdown = slowdown
         self.servers: dict[int, Servers] = {}
         cluster.on_death = self._on_process_death
 
@@ -53,26 +56,50 @@ class FrontEnds:
         machine = self._cluster.machines[number]
         node, process, clock = machine.node, machine.process, machine.clock
         assert node is not None and process is not None
+        queue = node.load.queue
+        queue.sizes = WindowSizes(*map(self._scale, WINDOW_SIZES))
+        queue.window = queue.sizes.initial
         logins = logins_for_password(clock, process, None, node.count)
         logins.renew(_USERS)
-        redis = RespServer(node, clock, process, logins=logins, memory=node.load.memory, queue=node.load.queue)
+        redis = RespServer(
+            node,
+            clock,
+            process,
+            connections_max=self._scale(CLIENT_CONNECTIONS_MAX),
+            logins=logins,
+            memory=node.load.memory,
+            queue=queue,
+        )
         redis.configured_as_redis = self._as_redis
         node.consensus.groups.preferred_leader = redis.sentinel.preferred_leader
         event_loop = event_loop_of(process, clock)
         http = run_in(
             event_loop,
-            partial(HttpServer, node, clock, process, logins=logins, memory=node.load.memory, queue=node.load.queue),
+            partial(
+                HttpServer,
+                node,
+                clock,
+                process,
+                connections_max=self._scale(HTTP_CONNECTIONS_MAX),
+                logins=logins,
+                memory=node.load.memory,
+                queue=queue,
+            ),
         )
         http.redis = redis
         rng = self._cluster.streams.stream("commands", number, machine.incarnations)
         redis.database.random = http.database.random = rng.random
         machine.front_ends += [redis, http]
-        host = Host(self._meter.cores, process, event_loop, self._meter, self._backlog, redis.queue)
+        host = Host(self._meter.cores, process, event_loop, self._meter, self._scale(LISTEN_BACKLOG), redis.queue)
         ports: dict[Protocol, Port] = {
             "redis": Port(host, redis.connect, costs.REDIS_READ, costs.REDIS_WRITE),
             "http": Port(host, http, costs.HTTP_READ, costs.HTTP_WRITE),
         }
         return Servers(redis, http, ports)
+
+    def _scale(self, count: int) -> int:
+        """Return how many requests or connections take a slow core as long as `count` take a real one."""
+        return max(_SCALED_COUNT_MIN, round(count / self._slowdown))
 
     def _on_process_death(self, number: int) -> None:
         if number in self.servers:

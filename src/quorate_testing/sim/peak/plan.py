@@ -17,6 +17,8 @@ MEASURED_MS: Final = 2_000
 _CORE_MS: Final = 600
 """The nominal processor time that all nodes together have in one run. It decides what a run really costs."""
 _OUTSIDE_PEAK_MS: Final = 3_000
+_TIMEOUT_CORE_MS_MIN: Final = 10
+"""A timeout is worth at least this much of a real core's time. Less would pass while a node accepts a few clients."""
 
 
 class Plan(NamedTuple):
@@ -37,6 +39,11 @@ class Plan(NamedTuple):
     slowdown: float
 
 
+def _peak_ms(timeout_ms: float) -> float:
+    """At twice the capacity, a queue that serves the oldest first needs two timeouts until all its replies are late."""
+    return 2 * timeout_ms + MEASURED_MS
+
+
 def draw_plan(rng: SeededRng, options: SimOptions) -> Plan:
     timeout_ms = rng.choice(TIMEOUTS_MS)
     # A long run of many nodes would need cores so slow that one iteration of a node's loop outlasts its timers.
@@ -47,8 +54,8 @@ def draw_plan(rng: SeededRng, options: SimOptions) -> Plan:
     kinds = tuple(rng.sample(known, min(len(known), rng.choice((1, 1, 1, 3)))))
     as_redis = rng.chance(0.25)
     conflicts = rng.choice(("siblings", "lww", "none"))
-    # At twice the capacity, a queue that serves the oldest first needs two timeouts until all its replies are late.
-    peak_ms = 2 * timeout_ms + MEASURED_MS
+    slowdown = sum(shape) * (_peak_ms(timeout_ms) + _OUTSIDE_PEAK_MS) / _CORE_MS
+    timeout_ms = max(timeout_ms, round(_TIMEOUT_CORE_MS_MIN * slowdown))
     faults = [kind for kind in FAULTS if kind in options.faults]
     has_fault = rng.chance(0.5) or len(faults) == 1
     uses_one_host = rng.chance(0.3)
@@ -62,7 +69,7 @@ def draw_plan(rng: SeededRng, options: SimOptions) -> Plan:
         timeout_ms=timeout_ms,
         retries=rng.choice((1, 1, 2)),
         factor=rng.choice((2, 3, 4, 6, 10) if timeout_ms <= 1_000 else (2, 3, 4)),
-        peak_ms=peak_ms,
+        peak_ms=_peak_ms(timeout_ms),
         fault=rng.choice(faults) if faults and has_fault else "",
-        slowdown=sum(shape) * (peak_ms + _OUTSIDE_PEAK_MS) / _CORE_MS,
+        slowdown=slowdown,
     )

@@ -10,6 +10,7 @@ from typing import Any, ClassVar, Final
 import hiredis
 
 from quorate.client.wire.commands import cluster_command, get_command, put_command
+from quorate.client.wire.protocol import FULL
 from quorate_testing.sim.base.history import FAILED, OK, UNKNOWN
 from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.peak.connections import Message, Response, http_request, pipeline
@@ -65,6 +66,8 @@ class Keys:
 
 def _outcome_of(reply: object) -> str | None:
     if isinstance(reply, hiredis.ReplyError):
+        if str(reply).startswith(FULL):
+            return FAILED
         code = str(reply).split()[0]
         return FAILED if code in _REFUSALS else UNKNOWN if code == "UNKNOWN" else None
     if not isinstance(reply, Response):
@@ -84,9 +87,15 @@ class Request(ABC):
     """One request of the crowd, with all its attempts. Without an id, each attempt counts as another write."""
 
     protocol: ClassVar[Protocol] = "redis"
+    has_retry_budget: ClassVar[bool] = False
 
     def __init__(self, keys: Keys) -> None:
         self._keys = keys
+
+    @classmethod
+    def pool(cls) -> str:
+        """Kinds with the same pool share their connections."""
+        return cls.protocol
 
     @staticmethod
     def greeting(now_ms: float, timeout_ms: float) -> Message | None:
@@ -183,6 +192,8 @@ class Multi(Request):
 class PythonClient(Request):
     """`KV.GET` or `KV.PUT`, encoded by the Python client: with a deadline, and one operation id for all attempts."""
 
+    has_retry_budget = True
+
     def __init__(self, keys: Keys) -> None:
         super().__init__(keys)
         bucket = keys.bucket.encode()
@@ -195,6 +206,10 @@ class PythonClient(Request):
             operation = (1 << 62) + next(keys.numbers)
             name = key.partition(":")[2]
             self._command = put_command(bucket, name, b"1", operation, None, None, None, None, None, False)
+
+    @classmethod
+    def pool(cls) -> str:
+        return "unordered"
 
     @staticmethod
     def greeting(now_ms: float, timeout_ms: float) -> Message:

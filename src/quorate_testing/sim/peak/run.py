@@ -20,6 +20,7 @@ from quorate.base.limits import CLOCK_CHECK_INTERVAL_MS, COMMAND_WAIT_MS_MAX
 from quorate.base.options import NodeOptions
 from quorate.data.session import Operation
 from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.node.consistent.groups.election import RETAKE_LEAD_AFTER_MS
 from quorate.values.registers.register_types import Ballot
 from quorate_testing.sim.base.founding import new_metadata, with_defaults
 from quorate_testing.sim.base.history import Violation
@@ -42,6 +43,8 @@ from quorate_testing.sim.peak.requests import Keys
 GOODPUT_SHARE_MIN: Final = 0.5
 RECOVERY_MS_MAX: Final = 2_000
 PATIENT_WAIT_MS_MAX: Final = 5_000
+"""This is in addition to the wait with which a client shows that it outwaits the crowd."""
+OUTWAITED_FACTOR: Final = 1.25
 ABANDONED_MS_MAX: Final = COMMAND_WAIT_MS_MAX + 5_000
 """Time limit for a node to close a connection that its client has closed."""
 CALM_SHARE: Final = 0.25
@@ -142,6 +145,7 @@ class PeakSimulation:
         changes = [
             partial(operator.set_bucket, BUCKET, conflicts=self.plan.conflicts),
             partial(operator.set_bucket, JOBS_BUCKET, conflicts="none", placement="together"),
+            partial(operator.set_bucket, audit.GROUPS_BUCKET, conflicts="none"),
         ]
         if not self.plan.fault:
             Spares(self.cluster).add("spare", max(self.plan.shape))
@@ -152,7 +156,10 @@ class PeakSimulation:
             change()
             self._wait(lambda: not operator.pending and self._is_ready(), "a setting was not changed")
         self._finish(audit.prepare(self._world, "dynamodb" in self.plan.kinds))
-        self._advance(3_000)  # The nodes compare their data after each change of the ring.
+        # The nodes compare their data after each change of the ring. A group's first voter takes the lead back from
+        # whoever began, which must not be mistaken for an effect of the peak.
+        self._advance(RETAKE_LEAD_AFTER_MS + 500)
+        self._finish(audit.use_every_group(self._world))
 
     def _run_load(self) -> None:
         plan, world, crowd = self.plan, self._world, self._crowd
@@ -285,7 +292,7 @@ class PeakSimulation:
         if self.cluster.counters().get("auto_replacements"):
             self._ledger.report("replacement", "a host was replaced, although it was only busy")
         for client, waited_ms in self._patient.waits_ms.items():
-            if waited_ms > PATIENT_WAIT_MS_MAX:
+            if waited_ms > PATIENT_WAIT_MS_MAX + OUTWAITED_FACTOR * self._crowd.timeout_ms:
                 self._ledger.report("patient", f"{client} waited {waited_ms:.0f} ms for one reply")
 
     def _terms(self) -> dict[tuple[int, ...], Ballot]:

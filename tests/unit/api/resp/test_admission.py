@@ -6,6 +6,7 @@ from quorate.api.logins import Login
 from quorate.base.limits import COMMAND_WAIT_MS_MAX
 from quorate.metadata.users import Account, User
 from tests.support.protocols.resp_session import Session
+from tests.support.scenarios.planted_bugs import caught
 
 
 @pytest.fixture
@@ -191,7 +192,19 @@ def test_a_patient_client_goes_before_the_crowd_from_then_on(busy):
     patient.send("GET again")
     for _ in range(20):
         connect(busy, "GET crowd")
-    assert finish(busy).index(b"again") < 8
+    assert b"again" in finish(busy)[:8]
+
+
+@pytest.mark.sources
+def test_serving_the_oldest_first_at_a_peak_is_caught(busy):
+    with caught("the-oldest-goes-first-at-a-peak"):
+        test_the_newest_goes_first_while_clients_give_up(busy, "")
+
+
+@pytest.mark.sources
+def test_keeping_the_patient_in_the_crowd_is_caught(busy):
+    with caught("the-patient-never-leave-the-crowd"):
+        test_a_patient_client_goes_before_the_crowd_from_then_on(busy)
 
 
 def test_a_pipeline_that_has_begun_finishes_at_a_peak(busy):
