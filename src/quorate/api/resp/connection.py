@@ -445,6 +445,8 @@ class RespConnection(Client):
             no_room = isinstance(error, DroppedForMemory)
             self.reply(replies.failure(_OUT_OF_MEMORY) if no_room else replies.caller_error(error))
             return True
+        if commands_run:  # Each command of a job queue's worker may pause the input.
+            self._note_authenticated()
         self.flow.pause_reading()
         self.flow.count_memory(self)
         return False

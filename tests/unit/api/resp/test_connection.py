@@ -168,6 +168,14 @@ def test_the_number_of_connections_is_bounded() -> None:
     assert Session(server=first.server).call("PING") == b"PONG"
 
 
+def test_a_client_whose_commands_have_paused_its_input_keeps_its_connection_at_the_limit() -> None:
+    client = Session(connections_max=1)
+    client.store.mode = "held"
+    client.send(*[f"GET {number}" for number in range(client.connection.pipeline.in_flight_max)])
+    assert Session(server=client.server).transport.closed
+    assert not client.transport.closed
+
+
 def test_an_idle_client_is_disconnected_and_one_that_waits_for_a_reply_is_not() -> None:
     timeouts = Timeouts(idle_ms=60_000)
     session = Session(timeouts=timeouts)
