@@ -112,7 +112,8 @@ def _choose_table(tables: dict[str, None], chosen: str | None, target: str) -> t
         return None, ""
     wanted = chosen or target
     if wanted not in tables:
-        raise CallerError(f"its tables are {', '.join(tables)[:500]}. Choose one with --table")
+        names = ", ".join(tables)[:500]
+        raise CallerError(f"it has no table {wanted}; its tables are {names}. Choose one of them with --table")
     others = ", ".join(name for name in tables if name != wanted)
     return (wanted, f"Only table {wanted} is imported. The file also has {others[:500]}") if others else (None, "")
 

@@ -147,7 +147,7 @@ def test_a_scan_on_one_line_is_not_held_in_memory(tmp_path):
 def test_puts_for_one_other_table_load_only_if_no_table_is_chosen(read):
     text = json.dumps({"TableName": "other", "Item": OTHER})
     assert read(text) == [{"id": "other"}]
-    with pytest.raises(CallerError, match="its tables are other"):
+    with pytest.raises(CallerError, match="no table orders; its tables are other"):
         read(text, table="orders")
 
 
