@@ -187,6 +187,9 @@ def test_a_transaction_changes_a_counter_and_a_map(db: quorate.Client) -> None:
         inside.update("visits", lambda visits: (visits or 0) + 1)
         inside.put("ann", inside.get("ann").value | {"tea": "5"}, content_type="application/vnd.quorate.hash+json")
 
+    with pytest.raises(WrongType, match="content_type") as refusal:
+        db.transaction(lambda tx: tx.bucket("typed-transaction").update("ann", dict))
+    assert "bucket.map" not in str(refusal.value), "a transaction has no such method"
     db.transaction(visit)
     assert (shop.counter("visits").increment(), shop.map("ann").all()) == (3, {"milk": 2, "tea": 5})
 

@@ -157,7 +157,7 @@ class TransactionBucket(Generic[Written, Read]):
         got = await self.get(key)
         if name in clauses:  # Another task of this transaction may have written the key during the read.
             got = await self.get(key)
-        refuse_collection(got, key)
+        refuse_collection(got, key, in_transaction=True)
         value = change(got.value)
         data, content_type = encode_update(writer, value, got, key)
         if keep_ttl and got:

@@ -267,15 +267,17 @@ def not_met(verb: str, reply: list[Any], codec: Codec | None, key: object = None
     return ConditionNotMet(f"{verb} was not done, because its condition is not met: the key holds {found}", got)
 
 
-def refuse_collection(got: Got, key: object) -> None:
+def refuse_collection(got: Got, key: object, *, in_transaction: bool = False) -> None:
     """Raise `WrongType` if an update would replace a map, set or other collection by a plain value."""
     for row in got._rows:
         if match := _COLLECTION_TYPE_PATTERN.fullmatch(row[1]):
             kind = match[1].decode()
             method = _METHOD_BY_COLLECTION_TYPE.get(kind)
             remedy = "with a Redis client" if method is None else f"with bucket.{method}({key!r})"
+            # A transaction has no such methods, and a call outside it would repeat with each of its attempts.
+            advice = "Get it, and" if in_transaction else f"Change it {remedy}, or"
             raise WrongType(
-                f"the key {key!r} holds a {kind}, which update would turn into a plain value. Change it {remedy}, or "
+                f"the key {key!r} holds a {kind}, which update would turn into a plain value. {advice} "
                 f"replace it with put(…, content_type={row[1].decode()!r})"
             )
 
