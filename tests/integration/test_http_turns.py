@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from quorate.api.dynamodb.weights import count_requests
 from quorate.base.admission.seats import Seat
 from quorate.base.limits import COMMAND_WAIT_MS_MAX
 from tests.support.protocols.http_session import KEY, run
@@ -108,3 +109,28 @@ def test_the_wait_counts_towards_a_stated_time_limit():
         assert http.store.requests[0].timeout_ms == 700
 
     run(story)
+
+
+def test_a_running_request_counts_until_it_ends_although_its_client_has_left():
+    async def story(http):
+        http.store.mode = "held"
+        _, writer = await http.raw(REQUESTS["get"].encode())
+        await http.until(lambda: http.store.held)
+        next(iter(http.server.clients)).abort()
+        writer.close()
+        await http.until(lambda: not http.server.clients)
+        assert http.server.queue.in_flight == 1
+        http.store.release()
+        await http.until(lambda: http.scheduler.run() or not http.server.queue.in_flight)
+        assert not http.server.queue.seats()
+
+    run(story)
+
+
+@pytest.mark.parametrize(
+    ("operation", "body_bytes"),
+    [("Scan", 30), ("BatchGetItem", 3_000), ("TransactWriteItems", 3_000), ("PutItem", 400_000)],
+)
+def test_a_costly_dynamodb_operation_counts_as_many_requests(operation, body_bytes):
+    assert count_requests(f"DynamoDB_20120810.{operation}", body_bytes) > 10
+    assert count_requests("DynamoDB_20120810.GetItem", 3_000) == 1

@@ -191,6 +191,7 @@ class HttpServer(ServerState, web.Server):
             try:
                 return await endpoint.answer(connection, request, request_id, user)
             finally:
+                connection.turn.end()
                 connection.release()
         # Use the raw path, because `request.path` is already percent-decoded.
         path, _, query = request.raw_path.partition("?")

@@ -28,6 +28,7 @@ from quorate.api.dynamodb.retries import RetryDeduplicator
 from quorate.api.dynamodb.service import Reply, error_reply
 from quorate.api.dynamodb.session import ClientSession
 from quorate.api.dynamodb.signature import Signature, parse_signature, verify
+from quorate.api.dynamodb.weights import count_requests
 from quorate.api.http import call as http
 from quorate.api.http.bodies import read_body, send_in_pieces
 from quorate.api.http.connection import HttpConnection, ServerState
@@ -197,7 +198,8 @@ class Endpoint:
             return _run_catching_bugs(call, reservation, headers["X-Amz-Target"], body, request_id)
 
         start = partial(self._retries.run_once, login.account.name, headers, body, run)
-        return start() if connection.turn.try_begin(len(body)) else _run_in_turn(connection, session, len(body), start)
+        requests = count_requests(headers["X-Amz-Target"], len(body))
+        return start() if connection.turn.try_begin(requests) else _run_in_turn(connection, session, requests, start)
 
     def _encode_and_reserve(self, connection: HttpConnection, target: str, reply: Reply) -> tuple[int, bytes]:
         """Encode a reply, release the request's memory, and reserve memory for the reply.
@@ -276,9 +278,9 @@ def _reply_for_error(error: TableError | Problem) -> Reply:
 
 
 async def _run_in_turn(
-    connection: HttpConnection, session: ClientSession, size_bytes: int, start: Callable[[], Operation[Reply]]
+    connection: HttpConnection, session: ClientSession, weight: int, start: Callable[[], Operation[Reply]]
 ) -> Reply:
-    failure = await steps.Wait[Failure | None](partial(connection.turn.wait, size_bytes, 0))
+    failure = await steps.Wait[Failure | None](partial(connection.turn.wait, weight, 0))
     if failure is not None:
         return error_reply(TableError("ThrottlingException", failure.message))
     session.renew_rights()

@@ -18,6 +18,7 @@ from quorate.api.http.connection import HttpConnection, ServerState
 from quorate.api.http.guard import login_problem
 from quorate.api.http.problems import PROBLEM_TYPE, Problem, overloaded, problem_of_failure
 from quorate.api.logins import WRONG_PASSWORD, Login
+from quorate.base.admission.fair_queue import weight_of
 from quorate.base.errors import Forbidden
 from quorate.base.failure import Failure
 from quorate.data.keys import Key
@@ -117,12 +118,12 @@ class Call:
     async def take_turn(self) -> None:
         """Wait for a busy node, once the whole request has arrived. Raises `Problem` if the request cannot start."""
         turn = self.connection.turn
-        size_bytes = self.request.content.total_bytes if self.request.body_exists else 0
+        weight = 1 + weight_of(self.request.content.total_bytes if self.request.body_exists else 0)
         self.needs_turn = False
-        if turn.try_begin(size_bytes):
+        if turn.try_begin(weight):
             return
         limit_ms = self.options.get("timeout_ms", 0)
-        failure = await await_callback(turn.wait, size_bytes, limit_ms)
+        failure = await await_callback(turn.wait, weight, limit_ms)
         if failure is not None:
             raise problem_of_failure(failure)
         if limit_ms:

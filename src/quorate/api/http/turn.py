@@ -10,7 +10,7 @@ from collections.abc import Callable
 from functools import partial
 
 from quorate.api.client_presence import WAIT_MS, ClientPresence
-from quorate.base.admission.fair_queue import TOO_BUSY, TOO_BUSY_FOR_DEADLINE, FairQueue, wait_ms_within, weight_of
+from quorate.base.admission.fair_queue import TOO_BUSY, TOO_BUSY_FOR_DEADLINE, FairQueue, wait_ms_within
 from quorate.base.admission.limit import ABANDONED
 from quorate.base.admission.seats import Seat
 from quorate.base.failure import Failure
@@ -33,6 +33,7 @@ class Turn:
         self._seat = Seat()
         self._user_counts = UserCounts()
         self._waiting: OnTurn | None = None
+        self._is_running = False
         self.waited_ms = 0.0
         """How long the current request has waited."""
 
@@ -42,19 +43,19 @@ class Turn:
         if self._presence.is_served:
             self._queue.join(self._seat, "" if user == DEFAULT_USER else user)
 
-    def try_begin(self, size_bytes: int) -> bool:
-        """Begin the turn of a request with a body of `size_bytes`, or return False if it must `wait`."""
+    def try_begin(self, weight: int) -> bool:
+        """Begin the turn of a request that counts as `weight` requests, or return False if it must `wait`."""
         self.waited_ms = 0.0
         if self._presence.has_given_up and (self._queue.is_peak or not self._presence.is_served):
             return False
         seat = self._seat
         self._queue.begin_turn(seat, False)
-        if seat.allowance <= 0 and not self._queue.overtake(seat, False):
+        if seat.allowance <= 0 and not (weight == 1 and self._queue.overtake(seat, False)):
             return False
-        self._start(size_bytes)
+        self._start(weight)
         return True
 
-    def wait(self, size_bytes: int, limit_ms: int, then: OnTurn) -> None:
+    def wait(self, weight: int, limit_ms: int, then: OnTurn) -> None:
         """Wait for the turn. `limit_ms` is the time limit that the client has stated, or 0."""
         self._waiting = then
         if self._presence.has_given_up:
@@ -62,12 +63,15 @@ class Turn:
         elif not self._presence.is_served:
             self.leave()
         else:
-            resume = partial(self._on_waited, size_bytes, limit_ms)
+            resume = partial(self._on_waited, weight, limit_ms)
             self._queue.wait(self._seat, resume, False, wait_ms_within(limit_ms, limit_ms))
 
     def end(self) -> None:
-        if self._seat.in_flight:
+        if self._is_running:
+            self._is_running = False
             self._queue.finish(self._seat)
+            if not self._presence.is_served:
+                self._queue.leave(self._seat)
 
     def on_close(self) -> None:
         """Drop the waiting request, if any, of a client that has given up."""
@@ -78,15 +82,17 @@ class Turn:
             self._resume(ABANDONED)
 
     def leave(self) -> None:
-        self._queue.leave(self._seat)
+        """The connection is gone. A running request counts until its `end`, because it still occupies the node."""
+        if not self._is_running:
+            self._queue.leave(self._seat)
         self._resume(ABANDONED)
 
-    def _start(self, size_bytes: int) -> None:
+    def _start(self, weight: int) -> None:
         if self._presence.is_served:
-            weight = 1 + weight_of(size_bytes)
+            self._is_running = True
             self._queue.count_started(self._seat, weight, weight)
 
-    def _on_waited(self, size_bytes: int, limit_ms: int, is_admitted: bool) -> None:
+    def _on_waited(self, weight: int, limit_ms: int, is_admitted: bool) -> None:
         self.waited_ms = self._clock.monotonic_ms() - self._seat.waiting_since_ms
         self._user_counts.waited_ms += self.waited_ms
         if not is_admitted:
@@ -96,7 +102,7 @@ class Turn:
             self.on_close()
         else:
             self._queue.begin_turn(self._seat, True)
-            self._start(size_bytes)
+            self._start(weight)
             self._resume(None)
 
     def _resume(self, failure: Failure | None) -> None:

@@ -34,7 +34,7 @@ from quorate.api.resp.traffic.client import Client
 from quorate.api.resp.traffic.flow_control import FlowControl
 from quorate.api.resp.traffic.pipeline import NO_KEYS, PendingReply, Pipeline
 from quorate.api.resp.traffic.reply_writer import ReplyWriter
-from quorate.api.resp.traffic.turn import Turn
+from quorate.api.resp.traffic.turn import Turn, is_small
 from quorate.api.resp.traits import Pops
 from quorate.api.sockets import SocketlessTransport, enlarge_receive_buffer, lacks_certificate, reset_on_close
 from quorate.base import limits
@@ -497,7 +497,12 @@ class RespConnection(Client):
         if command.kind == NO_KEYS if pipeline.transaction is None else command.name != "exec":
             return False
         is_pipelined = self.flow.parser.has_more
-        if is_turn_over and not pipeline.in_flight and queue.overtake(self._turn.seat, is_pipelined):
+        if (
+            is_turn_over
+            and not pipeline.in_flight
+            and is_small(arguments)
+            and queue.overtake(self._turn.seat, is_pipelined)
+        ):
             return False
         wait_ms = self._turn.stated_wait_ms(command.name, arguments)
         if wait_ms < 0:

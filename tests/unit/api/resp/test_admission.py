@@ -257,3 +257,10 @@ def test_commands_that_end_at_once_fill_the_window_until_their_replies_leave():
     first.scheduler.run()
     assert [client.replies() for client in clients] == [[None]] * 5
     assert first.server.queue.in_flight == 0
+
+
+def test_a_large_value_does_not_take_the_room_of_light_clients(busy):
+    connect(busy, "GET c", "GET d")
+    connect(busy, ["SET", "large", bytes(100_000)])
+    connect(busy, "GET light")
+    assert [request.key for request in busy.store.requests[2:]] == [b"light"]

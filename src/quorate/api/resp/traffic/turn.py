@@ -4,12 +4,18 @@ from __future__ import annotations
 
 from quorate.api.client_presence import WAIT_MS
 from quorate.api.resp.options import TimeoutPassed, parse_time_limit
+from quorate.api.resp.parser import held_bytes_of
 from quorate.api.resp.traffic.flow_control import FlowControl
 from quorate.api.resp.traffic.pipeline import Pipeline
 from quorate.base.admission.fair_queue import FairQueue, wait_ms_within, weight_of
 from quorate.base.admission.seats import Seat
 from quorate.base.errors import CallerError, Overloaded
-from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
+from quorate.base.limits import PIPELINE_REQUEST_ARGUMENTS, REQUEST_TIMEOUT_DEFAULT_MS
+
+
+def is_small(arguments: list[bytes]) -> bool:
+    """True if a command may overtake. A larger one would take the room of all light clients."""
+    return len(arguments) <= PIPELINE_REQUEST_ARGUMENTS and not weight_of(held_bytes_of(arguments))
 
 
 class Turn:
