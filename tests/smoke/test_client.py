@@ -198,3 +198,14 @@ def test_add_stores_each_value_under_a_new_key(db: quorate.Client) -> None:
     bucket = db.bucket("added")
     keys = [bucket.add({"n": number}, ttl=600) for number in range(2)]
     assert [bucket.get(key).value for key in keys] == [{"n": 0}, {"n": 1}] and 0 < bucket.ttl(keys[0]) <= 600
+
+
+def test_the_type_of_a_bound_says_whether_a_field_of_a_map_is_a_number(db: quorate.Client) -> None:
+    bucket = db.bucket("postcodes")
+    for code in ("10115", "20095"):
+        bucket.map(code).put("code", code)
+    index = bucket.index("code")
+    index.create()
+    assert [key for key, _ in index.query(start="1", stop="2")] == ["10115"]
+    with pytest.raises(quorate.CallerError, match='type="number"'):
+        list(index.query(start=1, stop=2))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import json
 import re
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -18,6 +18,7 @@ from uuid import UUID
 import msgspec
 
 from quorate.base.errors import CallerError, Forbidden, PeerError, QuorateError, Unavailable
+from quorate.base.numbers import number_of
 from quorate.client.calls import Calls, document, execute_cluster_wide
 from quorate.client.fields.model_fields import ABSENT, value_at
 from quorate.client.options import NotGiven
@@ -176,7 +177,8 @@ class Index:
         `local` works as in `Bucket.get`.
 
         `query()` returns all indexed keys. `query(None)` raises `CallerError`, because nulls are not indexed. A
-        `datetime` needs a time index, and counts as UTC if it has no time zone.
+        `datetime` needs a time index, and counts as UTC if it has no time zone. A range of numbers raises
+        `CallerError` if a text index would answer it wrongly.
         """
         return paged(
             functools.partial(self.page, value, start=start, stop=stop, reverse=reverse, partial=partial, local=local),
@@ -205,9 +207,16 @@ class Index:
         arguments += [b"REV"] * bool(reverse) + [b"PARTIAL"] * bool(partial)
         for name, bound in ((b"EQ", value), (b"FROM", start), (b"TO", stop)):
             arguments += [] if bound is None or bound is ... else [name, _encode_query_value(bound)]
-        reply = await execute_cluster_wide(
-            self._calls, listing_command("KV.QUERY", arguments, size, cursor, local=local), self._bucket
-        )
+
+        def ask(*options: bytes) -> Awaitable[Any]:
+            command = listing_command("KV.QUERY", [*arguments, *options], size, cursor, local=local)
+            return execute_cluster_wide(self._calls, command, self._bucket)
+
+        reply = None
+        if _are_numbers_as_text([bound for bound in (start, stop) if bound is not None]):
+            with suppress(CallerError):  # Nodes before 0.16.0 lack the option, and always compare text.
+                reply = await ask(b"TEXT")
+        reply = reply or await ask()
         if reply[1:2] == [[]] and not cursor and isinstance(value, bytes) and not _BASE64.fullmatch(value):
             await self._refuse_base64_field()
         self.incomplete = reply[2:3] == [1] or (self.incomplete and bool(cursor))
@@ -253,6 +262,13 @@ async def paged(read_page: Callable[..., Coroutine[Any, Any, Page[T]]], limit: i
             limit -= len(page)
         if not cursor or (limit is not None and limit <= 0):
             return
+
+
+def _are_numbers_as_text(bounds: list[Value]) -> bool:
+    """True if a range has bounds, and each is a string that a node would take for a number."""
+    return bool(bounds) and all(
+        isinstance(bound, str | bytes) and number_of(_encode_query_value(bound)) is not None for bound in bounds
+    )
 
 
 def _encode_query_value(value: object) -> bytes:

@@ -7,6 +7,7 @@ current value matches the query. So outdated replicas, expired values and open t
 from __future__ import annotations
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
+from collections.abc import Sequence
 from functools import partial
 from itertools import accumulate
 from typing import Final, NamedTuple
@@ -21,21 +22,22 @@ from quorate.base.limits import LIST_PAGE_KEYS_MAX, LIST_PAGE_MS, LISTED_READS_M
 from quorate.data import paged_reads
 from quorate.data.fan_out import for_each, get_each
 from quorate.data.keys import Key
+from quorate.data.misplaced_numbers import NumberSearch, span_of_term
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session, size_of
 from quorate.data.typed import typed_reads
 from quorate.dynamo.requests import GetResult
+from quorate.dynamo.versions.record import Sibling
 from quorate.interface.index_queries import TERM_BYTES_MAX, EntriesPage, EntriesRequest, IndexRange
 from quorate.interface.store import KeysPage, Store
 from quorate.values.indexes.declarations import Index, find_index
-from quorate.values.indexes.numeric_ranges import NumericRange, numeric_range
+from quorate.values.indexes.numeric_ranges import NumericRange, number_in, numeric_range
 from quorate.values.indexes.terms import TEXT_BYTES_MAX, shown_terms, term_of
 
 FOREIGN_CURSOR_ERROR: Final = (
     "the cursor is not from this query, or the bucket or its index was replaced. Start again without a cursor"
 )
 _CURSOR_TAG_BYTES: Final = 8
-_SAMPLED_KEYS: Final = 50
 FIRST_BATCH_KEYS: Final = 8
 """How many keys the first batch reads. Later batches are sized by the largest value seen so far."""
 
@@ -56,6 +58,8 @@ class Query(NamedTuple):
     """True if the page includes each key's value."""
     partial: bool = False
     """True if the client accepts an incomplete page when too few replicas answer."""
+    text: bool = False
+    """True if hashes' fields are meant as text, even if they and the bounds spell numbers."""
 
 
 async def query(session: Session, node: Store, request: Query) -> KeysPage:
@@ -72,24 +76,44 @@ async def query(session: Session, node: Store, request: Query) -> KeysPage:
         span = _range_after_cursor(span, request.cursor, tag)
     walk = IndexWalk(session, node, bucket, index, span, is_partial=request.partial)
     hits, rest = await _collect_page(session, walk, min(request.limit, LIST_PAGE_KEYS_MAX), span.reverse)
-    if (numbers := numeric_range(index, request.start, request.stop)) is not None:
-        has_numbers = [numbers.check(hit.result.siblings) for hit in hits]
-        if not request.cursor and (any(has_numbers) or not hits):
-            await _check_ends_of_index(session, node, request, numbers)
+    if (numbers := numeric_range(index, request.start, request.stop, request.text)) is not None:
+        hits = _in_numeric_order(numbers, hits, span.reverse, is_whole=rest is None and not request.cursor)
+        is_text = hits and not any(numbers.is_number(hit.term, hit.result.siblings) for hit in hits)
+        if not request.cursor and not is_text:
+            await _refuse_misplaced_numbers(session, node, request, numbers, span, checks_order=rest is not None)
     cursor = b"" if rest is None else tag + (rest.end if span.reverse else rest.begin)
     values = [await value_to_send(session, (bucket, hit.key), hit.result) for hit in hits if request.values]
     return KeysPage([hit.key for hit in hits], urlsafe_b64encode(cursor).decode().rstrip("="), values, walk.incomplete)
 
 
-async def _check_ends_of_index(session: Session, node: Store, request: Query, numbers: NumericRange) -> None:
-    """Look for numbers that a query has missed, among the first and last entries of its text index."""
-    for reverse in (False, True):
-        whole = IndexRange(b"", b"", reverse)
-        walk = IndexWalk(session, node, request.bucket, numbers.declared, whole, is_partial=request.partial)
-        hits, rest = await _collect_page(session, walk, _SAMPLED_KEYS, reverse)
-        has_numbers = [numbers.check(hit.result.siblings) for hit in hits]
-        if rest is None or not any(has_numbers):
-            return
+def _in_numeric_order(numbers: NumericRange, hits: list[Hit], reverse: bool, is_whole: bool) -> list[Hit]:
+    """Sort a page of a text index if it is the whole result. Raises `CallerError` if it cannot be made right."""
+    found = []
+    for hit in hits:
+        if (number := number_in(hit.term)) is not None and numbers.is_number(hit.term, hit.result.siblings):
+            if not numbers.contains(number):
+                raise numbers.refusal("include", hit.term, hit.result.siblings)
+            found.append((number, hit))
+    ordered = [hit for _, hit in sorted(found, key=lambda pair: pair[0], reverse=reverse)]
+    if is_whole:
+        return ordered if len(ordered) == len(hits) else hits
+    for wanted, (_, hit) in zip(ordered, found, strict=True):
+        if wanted is not hit:
+            raise numbers.refusal("misorder", wanted.term, wanted.result.siblings)
+    return hits
+
+
+async def _refuse_misplaced_numbers(
+    session: Session, node: Store, request: Query, numbers: NumericRange, span: IndexRange, checks_order: bool
+) -> None:
+    async def read_first(part: IndexRange) -> Sequence[Sibling] | None:
+        walk = IndexWalk(session, node, request.bucket, numbers.declared, part, is_partial=request.partial)
+        hits, _ = await _collect_page(session, walk, 1, False)
+        return hits[0].result.siblings if hits else None
+
+    is_local = session.local_reader is not None
+    entries = EntriesRequest(request.bucket, numbers.declared.id, span, 1, partial=request.partial, local=is_local)
+    await NumberSearch(session, node, entries, numbers, read_first).run(checks_order)
 
 
 async def read_listed(session: Session, key: Key, incomplete: bool) -> GetResult | None:
@@ -121,8 +145,7 @@ def _range_of_query(index: Index, request: Query) -> IndexRange:
         return IndexRange(_encode_bound(index, request.start), _encode_bound(index, request.stop), request.reverse)
     if request.start is not None or request.stop is not None:
         raise CallerError("a query takes a value or a range, not both")
-    term = _encode_bound(index, request.value)
-    return IndexRange(term, term[:-1] + bytes([term[-1] + 1]), request.reverse)
+    return span_of_term(_encode_bound(index, request.value), request.reverse)
 
 
 def _encode_bound(index: Index, text: bytes | None) -> bytes:
@@ -159,6 +182,10 @@ class Hit(NamedTuple):
     """The hit's position in the index: its term, followed by its key."""
     key: bytes
     result: GetResult
+
+    @property
+    def term(self) -> bytes:
+        return self.place.removesuffix(self.key)
 
 
 class IndexWalk:

@@ -245,7 +245,7 @@ ROUTES: tuple[Route, ...] = (
                 (_INDEXES_ANSWER, _REFUSED)),
     _on_buckets("GET", _INDEX_PATH, "queryIndex", "Find keys by a field's value or range.", indexes.query_index,
                 Need.READ, (Answer(200, "A page of keys.", indexes.QueryDocument),),
-                *indexes.QUERY_PARAMETERS, p.REVERSE, p.WITH_VALUES, p.PARTIAL, p.LOCAL, *_PAGE_OPTIONS),
+                *indexes.QUERY_PARAMETERS, p.AS_TEXT, p.REVERSE, p.WITH_VALUES, p.PARTIAL, p.LOCAL, *_PAGE_OPTIONS),
     _on_buckets("PUT", _FEED_PATH, "putFeed", "Turn the change feed on.", feeds.enable_feed, Need.ACTION,
                 (_INDEXES_ANSWER, _REFUSED)),
     _on_buckets("DELETE", _FEED_PATH, "deleteFeed", "Turn the change feed off.", feeds.disable_feed, Need.ACTION,

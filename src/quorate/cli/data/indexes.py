@@ -136,6 +136,7 @@ def _count_entries(link: Link, bucket: bytes, name: str, count_all: bool) -> tup
 @click.argument("value", required=False)
 @click.option("--from", "start", help="Lower bound of the field, inclusive.")
 @click.option("--to", "stop", help="Upper bound of the field, exclusive.")
+@click.option("--text", "as_text", is_flag=True, help="Compare hashes' fields as text, even if the bounds are numbers.")
 @click.option("--reverse", is_flag=True, help="List the greatest first.")
 @click.option("--limit", type=click.IntRange(min=1), help="List at most this many keys.")
 @partial_option
@@ -146,6 +147,7 @@ def query_command(
     value: str | None,
     start: str | None,
     stop: str | None,
+    as_text: bool,
     reverse: bool,
     limit: int | None,
     partial: bool,
@@ -159,7 +161,8 @@ def query_command(
     command: list[bytes | str] = ["KV.QUERY", bucket_bytes(bucket), name]
     for option, text in (("EQ", value), ("FROM", start), ("TO", stop)):
         command += [] if text is None else [option, text]
-    command += [option for option, given in (("REV", reverse), ("VALUES", as_json), ("PARTIAL", partial)) if given]
+    flags = {"REV": reverse, "VALUES": as_json, "PARTIAL": partial, "TEXT": as_text}
+    command += [option for option, given in flags.items() if given]
     with cluster.link() as link:
         for entries, _ in link.pages(command, limit):
             write_bytes(

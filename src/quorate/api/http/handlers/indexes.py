@@ -81,6 +81,7 @@ async def query_index(call: Call) -> web.StreamResponse:
         options.get("cursor", ""),
         options.get("values", False),
         options.get("partial", False),
+        options.get("text", False),
     )
     page = await call.perform(partial(indexes.query, node=call.store, request=request))
     return json_response(QueryDocument(entries_of(page, request.values), page.cursor or None, page.incomplete))
