@@ -677,8 +677,10 @@ class Bucket(Generic[Written, Read]):
         Only admins may change properties. For the bucket's other users, the call succeeds if they have these values.
         A call that repeats earlier ones succeeds even without a majority.
         """
+        command = commands.bucket_command(self._name, changes)
+        command.verb = "configure()"
         try:
-            found = await document(self._calls, commands.bucket_command(self._name, changes))
+            found = await document(self._calls, command)
         except Forbidden:
             found = await self.properties()
             if not _has_properties(found, changes):

@@ -44,6 +44,8 @@ Value = str | bytes | int | float | Decimal | datetime | date | time | UUID | En
 """The types of value with which a query can compare an indexed field."""
 _TYPE_DEFAULT: Final = NotGiven("text")
 _BASE64: Final = re.compile(rb"([\w+/-]{2}[\w+/=-]{2})*")
+_CALLS_BY_ACTION: Final = {"CREATE": "Index.create()", "DROP": "Index.drop()", "ON": "feed()", "OFF": "feed(False)"}
+"""What errors call each change of an index or feed."""
 _POLL_S: Final = 0.1
 _SAMPLE_KEYS: Final = 100
 _LONG_POLL_MS: Final = 2_000
@@ -407,4 +409,6 @@ async def set_feed(calls: Calls, bucket: bytes, on: bool) -> None:
 
 async def _run_admin_command(calls: Calls, verb: str, action: str, *arguments: bytes) -> dict[str, Any]:
     """Run KV.INDEX or KV.FEED, whose every `action` is safe to repeat."""
-    return await document(calls, read_command(verb, action.encode(), *arguments))
+    command = read_command(verb, action.encode(), *arguments)
+    command.verb = _CALLS_BY_ACTION.get(action, verb)
+    return await document(calls, command)

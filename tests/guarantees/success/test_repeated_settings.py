@@ -29,3 +29,13 @@ def test_only_a_request_that_changes_nothing_succeeds_at_a_lone_node():
     assert json.loads(replies[0])["r"] == 1 and json.loads(replies[2])["stalled"]
     assert all(str(client.call(*line.split())).startswith("UNAVAILABLE") for line in NEW)
     assert cluster.nodes[1].view.version == version
+
+
+def test_only_a_request_that_changes_something_makes_a_ring_version():
+    cluster = RedisCluster(size=3)
+    for lines, node, changes in [(REPEATED, 1, True), (REPEATED, 2, False), (NEW, 3, True), (NEW, 1, False)]:
+        for line in lines:
+            version = cluster.nodes[node].view.version
+            assert isinstance(session_of(cluster, node).call(*line.split()), bytes)
+            assert (cluster.nodes[node].view.version > version) == changes, line
+            cluster.world.run(1_000)

@@ -328,3 +328,16 @@ def test_a_slowly_refused_change_of_settings_is_never_interrupted_by_the_deadlin
             if node is not None:
                 kind = FailureKind.UNAVAILABLE if refusal_ms <= limit_ms else FailureKind.TIMED_OUT
                 operation.failed(node, make_failure(kind), limit_ms, now)
+
+
+def test_an_error_gives_a_reason_once_with_all_nodes_that_gave_it() -> None:
+    _, operation = start_operation(bucket_command(b"carts", {"r": 1}))
+    addresses = set()
+    for _ in range(2):
+        node, limit_ms = operation.next(0)
+        addresses.add(node.address)
+        operation.failed(node, AttemptFailure(FailureKind.UNAVAILABLE, "no majority"), limit_ms, 0)
+    with pytest.raises(Unavailable) as raised:
+        operation.next(TIMEOUT_MS)
+    assert str(raised.value).count("no majority") == 1
+    assert len(addresses) == 2 and all(address in str(raised.value) for address in addresses)

@@ -205,7 +205,7 @@ class Operation(Generic[NodeT]):
         self._tried_nodes.append(node)
         # Keep an earlier failure message if the deadline cut this attempt short, because the earlier one explains more.
         if self.remaining_ms(now_ms) > _TIMER_ERROR_MS or (node.address, failure.kind) not in self._reasons:
-            self._reasons[node.address, failure.kind] = f"{node.address}: {failure.message}"
+            self._reasons[node.address, failure.kind] = failure.message
         self._last_failure = failure
         if failure.kind in _ERRORS_BY_PERMANENT_FAILURE:
             raise self._final_error()
@@ -233,7 +233,13 @@ class Operation(Generic[NodeT]):
     def _final_error(self) -> QuorateError:
         """Return the error that ends the call. It may differ from the error of the last attempt."""
         verb, failure = self._command.verb, self._last_failure
-        reasons = list(self._reasons.values())
+        addresses_by_reason: dict[str, dict[str, None]] = {}
+        for (address, _), reason in self._reasons.items():
+            addresses_by_reason.setdefault(reason, {})[address] = None
+        reasons = [
+            f"{', '.join(addresses)}: {reason}" if any(addresses) else reason
+            for reason, addresses in addresses_by_reason.items()
+        ]
         trail = (
             "; ".join(reasons[:_REASONS_SHOWN]) or "no node has an address that clients can use. Check client_advertise"
         )
@@ -241,7 +247,8 @@ class Operation(Generic[NodeT]):
             trail += f"; and {len(reasons) - _REASONS_SHOWN} more"
         if self._command.may_be_done:
             once = self._command.safety is Safety.ONCE
-            advice = "read the key before you repeat it" if once else "call this error's retry() to repeat it safely"
+            check = "check its effect" if self._command.slot == NO_SLOT else "read the key"
+            advice = f"{check} before you repeat it" if once else "call this error's retry() to repeat it safely"
             return OutcomeUnknown(f"{verb} may or may not have been done; {advice}. {trail}")
         if failure is not None and failure.kind in _ERRORS_BY_PERMANENT_FAILURE:
             return _ERRORS_BY_PERMANENT_FAILURE[failure.kind](failure.message)

@@ -136,6 +136,10 @@ class BucketChanges(Component):
             return False
         return _table_after(self._view.metadata, bucket, changes) == self._view.metadata.buckets
 
+    def _is_settled(self) -> bool:
+        """True if no change of a bucket is under way, whose end a repeated request may have to wait for."""
+        return self._view.ring.transition is None and not self._view.metadata.switching
+
     async def _set_properties(self, bucket: bytes, changes: Mapping[str, str]) -> Admin | Failure:
         if not self._view.serves:
             return Failure("unavailable", self._rings.why_not_serving)
@@ -147,6 +151,8 @@ class BucketChanges(Component):
         before, table = self._view.metadata.buckets, _table_after(self._view.metadata, bucket, changes)
         if stuck := await wait_for_majority(self._node) or await self._incomplete_data_failure(before, table):
             return stuck
+        if await self._decisions.is_needless(lambda: self._changes_nothing(bucket, changes) and self._is_settled()):
+            return await self._wait_and_reply(bucket, changes, table.properties(bucket), False, ends_ms)
         while True:
             version = self._view.version
             found = await self._survey_if_conversion(bucket, changes)

@@ -57,7 +57,7 @@ from quorate.metadata.plans.succession import check_succession
 from quorate.net.waits import Wait
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.node.common.ring.confirmation import wait_until_ring_spreads
+from quorate.node.common.ring.confirmation import confirm_ring, wait_until_ring_spreads
 from quorate.node.common.ring.obstacles import host_names, wait_for_majority
 
 log = logging.getLogger(__name__)
@@ -135,14 +135,25 @@ class RingDecisions(Component):
         sets `awaits_vote`."""
         return Wait(lambda resume: self.decide(change, resume, awaits_vote=True))
 
-    async def apply(self, change: Change) -> Failure | None:
-        """Decide an operator's `change`, and wait until all reachable members use it."""
+    async def apply(self, change: Change, changes_nothing: Callable[[], bool] = lambda: False) -> Failure | None:
+        """Decide an operator's `change` unless it is needless, and wait until all reachable members use it."""
         if not self._view.serves:
             return Failure("unavailable", self._rings.why_not_serving)
-        failure = self.refusal(change) or await wait_for_majority(self._node) or await self.decided(change)
+        failure = self.refusal(change) or await wait_for_majority(self._node)
+        if failure is None and not await self.is_needless(changes_nothing):
+            failure = await self.decided(change)
         if failure is None:
             await wait_until_ring_spreads(self._node, self._view.version)
         return failure
+
+    async def is_needless(self, changes_nothing: Callable[[], bool]) -> bool:
+        """True if a request `changes_nothing` in this node's ring, and that ring is known to be the newest.
+
+        Services repeat their settings whenever they start, and each ring version costs every member some work.
+        """
+        if not changes_nothing() or await confirm_ring(self._node) is not None:
+            return False
+        return changes_nothing() and not self.is_deciding and self._ring_chain.undecided_ring is None
 
     def refusal(self, change: Change) -> Failure | None:
         """Try `change` on this node's metadata, and return a failure if it is invalid. This needs no majority."""

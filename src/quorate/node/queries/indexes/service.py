@@ -99,7 +99,7 @@ class IndexService(Component):
             ring = replace(present.ring, version=present.ring.version + 1)
             return replace(present, ring=ring, used_indexes=changed(present.indexes, change, ring.version))
 
-        failure = await self._decisions.apply(following)
+        failure = await self._decisions.apply(following, lambda: self._changes_nothing(change))
         if failure is not None and (failure.kind == "caller" or not self._changes_nothing(change)):
             return failure
         return await self._collect_progress(change.bucket)
