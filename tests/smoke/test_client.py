@@ -209,3 +209,14 @@ def test_the_type_of_a_bound_says_whether_a_field_of_a_map_is_a_number(db: quora
     assert [key for key, _ in index.query(start="1", stop="2")] == ["10115"]
     with pytest.raises(quorate.CallerError, match='type="number"'):
         list(index.query(start=1, stop=2))
+
+
+def test_habits_from_redis_and_dictionaries_raise_a_type_error_that_names_the_right_call(db: quorate.Client) -> None:
+    bucket = db.bucket("habits")
+    with pytest.raises(TypeError, match=r"put\("):
+        bucket.set("k", "v")
+    with pytest.raises(TypeError, match=r"put\("):
+        bucket.set("k", "v", ex=60)
+    bucket.put("k", {"a": 1})
+    with pytest.raises(TypeError, match=r"\.value"):
+        bucket.get("k")["a"]

@@ -279,8 +279,10 @@ class Bucket(Blocking[aio.Bucket], Generic[Written, Read]):
     @overload
     def set(self, key: None = None, **changes: Any) -> dict[str, Any]: ...
 
-    def set(self, key: Key | None = None, **changes: Any) -> Set | dict[str, Any]:
-        return self.configure(**changes) if key is None else Set(self._inner.set(key, **changes))
+    def set(self, key: Key | None = None, *mistaken: object, **changes: Any) -> Set | dict[str, Any]:
+        if key is None and not mistaken:
+            return self.configure(**changes)
+        return Set(self._inner.set(key, *mistaken, **changes))  # type: ignore[arg-type]
 
 
 TypedBucket: TypeAlias = Bucket[Written, Written | None]

@@ -12,7 +12,7 @@ import re
 from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import reduce
-from typing import Any, Final, Generic, Protocol, cast
+from typing import Any, Final, Generic, NoReturn, Protocol, cast
 
 from quorate.base.errors import CallerError, ConditionNotMet, PeerError, SiblingsError, WrongType
 from quorate.base.limits import CONTENT_TYPE_BYTES_MAX
@@ -204,6 +204,10 @@ class Got(Generic[Read]):
     def __len__(self) -> int:
         """Return the number of siblings: 0 if the key is absent, and more than 1 after concurrent writes."""
         return len(self._rows)
+
+    def __getitem__(self, name: NoReturn) -> object:
+        # No argument has the type `NoReturn`, so type checkers still report the mistake.
+        raise TypeError("a Got is not the stored value: use its .value, as in bucket.get(key).value[…]")
 
     @property
     def siblings(self) -> list[Sibling]:
