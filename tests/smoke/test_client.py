@@ -5,12 +5,10 @@ from __future__ import annotations
 import asyncio
 import operator
 from collections.abc import Iterator
-from contextlib import nullcontext
 from datetime import timedelta
 from functools import partial
 
 import pytest
-import redis
 
 import quorate
 import quorate.aio
@@ -139,43 +137,6 @@ def test_a_whole_number_can_be_added_to_a_fraction(db: quorate.Client) -> None:
         bucket.map("by-day").increment("note")
 
 
-def test_each_method_works_on_a_stored_type_or_raises_wrong_type(db: quorate.Client, shared_cluster: Cluster) -> None:
-    bucket = db.bucket("every-type")
-    bucket.configure(conflicts="none")
-    plain = redis.Redis(port=shared_cluster.port(1), socket_timeout=PATIENT_TIMEOUT_MS / 1000)
-    stored = {
-        "text": "SET v",
-        "counter": "INCRBY 1",
-        "map": "HSET f 1",
-        "set": "SADD m",
-        "sorted_set": "ZADD 1 m",
-        "list": "RPUSH a",
-        "stream": "XADD * f v",
-        "hyperloglog": "PFADD a",
-    }
-    calls = [
-        ({"text", "counter"}, lambda key: bucket.update(key, lambda value: value)),
-        ({"text", "counter"}, lambda key: db.transaction(lambda tx: tx.bucket("every-type").update(key, lambda v: v))),
-        ({"counter"}, lambda key: bucket.counter(key).get()),
-        ({"counter"}, lambda key: bucket.counter(key).increment()),
-        ({"map"}, lambda key: bucket.map(key).all()),
-        ({"map"}, lambda key: bucket.map(key).increment("f")),
-        ({"set"}, lambda key: bucket.set(key).all()),
-        ({"set"}, lambda key: bucket.set(key).add("n")),
-        ({"sorted_set"}, lambda key: bucket.sorted_set(key).all()),
-        ({"sorted_set"}, lambda key: bucket.sorted_set(key).increment("m")),
-    ]
-    for key, line in stored.items():
-        verb, *arguments = line.split()
-        plain.execute_command(verb, f"every-type:{key}", *arguments)
-        kind = plain.type(f"every-type:{key}")
-        for accepted, call in calls:
-            with nullcontext() if key in accepted else pytest.raises(WrongType):
-                call(key)
-            assert plain.type(f"every-type:{key}") == kind
-    plain.close()
-
-
 def test_a_transaction_changes_a_counter_and_a_map(db: quorate.Client) -> None:
     shop = db.bucket("typed-transaction")
     shop.configure(conflicts="none")
@@ -202,8 +163,8 @@ def test_add_stores_each_value_under_a_new_key(db: quorate.Client) -> None:
 
 def test_the_type_of_a_bound_says_whether_a_field_of_a_map_is_a_number(db: quorate.Client) -> None:
     bucket = db.bucket("postcodes")
-    for code in ("10115", "20095"):
-        bucket.map(code).put("code", code)
+    for code in (10115, 20095):
+        bucket.map(str(code)).put("code", code)
     index = bucket.index("code")
     index.create()
     assert [key for key, _ in index.query(start="1", stop="2")] == ["10115"]

@@ -1,0 +1,142 @@
+"""Each method of the Python client does what it says on each stored type, or raises `WrongType` and changes nothing."""
+
+import pytest
+import redis
+
+import quorate
+from tests.support.processes.patience import PATIENT_TIMEOUT_MS
+
+pytestmark = [pytest.mark.integration, pytest.mark.extended]
+
+STORED = {
+    "text": ("SET v", b"v"),
+    "counter": ("INCRBY 1", 1),
+    "map": ("HSET m 1", {"m": "1"}),
+    "set": ("SADD m", ["m"]),
+    "sorted_set": ("ZADD 1 m", None),
+    "list": ("RPUSH m", ["m"]),
+    "stream": ("XADD 1-1 m 1", None),
+    "hyperloglog": ("PFADD m", None),
+}
+"""For each type, the command that stores it, and its value if the test compares it."""
+METHODS = {
+    "counter": {"get": ((), 1, 1), "increment": ((), 2, 2)},
+    "map": {
+        "get": (("m",), 1, {"m": 1}),
+        "put": (("m", 2), None, {"m": 2}),
+        "update": (({"n": 2},), None, {"m": 1, "n": 2}),
+        "increment": (("m",), 2, {"m": 2}),
+        "remove": (("m",), 1, {}),
+        "contains": (("m",), True, {"m": 1}),
+        "keys": ((), ["m"], {"m": 1}),
+        "items": ((), {"m": 1}.items(), {"m": 1}),
+        "all": ((), {"m": 1}, {"m": 1}),
+        "size": ((), 1, {"m": 1}),
+    },
+    "set": {
+        "add": (("n",), 1, {"m", "n"}),
+        "remove": (("m",), 1, set()),
+        "contains": (("m",), True, {"m"}),
+        "all": ((), {"m"}, {"m"}),
+        "size": ((), 1, {"m"}),
+    },
+    "sorted_set": {
+        "get": (("m",), 1, {"m": 1}),
+        "put": (("m", 2), None, {"m": 2}),
+        "update": (({"n": 2},), None, {"m": 1, "n": 2}),
+        "increment": (("m",), 2, {"m": 2}),
+        "remove": (("m",), 1, {}),
+        "rank": (("m",), 0, {"m": 1}),
+        "keys": ((), ["m"], {"m": 1}),
+        "items": ((), {"m": 1}.items(), {"m": 1}),
+        "all": ((), {"m": 1}, {"m": 1}),
+        "range": ((), {"m": 1}, {"m": 1}),
+        "between": ((0, 5), {"m": 1}, {"m": 1}),
+        "size": ((), 1, {"m": 1}),
+    },
+}
+"""For each method of each type: its arguments, its result, and what the key holds afterwards."""
+
+
+@pytest.fixture(scope="module")
+def db(shared_cluster):
+    with quorate.connect(f"127.0.0.1:{shared_cluster.port(1)}", timeout_ms=PATIENT_TIMEOUT_MS) as client:
+        client.bucket("types-none").configure(conflicts="none")
+        yield client
+
+
+@pytest.fixture
+def store(shared_cluster):
+    """Stores a key of a type, and returns a function that reads the key's Redis type."""
+    with redis.Redis(port=shared_cluster.port(1), socket_timeout=PATIENT_TIMEOUT_MS / 1000) as plain:
+
+        def run(bucket, key, kind):
+            verb, *arguments = STORED[kind][0].split()
+            plain.execute_command(verb, f"{bucket}:{key}", *arguments)
+            return lambda: plain.type(f"{bucket}:{key}")
+
+        yield run
+
+
+def kinds_in(name):
+    return [kind for kind in STORED if name == "types-none" or kind not in ("list", "stream")]
+
+
+def contents(bucket, key):
+    return [(one.data, one.content_type) for one in bucket.get(key).siblings]
+
+
+@pytest.mark.parametrize("name", ["types-none", "types-siblings"])
+@pytest.mark.parametrize("view", METHODS)
+def test_each_method_of_a_type_works_on_that_type_only(db, store, name, view):
+    bucket = db.bucket(name)
+    assert set(METHODS[view]) == {one for one in dir(getattr(bucket, view)("k")) if not one.startswith("_")}
+    for method, (arguments, result, after) in METHODS[view].items():
+        store(name, f"{view}.{method}", view)
+        typed = getattr(bucket, view)(f"{view}.{method}")
+        assert getattr(typed, method)(*arguments) == result, method
+        assert (typed.get() if view == "counter" else typed.all()) == after, method
+    for kind in (one for one in kinds_in(name) if one != view):
+        key = f"{kind}-as-{view}"
+        store(name, key, kind)
+        before = contents(bucket, key)
+        for method, (arguments, _, _) in METHODS[view].items():
+            with pytest.raises(quorate.WrongType):
+                getattr(getattr(bucket, view)(key), method)(*arguments)
+        assert contents(bucket, key) == before, kind
+
+
+@pytest.mark.parametrize("where", ["types-none", "types-siblings", "transaction"])
+def test_each_method_of_a_bucket_works_on_each_type_or_is_refused(db, store, where):
+    name = "types-none" if where == "transaction" else where
+    bucket = db.bucket(name)
+
+    def call(method, *arguments):
+        if where == "transaction":
+            return db.transaction(lambda tx: getattr(tx.bucket(name), method)(*arguments))
+        return getattr(bucket, method)(*arguments)
+
+    for kind in kinds_in(name):
+        key, value = f"{where}-{kind}", STORED[kind][1]
+        type_now = store(name, key, kind)
+        stored_type, got = type_now(), call("get", key)
+        assert got and (value is None or got.value in (value, str(value).encode())), kind
+        assert bucket.contains(key) and bucket.get_many([key])[key].value == got.value
+        bucket.expire(key, 1_000)
+        assert 0 < bucket.ttl(key) <= 1_000
+        bucket.persist(key)
+        assert bucket.ttl(key) == 0
+        if kind in ("text", "counter"):
+            call("update", key, lambda old: old + old)
+            assert bucket.get(key).value == got.value + got.value
+        else:
+            with pytest.raises(quorate.WrongType):
+                call("update", key, lambda old: old)
+            assert bucket.get(key).value == got.value
+        assert type_now() == stored_type
+        call("put", key, "new")
+        assert (bucket.get(key).value, type_now()) == ("new", b"string"), kind
+
+        type_now = store(name, f"{key}-deleted", kind)
+        call("delete", f"{key}-deleted")
+        assert type_now() == b"none"
