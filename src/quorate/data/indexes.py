@@ -21,8 +21,8 @@ from quorate.base.keyspace import check_bucket_name
 from quorate.base.limits import LIST_PAGE_KEYS_MAX, LIST_PAGE_MS, LISTED_READS_MAX, RANGE_BYTES_MAX
 from quorate.data import paged_reads
 from quorate.data.fan_out import for_each, get_each
+from quorate.data.index_checks.misplaced_numbers import NumberSearch, span_of_term
 from quorate.data.keys import Key
-from quorate.data.misplaced_numbers import NumberSearch, span_of_term
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session, size_of
 from quorate.data.typed import typed_reads

@@ -5,7 +5,7 @@ import json
 import pytest
 from hiredis import ReplyError
 
-from quorate.data import misplaced_numbers
+from quorate.data.index_checks import misplaced_numbers
 from tests.support.clusters.redis_cluster import RedisCluster
 from tests.support.protocols.cluster_client import session_of
 

@@ -61,13 +61,13 @@ class NumberSearch:
                     raise self._numbers.refusal(verb, suspects[0], siblings)
 
     async def _list_terms(self, whole: IndexRange) -> list[bytes]:
-        terms: set[bytes] = set()
+        listed: set[bytes] = set()
         begin, end = whole.begin, whole.end
         for listing in range(2 * LISTINGS_MAX):
             span = IndexRange(begin, end, reverse=listing >= LISTINGS_MAX)
             request = replace(self._request, span=span, limit=LIST_PAGE_KEYS_MAX)
             page: EntriesPage = await self._session.ask(self._node.indexes.entries, request)
-            terms.update([term for term, _ in page.entries])
+            listed.update([term for term, _ in page.entries])
             if page.rest is None:
                 break
             begin, end = page.rest.begin, page.rest.end
@@ -77,7 +77,7 @@ class NumberSearch:
             if begin >= end:
                 break
             await self._session.pause()
-        return sorted(terms)
+        return sorted(listed)
 
     def _suspects(self, terms: list[bytes], checks_order: bool) -> Iterator[tuple[str, list[bytes]]]:
         """Yield what the query may do wrong, and the terms that prove it if keys still have them."""

@@ -1,0 +1,1 @@
+"""Checks that keep a query of an index from giving a wrong result."""
