@@ -641,7 +641,9 @@ class Bucket(Generic[Written, Read]):
     @overload
     def set(self, key: None = None, **changes: Any) -> Coroutine[Any, Any, dict[str, Any]]: ...
 
-    def set(self, key: Key | None = None, *mistaken: object, **changes: Any) -> Set | Coroutine[Any, Any, dict[str, Any]]:
+    def set(
+        self, key: Key | None = None, *mistaken: object, **changes: Any
+    ) -> Set | Coroutine[Any, Any, dict[str, Any]]:
         """Return the set under `key`. Without a key, `set(ttl=60)` is the former name of `configure(ttl=60)`."""
         if mistaken:
             raise TypeError("set(key) returns the set under a key. To store a value, call put(key, value)")
