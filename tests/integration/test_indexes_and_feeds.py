@@ -6,6 +6,7 @@ import asyncio
 import json
 from collections.abc import Generator
 from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 from threading import Timer
 from typing import Any
@@ -137,3 +138,23 @@ def test_a_client_that_follows_an_idle_change_feed_uses_long_polls_rather_than_m
             assert first_key() == "ada"
             writer.join()
             assert reads.call_count <= 5
+
+
+@pytest.mark.extended
+def test_a_wrong_numeric_range_is_refused_over_http_and_on_the_command_line(make_cluster: MakeCluster) -> None:
+    cluster = make_cluster(1, patient=True)
+    with quorate.connect(cluster.addresses, timeout_ms=30_000) as client:
+        users = client.bucket("users")
+        for name, age in {"ada": 9, "alan": 25}.items():
+            users.map(name).put("age", age)
+        users.index("age").create()
+    with closing(HTTPConnection(cluster.members[0].http_address, timeout=30)) as connection:
+        connection.request("GET", "/v1/buckets/users/indexes/age?from=5")
+        refused = connection.getresponse()
+        assert refused.status == 400 and b"--type number" in refused.read()
+    entries = json.load(send_http_request(cluster, "indexes/age?from=5&text=true"))["entries"]
+    assert [entry["key"] for entry in entries] == ["ada"]
+    query = ("index", "query", "users", "age", "--from", "5")
+    result = cluster.cli(*query)
+    assert result.returncode and b"--type number" in result.stderr
+    assert run_cli_for_lines(cluster, *query, "--text") == ["ada"]
