@@ -26,8 +26,8 @@ SYNTAX: Final = {
                  "its `KV.GET` reply."),
     "KV.INDEX": ("CREATE bucket name field [TEXT|NUMBER|TIME]",
                  "Creates an index. Also `DROP bucket name`, `LIST bucket`, and `FIELDS bucket` for only the fields."),
-    "KV.QUERY": ("bucket index [EQ value] [FROM value] [TO value] [TEXT] [REV] [VALUES] [LIMIT n] [CURSOR cursor] "
-                 "[PARTIAL] [LOCAL] [TIMEOUT ms]",
+    "KV.QUERY": ("bucket index [EQ value] [FROM value] [TO value] [TEXT|NUMBERS] [REV] [VALUES] [LIMIT n] "
+                 "[CURSOR cursor] [PARTIAL] [LOCAL] [TIMEOUT ms]",
                  "Queries an index, and replies like `KV.RANGE`. `PARTIAL` appends 1 or 0: whether it is incomplete."),
     "KV.FEED": ("ON|OFF bucket", "Turns the change feed on or off."),
     "KV.CHANGES": ("bucket [CURSOR cursor] [LIMIT n] [WAIT ms] [PARTIAL] [TIMEOUT ms]",

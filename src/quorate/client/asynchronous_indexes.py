@@ -215,9 +215,12 @@ class Index:
             return execute_cluster_wide(self._calls, command, self._bucket)
 
         reply = None
-        if _are_numbers_as_text([bound for bound in (start, stop) if bound is not None]):
-            with suppress(CallerError):  # Nodes before 0.16.0 lack the option, and always compare text.
-                reply = await ask(b"TEXT")
+        if option := _meaning_of([bound for bound in (start, stop) if bound is not None]):
+            try:
+                reply = await ask(option)
+            except CallerError as error:  # Nodes before 0.16.0 lack the option, and always compare text.
+                if "unknown option" not in str(error):
+                    raise
         reply = reply or await ask()
         if reply[1:2] == [[]] and not cursor and isinstance(value, bytes) and not _BASE64.fullmatch(value):
             await self._refuse_base64_field()
@@ -266,11 +269,11 @@ async def paged(read_page: Callable[..., Coroutine[Any, Any, Page[T]]], limit: i
             return
 
 
-def _are_numbers_as_text(bounds: list[Value]) -> bool:
-    """True if a range has bounds, and each is a string that a node would take for a number."""
-    return bool(bounds) and all(
-        isinstance(bound, str | bytes) and number_of(_encode_query_value(bound)) is not None for bound in bounds
-    )
+def _meaning_of(bounds: list[Value]) -> bytes:
+    """Return the option that says whether bounds that spell numbers are text or numbers. Others need none."""
+    if not bounds or any(number_of(_encode_query_value(bound)) is None for bound in bounds):
+        return b""
+    return b"TEXT" if all(isinstance(bound, str | bytes) for bound in bounds) else b"NUMBERS"
 
 
 def _encode_query_value(value: object) -> bytes:

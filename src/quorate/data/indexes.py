@@ -31,7 +31,7 @@ from quorate.dynamo.versions.record import Sibling
 from quorate.interface.index_queries import TERM_BYTES_MAX, EntriesPage, EntriesRequest, IndexRange
 from quorate.interface.store import KeysPage, Store
 from quorate.values.indexes.declarations import Index, find_index
-from quorate.values.indexes.numeric_ranges import NumericRange, number_in, numeric_range
+from quorate.values.indexes.numeric_ranges import NumericRange, are_prefixes, number_in, numeric_range
 from quorate.values.indexes.terms import TEXT_BYTES_MAX, shown_terms, term_of
 
 FOREIGN_CURSOR_ERROR: Final = (
@@ -60,6 +60,8 @@ class Query(NamedTuple):
     """True if the client accepts an incomplete page when too few replicas answer."""
     text: bool = False
     """True if hashes' fields are meant as text, even if they and the bounds spell numbers."""
+    numbers: bool = False
+    """True if they are meant as numbers, even if the bounds could be prefixes."""
 
 
 async def query(session: Session, node: Store, request: Query) -> KeysPage:
@@ -76,7 +78,9 @@ async def query(session: Session, node: Store, request: Query) -> KeysPage:
         span = _range_after_cursor(span, request.cursor, tag)
     walk = IndexWalk(session, node, bucket, index, span, is_partial=request.partial)
     hits, rest = await _collect_page(session, walk, min(request.limit, LIST_PAGE_KEYS_MAX), span.reverse)
-    if (numbers := numeric_range(index, request.start, request.stop, request.text)) is not None:
+    terms = [hit.term for hit in hits]
+    hashes_hold_text = request.text or (not request.numbers and are_prefixes(request.start, request.stop, terms))
+    if (numbers := numeric_range(index, request.start, request.stop, hashes_hold_text)) is not None:
         hits = _in_numeric_order(numbers, hits, span.reverse, is_whole=rest is None and not request.cursor)
         is_text = hits and not any(numbers.is_number(hit.term, hit.result.siblings) for hit in hits)
         if not request.cursor and not is_text:

@@ -62,6 +62,13 @@ def test_digits_that_are_text_are_compared_as_text():
     check(client, "FROM 0 TO 1 TEXT", ["009", "010", "025"])
 
 
+def test_a_range_of_prefixes_in_hashes_needs_no_option():
+    client = indexed([10115, 1998877, 20095], "hash")
+    check(client, "FROM 1 TO 2", [10115, 1998877])
+    check(client, "FROM 1011 TO 1012", [10115])
+    check(client, "FROM 1 TO 2 NUMBERS", None)
+
+
 @pytest.mark.extended
 @pytest.mark.parametrize("kind", ["json", "hash"])
 def test_one_longer_number_in_the_middle_of_a_large_index_counts_until_it_is_deleted(kind):

@@ -2,7 +2,7 @@
 
 A text index orders 10 before 9. It is right for numbers of one length, such as years, so a query is refused only if a
 stored number proves it wrong. A JSON string is text, whatever it spells. A hash's field has no type, so it counts as a
-number unless the query says otherwise.
+number, unless the query says otherwise or its bounds look like prefixes.
 """
 
 from __future__ import annotations
@@ -55,6 +55,15 @@ def numeric_range(index: Index, start: bytes | None, stop: bytes | None, hashes_
     are_natural = all(bound.isdigit() and bound[:1] != b"0" for bound in bounds)
     has_one_length = are_natural and len(start or b"") == len(stop or b"")
     return NumericRange(index, number_of(start or b""), number_of(stop or b""), has_one_length, hashes_hold_text)
+
+
+def are_prefixes(start: bytes | None, stop: bytes | None, terms: Sequence[bytes]) -> bool:
+    """True if a query has found only values that are well longer than its bounds, as with postcodes from 1 to 3. One
+    more digit is enough if the bounds are neighbours, as for those that begin with 1011."""
+    low, high = number_of(start or b""), number_of(stop or b"")
+    more_digits = 1 if isinstance(low, int) and high == low + 1 else 2
+    length_min = max(len(start or b""), len(stop or b"")) + more_digits
+    return bool(terms) and all(len(term.removesuffix(PART_END)) >= length_min for term in terms)
 
 
 def number_in(term: bytes) -> Number | None:

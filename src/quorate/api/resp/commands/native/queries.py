@@ -3,7 +3,7 @@
 KV.KEYS bucket [PREFIX text] [page options]
     -> [cursor, [key ...]]
 KV.RANGE prefix [FROM text] [TO text] [REV] [VALUES] [page options]
-KV.QUERY bucket index [EQ value | [FROM value] [TO value] [TEXT]] [REV] [VALUES] [PARTIAL] [page options]
+KV.QUERY bucket index [EQ value | [FROM value] [TO value] [TEXT|NUMBERS]] [REV] [VALUES] [PARTIAL] [page options]
     -> [cursor, [key ...]], with VALUES [cursor, [[key, what KV.GET replies] ...]]
 KV.CHANGES bucket [WAIT ms] [PARTIAL] [page options]
     -> [cursor, [[key, event, what KV.GET replies] ...], 1 if more changes are waiting]
@@ -57,7 +57,15 @@ _RANGE_OPTIONS: Final[dict[bytes, Convert]] = {
     b"LOCAL": flag,
     **_PAGE_OPTIONS,
 }
-_QUERY_OPTIONS: Final = {**_RANGE_OPTIONS, b"FROM": bytes, b"TO": bytes, b"EQ": bytes, b"PARTIAL": flag, b"TEXT": flag}
+_QUERY_OPTIONS: Final = {
+    **_RANGE_OPTIONS,
+    b"FROM": bytes,
+    b"TO": bytes,
+    b"EQ": bytes,
+    b"PARTIAL": flag,
+    b"TEXT": flag,
+    b"NUMBERS": flag,
+}
 _CHANGES_OPTIONS: Final = {b"WAIT": integer_option("WAIT", 0, WAIT_MS_MAX), b"PARTIAL": flag, **_PAGE_OPTIONS}
 
 
@@ -175,6 +183,7 @@ def kv_query(connection: RespConnection, arguments: list[bytes]) -> None:
         b"VALUES" in options,
         b"PARTIAL" in options,
         b"TEXT" in options,
+        b"NUMBERS" in options,
     )
     server = connection.server
     timeout_ms = connection.flow.time_left(options.get(b"TIMEOUT", NO_LIMIT))
