@@ -16,7 +16,7 @@
 #   make format    format the code
 #   make docs      generate docs/reference/ and parts of deploy/ from the code
 #   make site      build the manual as a searchable site in build/site/html, and fail on a broken link
-#   make compile   compile the hot modules now (`make run` does it in the background if there is a C compiler)
+#   make compile   compile the hot modules now (`make run` does it in the background, unless QUORATE_COMPILE=0)
 #   make wheel     build packages in dist/: one compiled for this platform, one for all, and the client
 #   make release-wheels  the same on Linux, with the manylinux tag that PyPI requires
 #   make bench     measure a running cluster

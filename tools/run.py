@@ -4,6 +4,7 @@
 
 The compiler has the lowest priority and its own process group, so Ctrl-C stops only the command. Otherwise someone who
 runs a cluster for a minute at a time would never get the compiled modules. The last line says what the compiler does.
+QUORATE_COMPILE=0 starts no compiler, but still uses a build that exists.
 """
 
 from __future__ import annotations
@@ -26,6 +27,8 @@ def reason_not_to_compile() -> str | None:
         return "Running plain Python, as QUORATE_PURE=1 asks."
     if build_path().exists():
         return "Running the compiled modules."
+    if os.environ.get("QUORATE_COMPILE") == "0":
+        return "Running plain Python, and compiling nothing, as QUORATE_COMPILE=0 asks."
     if not compiler.can_compile():
         return f"Running plain Python, which is slower. {compiler.MISSING}"
     if compiler.has_failed():

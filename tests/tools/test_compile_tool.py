@@ -69,20 +69,20 @@ class Checkout:
     def compile(self) -> subprocess.Popen[str]:
         return self._start("compile.py")
 
-    def run(self) -> tuple[subprocess.Popen[str], str]:
+    def run(self, **variables: str) -> tuple[subprocess.Popen[str], str]:
         """Start the command behind `make run`. Returns the process and its first line of output."""
-        process = self._start("run.py", sys.executable, "-c", FAKE_CLUSTER_SCRIPT)
+        process = self._start("run.py", sys.executable, "-c", FAKE_CLUSTER_SCRIPT, **variables)
         assert process.stdout is not None
         first = process.stdout.readline()
         assert process.stdout.readline() == "ready\n"
         return process, first
 
-    def _start(self, tool: str, *arguments: str) -> subprocess.Popen[str]:
+    def _start(self, tool: str, *arguments: str, **variables: str) -> subprocess.Popen[str]:
         process = subprocess.Popen(
             [sys.executable, str(self.path / "tools" / tool), *arguments],
             env={
                 **clean_environment(), "PYTHONPATH": str(self.path / "src"), "CC": sys.executable,
-                "BEGUN": str(self.begun), "GO_ON": str(self.go_on), "PATH": str(self.path / "tools"),
+                "BEGUN": str(self.begun), "GO_ON": str(self.go_on), "PATH": str(self.path / "tools"), **variables,
             },
             stdout=subprocess.PIPE, text=True, process_group=0,
         )  # fmt: skip
@@ -177,6 +177,14 @@ def test_ctrl_c_leaves_the_background_compiler_running_and_says_so(checkout: Che
     checkout.go_on.write_text("build")
     checkout.wait_ended()
     assert checkout.run()[1] == "Running the compiled modules.\n"
+
+
+def test_make_run_starts_no_compiler_if_compiling_is_turned_off(checkout: Checkout) -> None:
+    process, first = checkout.run(QUORATE_COMPILE="0")
+    assert "QUORATE_COMPILE=0" in first
+    process.terminate()
+    assert process.communicate(timeout=60)[0] == "", "there is no compiler to report on"
+    assert not (checkout.path / "build" / "compile.lock").exists()
 
 
 def test_the_command_that_make_run_suggests_stops_the_background_compiler(checkout: Checkout) -> None:
