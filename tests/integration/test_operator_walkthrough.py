@@ -91,7 +91,7 @@ class Hosts:
         lines = [line.strip().removeprefix("$ ") for line in (DOCS / page).read_text(encoding="utf-8").splitlines()]
         assert any(line.startswith(command) for line in lines), f"{page} has no {command}"
         here = re.sub(
-            r"\bh(\d):(7[456])01\b", lambda found: self.address(int(found[1]), KIND_BY_PORT_PREFIX[found[2]]), here
+            r"\bh(\d):(7[456])0[01]\b", lambda found: self.address(int(found[1]), KIND_BY_PORT_PREFIX[found[2]]), here
         )
         return shlex.split(here)[1:]
 
@@ -116,7 +116,7 @@ def test_the_manuals_commands_take_a_cluster_from_its_start_to_replacing_a_host(
 
     hosts.start(4, "scale.md", "quorate start --data /var/lib/quorate --workers auto --join h1:7601,h2:7601")
     hosts.wait_for_advice(4, "`quorate join h4 ")
-    hosts.run("scale.md", "quorate join h4 --node h1:7401")
+    hosts.run("scale.md", "quorate join h4 --node h1:7400")
     hosts.run("scale.md", "quorate weight h2 2")
     hosts.run("scale.md", "quorate relocate h2 --zone b")
     hosts.wait_healthy()
