@@ -30,7 +30,7 @@ FILES: Final[dict[str, Callable[[], str]]] = {
     "docs/reference/configuration.md": configuration.page,
     "docs/reference/metrics.md": metrics.page,
     "docs/reference/limits.md": limits.page,
-    bucket_properties.PATH: bucket_properties.page,
+    "docs/reference/bucket-properties.md": bucket_properties.page,
     "deploy/quorate.toml": configuration.sample,
     "deploy/helm/values.schema.json": chart_schema.text,
     "deploy/grafana.json": grafana.text,

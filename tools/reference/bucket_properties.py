@@ -1,20 +1,17 @@
-"""Generates the table of bucket properties, inside a page that is otherwise written by hand."""
+"""Generates docs/reference/bucket-properties.md from the declarations of the properties."""
 
 from __future__ import annotations
 
-import re
-from pathlib import Path
-from typing import Final
-
-from tools.reference.markdown import table
+from tools.reference.markdown import document, table
 
 from quorate.dynamo.ring.buckets import PROPERTIES
 
-PATH: Final = "docs/start/choose-a-bucket.md"
-
 
 def page() -> str:
-    text = (Path(__file__).parents[2] / PATH).read_text(encoding="utf-8")
-    before, after = re.split(r"\| Property \|.*(?:\n\|.*)+", text)
     rows = [(f"`{one.name}`", one.default, one.help) for one in PROPERTIES.values()]
-    return before + table(("Property", "Default", "Meaning"), rows) + after
+    return document(
+        "Bucket properties",
+        "[Set them](../start/choose-a-bucket.md#set-properties) with `quorate bucket set BUCKET NAME=VALUE`.",
+        table(("Property", "Default", "Meaning"), rows),
+        "An upgraded cluster [keeps some older defaults](../operate/upgrades.md#defaults-of-older-clusters).",
+    )

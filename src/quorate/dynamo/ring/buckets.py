@@ -205,7 +205,7 @@ _DECLARED: Final = (
         "seconds",
         label="Grace in s (empty: default)",
         help="Seconds for which [tombstones are kept](../operate/failures.md#choose-a-grace-period).",
-        default="a day; 20 minutes with `--as-redis`",
+        default="a day; 20 minutes with `--as-redis`; a minute with `evict`",
         restore_group="space",
         lowest=GRACE_MIN_S,
         highest=GRACE_MAX_S,
