@@ -24,8 +24,8 @@ from quorate.values.step_types import CommitAll, CommitLarge, RunBatch, Step
 AGE_MAX_MS: Final = 1 << 40
 AGE_UNKNOWN: Final = -1
 FIRST_ATTEMPT: Final = -2
-"""The `age_ms` that marks a first attempt. The marker is needed because a first attempt also sets `repeated` if its
-retries may follow much later."""
+"""The `age_ms` of a first attempt that sets `repeated`. A client sets that flag from the start if it may resend the
+write much later, as an import does when it resumes. So `repeated` alone does not show that a request is a retry."""
 
 
 class Delivery(msgspec.Struct, array_like=True, frozen=True, gc=False):

@@ -47,5 +47,8 @@ async def delete_if_unchanged(node: NodeContext, key: bytes, digest: int, cause_
 
 
 def _context_of_all(node: NodeContext, key: bytes, record: Record) -> Context:
-    """A context that covers the whole record. That of a read would spare expired values while a member is away."""
+    """Return a context that covers the whole record, including its expired values.
+
+    The context of an ordinary read would not do: while a member is unreachable, a delete with it spares expired values.
+    """
     return context_with_totals(record, key_hash(key), not node.view.bucket_of(key).serialised)

@@ -73,7 +73,10 @@ def is_forward_id(operation: int) -> bool:
 
 
 def nothing_deleted_entry(forward_id: int) -> int:
-    """The list entry that records that a DEL has found no key. It has the form of a name that no write has."""
+    """Return the list entry that records that a DEL has found no key.
+
+    The entry is the hash of a dot with actor 0. No node writes as that actor, so the entry matches no real write.
+    """
     return hash_of_dot(0, forward_id)
 
 

@@ -82,7 +82,8 @@ async def run_commands(call: Call) -> web.StreamResponse:
         # QUIT makes the server close the connection after the last reply.
         connection.data_received(b"".join(map(replies.bulks, [*commands, [b"QUIT"]])))
         while not transport.closed.is_set():
-            connection.writer.is_discarding = call.has_client_left()  # That stops long reads, but no write.
+            # Once the client has left, discard the replies. This ends its long reads, but does not cancel its writes.
+            connection.writer.is_discarding = call.has_client_left()
             with suppress(TimeoutError):
                 await asyncio.wait_for(transport.closed.wait(), _CLIENT_CHECK_S)
     finally:

@@ -57,7 +57,8 @@ class ClientPause:
         ]
 
     def drop_leavers(self) -> None:
-        # Input that begins after the first poll was sent in spite of the switch, unless its client has stalled.
+        # A client that is idle at the first poll after the switch has had time to notice the switch. So its later
+        # commands are meant for this node, and must run. A resending library stays listed, because it may have stalled.
         self._possible_leavers = [
             one for one in self._possible_leavers if one.flow.is_unanswered or _library(one) in _RESENDING_LIBRARIES
         ]
