@@ -10,10 +10,13 @@ from typing import Any, Final, NamedTuple
 import hiredis
 
 from quorate.base import steps
+from quorate.client.wire.protocol import FULL
 from quorate_testing.sim.base.loop import Timer
 from quorate_testing.sim.peak.front_ends import FrontEnds, Protocol
 
 _CONTENT_LENGTH: Final = re.compile(rb"\r\ncontent-length: *(\d+)", re.IGNORECASE)
+_SIGNS_OF_CLOSE: Final = (FULL.encode(), b"\r\nConnection: close\r\n")
+"""After these replies, client libraries close the connection, and do not return it to their pool."""
 
 
 class Message(NamedTuple):
@@ -94,6 +97,8 @@ class Connection:
         self._reader.feed(data)
         while (reply := self._reader.gets()) is not Ellipsis:
             self._replies.append(reply)
+        if any(sign in data for sign in _SIGNS_OF_CLOSE):
+            self.close()
         if len(self._replies) >= self._reply_count:
             self._answer()
 

@@ -157,7 +157,7 @@ class PeakSimulation:
             self._wait(lambda: not operator.pending and self._is_ready(), "a setting was not changed")
         self._finish(audit.prepare(self._world, "dynamodb" in self.plan.kinds))
         # The nodes compare their data after each change of the ring. A group's first voter takes the lead back from
-        # whoever began, which must not be mistaken for an effect of the peak.
+        # whoever began, so that most groups enter the peak with their lasting leader.
         self._advance(RETAKE_LEAD_AFTER_MS + 500)
         self._finish(audit.use_every_group(self._world))
 
@@ -287,13 +287,20 @@ class PeakSimulation:
 
     def _judge_stability(self, terms: dict[tuple[int, ...], Ballot]) -> None:
         for voters, term in self._terms().items():
-            if voters in terms and term != terms[voters]:
+            if voters in terms and term != terms[voters] and not self._is_take_back(voters, terms[voters], term):
                 self._ledger.report("leader", f"the group {voters} went from the term {terms[voters]} to {term}")
         if self.cluster.counters().get("auto_replacements"):
             self._ledger.report("replacement", "a host was replaced, although it was only busy")
         for client, waited_ms in self._patient.waits_ms.items():
             if waited_ms > PATIENT_WAIT_MS_MAX + OUTWAITED_FACTOR * self._crowd.timeout_ms:
                 self._ledger.report("patient", f"{client} waited {waited_ms:.0f} ms for one reply")
+
+    def _is_take_back(self, voters: tuple[int, ...], old: Ballot, new: Ballot) -> bool:
+        """True if the preferred leader has replaced another in one step. It does so once it has caught up."""
+        node = self.cluster.machines[new.proposer].node
+        assert node is not None
+        preferred = node.consensus.groups.preferred_leader(voters) or node.view.leaders.in_order(voters)[0]
+        return old.proposer != preferred == new.proposer and new.round == old.round + 1
 
     def _terms(self) -> dict[tuple[int, ...], Ballot]:
         """Return the highest term of each replica group that has a leader."""

@@ -27,7 +27,8 @@ from quorate_testing.sim.machine.event_loop import run_in
 from quorate_testing.sim.peak import costs
 
 ONE_WAY_MS: Final = 0.1
-RESEND_MS: Final = 1_000
+RESEND_MS: Final = 1_024
+"""Linux rounds its timer of a second up. So a client whose timeout is whole seconds does not connect as it leaves."""
 
 
 class Host(NamedTuple):
