@@ -204,7 +204,7 @@ SERIES: tuple[Series, ...] = (
     _gauge("quorate_clients_waiting", "Connections that wait for their turn on a busy node.",
            lambda facts: facts.report["overload"]["waiting"], "Above 0 is normal during an import."),
     Series("quorate_clients_gave_up_total", "counter",
-           "Clients that closed their connection while they waited for a reply, usually after a timeout.",
+           "Clients that closed their connection while waiting for a reply or to be accepted, as after a timeout.",
            _single_sample_reader(lambda facts: facts.report["overload"]["gave_up"]), (),
            "Growing on a node that is not overloaded: a fault delays requests, or the timeouts are too short."),
     _report_gauge("quorate_clients_held_bytes", "clients_held_bytes",

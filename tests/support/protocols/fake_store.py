@@ -337,6 +337,9 @@ class FakeTransactions:
 
 
 class FakePressure:
+    def capacity(self):
+        return self
+
     def limit(self):
         return 8_192
 

@@ -1,16 +1,21 @@
 """New connections get in promptly, but take only a part of a busy node's time."""
 
-from types import SimpleNamespace
-
 import pytest
 
 from quorate.base.admission.accept_budget import PLAIN_COST_MS, AcceptBudget
 from quorate.base.admission.backlog import LENGTH_MIN, Backlog
-from tests.support.protocols.fake_store import FakeScheduler
+from quorate.base.admission.fair_queue import FairQueue
+from quorate.base.admission.seats import Seat
+from tests.support.protocols.fake_store import FakeClock, FakeScheduler
 
 
 def queue_that(is_full, is_peak):
-    return SimpleNamespace(is_full=lambda: is_full, is_peak=is_peak, departures=SimpleNamespace(typical_wait_ms=500))
+    queue = FairQueue(FakeClock(), FakeScheduler(), None)
+    queue.is_peak = is_peak
+    queue.departures.add(500)
+    if is_full:
+        queue.wait(Seat(), lambda is_admitted: None)
+    return queue
 
 
 def accepted_in(budget, duration_ms):
@@ -33,6 +38,12 @@ def test_a_burst_of_new_clients_gets_in_within_a_few_iterations(is_full):
 def test_new_connections_get_a_part_of_a_full_nodes_time(is_peak, least, most):
     count = accepted_in(AcceptBudget(queue_that(True, is_peak), 0, 0), 5_000)
     assert least < count * PLAIN_COST_MS / 5_000 < most
+
+
+def test_connections_beyond_the_limit_get_little_of_a_full_nodes_time():
+    queue = queue_that(True, False)
+    queue.note_connection_limit()
+    assert accepted_in(AcceptBudget(queue, 0, 0), 5_000) * PLAIN_COST_MS / 5_000 < 0.11
 
 
 def test_only_a_long_wait_at_a_peak_is_late_and_only_once():

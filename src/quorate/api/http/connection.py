@@ -440,7 +440,7 @@ class ServerState:
         self.clients: dict[HttpConnection, None] = {}  # All connections, oldest first.
         self._unauthenticated: dict[HttpConnection, None] = {}  # Connections without an authenticated request yet.
         self.memory = memory or ClientMemory(clock)
-        self.queue = queue or FairQueue(clock, scheduler, store.pressure)
+        self.queue = queue or FairQueue(clock, scheduler, store.pressure.capacity())
         self.database = Database(store, clock, scheduler, random.random, self.memory, value_bytes_max)
         self.held_bytes = 0  # The memory that all running requests have reserved.
         self.closing = False
@@ -465,6 +465,7 @@ class ServerState:
         if self.closing:
             return False
         if len(self.clients) >= self._connections_max:
+            self.queue.note_connection_limit()
             if not self._unauthenticated:
                 return False
             oldest = next(iter(self._unauthenticated))

@@ -20,7 +20,8 @@ _ITERATION_MS: Final = 8.0
 _BURST_MS: Final = 100.0
 _PART_WHEN_FULL: Final = 0.5
 _PART_AT_PEAK: Final = 0.08
-"""The part of the processor time that new connections get while other clients wait, and while those also give up."""
+"""The part of the processor time that new connections get while other clients wait, and while those also give up
+or a port is at its limit."""
 _WAIT_PART_OF_TIMEOUT: Final = 0.2
 
 
@@ -40,7 +41,7 @@ class AcceptBudget:
         queue = self._queue
         used_ms = processor_ms - self._processor_ms
         if queue.is_full():
-            gained_ms = (_PART_AT_PEAK if queue.is_peak else _PART_WHEN_FULL) * used_ms
+            gained_ms = (_PART_AT_PEAK if queue.is_losing_clients() else _PART_WHEN_FULL) * used_ms
         elif queue.is_peak:
             gained_ms = max(_PART_WHEN_FULL * used_ms, _PART_AT_PEAK * (now_ms - self._refilled_ms))
         else:

@@ -1,6 +1,6 @@
 """Decides which clients may start requests on a busy node, for all protocols. The others wait, and TCP slows them down.
 
-This is the only place where load delays or refuses a request. Once admitted, it runs to its end, also on other nodes.
+An admitted request does not queue again on other nodes. Only a hard bound or a slow disk can still refuse it.
 
 **The window.** Clients start requests freely while those in flight fit into the window (`window`). A large value counts
 as many requests. A node with few requests in flight only counts them, and runs no timer.
@@ -20,7 +20,8 @@ A connection joins the crowd if it is new, or has waited for half of the timeout
 outwaited those that give up. So a job queue that never times out waits once for a little over one timeout, and then has
 its own share again.
 
-A request with a deadline needs no such guess. It waits until half of its time is over, and is then refused.
+A request with a deadline needs no such guess. It waits until half of its time is over, and is then refused
+(`refusals`).
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ from typing import Final
 
 from quorate.base.admission.departures import Departures
 from quorate.base.admission.pressure import Capacity
+from quorate.base.admission.refusals import Refusals
 from quorate.base.admission.seats import Resume, Seat, Share
 from quorate.base.admission.window import WINDOW_INITIAL, WINDOW_SIZES, next_window, tolerated_delay_ms
 from quorate.base.failure import Failure
@@ -50,6 +52,7 @@ TOO_BUSY_FOR_DEADLINE: Final = Failure("overloaded", _TOO_BUSY_MESSAGE, [], 100)
 _LIGHT_FACTOR: Final = 4.0
 """A share is light if another has recently used this many times as much."""
 _LIGHT_REMEMBERED_MS: Final = 5_000.0
+_LIMIT_REMEMBERED_MS: Final = 1_000.0
 _UNLIMITED: Final = 1 << 30
 _TICK_MS: Final = 100.0
 _USAGE_DECAY_PER_TICK: Final = 0.9
@@ -84,6 +87,7 @@ class FairQueue:
         self.sizes = WINDOW_SIZES
         self.window = WINDOW_INITIAL
         self.departures: Final = Departures()
+        self.refusals: Final = Refusals()
         self.is_peak = False
         self._impatient_users: dict[str, None] = {}
         """The users whose clients have given up since the node became busy. Only they have a crowd."""
@@ -99,6 +103,7 @@ class FairQueue:
         self._was_busy = False
         self._ticked_ms = 0.0
         self._light_until_ms = 0.0
+        self._limit_reached_ms = -inf
         self._per_ms = 0.0
         self._ended = 0
         self._turns = 0
@@ -132,6 +137,14 @@ class FairQueue:
         """Record a client that has given up before it had a seat."""
         self.departures.add(waited_ms)
         self.note_busy()
+
+    def note_connection_limit(self) -> None:
+        """Record that a port has closed a connection because it has too many."""
+        self._limit_reached_ms = self._clock.monotonic_ms()
+
+    def is_losing_clients(self) -> bool:
+        """True if more connections would not help: clients give up, or a port has just been at its limit."""
+        return self.is_peak or self._clock.monotonic_ms() - self._limit_reached_ms < _LIMIT_REMEMBERED_MS
 
     # Turns.
 
@@ -204,7 +217,7 @@ class FairQueue:
         """Call `resume(True)` when `seat` is admitted, or `resume(False)` after `wait_ms_max`, which is at most
         `COMMAND_WAIT_MS_MAX`, and is that by default."""
         if wait_ms_max:
-            seat.deadline = self._scheduler.call_later(wait_ms_max, partial(self._end_wait, seat, False))
+            seat.deadline = self._scheduler.call_later(wait_ms_max, partial(self.refusals.add, seat))
             if seat.share.is_crowd:
                 self._move(seat, seat.share.user, False)
         seat.share.has_backlog = is_pipelined or bool(seat.share.waiting)
@@ -215,6 +228,7 @@ class FairQueue:
 
     def cancel(self, seat: Seat) -> None:
         seat.share.waiting.pop(seat, None)
+        self.refusals.due.pop(seat, None)
         if seat.deadline is not None:
             seat.deadline.cancel()
             seat.deadline = None
@@ -322,7 +336,8 @@ class FairQueue:
             self._impatient_users.clear()
             return
         self._scheduler.call_later(_TICK_MS, self._tick)
-        self._was_busy = False
+        self.refusals.tick()
+        self._was_busy = bool(self.refusals.due)
         self._ticks += 1
         now_ms = self._clock.monotonic_ms()
         self.is_peak = self.departures.tick(now_ms, self._turns)

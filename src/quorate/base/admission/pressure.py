@@ -19,7 +19,9 @@ class Capacity(Protocol):
         """How long a request may spend travelling to distant nodes."""
 
 
-class Pressure(Capacity, Protocol):
+class Pressure(Protocol):
+    def capacity(self) -> Capacity: ...
+
     def may_keep_waiting(self, waited_ms: float) -> bool:
         """True if a request without a deadline should go on, because the cluster is slow but not down."""
 

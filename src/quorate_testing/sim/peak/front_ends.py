@@ -59,6 +59,7 @@ class FrontEnds:
         queue = node.load.queue
         queue.sizes = WindowSizes(*map(self._scale, WINDOW_SIZES))
         queue.window = queue.sizes.initial
+        queue.refusals.per_tick = self._scale(queue.refusals.per_tick)
         logins = logins_for_password(clock, process, None, node.count)
         logins.renew(_USERS)
         redis = RespServer(

@@ -238,6 +238,28 @@ def test_commands_that_have_used_half_of_their_time_are_refused_but_not_those_be
     assert [str(reply).split()[0] for reply in client.replies()[:2]] == ["OVERLOADED"] * 2
 
 
+def test_refusals_beyond_their_budget_come_later_and_cost_nothing_if_the_client_has_left(busy):
+    busy.server.queue.refusals.per_tick = 1
+    wait_for(busy, 100)
+    connect(busy, "GET light")
+    first, departed, last = [connect(busy, "KV.GET k TIMEOUT 200") for _ in range(3)]
+    wait_for(busy, 100)
+    assert [len(client.replies()) for client in (first, departed, last)] == [1, 0, 0]
+    departed.close_its_side()
+    assert finish(busy) == [b"light"]
+    last.pass_time(100)
+    assert str(last.replies()[0]).startswith("OVERLOADED") and not departed.replies()
+
+
+def test_a_port_at_its_limit_tells_the_queue_for_a_second():
+    first = Session(connections_max=1)
+    assert not first.server.queue.is_losing_clients()
+    Session(server=first.server)
+    assert first.server.queue.is_losing_clients()
+    first.clock.monotonic += 1_000
+    assert not first.server.queue.is_losing_clients()
+
+
 def test_large_values_wait_their_turn():
     first = Session()
     first.store.mode = "held"

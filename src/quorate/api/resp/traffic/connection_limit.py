@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from quorate.api.resp.traffic.client import Client
+from quorate.base.admission.fair_queue import FairQueue
 from quorate.base.measures import ListenerStatistics
 
 
@@ -20,11 +21,13 @@ class ConnectionLimit:
         connections_max: int,
         statistics: ListenerStatistics,
         count: Callable[[str], None],
+        queue: FairQueue,
     ) -> None:
         self._connections = connections
         self.connections_max = connections_max
         self._statistics = statistics
         self._count = count
+        self._queue = queue
         self._unauthenticated: dict[int, Client] = {}
         self.ignores_new_clients = False  # If True, new clients wait unanswered until the node has stopped.
         self.holds_new_clients = False  # If True, their input is only buffered (`client_pause`).
@@ -36,6 +39,7 @@ class ConnectionLimit:
         if self.is_closed:
             return False
         if len(self._connections) >= self.connections_max:
+            self._queue.note_connection_limit()
             if not self._unauthenticated:
                 self._statistics.connections_rejected += 1
                 return False

@@ -7,6 +7,7 @@ from functools import partial
 from typing import Final, cast
 
 from quorate.base.admission.limit import EXTENSION_MS, Limit
+from quorate.base.admission.pressure import Capacity
 from quorate.base.failure import Code, Failure
 from quorate.base.limits import (
     BYTES_PER_MS_MIN,
@@ -45,11 +46,8 @@ class NodePressure:
     def __init__(self, parts: Parts) -> None:
         self._parts = parts
 
-    def limit(self) -> int:
-        return self._parts.ports.options.in_flight_requests_max
-
-    def network_ms(self) -> float:
-        return self._parts.load.network_ms()
+    def capacity(self) -> Capacity:
+        return self._parts.load
 
     def put_limit_ms(self, request: PutRequest, size_bytes: int, changes: int) -> int:
         """A write's time limit: the client's if it gave one, or else this node's, extended for large writes."""
