@@ -43,3 +43,8 @@ def test_the_check_finds_a_planted_bug(bug: str, monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr(*BUGS[bug])
     outcomes = (ChannelSimulation(seed, SimOptions(seconds=5, nodes=6)).run() for seed in range(1, 9))
     assert any(violation.check == CHECK_NAME for outcome in outcomes for violation in outcome.violations)
+
+
+@pytest.mark.slow
+def test_a_join_does_not_fill_a_narrow_link_between_regions_with_rings():
+    assert ChannelSimulation(3395361516, SimOptions(seconds=5)).run().violations == []

@@ -57,6 +57,7 @@ class Newcomers(Component):
         """The latest `Introduction` from each peer that is not yet a member, with the message's age. It is handled once
         the peer is in the ring.
         """
+        self._rounds_of_asking = 0
         node.peers.dispatch.refuses_newcomer = self._refuse_if_restricted
 
     def on_connected(self, member: int) -> None:
@@ -95,10 +96,19 @@ class Newcomers(Component):
             self._deferred_introductions[member] = (message, age_ms)
             return True
         self._ports.count("rings_of_newcomers_not_believed")
-        for other in self._rings.view.other_numbers:
-            if self._ports.transport.connected(other):
-                self._rings.ask(other)
+        for other in self._members_to_ask():
+            self._rings.ask(other)
         return True
+
+    def _members_to_ask(self) -> list[int]:
+        """Return this region's members, and one other, in turn. Each answers with a whole ring, and a ring from every
+        member to every member would fill the link between two regions for seconds."""
+        view = self._rings.view
+        connected = list(filter(self._ports.transport.connected, view.other_numbers))
+        far = [member for member in connected if not view.is_near(member)]
+        self._rounds_of_asking += 1
+        chosen = [far[(self._ports.number + self._rounds_of_asking) % len(far)]] if far else []
+        return [*filter(view.is_near, connected), *chosen]
 
     def _reaches_voter_majority(self) -> bool:
         """True if a majority of the voters is reachable, so that one of them must know of any newer ring.
