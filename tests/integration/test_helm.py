@@ -46,7 +46,10 @@ def test_the_plain_manifests_match_the_charts_output() -> None:
     )
 
 
-@pytest.mark.parametrize("values", [{"replicas": 2}, {"backup": {"url": "/backups"}}, {"users": [{"name": "ann"}]}])
+@pytest.mark.parametrize(
+    "values",
+    [{"replicas": 2}, {"backup": {"url": "/backups"}}, {"users": [{"name": "ann"}]}, {"extraArgs": ["--spare"]}],
+)
 def test_chart_values_that_cannot_work_are_refused(values: dict[str, Any]) -> None:
     assert next(iter(values)).rstrip("s") in run_helm("template", "quorate", **values).stderr
 

@@ -3,6 +3,9 @@
 {{- if lt (int .Values.replicas) 3 }}
 {{- fail "replicas must be at least 3. To run them on one machine, set singleMachine=true" }}
 {{- end }}
+{{- if has "--spare" (.Values.extraArgs | default list) }}
+{{- fail "extraArgs cannot have --spare, because every pod is a member. Kubernetes replaces a lost pod" }}
+{{- end }}
 {{- $settings := .Values.settings | default dict }}
 {{- $requests := ternary (dict "cpu" "100m" "memory" "256Mi") (dict "cpu" "500m" "memory" "1Gi") (not (empty .Values.singleMachine)) }}
 {{- $hosts := $settings.http_hosts | default list }}
