@@ -100,7 +100,8 @@ _ELEMENT_PATH = f"{_KEY_PATH}/cells/{{cell}}"
 _INDEX_PATH = "/v1/buckets/{bucket}/indexes/{index}"
 _FEED_PATH = "/v1/buckets/{bucket}/changes"
 _QUORUM_OPTIONS = (p.W, p.TIMEOUT_MS, p.STRICT)
-_WRITE_HEADERS = (p.CONTEXT, p.OPERATION, p.RETRY_AGE, p.IF_MATCH, p.IF_NONE_MATCH, p.IF_UNMODIFIED_SINCE)
+_RETRY_HEADERS = (p.OPERATION, p.RETRY_AGE)
+_WRITE_HEADERS = (p.CONTEXT, *_RETRY_HEADERS, p.IF_MATCH, p.IF_NONE_MATCH, p.IF_UNMODIFIED_SINCE)
 _PAGE_OPTIONS = (p.LIMIT, p.CURSOR, p.TIMEOUT_MS)
 _CHANGE_ANSWERS = (Answer(204, "Done."), _WRONG_TYPE)
 _SUM_ANSWERS = (Answer(200, "The sum.", media=("text/plain",)), _WRONG_TYPE)
@@ -192,7 +193,7 @@ ROUTES: tuple[Route, ...] = (
     _on_values("POST", "/v1/buckets/{bucket}/keys", "createValue", "Store a value under a new key.",
                values.create_value, Need.WRITE,
                (Answer(201, "The new key.", media=("text/plain",), headers=("Location", "Quorate-Context")),),
-               p.TTL, *_QUORUM_OPTIONS, p.OPERATION, p.RETRY_AGE,
+               p.TTL, *_QUORUM_OPTIONS, *_RETRY_HEADERS,
                body=Body("The value. Its Content-Type is kept with it.")),
     _on_values("DELETE", _KEY_PATH, "deleteValue", "Delete a key.", values.delete_value, Need.WRITE,
                (_WRITE_DONE, _CONDITION_UNMET, _TOO_LARGE, _BODY_COMPRESSED), *_QUORUM_OPTIONS, *_WRITE_HEADERS),
@@ -200,20 +201,21 @@ ROUTES: tuple[Route, ...] = (
                elements.get_element, Need.READ, _GET_ELEMENT_ANSWERS,
                p.EXPECTED_TYPE, p.R, p.LOCAL, p.TIMEOUT_MS, *p.READ_CONDITIONS[:2]),
     _on_values("PUT", _ELEMENT_PATH, "putCell", "Set a field or score, or add a member.", elements.put_element,
-               Need.WRITE, _CHANGE_ANSWERS, p.ELEMENT_TYPE, p.COLLECTION_TTL, *_QUORUM_OPTIONS,
+               Need.WRITE, _CHANGE_ANSWERS, p.ELEMENT_TYPE, p.COLLECTION_TTL, *_QUORUM_OPTIONS, *_RETRY_HEADERS,
                body=Body("The field's value, or the score. A set's member has none.")),
     _on_values("DELETE", _ELEMENT_PATH, "deleteCell", "Remove a field or member.", elements.delete_element, Need.WRITE,
-               (*_CHANGE_ANSWERS, _TOO_LARGE, _BODY_COMPRESSED), p.ELEMENT_TYPE, *_QUORUM_OPTIONS),
+               (*_CHANGE_ANSWERS, _TOO_LARGE, _BODY_COMPRESSED), p.ELEMENT_TYPE, *_QUORUM_OPTIONS, *_RETRY_HEADERS),
     _on_values("POST", _ELEMENT_PATH, "addToCell", "Add to the number in a field, or to a score.",
                elements.add_to_element, Need.WRITE, _SUM_ANSWERS, p.ELEMENT_TYPE, p.COLLECTION_TTL, *_QUORUM_OPTIONS,
-               body=Body("A number.")),
+               *_RETRY_HEADERS, body=Body("A number.")),
     _on_values("POST", _KEY_PATH, "addToValue", "Add to the number that a key holds.", elements.add_to_value,
-               Need.WRITE, _SUM_ANSWERS, p.COLLECTION_TTL, *_QUORUM_OPTIONS, body=Body("A number.")),
+               Need.WRITE, _SUM_ANSWERS, p.COLLECTION_TTL, *_QUORUM_OPTIONS, *_RETRY_HEADERS, body=Body("A number.")),
     _on_values("POST", "/v1/buckets/{bucket}/transaction", "transact",
                "Write several keys atomically, if conditions hold.", transactions.transact,
                Need.WRITE,  # The handler also checks the buckets that the body names.
                (Answer(204, "All conditions held, and all writes are done."),
                 _problem_answer(412, "Nothing was written; `unmet` has the conditions that do not hold.")),
+               *_RETRY_HEADERS,
                body=Body("Conditions and writes, in conflicts=none buckets.", transactions.TransactionRequest)),
     # Buckets. Some listings are open to every user. They show only what that user may read.
     _get_route("/v1/buckets", "listBuckets", "Buckets that hold keys or have properties.", buckets.list_buckets,
@@ -267,11 +269,11 @@ ROUTES: tuple[Route, ...] = (
     _on_values("POST", "/v1/buckets/{bucket}/entry", "editEntry", "Edit a key, and keep its TTL.", entries.edit_entry,
                Need.WRITE,
                (*_CHANGE_ANSWERS, _problem_answer(412, "Nothing was written: the key is not as the edit expects.")),
-               entries.KEY_PARAMETER, body=Body("The edit.", entries.EditRequest)),
+               entries.KEY_PARAMETER, *_RETRY_HEADERS, body=Body("The edit.", entries.EditRequest)),
     Route("POST", "/v1/commands", "runCommands", "Run Redis commands that do not block.", commands.run_commands,
           Need.NOTHING,  # The Redis server checks each command.
           (Answer(200, "The replies, which may be errors.", commands.RepliesDocument), _TOO_LARGE, _BODY_NOT_JSON,
-           _UNAVAILABLE), (), Body("The commands.", commands.CommandsRequest), "values"),
+           _UNAVAILABLE, _OUTCOME_UNKNOWN), _RETRY_HEADERS, Body("The commands.", commands.CommandsRequest), "values"),
     # The cluster.
     _get_route("/v1/cluster", "getCluster", "The cluster as this node sees it.", cluster.get_cluster, Need.ADMIN,
                reports.ClusterDocument),

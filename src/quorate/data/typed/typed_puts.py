@@ -29,7 +29,9 @@ from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Context, Elements
+from quorate.storage.element_types import ElementValue
 from quorate.values.elements.changes import IF_UNCHANGED
+from quorate.values.elements.elements import value_of
 from quorate.values.plain.operations import AGE_ASSUMED, OUTCOME_FORGOTTEN, age_of
 from quorate.values.requests import FIRST_ATTEMPT, PutRequest
 
@@ -71,6 +73,22 @@ async def put(session: Session, request: PutRequest) -> PutResult:
     if not result.done:
         raise Failed(Failure("unknown", _CHANGED_SINCE_ATTEMPT))
     return result
+
+
+async def may_repeat_element_write(
+    session: Session, retry: PutRequest, name: bytes, wanted: list[ElementValue]
+) -> bool:
+    """True if `retry`, which leaves the element `name` with the `wanted` value or with none, undoes no later write."""
+    key = (retry.bucket, retry.key)
+    found = await _read_before_retry(session, retry)
+    held: Elements = ()
+    if found.collection is not None:
+        held = await paged_reads.read_collection(session, key, found, lambda members: members.named(name))
+    if wanted == ([value_of(held)] if held else []):
+        return True
+    if held:  # Writes of other elements do not matter. An absent element has no time, so the key's time counts.
+        found = replace(found, context=replace(found.context, time=max([one.time for one in held])))
+    return _is_untouched(session, retry, found, session.is_register(key))
 
 
 async def _convert_to_changes(session: Session, request: PutRequest, now_ms: int, is_register: bool) -> PutRequest:

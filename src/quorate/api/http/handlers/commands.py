@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from functools import partial
 from typing import Annotated, Any, Final
 
 import msgspec
@@ -16,6 +17,7 @@ from aiohttp import web
 from quorate.api.http.bodies import read_document
 from quorate.api.http.call import Call, json_response
 from quorate.api.http.documents import Name, bytes_of, name_of
+from quorate.api.http.handlers.retries import run_once
 from quorate.api.http.problems import Problem
 from quorate.api.resp import replies
 from quorate.api.resp.command import BLOCKING, CommandTable
@@ -63,6 +65,10 @@ class _ReplyCollector(SocketlessTransport):
 
 async def run_commands(call: Call) -> web.StreamResponse:
     commands = [list(map(bytes_of, one)) for one in (await read_document(call, CommandsRequest)).commands]
+    return await run_once(call, commands, partial(_run_on_new_connection, call, commands))
+
+
+async def _run_on_new_connection(call: Call, commands: list[list[bytes]]) -> web.StreamResponse:
     server = call.server.redis
     if server is None:
         raise Problem("unavailable", "this server does not run Redis commands", {"Retry-After": "1"})

@@ -107,7 +107,16 @@ def refuse_ignored_fields(call: Call) -> None:
         raise Problem("bad-request", detail, close=True, outcome="not done")
     for name in CONDITION_HEADERS:
         if name in headers and name not in call.options:
-            _refuse_condition(f"{name} works only when you write a whole value. Read the key, and PUT it with If-Match")
+            _refuse_condition(f"{name} works only for a PUT or DELETE of a key. {_advice_without_condition(call)}")
+
+
+def _advice_without_condition(call: Call) -> str:
+    last_segment = call.request.raw_path.partition("?")[0].removesuffix("/").rpartition("/")[2]
+    if call.path.get("key") or last_segment not in ("keys", "transaction"):
+        return "Read the key, and PUT it with If-Match"
+    if last_segment == "keys":
+        return "A POST to a bucket's keys always creates a new key, so remove the header"
+    return "Put a transaction's conditions in its body"
 
 
 def _refuse_condition(detail: str) -> None:

@@ -1,8 +1,8 @@
 """Handlers for single elements, which the HTTP API calls *cells*: a hash's field, or a member of a set or sorted set.
 Adding to a counter is here too.
 
-Changes of different elements never conflict, so they need no context. An addition can count twice if the client repeats
-a request that got no answer.
+Changes of different elements never conflict, so they need no context. `retries` keeps a repeated request from
+taking effect twice.
 """
 
 from __future__ import annotations
@@ -17,18 +17,25 @@ from multidict import CIMultiDict
 from quorate.api.http.bodies import read_body, read_value, send
 from quorate.api.http.call import Call, Result
 from quorate.api.http.documents import name_of
+from quorate.api.http.handlers.retries import run_once
 from quorate.api.http.handlers.siblings import CONTENT_TYPE_DEFAULT, VALUE_SECURITY_HEADERS
 from quorate.api.http.problems import Problem
 from quorate.base.numbers import NUMBER_BYTES_MAX, Number, number_of, text_of
 from quorate.data import paged_reads
 from quorate.data.session import Operation, Session
 from quorate.data.ttls import BUCKET, expiry_after
+from quorate.data.typed import typed_puts
 from quorate.data.types import counters, elements, hashes, sorted_sets
 from quorate.storage.element_types import Elements, ElementValue
 from quorate.values.elements.elements import COUNTER, HASH, SET, SORTED_SET, encode_score, value_of, wrong_type_message
+from quorate.values.requests import AGE_UNKNOWN, PutRequest
 
 COLLECTION_TYPES_BY_NAME: Final = {"hash": HASH, "set": SET, "sorted-set": SORTED_SET}
 _TEXT_TYPE: Final = "text/plain; charset=utf-8"
+_EMPTY_KEY_ERROR: Final = (
+    "to store a value under a new key, remove the slash after `keys`. This path increments the empty key, so its body "
+    "must be a number"
+)
 
 
 async def get_element(call: Call) -> web.StreamResponse:
@@ -68,18 +75,34 @@ async def put_element(call: Call) -> web.StreamResponse:
     elif kind == SORTED_SET:
         value = encode_score(float(_parse_number(body)))
     member = (call.path["cell"], value)
-    await _write_with_ttl(
-        call, lambda session, expiry_ms: elements.assign(session, call.key, kind, [member], expiry_ms=expiry_ms)
-    )
-    return web.Response(status=204)
+
+    async def write() -> web.StreamResponse:
+        await _write_with_ttl(
+            call, lambda session, expiry_ms: elements.assign(session, call.key, kind, [member], expiry_ms=expiry_ms)
+        )
+        return web.Response(status=204)
+
+    return await run_once(call, body, write, partial(_undoes_no_write, call, kind, [value]))
 
 
 async def delete_element(call: Call) -> web.StreamResponse:
     kind, member = _requested_type(call), call.path["cell"]
-    await _write_with_ttl(
-        call, lambda session, expiry_ms: elements.remove(session, call.key, kind, [member], expiry_ms)
-    )
-    return web.Response(status=204)
+
+    async def write() -> web.StreamResponse:
+        await _write_with_ttl(
+            call, lambda session, expiry_ms: elements.remove(session, call.key, kind, [member], expiry_ms)
+        )
+        return web.Response(status=204)
+
+    return await run_once(call, b"", write, partial(_undoes_no_write, call, kind, []))
+
+
+async def _undoes_no_write(call: Call, kind: bytes, wanted: list[ElementValue]) -> bool:
+    """True if the retry of a request that leaves the cell with the `wanted` value, or with none, is safe."""
+    age_ms = call.options.get("Quorate-Retry-Age", AGE_UNKNOWN)
+    retry = PutRequest(*call.key, repeated=True, age_ms=age_ms)
+    name = kind + call.path["cell"]
+    return await call.perform(lambda session: typed_puts.may_repeat_element_write(session, retry, name, wanted))
 
 
 async def add_to_element(call: Call) -> web.StreamResponse:
@@ -87,24 +110,37 @@ async def add_to_element(call: Call) -> web.StreamResponse:
     if kind == SET:
         raise Problem("bad-request", "members of a set have no number to add to: choose ?type=hash or ?type=sorted-set")
     key, member, amount = call.key, call.path["cell"], await _read_increment(call)
-    total: ElementValue
-    if kind == HASH:
-        total = await _add_to_any_number(
-            call, amount, lambda amount, session, expiry_ms: hashes.add(session, key, member, amount, expiry_ms)
-        )
-    else:
-        total = await _write_with_ttl(
-            call, lambda session, expiry_ms: sorted_sets.add(session, key, member, amount, expiry_ms=expiry_ms)
-        )
-    return await _send_element_value(call, total)
+
+    async def write() -> web.StreamResponse:
+        total: ElementValue
+        if kind == HASH:
+            total = await _add_to_any_number(
+                call, amount, lambda amount, session, expiry_ms: hashes.add(session, key, member, amount, expiry_ms)
+            )
+        else:
+            total = await _write_with_ttl(
+                call, lambda session, expiry_ms: sorted_sets.add(session, key, member, amount, expiry_ms=expiry_ms)
+            )
+        return await _send_element_value(call, total)
+
+    return await run_once(call, amount, write)
 
 
 async def add_to_value(call: Call) -> web.StreamResponse:
-    amount = await _read_increment(call)
-    total = await _add_to_any_number(
-        call, amount, lambda amount, session, expiry_ms: counters.add(session, call.key, amount, expiry_ms)
-    )
-    return await _send_element_value(call, total)
+    try:
+        amount = await _read_increment(call)
+    except Problem as problem:
+        if not call.path["key"] and problem.kind in ("bad-request", "too-large"):
+            problem.detail = _EMPTY_KEY_ERROR
+        raise
+
+    async def write() -> web.StreamResponse:
+        total = await _add_to_any_number(
+            call, amount, lambda amount, session, expiry_ms: counters.add(session, call.key, amount, expiry_ms)
+        )
+        return await _send_element_value(call, total)
+
+    return await run_once(call, amount, write)
 
 
 async def _add_to_any_number(

@@ -18,6 +18,7 @@ from quorate.api.http.bodies import read_document
 from quorate.api.http.call import Call, json_response
 from quorate.api.http.documents import Name, Seconds, SiblingDocument, bytes_of, name_of
 from quorate.api.http.handlers.elements import COLLECTION_TYPES_BY_NAME
+from quorate.api.http.handlers.retries import run_once
 from quorate.api.http.handlers.siblings import documents_of
 from quorate.api.http.problems import Problem
 from quorate.base.errors import CallerError
@@ -35,7 +36,6 @@ from quorate.data.types.streams import access
 from quorate.data.types.streams import entries as stream_entries
 from quorate.data.types.streams.stored import parse_id
 from quorate.dynamo.versions.record import Sibling
-from quorate.values.elements.elements import SET
 from quorate.values.key_summary import summary_of
 from quorate.values.requests import PutRequest
 from quorate.values.versions.context_tokens import decode_context, encode_context
@@ -247,10 +247,14 @@ def _to_member_row(row: entries.Row) -> MemberRow:
 async def edit_entry(call: Call) -> web.StreamResponse:
     request = await read_document(call, EditRequest, 2 * call.server.value_bytes_max + HTTP_DOCUMENT_BYTES_MAX)
     call.check_written_key(_requested_key(call))
-    if not await call.perform(lambda session: _apply_edit(session, _requested_key(call), request.edit)):
-        detail = "the key already exists, or has changed or expired since it was read. Read it again"
-        raise Problem("condition-not-met", detail, outcome="not done")
-    return web.Response(status=204)
+
+    async def write() -> web.StreamResponse:
+        if not await call.perform(lambda session: _apply_edit(session, _requested_key(call), request.edit)):
+            detail = "the key already exists, or has changed or expired since it was read. Read it again"
+            raise Problem("condition-not-met", detail, outcome="not done")
+        return web.Response(status=204)
+
+    return await run_once(call, request, write)
 
 
 async def _apply_edit(session: Session, key: Key, edit: _Edit) -> bool:
@@ -291,7 +295,7 @@ async def _apply_set_edit(key: Key, edit: SetEdit, session: Session) -> bool:
         return await entries.add_element(session, key, name, edit.exists)
     kind = COLLECTION_TYPES_BY_NAME[edit.type]
     seen = None if edit.seen is None else bytes_of(edit.seen)
-    value = None if kind == SET else _validate_value(session, edit.value)
+    value = None if edit.type == "set" else _validate_value(session, edit.value)
     return await entries.set_member(session, key, kind, name, value, seen, edit.exists)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Annotated
 
 import msgspec
@@ -12,6 +13,7 @@ from quorate.api.arguments import content_type
 from quorate.api.http.bodies import read_document
 from quorate.api.http.call import Call
 from quorate.api.http.documents import Name, Seconds, bytes_of
+from quorate.api.http.handlers.retries import run_once
 from quorate.api.http.problems import Problem
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import check_bucket_name, check_key
@@ -66,11 +68,25 @@ async def transact(call: Call) -> web.StreamResponse:
     _check_rights(call, Need.WRITE, {write.bucket for write in writes})
     for write in writes:
         check_plain_write(call.server.store, (write.bucket, write.key), write.delete)
-    unmet = await call.perform(lambda session: write_if(session, conditions, writes))
-    if unmet:
-        detail = "nothing was written: `unmet` lists the indexes of the failed conditions"
-        raise Problem("condition-not-met", detail, outcome="not done", unmet=unmet)
-    return web.Response(status=204)
+
+    async def commit() -> web.StreamResponse:
+        unmet = await call.perform(lambda session: write_if(session, conditions, writes))
+        if unmet:
+            detail = "nothing was written: `unmet` lists the indexes of the failed conditions"
+            raise Problem("condition-not-met", detail, outcome="not done", unmet=unmet)
+        return web.Response(status=204)
+
+    return await run_once(call, document, commit, partial(_fails_if_repeated, conditions, writes))
+
+
+async def _fails_if_repeated(conditions: list[Condition], writes: list[PutRequest]) -> bool:
+    """True if the transaction writes nothing, or its own writes make one of its conditions fail."""
+    deletes_by_key = {(write.bucket, write.key): write.delete for write in writes}
+    return not writes or any(
+        one.kind == IF_UNCHANGED or deletes_by_key[one.key] == (one.kind == IF_PRESENT)
+        for one in conditions
+        if one.key in deletes_by_key
+    )
 
 
 def _check_rights(call: Call, need: Need, buckets: set[bytes]) -> None:

@@ -1,0 +1,94 @@
+"""A request that is repeated with its operation id never takes effect twice, on any route and at any node."""
+
+import json
+from uuid import uuid4
+
+import pytest
+
+from quorate.api.http import parameters
+from quorate.api.http.routes import ROUTES
+from quorate.data.rights import Need
+from tests.support.processes.http_requests import send_http_request
+
+pytestmark = [pytest.mark.integration, pytest.mark.extended]
+
+JSON = {"Content-Type": "application/json"}
+RETRY = {"Quorate-Retry-Age": "2000"}
+
+
+@pytest.fixture(scope="module")
+def ask(shared_cluster):
+    def send(node, method, path, body=None, headers=None):
+        path = path if path.startswith("/") else f"/v1/buckets/{path}"
+        body = json.dumps(body).encode() if isinstance(body, dict) else body
+        return send_http_request(shared_cluster, node, method, path, body, **JSON | (headers or {}))
+
+    assert send(1, "PUT", "retried-none", {"conflicts": "none"}).status == 200
+    return send
+
+
+def new_id():
+    return {"Quorate-Operation": uuid4().hex}
+
+
+def test_every_route_that_writes_keys_takes_an_operation_id():
+    assert [one.name for one in ROUTES if one.need is Need.WRITE and parameters.RETRY_AGE not in one.parameters] == []
+
+
+@pytest.mark.parametrize("bucket", ["retried", "retried-none"])
+@pytest.mark.parametrize("path", ["keys/n", "keys/h/cells/f", "keys/z/cells/m?type=sorted-set"])
+def test_a_repeated_increment_counts_once(ask, bucket, path):
+    path, first = f"{bucket}/{path}", new_id()
+    replies = [ask(1, "POST", path, b"5", headers) for headers in (first, first, first | RETRY)]
+    assert [(one.status, one.body) for one in replies] == [(200, b"5")] * 3
+    elsewhere = ask(2, "POST", path, b"5", first | RETRY)
+    assert (elsewhere.status, elsewhere.json()["outcome"]) == (504, "unknown")
+    assert ask(1, "POST", path, b"5", new_id()).body == b"10"
+
+
+def test_an_increment_that_was_not_done_runs_at_its_retry(ask):
+    path, first = "retried/keys/text", new_id()
+    ask(1, "PUT", path, b"closed")
+    assert ask(1, "POST", path, b"5", first).status == 400
+    ask(1, "DELETE", path)
+    assert ask(1, "POST", path, b"5", first | RETRY).body == b"5"
+
+
+@pytest.mark.parametrize("bucket", ["retried", "retried-none"])
+@pytest.mark.parametrize(("method", "body"), [("PUT", b"old"), ("DELETE", None)])
+def test_a_repeated_write_of_a_cell_undoes_no_later_one(ask, bucket, method, body):
+    path, first = f"{bucket}/keys/{method}/cells/f", new_id()
+    assert [ask(1, method, path, body, first).status, ask(2, method, path, body, first | RETRY).status] == [204, 204]
+    ask(1, "PUT", path, b"new")
+    assert [ask(node, method, path, body, first | RETRY).status for node in (1, 2, 3)] == [204, 204, 504]
+    assert ask(1, "GET", path).body == b"new"
+    assert ask(3, method, f"{bucket}/keys/{method}-lost/cells/f", body, first | RETRY).status == 204
+
+
+@pytest.mark.parametrize(
+    ("path", "body", "elsewhere"),
+    [
+        ("retried-none/transaction", {"writes": [{"key": "k", "value": "old"}]}, 504),
+        (
+            "retried-none/transaction",
+            {"conditions": [{"key": "k", "exists": False}], "writes": [{"key": "k", "value": "old"}]},
+            412,
+        ),
+        ("retried-none/entry?key=k", {"edit": {"action": "delete"}}, 504),
+        ("/v1/commands", {"commands": [["SET", "retried-none:k", "old"]]}, 504),
+    ],
+)
+def test_a_repeated_document_undoes_no_later_write(ask, path, body, elsewhere):
+    first, key = new_id(), "retried-none/keys/k"
+    ask(1, "DELETE", key)
+    done = ask(1, "POST", path, body, first).status
+    ask(1, "PUT", key, b"new")
+    assert done in (200, 204) and ask(1, "POST", path, body, first).status == done
+    assert ask(2, "POST", path, body, first | RETRY).status == elsewhere
+    assert ask(1, "GET", key).body == b"new"
+
+
+def test_a_mistaken_post_of_a_new_value_is_told_its_mistake(ask):
+    for body in (b"{}", b" " * 1_000):
+        assert "remove the slash" in ask(1, "POST", "retried/keys/", body).json()["detail"]
+    assert "remove the header" in ask(1, "POST", "retried/keys", b"{}", {"If-None-Match": "*"}).json()["detail"]
