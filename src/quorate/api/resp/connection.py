@@ -125,7 +125,7 @@ class RespConnection(Client):
     def _discard(self) -> None:
         """Drop the unfinished commands, and free all that the connection holds."""
         self.flow.on_lost()
-        self.server.queue.leave(self._turn.seat)
+        self._turn.leave()
         self.pipeline.pending.clear()
         self.pipeline.key_order.drop()
         self.pipeline.sequence.set_paused(False)
@@ -241,6 +241,7 @@ class RespConnection(Client):
                 self.reply(message)
         bodies = writer.take_finished()
         if flow.transport is None:
+            self._turn.leave()
             return
         self._turn.recount()
         counts = flow.counted_bytes > 0 or self.pipeline.held_bytes > limits.CLIENT_UNCOUNTED_BYTES

@@ -119,12 +119,19 @@ class FairQueue:
         if seat not in self._seats or seat.share.user != user:
             self._move(seat, user, not seat.has_had_turn and self._has_crowd(user))
 
-    def leave(self, seat: Seat) -> None:
-        if seat in self._seats:
-            del self._seats[seat]
-            self.cancel(seat)
-            self.count(seat, 0)
-            self._leave_share(seat)
+    def leave(self, seat: Seat, in_flight: int = 0) -> None:
+        """Remove the seat of a closed connection. During a peak, it stays until this is called with nothing
+        `in_flight`. Otherwise each timeout would make room for more work, while its own still runs."""
+        if seat not in self._seats:
+            return
+        self.cancel(seat)
+        seat.is_closed = True
+        if in_flight and self.is_peak:
+            self.count(seat, in_flight)
+            return
+        del self._seats[seat]
+        self.count(seat, 0)
+        self._leave_share(seat)
 
     def note_departure(self, seat: Seat, waited_ms: float) -> None:
         """Record that the client of `seat` has given up after `waited_ms`. Only the first call counts."""
@@ -358,6 +365,10 @@ class FairQueue:
             return
         if seat.in_flight and self._ticks - seat.counted_at_tick > _STUCK_TICKS:
             self.count(seat, 0)
+        if seat.is_closed:
+            if not (seat.in_flight and self.is_peak):
+                self.leave(seat)
+            return
         waited_ms = now_ms - seat.waiting_since_ms if seat in seat.share.waiting else 0.0
         if waited_ms >= COMMAND_WAIT_MS_MAX:
             self._end_wait(seat, False)

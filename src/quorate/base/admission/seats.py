@@ -61,3 +61,5 @@ class Seat:
         self.outwaited_ms = 0.0
         """The wait with which the client has last proved its patience."""
         self.has_left = False
+        """True once the client has been counted as one that gave up."""
+        self.is_closed = False

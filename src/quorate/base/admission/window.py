@@ -12,12 +12,13 @@ from typing import Final, NamedTuple
 
 WINDOW_INITIAL: Final = 256
 EFFICIENT_WINDOW: Final = 128
-"""A smaller window makes poor batches. It is used only if this one would hold more than the tolerated delay."""
+"""A smaller window makes poor batches. It is used only if this one would hold too much work."""
 WINDOW_MIN: Final = 32
-_WINDOW_MIN_AT_PEAK: Final = 8
+_WINDOW_MIN_AT_PEAK: Final = 2
 _WORK_MS: Final = 100.0
 _WORK_BESIDE_LIGHT_SHARE_MS: Final = 10.0
 _WORK_PART_OF_TIMEOUT: Final = 0.25
+"""A client also waits to be accepted, for its turn, and for the slowest command of its pipeline."""
 DELAY_MS_MAX: Final = 200.0
 _DELAY_PART_OF_TIMEOUT: Final = 0.5
 
@@ -48,7 +49,8 @@ def next_window(
     sizes: WindowSizes = WINDOW_SIZES,
 ) -> int:
     """Move `window` halfway to the size that suits a rate of `per_ms`. `timeout_ms` is infinite outside a peak."""
-    work_ms = min(_WORK_PART_OF_TIMEOUT * timeout_ms, _WORK_BESIDE_LIGHT_SHARE_MS if has_light_share else _WORK_MS)
-    efficient = min(float(sizes.efficient), per_ms * tolerated_delay_ms(timeout_ms))
+    work_ms_max = min(DELAY_MS_MAX, _WORK_PART_OF_TIMEOUT * timeout_ms)
+    work_ms = min(work_ms_max, _WORK_BESIDE_LIGHT_SHARE_MS if has_light_share else _WORK_MS)
+    efficient = min(float(sizes.efficient), per_ms * work_ms_max)
     wanted = max(efficient, per_ms * (work_ms + network_ms))
     return max(sizes.least if timeout_ms == inf else sizes.least_at_peak, int(window + wanted + 1) // 2)

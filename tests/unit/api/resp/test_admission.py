@@ -3,6 +3,7 @@
 import pytest
 
 from quorate.api.logins import Login
+from quorate.base.admission.window import next_window
 from quorate.base.limits import COMMAND_WAIT_MS_MAX
 from quorate.metadata.users import Account, User
 from tests.support.protocols.resp_session import Session
@@ -205,6 +206,29 @@ def test_serving_the_oldest_first_at_a_peak_is_caught(busy):
 def test_keeping_the_patient_in_the_crowd_is_caught(busy):
     with caught("the-patient-never-leave-the-crowd"):
         test_a_patient_client_goes_before_the_crowd_from_then_on(busy)
+
+
+@pytest.mark.parametrize("ends", [True, False])
+def test_the_command_of_a_client_that_has_reset_its_connection_counts_until_it_ends_or_is_stuck(busy, ends):
+    begin_peak(busy)
+    finish(busy)
+    queue = busy.server.queue
+    connect(busy, "GET slow").time_out()
+    assert queue.in_flight == 1
+    if ends:
+        finish(busy)
+    else:
+        for _ in range(12):
+            busy.pass_time(100)
+    assert queue.in_flight == 0 and len(queue.seats()) == 1
+
+
+@pytest.mark.parametrize("per_s", [50, 220, 3_000])
+def test_the_window_holds_a_quarter_of_a_short_timeout(per_s):
+    window = 256
+    for _ in range(10):
+        window = next_window(window, per_s / 1_000, 250.0, 0.0, False)
+    assert window == pytest.approx(per_s * 0.25 / 4, abs=2)
 
 
 def test_a_pipeline_that_has_begun_finishes_at_a_peak(busy):

@@ -37,6 +37,10 @@ class Turn:
     def recount(self) -> None:
         self._queue.count(self.seat, self.load())
 
+    def leave(self) -> None:
+        """The connection is gone. Call this again whenever one of its commands has ended."""
+        self._queue.leave(self.seat, 0 if self._pipeline.blocked else self._pipeline.load())
+
     def count_started(self, earlier_load: int, commands: int, on_keys: int) -> None:
         """Count the `commands` that have just arrived. `on_keys` of them have started on keys, and count at least until
         their replies leave, even if they have already ended."""
