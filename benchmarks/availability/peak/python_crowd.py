@@ -1,7 +1,8 @@
 """The load generator for Quorate's Python client. `crowd.py` describes its input and output.
 
 It runs in the installation that is measured, so it imports nothing from `benchmarks`. The client retries until its
-deadline, and the application then calls it once more. `connections` bounds the calls in flight.
+deadline, which does not cover its own queue. So the application has a timeout too, and then calls once more.
+`connections` bounds the calls in flight.
 """
 
 from __future__ import annotations
@@ -83,11 +84,12 @@ class PythonCrowd:
         for is_first in True, False:
             began_s = time.monotonic()
             try:
-                if self._settings["workload"] == "python-get":
-                    await self._bucket.get(f"read{number}")
-                else:
-                    await self._bucket.put(f"write{number}", VALUE)
-            except QuorateError as error:
+                async with asyncio.timeout(self._settings["timeout_ms"] / 1_000):
+                    if self._settings["workload"] == "python-get":
+                        await self._bucket.get(f"read{number}")
+                    else:
+                        await self._bucket.put(f"write{number}", VALUE)
+            except (QuorateError, TimeoutError) as error:
                 self._tick["failures"][type(error).__name__] += 1
                 if self._has_ended:
                     return

@@ -41,6 +41,7 @@ from quorate.client.wire.protocol import AttemptFailure, FailureKind, Reply, des
 
 _SWEEP_INTERVAL_S: Final = 0.01
 _SWEEP_OVERDUE_MS: Final = 1_000
+_OUTWAITED_FACTOR: Final = 1.25
 LONG_ITERATION_MS: Final = 30
 """If the periodic timeout check or a socket write is delayed by more than this, the event loop was busy, and the node
 is not to blame."""
@@ -56,14 +57,15 @@ def now_ms() -> float:
 class QueuedCall:
     """A queued call. Its future resolves to "" when the call may proceed, or to the reason why it has failed."""
 
-    __slots__ = ("admission", "patience_ms", "since_ms", "until_ms")
+    __slots__ = ("admission", "is_retry", "patience_ms", "since_ms", "until_ms")
 
-    def __init__(self, admission: asyncio.Future[str], since_ms: float, patience_ms: float, until_ms: float) -> None:
+    def __init__(self, admission: asyncio.Future[str], since_ms: float, patience_ms: float, is_retry: bool) -> None:
         self.admission = admission
         self.since_ms = since_ms
         self.patience_ms = patience_ms
         """How long the call may wait while the queue does not move."""
-        self.until_ms = until_ms
+        self.is_retry = is_retry
+        self.until_ms = since_ms + (patience_ms if is_retry else CALL_WAITING_MAX_MS)
         """The time at which the call gives up, even if the queue is moving."""
 
     def timeout_at_ms(self, moved_ms: float) -> float:
@@ -78,6 +80,10 @@ class CallQueue:
     A program may start ten thousand calls at once, and their waiting time then reveals nothing about the cluster. So a
     call's time limit starts when it leaves the queue. A queued call fails only if the queue has not moved for its whole
     time limit, or after `CALL_WAITING_MAX_MS`. The queue has no timers: the sweep calls `fail_overdue`.
+
+    Callers may have timeouts of their own. Say a web server cancels each call after a second, and starts more than the
+    cluster can serve. The oldest call is then always about to be cancelled. So while callers give up, the newest goes
+    first, as on a node (`base.admission.fair_queue`), unless the oldest has outwaited those callers.
     """
 
     def __init__(self) -> None:
@@ -86,13 +92,16 @@ class CallQueue:
         """When the queue last moved: a call was admitted, or the event loop was too busy to admit one."""
         self._earliest_timeout_ms = inf
         """No queued call times out before this time, so `fail_overdue` can skip its search until then."""
+        self._callers_timeout_ms = 0.0
+        """The longest wait after which a caller has given up, which counts until `_peak_ends_ms`."""
+        self._peak_ends_ms = 0.0
 
     def join(self, admission: asyncio.Future[str], now_ms: float, patience_ms: float, retry: bool) -> None:
         """Add a call at the end of the queue, or at the front if it is a `retry`, which waits at most `patience_ms`."""
         if len(self.calls) >= CALLS_WAITING_MAX:
             admission.set_result(FULL)
             return
-        waiting = QueuedCall(admission, now_ms, patience_ms, now_ms + (patience_ms if retry else CALL_WAITING_MAX_MS))
+        waiting = QueuedCall(admission, now_ms, patience_ms, retry)
         if retry:
             self.calls.appendleft(waiting)
         else:
@@ -101,11 +110,23 @@ class CallQueue:
 
     def admit_waiting(self, room: int, now_ms: float) -> None:
         while room > 0 and self.calls:
-            admission = self.calls.popleft().admission
+            admission = (self.calls.popleft() if self._is_oldest_next(now_ms) else self.calls.pop()).admission
             if not admission.done():
                 admission.set_result("")
                 self.moved_ms = now_ms
                 room -= 1
+
+    def note_departure(self, waited_ms: float, now_ms: float) -> None:
+        """Record that a caller has cancelled its call after `waited_ms` in the queue."""
+        if now_ms >= self._peak_ends_ms or waited_ms > self._callers_timeout_ms:
+            self._callers_timeout_ms = waited_ms
+        self._peak_ends_ms = now_ms + self._callers_timeout_ms
+
+    def _is_oldest_next(self, now_ms: float) -> bool:
+        oldest = self.calls[0]
+        if now_ms >= self._peak_ends_ms or oldest.is_retry or oldest.admission.done():
+            return True
+        return now_ms - oldest.since_ms > _OUTWAITED_FACTOR * self._callers_timeout_ms
 
     def fail_overdue(self, now_ms: float) -> None:
         """Fail the calls that have waited too long."""
@@ -181,7 +202,8 @@ class Traffic:
         """Wait in the queue until another request may be sent. Return "" then, or the reason why the wait has
         failed."""
         admission: asyncio.Future[str] = self.loop.create_future()
-        self.queue.join(admission, now_ms(), timeout_ms, retry)
+        joined_ms = now_ms()
+        self.queue.join(admission, joined_ms, timeout_ms, retry)
         if self.in_flight < CALLS_IN_FLIGHT_MAX and len(self.queue.calls) == 1:
             self.loop.call_soon(self.admit)
         self.watch()
@@ -189,6 +211,7 @@ class Traffic:
             return await admission
         except BaseException:
             admission.cancel()
+            self.queue.note_departure(now_ms() - joined_ms, now_ms())
             self.admit()
             raise
 
