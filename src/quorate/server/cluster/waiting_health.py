@@ -29,6 +29,15 @@ CONNECTIONS_MAX: Final = 64
 
 
 class _NoPressure:
+    def capacity(self) -> _NoPressure:
+        return self
+
+    def limit(self) -> int:
+        return CONNECTIONS_MAX
+
+    def network_ms(self) -> float:
+        return 0.0
+
     def is_rejoining(self) -> bool:
         return False
 
