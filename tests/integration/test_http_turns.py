@@ -17,6 +17,8 @@ DYNAMODB_HEAD = (
 REQUESTS = {
     "get": f"GET {KEY} HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n",
     "put": f"PUT {KEY} HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: 4\r\n\r\nmilk",
+    "get by aiohttp": f"GET {KEY} HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n",
+    "put by aiohttp": f"PUT {KEY} HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\nContent-Length: 4\r\n\r\nmilk",
     "direct": DYNAMODB_HEAD + "Content-Length: 2\r\n\r\n{}",
     "dynamodb": DYNAMODB_HEAD + "X-Request-Id: 1\r\nContent-Length: 2\r\n\r\n{}",
 }
@@ -85,10 +87,12 @@ def test_health_checks_do_not_wait():
     run(story)
 
 
-def test_a_slow_upload_takes_no_turn_until_its_body_has_arrived():
+@pytest.mark.parametrize("kind", ["put", "put by aiohttp"])
+def test_a_slow_upload_takes_no_turn_until_its_body_has_arrived(kind):
     async def story(http):
-        _, writer = await http.raw(REQUESTS["put"].encode()[:-2])
-        await http.until(lambda: http.server.held_bytes > 0)
+        _, writer = await http.raw(REQUESTS[kind].encode()[:-2])
+        await http.until(lambda: not all(one.between_requests() for one in http.server.clients))
+        await http.get("/healthz")  # By now the handler has begun, if aiohttp has the request.
         assert http.server.queue.in_flight == 0
         fill(http)
         writer.write(b"lk")

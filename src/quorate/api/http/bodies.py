@@ -9,14 +9,18 @@ A compressed body is refused unless the caller decompresses it, because it would
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 import msgspec
 from aiohttp import web
+from aiohttp.http import StreamWriter
 from aiohttp.http_exceptions import HttpProcessingError
 from multidict import CIMultiDict
 
 from quorate.api.http.call import JSON_TYPE, Call
+from quorate.api.http.direct import DirectRequest, encode_fields, encode_head
 from quorate.api.http.problems import Problem
 from quorate.base.limits import HTTP_DOCUMENT_BYTES_MAX, HTTP_PIECE_BYTES
 from quorate.base.reply_codes import VALUE_TOO_LARGE_ADVICE
@@ -44,10 +48,24 @@ async def read_body(call: Call, bytes_max: int, may_be_compressed: bool = False,
     length = request.content_length
     if length is not None and length > bytes_max:
         raise _body_too_large_problem(bytes_max, f"this one has {length}{advice}")
-    content = request.content
-    if content.at_eof() or not request.body_exists:
+    if not request.body_exists:
         return b""
-    if headers.get("Expect", "").lower() == "100-continue":
+    if isinstance(request, DirectRequest):
+        body = request.body
+        call.hold(len(body))
+    elif request.content.at_eof():
+        return b""
+    else:
+        body = await _receive_body(call, request, bytes_max, advice)
+    call.recheck_rights()
+    if call.needs_turn:
+        await call.take_turn()
+    return body
+
+
+async def _receive_body(call: Call, request: web.BaseRequest, bytes_max: int, advice: str) -> bytes:
+    content = request.content
+    if request.headers.get("Expect", "").lower() == "100-continue":
         call.connection.write_continue()
     pieces: list[bytes] = []
     size = 0
@@ -64,9 +82,6 @@ async def read_body(call: Call, bytes_max: int, may_be_compressed: bool = False,
         raise Problem("bad-request", f"the body is malformed: {error.message}", close=True) from None
     finally:
         call.connection.stop_body_timeout()
-    call.recheck_rights()
-    if call.needs_turn:
-        await call.take_turn()
     return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
 
@@ -101,15 +116,30 @@ async def send_in_pieces(call: Call, status: int, headers: CIMultiDict[str], bod
     """Send a large body as fast as the client reads it. The caller must have reserved its memory."""
     call.connection.turn.end()
     response = web.StreamResponse(status=status, headers=headers)
-    response.content_length = len(body)
     response.headers["Quorate-Request-Id"] = call.request_id
-    response.headers["Server"] = "Quorate"
     if call.server.closing:
         response.force_close()
-    await response.prepare(call.request)
+    write = await _send_head(call, response, len(body))
     view = memoryview(body)
     for start in range(0, len(view), HTTP_PIECE_BYTES):
         # This waits until the client has read most of the previous piece.
-        await response.write(view[start : start + HTTP_PIECE_BYTES])
-    await response.write_eof()
+        await write(view[start : start + HTTP_PIECE_BYTES])
+    if response.prepared:
+        await response.write_eof()
     return response
+
+
+async def _send_head(
+    call: Call, response: web.StreamResponse, body_size: int
+) -> Callable[[memoryview], Awaitable[None]]:
+    """Send the head of `response`, and return the function that sends a piece of its body."""
+    if isinstance(call.request, DirectRequest):
+        server, fields = call.server, encode_fields(response.headers)
+        response.content_length = body_size
+        writer = StreamWriter(call.connection, asyncio.get_running_loop())
+        await writer.write(encode_head(response.status, fields, body_size, server.clock.wall_ms(), server.closing))
+        return writer.write
+    response.content_length = body_size
+    response.headers["Server"] = "Quorate"
+    await response.prepare(call.request)
+    return response.write

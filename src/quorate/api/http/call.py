@@ -1,60 +1,77 @@
 """The request as a handler sees it, and helpers to call the store and to build responses.
 
 The store replies through callbacks, and a handler awaits each reply with a future. aiohttp already creates a task for
-every request, so a future adds little.
+every request, so a future adds little. A direct request needs neither (`direct_run`).
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
-from typing import Any, TypeVar, TypeVarTuple
+from typing import Any, TypeAlias, TypeVar, TypeVarTuple
 
 import msgspec
 from aiohttp import web
 
 from quorate.api.http.connection import HttpConnection, ServerState
+from quorate.api.http.direct import DirectRequest
 from quorate.api.http.guard import login_problem
 from quorate.api.http.problems import PROBLEM_TYPE, Problem, overloaded, problem_of_failure
 from quorate.api.logins import WRONG_PASSWORD, Login
+from quorate.base import steps
 from quorate.base.admission.fair_queue import weight_of
 from quorate.base.errors import Forbidden
 from quorate.base.failure import Failure
 from quorate.data.keys import Key
 from quorate.data.rights import Need, require
-from quorate.data.session import Operation, Options, Session
+from quorate.data.session import DEFAULTS, Operation, Options, Session
 from quorate.data.tables.internal_keys import check_plain_write
 from quorate.interface.store import Store
 from quorate.metadata.users import Account
 
 Result = TypeVar("Result")
 Arguments = TypeVarTuple("Arguments")
+Request: TypeAlias = DirectRequest | web.BaseRequest
 
 JSON_TYPE = "application/json"
 OUT_OF_MEMORY_MESSAGE = "other clients are using all of this node's memory for large values; retry later"
 OUT_OF_MEMORY_RETRY_MS = 1_000
 
 
-@dataclass(slots=True, eq=False)
 class Call:
     """An authenticated request, with its validated parameters."""
 
-    server: ServerState
-    connection: HttpConnection
-    request: web.BaseRequest
-    request_id: str
-    path: dict[str, Any]
-    """The parameters in the path, by name."""
-    need: Need
-    """The right that the route requires."""
-    login: Login
-    options: dict[str, Any] = field(default_factory=dict)
-    """The query parameters and headers that the request has sent, by name."""
-    document: Any = None
-    """The decoded body, once `read_document` has read it. The audit log quotes it."""
-    needs_turn: bool = False
-    """True while a request that uses data has yet to `take_turn`."""
+    def __init__(
+        self,
+        server: ServerState,
+        connection: HttpConnection,
+        request: Request,
+        request_id: str,
+        path: dict[str, Any],
+        need: Need,
+        login: Login,
+    ) -> None:
+        self.server = server
+        self.connection = connection
+        self.request = request
+        self.request_id = request_id
+        self.path = path
+        """The parameters in the path, by name."""
+        self.need = need
+        """The right that the route requires."""
+        self.login = login
+        self.options: dict[str, Any] = {}
+        """The query parameters and headers that the request has sent, by name."""
+        self.document: Any = None
+        """The decoded body, once `read_document` has read it. The audit log quotes it."""
+        self.needs_turn = False
+        """True while a request that uses data has yet to `take_turn`."""
+
+    @property
+    def aiohttp_request(self) -> web.BaseRequest:
+        """The request, for a route that is not under a key's path, and so is never direct."""
+        assert not isinstance(self.request, DirectRequest)
+        return self.request
 
     @property
     def store(self) -> Store:
@@ -74,6 +91,17 @@ class Call:
     def key(self) -> Key:
         """The bucket and key in the request's path."""
         return self.path["bucket"], self.path["key"]
+
+    def has_arrived(self) -> bool:
+        """True if the whole body has arrived."""
+        return isinstance(self.request, DirectRequest) or self.request.content.is_eof()
+
+    def received_bytes(self) -> int:
+        """How much of the body has arrived."""
+        request = self.request
+        if isinstance(request, DirectRequest):
+            return request.content_length
+        return request.content.total_bytes if request.body_exists else 0
 
     def has_client_left(self) -> bool:
         return not self.connection.presence.may_read
@@ -104,21 +132,30 @@ class Call:
 
     async def perform(self, operation: Callable[[Session], Operation[Result]]) -> Result:
         """Run an operation of the data layer with this call's rights and options. Raises a `Problem` if it fails."""
-        given = self.options
-        options = Options(given.get("r", 0), given.get("w", 0), given.get("strict", False), given.get("timeout_ms", 0))
-        session = Session(self.server.database, self.account, options)
-        if given.get("local"):
+        session = Session(self.server.database, self.account, self._session_options())
+        if self.options.get("local"):
             session.local_reader = self.store.local_reader
         session.serve(self.connection.presence, self.request.method in ("GET", "HEAD"))
-        result: Result | Failure = await await_callback(lambda reply: session.run(operation(session), reply))
+        outcome = session.outcome(operation(session))
+        result: Result | Failure
+        if isinstance(self.request, DirectRequest):
+            result = await outcome
+        else:
+            result = await await_callback(steps.run, outcome)
         if isinstance(result, Failure):
             raise problem_of_failure(result)
         return result
 
+    def _session_options(self) -> Options:
+        given = self.options
+        if not given:
+            return DEFAULTS
+        return Options(given.get("r", 0), given.get("w", 0), given.get("strict", False), given.get("timeout_ms", 0))
+
     async def take_turn(self) -> None:
         """Wait for a busy node, once the whole request has arrived. Raises `Problem` if the request cannot start."""
         turn = self.connection.turn
-        weight = 1 + weight_of(self.request.content.total_bytes if self.request.body_exists else 0)
+        weight = 1 + weight_of(self.received_bytes())
         self.needs_turn = False
         if turn.try_begin(weight):
             return

@@ -9,7 +9,7 @@ aiohttp parses and answers one request after another. This module adds the limit
 - The time until a client has authenticated.
 
 Connections have no timers. The server checks all of them periodically (`overdue`), and closes slow ones without a
-response. Typical DynamoDB requests bypass aiohttp, and are called *direct* requests (see `direct`).
+response. Typical requests for keys and for DynamoDB bypass aiohttp, and are called *direct* requests (see `direct`).
 
 `_waiter` and `_messages` are private to aiohttp, but are the only way to tell that a connection is between requests. A
 test checks that aiohttp still uses them in this way.
@@ -104,8 +104,8 @@ class HttpConnection(web.RequestHandler):
         self._unhandled_bytes: bytes | None = b""
         """Input that is buffered while this connection bypasses aiohttp. It is None once aiohttp has taken over the
         connection."""
-        self._direct_head: direct.Head | None = None
-        """The head of the request in `_unhandled_bytes`, while its body is arriving."""
+        self._arriving: direct.DirectRequest | None = None
+        """The request in `_unhandled_bytes`, while its body is arriving."""
         self._is_answering = self._is_closing = False
         self._has_had_request = False
         """True once aiohttp has parsed a request. Before that, its task may not have started, and so has no
@@ -180,29 +180,42 @@ class HttpConnection(web.RequestHandler):
 
     def _handle_request_bytes(self, data: bytes) -> None:
         """Answer the request in `data` directly, or wait for its body, or hand the connection over to aiohttp."""
-        head = self._direct_head or direct.parse_head(data)
-        endpoint = head and self._server.dynamodb()
-        must_wait = self._writing_since_ms is not None or self.must_wait()
-        if head is None or endpoint is None or len(data) > head.total_size or must_wait:
-            self._unhandled_bytes = self._direct_head = self._body_since_ms = None
-            self._hand_to_aiohttp(data)
-        elif len(data) < head.total_size:
-            if self._direct_head is None:
-                self._direct_head, self._body_since_ms, self._recently_received_bytes = head, self._received_ms, 0
+        request = self._arriving or direct.parse_head(data)
+        if request is None or len(data) > request.total_size or self._writing_since_ms is not None or self.must_wait():
+            self._leave_direct_path(data)
+        elif len(data) < request.total_size:
+            if self._arriving is None:
+                self._arriving, self._body_since_ms, self._recently_received_bytes = request, self._received_ms, 0
+        elif request.is_dynamodb and self._server.dynamodb() is None:
+            self._leave_direct_path(data)
         else:
-            self._unhandled_bytes, self._direct_head, self._body_since_ms, self._is_answering = b"", None, None, True
-            endpoint.answer_directly(self, head.headers, data[head.size :])
+            self._unhandled_bytes, self._arriving, self._body_since_ms, self._is_answering = b"", None, None, True
+            request.body = data[request.head_size :]
+            self._server.answer_directly(self, request)
+
+    def _leave_direct_path(self, data: bytes) -> None:
+        self._unhandled_bytes = self._arriving = self._body_since_ms = None
+        self._hand_to_aiohttp(data)
 
     def send_directly(self, status: int, fields: str, body: bytes, closes: bool) -> None:
         """Send the response to a request that has bypassed aiohttp. Its memory stays charged until it has been sent."""
-        transport, server = self.transport, self._server
+        server = self._server
+        closes = closes or self._is_closing or server.closing
+        self.finish_directly(
+            direct.encode_head(status, fields, len(body), server.clock.wall_ms(), closes) + body, closes
+        )
+
+    def finish_directly(self, rest: bytes, closes: bool) -> None:
+        """Send the `rest` of the response to a direct request, and go on to the next request."""
+        transport = self.transport
         if transport is None:
             self.release()
             return
-        closes = closes or self._is_closing or server.closing
-        closes = closes or (isinstance(transport, SocketlessTransport) and not self._unhandled_bytes)
-        self.presence.on_reply(server.clock.monotonic_ms(), not self._unhandled_bytes)
-        transport.write(direct.encode_response(status, fields, body, server.clock.wall_ms(), closes))
+        closes = (
+            closes or self._server.closing or (isinstance(transport, SocketlessTransport) and not self._unhandled_bytes)
+        )
+        self.presence.on_reply(self._server.clock.monotonic_ms(), not self._unhandled_bytes)
+        transport.write(rest)
         if self._request_bytes:
             self._set_held_bytes(0, 0 if self._writing_since_ms is None else self._request_bytes)
         self._is_answering = False
@@ -295,7 +308,7 @@ class HttpConnection(web.RequestHandler):
     def between_requests(self) -> bool:
         """True if the connection is waiting for a request, or for the rest of a request's head."""
         waits = self._waiter is not None or not self._has_had_request
-        return waits and not (self._messages or self._is_answering or self._direct_head)
+        return waits and not (self._messages or self._is_answering or self._arriving)
 
     def must_wait(self) -> bool:
         """True while a request could use the wrong time, or fail for a client that cannot retry. Both are brief."""
@@ -459,6 +472,9 @@ class ServerState:
 
     def dynamodb(self) -> DynamoDbEndpoint | None:
         """The endpoint for DynamoDB's requests, or None while the node is joining."""
+        raise NotImplementedError
+
+    def answer_directly(self, connection: HttpConnection, request: direct.DirectRequest) -> None:
         raise NotImplementedError
 
     def admit(self, connection: HttpConnection) -> bool:

@@ -48,17 +48,22 @@ class HostGuard:
     def set_names(self, names: Iterable[str]) -> None:
         """Accept these host names, in addition to the node's addresses."""
         self._names = frozenset(host.lower().rstrip(".") for host in (*self._own_hosts, *names, "localhost"))
+        self._last_accepted = ""
+        """The latest Host header that passed the check. Most requests repeat it."""
 
     def check_host(self, host: str | None) -> None:
         """Raise a `Problem` unless `host`, the Host header, names this node."""
         if not host:
             raise Problem("bad-request", "the Host header is missing, and HTTP/1.1 requires it", close=True)
+        if host == self._last_accepted:
+            return
         name = _host_name_of(host)
         if not self._is_known_host(name):
             way_out = "use its address, or add the name to http_hosts"
             if self._has_password:
                 way_out = f"send the right password, {way_out}"
             raise Problem("misdirected", f"unknown host name '{name[:64]}'; {way_out}", close=True)
+        self._last_accepted = host
 
     def _is_known_host(self, name: str) -> bool:
         if name in self._names:
@@ -100,6 +105,8 @@ def _is_wildcard_address(host: str) -> bool:
 
 def parse_credentials(authorization: str, users: Container[str]) -> tuple[bytes, bytes] | None:
     """The user and password in an `Authorization` header, or None if it is missing or malformed."""
+    if not authorization:
+        return None
     scheme, _, credentials = authorization.partition(" ")
     credentials = credentials.strip()
     match scheme.lower():

@@ -59,7 +59,7 @@ class Route(msgspec.Struct, frozen=True, dict=True):
     open: bool = False
     """True if the route needs no password and accepts any host name, because it reveals no data."""
 
-    @property
+    @cached_property
     def changes(self) -> bool:
         """True if the route's method may change state."""
         return self.method not in ("GET", "HEAD")
@@ -81,11 +81,11 @@ class Router:
     """Finds the route for a request's method and path."""
 
     def __init__(self, routes: tuple[Route, ...]) -> None:
-        self._routes_by_path: dict[str, dict[str, Route]] = {}
+        self._routes_by_path: dict[re.Pattern[str], dict[str, Route]] = {}
         """The routes by the regular expression of their path, and then by method."""
         for route in routes:
             segments = ["([^/]*)" if one.startswith("{") else re.escape(one) for one in route.path.split("/")]
-            methods = self._routes_by_path.setdefault("/".join(segments), {})
+            methods = self._routes_by_path.setdefault(re.compile("/".join(segments)), {})
             assert route.method not in methods, "one route for each method of a path"
             methods[route.method] = route
             if route.method == "GET":
@@ -95,7 +95,7 @@ class Router:
         """Return the route for `path`, and the segments that hold its parameters. `path` must be undecoded, and have no
         query string. Raises `Problem`."""
         for pattern, methods in self._routes_by_path.items():
-            if match := re.fullmatch(pattern, path):
+            if match := pattern.fullmatch(path):
                 if method in methods:
                     return methods[method], match.groups()
                 allowed = ", ".join(sorted(methods))

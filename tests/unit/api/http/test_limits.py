@@ -230,7 +230,7 @@ def test_a_stopping_server_finishes_running_requests_and_accepts_no_more() -> No
         idle, _ = await http.raw(GET_REQUEST_HEAD + b"\r\n")
         await idle.readuntil(b"}")
         begun, body = await http.raw(PUT_REQUEST_HEAD % (KEY.encode(), 4) + b"mi")
-        await http.until(lambda: http.server.held_bytes == 2)
+        await http.until(lambda: not all(one.between_requests() for one in http.server.clients))
         http.store.mode = "held"
         asked, _ = await http.raw(GET_REQUEST_HEAD + b"\r\n")
         await http.until(lambda: len(http.store.held) == 1)

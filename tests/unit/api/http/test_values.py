@@ -11,9 +11,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.api.arguments import hash_operation_id
+from quorate.api.http.dispatch import FAILURES_LOGGED_MAX
 from quorate.api.http.handlers.siblings import _entity_tag, boundary_of, multipart_body
 from quorate.api.http.parameters import unescape
-from quorate.api.http_server import FAILURES_LOGGED_MAX
 from quorate.base import limits
 from quorate.base.failure import Failure
 from quorate.dynamo.versions.record import Context, Sibling

@@ -74,7 +74,7 @@ async def _run_on_new_connection(call: Call, commands: list[list[bytes]]) -> web
         raise Problem("unavailable", "this server does not run Redis commands", {"Retry-After": "1"})
     for arguments in commands:
         _check_command_allowed(server.commands, arguments)
-    connection, transport = server.connect(), _ReplyCollector(call.request.get_extra_info("peername"))
+    connection, transport = server.connect(), _ReplyCollector(call.aiohttp_request.get_extra_info("peername"))
     try:
         connection.connection_made(transport)
         if connection.flow.closing:

@@ -37,7 +37,7 @@ ATTEMPTS_MAX: Final = 8
 def is_conditional(call: Call) -> bool:
     """True if the write has a condition. Raises `Problem` if its conditions cannot be checked."""
     options = call.options
-    if all(options.get(name) is None for name in CONDITION_HEADERS):
+    if not options or all(options.get(name) is None for name in CONDITION_HEADERS):
         return False
     if "Quorate-Context" in options:
         _refuse_condition("send either Quorate-Context or an If-… condition, not both")

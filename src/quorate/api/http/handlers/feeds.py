@@ -112,7 +112,7 @@ async def _stream_events(call: Call, page: feeds.ChangesPage) -> web.StreamRespo
     repeats, sent_ms, clock = DuplicateFilter(), -inf, call.server.clock
     polled_ms = clock.monotonic_ms()
     with suppress(ConnectionError):
-        await response.prepare(call.request)
+        await response.prepare(call.aiohttp_request)
         try:
             while _is_stream_open(call):
                 new = [change for change in page.changes if repeats.is_new(change.key, change.state)]
@@ -132,7 +132,7 @@ async def _stream_events(call: Call, page: feeds.ChangesPage) -> web.StreamRespo
 
 
 def _is_stream_open(call: Call) -> bool:
-    return not call.server.closing and call.request.transport is not None
+    return not call.server.closing and call.connection.transport is not None
 
 
 async def _wait_for_changes(call: Call, page: feeds.ChangesPage) -> None:
