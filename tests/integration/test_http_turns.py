@@ -1,6 +1,8 @@
 """HTTP and DynamoDB requests wait in the same queue as Redis commands."""
 
 import asyncio
+import os
+import socket
 
 import pytest
 
@@ -75,6 +77,24 @@ def test_the_request_of_a_client_that_gives_up_never_starts(kind):
         http.scheduler.run()
         assert not http.store.requests
         assert (http.server.queue.departures.total, http.server.queue.in_flight) == (1, 0)
+
+    run(story)
+
+
+@pytest.mark.parametrize("kind", REQUESTS)
+def test_a_client_that_gives_up_during_a_peak_costs_no_response(kind):
+    async def story(http):
+        _, _, writer = await enqueue(http, kind)
+        http.server.queue.is_peak = True
+        http.clock.monotonic += 100
+        await asyncio.sleep(0.06)  # The kernel measures the client's wait.
+        with socket.socket(fileno=os.dup(writer.get_extra_info("socket").fileno())) as client:
+            writer.transport.pause_reading()
+            client.shutdown(socket.SHUT_WR)
+            await http.until(lambda: not http.server.clients)
+            with pytest.raises(ConnectionResetError):
+                client.recv(1)
+        assert http.server.queue.departures.total == 1
 
     run(story)
 

@@ -158,10 +158,10 @@ class HttpConnection(web.RequestHandler):
 
     def eof_received(self) -> None:
         self.presence.on_end_of_input(not self.between_requests())
-        self.turn.on_close()
         if self.presence.has_given_up and self._server.queue.is_peak and self.transport is not None:
             reset_on_close(self.transport.get_extra_info("socket"))
-            self.abort()
+            self.abort()  # This comes first, so that no refusal is sent.
+        self.turn.on_close()
         self._outlive_socket()
 
     def data_received(self, data: bytes) -> None:
