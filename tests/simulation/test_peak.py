@@ -88,6 +88,12 @@ def test_the_ledger_notices_half_a_transaction_of_unknown_outcome():
     assert [one.check for one in ledger.violations] == ["atomic"]
 
 
+def test_the_limit_of_connections_delays_recovery_only_once_the_crowd_has_gone():
+    attempts = [Attempt(sent_ms, sent_ms + 5, sent_ms >= 1_500, sent_ms < 1_500) for sent_ms in range(0, 4_000, 10)]
+    assert goodput.recovery_ms(attempts, 0, 4_000, crowd_gone_ms=1_500) == 0
+    assert goodput.recovery_ms(attempts, 0, 4_000, crowd_gone_ms=1_000) == 1_500
+
+
 def test_recovery_ends_after_the_last_failures():
     attempts = [Attempt(sent_ms, sent_ms + 5, not 1_000 <= sent_ms < 1_500) for sent_ms in range(0, 4_000, 10)]
     assert goodput.recovery_ms(attempts, 0, 4_000) == 1_500

@@ -8,6 +8,7 @@ ignores the others, who try again by themselves.
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import ceil
 from typing import Final
 
 from quorate.base.ports import Cancellable
@@ -29,12 +30,13 @@ class Backlog:
         self._length_max = length_max
         self._resize = resize
         self._call_later = call_later
+        self.length_min = LENGTH_MIN
         self.length = length_max
         self._timer: Cancellable | None = None
 
     def on_late_client(self, lateness: float) -> None:
         """Shorten the backlog, in which a client has waited `lateness` times as long as it should."""
-        self._set(max(LENGTH_MIN, int(self.length / lateness)), 2 * REVIEW_MS)
+        self._set(max(self.length_min, int(self.length / lateness)), 2 * REVIEW_MS)
 
     def close(self) -> None:
         if self._timer is not None:
@@ -42,7 +44,7 @@ class Backlog:
             self._timer = None
 
     def _grow(self) -> None:
-        self._set(int(self.length * _GROWTH_FACTOR), REVIEW_MS)
+        self._set(ceil(self.length * _GROWTH_FACTOR), REVIEW_MS)
 
     def _set(self, length: int, lasts_ms: float) -> None:
         self.close()

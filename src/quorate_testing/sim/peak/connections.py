@@ -15,7 +15,7 @@ from quorate_testing.sim.base.loop import Timer
 from quorate_testing.sim.peak.front_ends import FrontEnds, Protocol
 
 _CONTENT_LENGTH: Final = re.compile(rb"\r\ncontent-length: *(\d+)", re.IGNORECASE)
-_SIGNS_OF_CLOSE: Final = (FULL.encode(), b"\r\nConnection: close\r\n")
+_CONNECTION_REFUSALS: Final = (FULL.encode(), b"has reached its connection limit")
 """After these replies, client libraries close the connection, and do not return it to their pool."""
 
 
@@ -69,6 +69,7 @@ class Connection:
         port = front_ends.servers[number].ports[protocol]
         self.number = number
         self.is_open = True
+        self.is_refused = False
         self._loop = port.host.loop
         self._reader = hiredis.Reader(notEnoughData=Ellipsis) if protocol == "redis" else _ResponseReader()
         self._replies: list[Any] = []
@@ -97,7 +98,8 @@ class Connection:
         self._reader.feed(data)
         while (reply := self._reader.gets()) is not Ellipsis:
             self._replies.append(reply)
-        if any(sign in data for sign in _SIGNS_OF_CLOSE):
+        if any(refusal in data for refusal in _CONNECTION_REFUSALS):
+            self.is_refused = True
             self.close()
         if len(self._replies) >= self._reply_count:
             self._answer()

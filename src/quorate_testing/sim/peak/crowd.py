@@ -25,6 +25,8 @@ class Attempt(NamedTuple):
     sent_ms: float
     ended_ms: float
     is_served: bool
+    is_over_limit: bool = False
+    """True if the node had too many connections."""
 
 
 class World:
@@ -111,22 +113,21 @@ class Crowd:
         request = KINDS[kind](world.keys)
         self._retry_budget.calls += request.has_retry_budget
         for retry in range(1 + self._plan.retries):
-            sent_ms = world.now_ms()
-            if retry and request.has_retry_budget and not self._retry_budget.spend(sent_ms):
+            if retry and request.has_retry_budget and not self._retry_budget.spend(world.now_ms()):
                 return
             self.unanswered += 1
-            is_served = await self._attempt(kind, request)
+            attempt = await self._attempt(kind, request)
             self.unanswered -= 1
-            self.attempts.append(Attempt(sent_ms, world.now_ms(), is_served))
-            if is_served:
+            self.attempts.append(attempt)
+            if attempt.is_served:
                 return
             await world.sleep(self._rng.uniform(1, BACKOFF_MS_MAX))
             if world.now_ms() >= retries_end_ms:
                 return
 
-    async def _attempt(self, kind: str, request: Request) -> bool:
+    async def _attempt(self, kind: str, request: Request) -> Attempt:
         world = self._world
-        deadline_ms = world.now_ms() + self.timeout_ms
+        sent_ms = world.now_ms()
         number = world.pick_node(self._targets)
         idle = self._idle.setdefault((request.pool(), number), [])
         while idle and not idle[-1].is_open:
@@ -134,8 +135,8 @@ class Crowd:
         connection = idle.pop() if idle else await self._connect(kind, number)
         if not connection.is_open:
             world.counts["connection failed"] += 1
-            return False
-        left_ms = deadline_ms - world.now_ms()
+            return Attempt(sent_ms, world.now_ms(), False, connection.is_refused)
+        left_ms = sent_ms + self.timeout_ms - world.now_ms()
         message = request.attempt(world.now_ms(), left_ms)
         world.note(KIND_INVOKE, f"n{number} ← {kind}", message.data)
         replies = await connection.ask(message, left_ms)
@@ -144,7 +145,7 @@ class Crowd:
         world.counts[f"{kind} {outcome if connection.is_open else 'unanswered'}"] += 1
         if connection.is_open:
             idle.append(connection)
-        return outcome == OK
+        return Attempt(sent_ms, world.now_ms(), outcome == OK, connection.is_refused)
 
     async def _connect(self, kind: str, number: int) -> Connection:
         world = self._world

@@ -21,12 +21,13 @@ def served_share(attempts: Sequence[Attempt], begin_ms: float, end_ms: float) ->
     return sum(sent) / len(sent) if sent else 1.0
 
 
-def recovery_ms(attempts: Sequence[Attempt], begin_ms: float, end_ms: float) -> int:
+def recovery_ms(attempts: Sequence[Attempt], begin_ms: float, end_ms: float, crowd_gone_ms: float = 0.0) -> int:
     """Return how long after `begin_ms` full service began, and then lasted until `end_ms`.
 
-    A calm crowd sends few requests. So this judges a whole second at each step, and ignores a single failure.
+    A calm crowd sends few requests. So this judges a whole second at each step, and ignores a single failure. It
+    also ignores the limit of connections until `crowd_gone_ms`, because the peak's clients may still wait on theirs.
     """
-    later = [one for one in attempts if one.sent_ms >= begin_ms]
+    later = [one for one in attempts if one.sent_ms >= (crowd_gone_ms if one.is_over_limit else begin_ms)]
     for offset_ms in reversed(range(0, int(end_ms - begin_ms) - 1_000 + 1, _STEP_MS)):
         sent = [one.is_served for one in later if offset_ms <= one.sent_ms - begin_ms < offset_ms + 1_000]
         if sent.count(False) > max(1, (1 - FULL_SERVICE_SHARE) * len(sent)):

@@ -181,7 +181,8 @@ class PeakSimulation:
         all_clear_ms = max(peak_ended_ms, fault_ends_ms)
         self._offer("calm", CALM_SHARE * capacity_per_s, all_clear_ms - peak_ended_ms + RECOVERY_MS_MAX + 1_000)
         has_backlog = crowd.unanswered > CALM_SHARE * capacity_per_s / 2
-        if has_backlog or goodput.recovery_ms(crowd.attempts, all_clear_ms, world.now_ms()) > RECOVERY_MS_MAX:
+        recovery_ms = partial(goodput.recovery_ms, crowd_gone_ms=peak_ended_ms + crowd.timeout_ms)
+        if has_backlog or recovery_ms(crowd.attempts, all_clear_ms, world.now_ms()) > RECOVERY_MS_MAX:
             self._offer("calm", CALM_SHARE * capacity_per_s, _LATE_RECOVERY_MS)
         ended_ms = world.now_ms()
         self._drain()
@@ -194,7 +195,7 @@ class PeakSimulation:
             "served_in_peak": goodput.served_share(attempts, peak_began_ms, peak_ended_ms),
             "busiest_core": busiest_us / 1000 / plan.peak_ms,
             "goodput": goodput.served_per_s(attempts, peak_ended_ms - MEASURED_MS, peak_ended_ms) / capacity_per_s,
-            "recovery_ms": goodput.recovery_ms(attempts, all_clear_ms, ended_ms),
+            "recovery_ms": recovery_ms(attempts, all_clear_ms, ended_ms),
             "patient_wait_ms": max(self._patient.waits_ms.values()),
         }
         self._judge_service()

@@ -59,6 +59,7 @@ class Port:
         self._make_protocol = make_protocol
         self._unaccepted: deque[Socket] = deque()
         self._backlog = Backlog(host.backlog, lambda length: None, host.process.call_later)
+        self._backlog.length_min = 1  # A slow core needs longer for one connection than a real one for `LENGTH_MIN`.
         self._budget = AcceptBudget(host.queue, *self._read_clocks_ms())
         self._is_accept_due = False
 
