@@ -97,6 +97,8 @@ class Turn:
         self._user_counts.waited_ms += self.waited_ms
         if not is_admitted:
             self._count("requests_shed")
+            if limit_ms:
+                self._queue.note_missed_deadline(limit_ms)
             self._resume(TOO_BUSY_FOR_DEADLINE if limit_ms else TOO_BUSY)
         elif self._presence.gave_up():
             self.on_close()

@@ -534,6 +534,8 @@ class RespConnection(Client):
             self.watched = {}
             self.release()
         self.server.store.count("requests_shed")
+        if failure is TOO_BUSY_FOR_DEADLINE:
+            self._turn.note_missed_deadline()
         if self.pipeline.is_ordered and self.flow.parser.has_more:
             self.pipeline.sequence.refusal = _BEHIND_REFUSED
         self.reply(replies.failure(failure))

@@ -89,6 +89,10 @@ class FairQueue:
         self.departures: Final = Departures()
         self.refusals: Final = Refusals()
         self.is_peak = False
+        self._missed_deadlines = Departures()
+        """The requests that were refused for their deadlines. They size the window, but need no crowd."""
+        self._timeout_ms = inf
+        """How long clients wait while they give up or miss their deadlines. Otherwise it is infinite."""
         self._impatient_users: dict[str, None] = {}
         """The users whose clients have given up since the node became busy. Only they have a crowd."""
         self._seats: dict[Seat, None] = {}
@@ -153,6 +157,11 @@ class FairQueue:
         """True if more connections would not help: clients give up, or a port has just been at its limit."""
         return self.is_peak or self._clock.monotonic_ms() - self._limit_reached_ms < _LIMIT_REMEMBERED_MS
 
+    def note_missed_deadline(self, limit_ms: float) -> None:
+        """Record a request that is refused because half of its time limit is over."""
+        self._missed_deadlines.add(limit_ms)
+        self.note_busy()
+
     # Turns.
 
     def count(self, seat: Seat, in_flight: int) -> None:
@@ -199,7 +208,7 @@ class FairQueue:
             if self.is_peak:
                 seat.allowance = PIPELINE_COMMANDS_MAX
             else:
-                seat.allowance = self.window if self._heap else _UNLIMITED
+                seat.allowance = self.window if self._heap or self._timeout_ms < inf else _UNLIMITED
         elif self.is_peak and has_begun:
             seat.allowance = min(seat.allowance, PIPELINE_COMMANDS_MAX)
         else:
@@ -335,11 +344,12 @@ class FairQueue:
     # The periodic work of a busy node.
 
     def _tick(self) -> None:
-        if not (self._was_busy or self.is_peak or self._heap or self.in_flight > self.sizes.least):
+        if not (self._was_busy or self._timeout_ms < inf or self._heap or self.in_flight > self.sizes.least):
             self._is_ticking = False
             self._heaviest_usage = 0.0
             self.window = self.sizes.initial
             self.departures.forget()
+            self._missed_deadlines.forget()
             self._impatient_users.clear()
             return
         self._scheduler.call_later(_TICK_MS, self._tick)
@@ -348,6 +358,9 @@ class FairQueue:
         self._ticks += 1
         now_ms = self._clock.monotonic_ms()
         self.is_peak = self.departures.tick(now_ms, self._turns)
+        self._timeout_ms = self.departures.typical_wait_ms if self.is_peak else inf
+        if self._missed_deadlines.tick(now_ms, self._turns):
+            self._timeout_ms = min(self._timeout_ms, self._missed_deadlines.typical_wait_ms)
         self._decay_usage(now_ms)
         self._resize_window(now_ms)
         self._ticked_ms = now_ms
@@ -390,26 +403,24 @@ class FairQueue:
             crowd.weight = max(1, len(usages) - 1)
 
     def _resize_window(self, now_ms: float) -> None:
+        has_timeouts = self._timeout_ms < inf
         per_ms = self._ended / max(_TICK_MS, now_ms - self._ticked_ms)
         # A small window of costly requests starts them in bursts, so one tick says little about the rate.
-        self._per_ms += (_RATE_WEIGHT_AT_PEAK if self.is_peak else 1.0) * (per_ms - self._per_ms)
+        self._per_ms += (_RATE_WEIGHT_AT_PEAK if has_timeouts else 1.0) * (per_ms - self._per_ms)
         has_light_share = now_ms < self._light_until_ms
         window = next_window(
-            self.window, self._per_ms, self._timeout_ms(), self._capacity.network_ms(), has_light_share, self.sizes
+            self.window, self._per_ms, self._timeout_ms, self._capacity.network_ms(), has_light_share, self.sizes
         )
         if self._prompt_turns > self._slow_turns:  # A fault delays only some requests. A smaller window would not help.
-            window = max(window, self.window if self.is_peak else min(self.window, self.sizes.efficient))
+            window = max(window, self.window if has_timeouts else min(self.window, self.sizes.efficient))
         # Leave a quarter of the node's limit to peers.
         self.window = min(window, self._capacity.limit() * 3 // 4 + 1)
-
-    def _timeout_ms(self) -> float:
-        return self.departures.typical_wait_ms if self.is_peak else inf
 
     def _time_turn(self, seat: Seat) -> None:
         now_ms = self._clock.monotonic_ms()
         if not seat.in_flight:
             seat.began_ms = now_ms
-        elif now_ms - seat.began_ms > tolerated_delay_ms(self._timeout_ms()):
+        elif now_ms - seat.began_ms > tolerated_delay_ms(self._timeout_ms):
             self._slow_turns += 1
         else:
             self._prompt_turns += 1

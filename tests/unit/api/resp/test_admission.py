@@ -262,6 +262,17 @@ def test_commands_that_have_used_half_of_their_time_are_refused_but_not_those_be
     assert [str(reply).split()[0] for reply in client.replies()[:2]] == ["OVERLOADED"] * 2
 
 
+@pytest.mark.parametrize(("missed", "is_small"), [(1, False), (10, True)])
+def test_missed_deadlines_shrink_the_window_as_timeouts_do_but_begin_no_peak(busy, missed, is_small):
+    queue = busy.server.queue
+    for _ in range(missed):
+        connect(busy, "KV.GET k TIMEOUT 100", "GET other", user="shop")
+    for _ in range(8):
+        queue.note_busy()
+        busy.pass_time(100)
+    assert (queue.window < queue.sizes.least) == is_small and not queue.is_peak
+
+
 def test_refusals_beyond_their_budget_come_later_and_cost_nothing_if_the_client_has_left(busy):
     busy.server.queue.refusals.per_tick = 1
     wait_for(busy, 100)

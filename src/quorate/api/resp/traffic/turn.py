@@ -26,6 +26,8 @@ class Turn:
         self.seat = Seat()
         self.has_deadlines = False
         """True from the wait of a command with a deadline until the input behind it is used up, which is as late."""
+        self._limit_ms = REQUEST_TIMEOUT_DEFAULT_MS
+        """The time limit that a command has last stated."""
 
     def load(self) -> int:
         """The number of requests that the connection counts as."""
@@ -54,6 +56,9 @@ class Turn:
         if waited_ms >= WAIT_MS and not self._pipeline.blocked:
             self._queue.note_departure(self.seat, waited_ms)
 
+    def note_missed_deadline(self) -> None:
+        self._queue.note_missed_deadline(self._limit_ms)
+
     def stated_wait_ms(self, name: str, arguments: list[bytes]) -> float:
         """Return the time that a command may still wait: 0 if it has no deadline, and less if it must be refused.
 
@@ -70,6 +75,7 @@ class Turn:
     def _wait_ms_within(self, text: bytes) -> float:
         try:
             limit = parse_time_limit(text)
+            self._limit_ms = limit[0]
             return wait_ms_within(limit[0], self._flow.time_left(limit)) or -1.0
         except (TimeoutPassed, Overloaded):
             return -1.0
