@@ -36,6 +36,8 @@ WORKLOADS = {
     "http-get": Workload("HTTP GET", "http", READ_KEYS),
     "http-put": Workload("HTTP PUT", "http", WRITTEN_KEYS),
     "get-item": Workload("GetItem", "dynamodb", READ_KEYS),
+    "batch-get": Workload("BatchGetItem of 25 items", "dynamodb", READ_KEYS),
+    "scan": Workload("Scan of 100 items", "dynamodb", READ_KEYS),
     "update-item": Workload("UpdateItem", "dynamodb", WRITTEN_KEYS, counters="views"),
     "python-get": Workload("Python get", "python", READ_KEYS),
     "python-put": Workload("Python put", "python", WRITTEN_KEYS),
@@ -45,7 +47,7 @@ WORKLOADS = {
 def prepare(servers: Servers, name: str) -> None:
     """Create the tables and keys that a workload expects."""
     workload = WORKLOADS[name]
-    is_read = "get" in name
+    is_read = "get" in name or name == "scan"
     if workload.protocol == "dynamodb":
         create_table(servers, workload.counters or "items", READ_KEYS if is_read else 0)
     elif servers.store == "etcd":
@@ -71,6 +73,8 @@ def call_dynamodb(servers: Servers, operation: str, **document: object) -> Any:
 
 
 def create_table(servers: Servers, table: str, items: int) -> None:
+    if table in call_dynamodb(servers, "ListTables")["TableNames"]:
+        return
     schema = {
         "KeySchema": [{"AttributeName": "id", "KeyType": "HASH"}],
         "AttributeDefinitions": [{"AttributeName": "id", "AttributeType": "S"}],

@@ -12,6 +12,7 @@ import (
 const (
 	keysPerRead      = 200
 	pairsPerPipeline = 10
+	itemsPerBatch    = 25
 	// The loop takes about a millisecond.
 	script = "local sum = 0 for i = 1, 200000 do sum = sum + i end return redis.call('INCR', KEYS[1])"
 )
@@ -83,6 +84,17 @@ func newWorkload(s settings, counts *increments) func() exchange {
 		return func() exchange {
 			return dynamoRequest("GetItem", fmt.Sprintf(`{"TableName":"items","Key":{"id":{"S":"%s"}}}`, key("")))
 		}
+	case "batch-get":
+		return func() exchange {
+			keys := make([]string, itemsPerBatch)
+			first := rand.IntN(s.Keys - len(keys))
+			for position := range keys {
+				keys[position] = fmt.Sprintf(`{"id":{"S":"%d"}}`, first+position)
+			}
+			return dynamoRequest("BatchGetItem", `{"RequestItems":{"items":{"Keys":[`+strings.Join(keys, ",")+`]}}}`)
+		}
+	case "scan":
+		return func() exchange { return dynamoRequest("Scan", `{"TableName":"items","Limit":100}`) }
 	case "update-item":
 		const body = `{"TableName":"views","Key":{"id":{"S":"%d"}},"UpdateExpression":"ADD seen :one",` +
 			`"ExpressionAttributeValues":{":one":{"N":"1"}}}`
