@@ -142,7 +142,8 @@ class HttpConnection(web.RequestHandler):
         """Go on without the socket if the client has sent whole requests and closed, because aiohttp would drop them.
         Returns False if there is nothing to finish."""
         is_whole = self._is_answering or (self._last_body is not None and self._last_body.is_eof())
-        if self.transport is None or not is_whole or self._writing_since_ms is not None or self.presence.gave_up():
+        is_served = self.transport is not None and not self._is_closing
+        if not (is_served and is_whole) or self._writing_since_ms is not None or self.presence.gave_up():
             return False
         if not isinstance(self.transport, SocketlessTransport):
             self.transport = SocketlessTransport(partial(self._loop.call_soon, self._discard, None))
@@ -266,6 +267,10 @@ class HttpConnection(web.RequestHandler):
             self._set_held_bytes(self._request_bytes, 0)
 
     # Called by aiohttp.
+
+    async def start(self) -> None:
+        await super().start()
+        self._is_closing = True  # No further request will run, even if some have been parsed.
 
     async def finish_response(
         self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None

@@ -288,3 +288,14 @@ def test_a_request_waits_for_the_time_and_also_for_peers_if_its_client_cannot_re
             await http.until(lambda: bool(http.store.data.records))
 
     run(story)
+
+
+@pytest.mark.parametrize("first", [b"Origin: null\r\n", b"Connection: close\r\n"], ids=["refused", "asked to close"])
+def test_a_connection_that_closes_before_its_pipelined_request_is_forgotten(first: bytes) -> None:
+    async def story(http: Session) -> None:
+        head = b"DELETE %b HTTP/1.1\r\nHost: localhost\r\n" % KEY.encode()
+        reader, _ = await http.raw(head + first + b"\r\n" + head + b"\r\n")
+        await read_until_closed(reader)
+        await http.until(lambda: not http.server.clients)
+
+    run(story)
