@@ -15,6 +15,7 @@ from aiohttp import web
 from aiohttp.http import RawRequestMessage
 from multidict import CIMultiDict, CIMultiDictProxy
 
+from quorate.api.http.call import ShortResponse
 from quorate.api.http.connection import DynamoDbEndpoint, HttpConnection, ServerState
 from quorate.api.http.direct import DirectRequest
 from quorate.api.http.direct_run import DirectRun
@@ -107,6 +108,8 @@ class HttpServer(ServerState, web.Server):
         connection = request.protocol
         assert isinstance(connection, HttpConnection)
         response = await self._dispatcher.respond(connection, request)
+        if isinstance(response, ShortResponse):
+            response = web.Response(status=response.status, headers=response.headers, body=response.body)
         if not response.prepared:
             response.headers["Server"] = "Quorate"
             if self.closing:

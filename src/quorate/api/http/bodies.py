@@ -10,14 +10,13 @@ A compressed body is refused unless the caller decompresses it, because it would
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from typing import TypeVar
 
 import msgspec
 from aiohttp import web
 from aiohttp.http import StreamWriter
 from aiohttp.http_exceptions import HttpProcessingError
-from multidict import CIMultiDict
 
 from quorate.api.http.call import JSON_TYPE, Call
 from quorate.api.http.direct import DirectRequest, encode_fields, encode_head
@@ -51,8 +50,7 @@ async def read_body(call: Call, bytes_max: int, may_be_compressed: bool = False,
     if not request.body_exists:
         return b""
     if isinstance(request, DirectRequest):
-        body = request.body
-        call.hold(len(body))
+        body = request.body  # It is too small to count against the clients' memory budget.
     elif request.content.at_eof():
         return b""
     else:
@@ -104,7 +102,7 @@ def _body_too_large_problem(bytes_max: int, what: str) -> Problem:
     )
 
 
-async def send(call: Call, status: int, headers: CIMultiDict[str], body: bytes) -> web.StreamResponse:
+async def send(call: Call, status: int, headers: Mapping[str, str], body: bytes) -> web.StreamResponse:
     """Respond with `body`. A large body is charged to the clients' memory budget, and sent in pieces."""
     if len(body) <= HTTP_PIECE_BYTES or call.request.method == "HEAD":
         return web.Response(status=status, headers=headers, body=body)
@@ -112,7 +110,7 @@ async def send(call: Call, status: int, headers: CIMultiDict[str], body: bytes) 
     return await send_in_pieces(call, status, headers, body)
 
 
-async def send_in_pieces(call: Call, status: int, headers: CIMultiDict[str], body: bytes) -> web.StreamResponse:
+async def send_in_pieces(call: Call, status: int, headers: Mapping[str, str], body: bytes) -> web.StreamResponse:
     """Send a large body as fast as the client reads it. The caller must have reserved its memory."""
     call.connection.turn.end()
     response = web.StreamResponse(status=status, headers=headers)
@@ -134,7 +132,7 @@ async def _send_head(
 ) -> Callable[[memoryview], Awaitable[None]]:
     """Send the head of `response`, and return the function that sends a piece of its body."""
     if isinstance(call.request, DirectRequest):
-        server, fields = call.server, encode_fields(response.headers)
+        server, fields = call.server, encode_fields(dict(response.headers))
         response.content_length = body_size
         writer = StreamWriter(call.connection, asyncio.get_running_loop())
         await writer.write(encode_head(response.status, fields, body_size, server.clock.wall_ms(), server.closing))

@@ -174,7 +174,17 @@ class Call:
             raise overloaded(OUT_OF_MEMORY_MESSAGE, OUT_OF_MEMORY_RETRY_MS)
 
 
-Handler = Callable[[Call], Awaitable[web.StreamResponse]]
+class ShortResponse:
+    """A response that is sent in one piece. It costs less than aiohttp's, so the most frequent requests use it."""
+
+    def __init__(self, status: int, headers: dict[str, str], body: bytes = b"") -> None:
+        self.status = status
+        self.headers = headers
+        self.body = body
+
+
+Response: TypeAlias = ShortResponse | web.StreamResponse
+Handler = Callable[[Call], Awaitable[Response]]
 
 
 async def await_callback(

@@ -27,12 +27,10 @@ _REQUEST_HEAD_PATTERN: Final = re.compile(
     rb"((?:[A-Za-z0-9-]++: [!-~][ -~]*+(?<! )\r\n){1,%d}+)\r\n" % (HTTP_FIELDS_MAX // 2)
 )
 _HEADER_FIELD_PATTERN: Final = re.compile(r"([^:]++): ([^\r]*+)\r\n")
-_CONTENT_LENGTH_PATTERN: Final = re.compile(r"0|[1-9][0-9]{0,5}")
+_LENGTH_DIGITS_MAX: Final = 6
 _UNUSUAL_HEADERS: Final = frozenset(
     ("transfer-encoding", "content-encoding", "expect", "upgrade", "proxy-connection", "sec-websocket-key1")
 )
-_REQUIRED_DYNAMODB_HEADERS: Final = frozenset(("x-amz-target", "content-length"))
-_UNUSUAL_DYNAMODB_HEADERS: Final = frozenset(("x-request-id", "origin"))
 
 
 class DirectRequest:
@@ -56,38 +54,40 @@ def parse_head(data: bytes) -> DirectRequest | None:
     match = _REQUEST_HEAD_PATTERN.match(data, 0, HEAD_BYTES_MAX)
     if match is None:
         return None
-    method, target, fields = match.groups()
-    headers: CIMultiDict[str] = CIMultiDict(_HEADER_FIELD_PATTERN.findall(fields.decode()))
-    is_dynamodb = target == b"/"
-    if not _are_usual_headers(tuple(headers), len(headers), is_dynamodb):
+    method: str = match[1].decode()
+    target: str = match[2].decode()
+    fields: list[tuple[str, str]] = _HEADER_FIELD_PATTERN.findall(match[3].decode())
+    found = {name.lower(): value for name, value in fields}
+    if len(found) != len(fields) or not _are_usual_headers(found, target == "/"):
         return None
-    if headers.get("Connection", "keep-alive").lower() != "keep-alive":
+    length = found.get("content-length", "0")
+    if len(length) > _LENGTH_DIGITS_MAX or not length.isdigit():
         return None
-    length = headers.get("Content-Length")
-    if length is not None and not _CONTENT_LENGTH_PATTERN.fullmatch(length):
+    body_size = int(length)
+    if body_size > BODY_BYTES_MAX or (target == "/" and (method != "POST" or not body_size)):
         return None
-    body_size = 0 if length is None else int(length)
-    if body_size > BODY_BYTES_MAX or (is_dynamodb and not (body_size and method == b"POST")):
-        return None
-    return DirectRequest(method.decode(), target.decode(), headers, match.end(), body_size)
+    return DirectRequest(method, target, CIMultiDict(fields), match.end(), body_size)
 
 
-@lru_cache(maxsize=64)
-def _are_usual_headers(names: tuple[str, ...], count: int, is_dynamodb: bool) -> bool:
-    distinct = {name.lower() for name in names}
-    if len(distinct) != count or "host" not in distinct or not distinct.isdisjoint(_UNUSUAL_HEADERS):
+def _are_usual_headers(headers: dict[str, str], is_dynamodb: bool) -> bool:
+    """`headers` has the names in lower case."""
+    if "host" not in headers or ("x-amz-target" in headers) != is_dynamodb:
         return False
-    if is_dynamodb:
-        return distinct.issuperset(_REQUIRED_DYNAMODB_HEADERS) and distinct.isdisjoint(_UNUSUAL_DYNAMODB_HEADERS)
-    return "x-amz-target" not in distinct
+    if is_dynamodb and ("x-request-id" in headers or "origin" in headers):
+        return False
+    if "connection" in headers and headers["connection"].lower() != "keep-alive":
+        return False
+    return _UNUSUAL_HEADERS.isdisjoint(headers)
 
 
-def encode_fields(headers: CIMultiDict[str]) -> str:
+def encode_fields(headers: dict[str, str]) -> str:
     """Encode a response's headers. Raises `ValueError` if one has a line break, which could forge another header."""
-    fields = "\r\n".join([*map(": ".join, headers.items()), ""])
-    if not fields.count("\r") == fields.count("\n") == len(headers):
-        raise ValueError("a response's header has a line break")
-    return fields
+    pieces: list[str] = []
+    for name, value in headers.items():
+        if "\r" in value or "\n" in value:
+            raise ValueError(f"the response's header {name} has a line break")
+        pieces.append(f"{name}: {value}\r\n")
+    return "".join(pieces)
 
 
 def encode_head(status: int, fields: str, body_size: int, now_ms: int, closes: bool) -> bytes:

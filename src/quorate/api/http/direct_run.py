@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from aiohttp import web
 
+from quorate.api.http.call import Response, ShortResponse
 from quorate.api.http.connection import HttpConnection
 from quorate.api.http.direct import encode_fields
 from quorate.base.steps import Wait
@@ -23,7 +24,7 @@ log = logging.getLogger("quorate.http")
 class DirectRun:
     """One running request. It loops instead of recursing, so waits that end immediately use no stack."""
 
-    def __init__(self, connection: HttpConnection, coroutine: Coroutine[Any, Any, web.StreamResponse]) -> None:
+    def __init__(self, connection: HttpConnection, coroutine: Coroutine[Any, Any, Response]) -> None:
         self._connection: Final = connection
         self._coroutine: Final = coroutine
         self._results: Final[list[object]] = []
@@ -51,7 +52,7 @@ class DirectRun:
             log.exception("a request could not be answered; this is a bug")
             self._connection.force_close()
 
-    def _advance(self) -> web.StreamResponse | None:
+    def _advance(self) -> Response | None:
         """Run the coroutine until it must wait. Returns its response if it has ended."""
         try:
             while self._results:
@@ -65,18 +66,20 @@ class DirectRun:
                     self._coroutine.throw(error)  # It ends with a 500.
                     raise
         except StopIteration as end:
-            response: web.StreamResponse = end.value
+            response: Response = end.value
             return response
         return None
 
     def _on_future_done(self, future: object) -> None:
         self._resume(None)
 
-    def _send(self, response: web.StreamResponse) -> None:
-        closes = response.keep_alive is False
-        if not isinstance(response, web.Response):  # `bodies.send_in_pieces` has sent it.
-            self._connection.finish_directly(b"", closes)
-            return
-        body = response.body or b""
-        assert isinstance(body, bytes)
-        self._connection.send_directly(response.status, encode_fields(response.headers), body, closes)
+    def _send(self, response: Response) -> None:
+        connection = self._connection
+        if isinstance(response, ShortResponse):
+            connection.send_directly(response.status, encode_fields(response.headers), response.body, False)
+        elif isinstance(response, web.Response):
+            body, fields = response.body or b"", encode_fields(dict(response.headers))
+            assert isinstance(body, bytes)
+            connection.send_directly(response.status, fields, body, response.keep_alive is False)
+        else:  # `bodies.send_in_pieces` has sent it.
+            connection.finish_directly(b"", response.keep_alive is False)

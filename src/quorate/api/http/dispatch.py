@@ -16,12 +16,13 @@ import msgspec
 from aiohttp import web
 
 from quorate.api.http.bodies import send
-from quorate.api.http.call import Call, Request, await_callback, problem_response
+from quorate.api.http.call import Call, Request, Response, ShortResponse, await_callback, problem_response
 from quorate.api.http.connection import HttpConnection, ServerState, head_too_large_problem
 from quorate.api.http.direct import DirectRequest
+from quorate.api.http.escapes import unescape
 from quorate.api.http.guard import login_problem, parse_credentials
 from quorate.api.http.handlers.conditions import refuse_ignored_fields
-from quorate.api.http.parameters import parse_query, unescape
+from quorate.api.http.parameters import parse_query
 from quorate.api.http.problems import Problem, problem_of_failure
 from quorate.api.http.routing import Route, Router
 from quorate.api.logins import ANONYMOUS, Login, Outcome, Refusal
@@ -53,11 +54,11 @@ class Dispatcher:
         self._recent_failure_count = 0
         self._failure_window_end_ms = 0.0
 
-    async def respond(self, connection: HttpConnection, request: Request) -> web.StreamResponse:
+    async def respond(self, connection: HttpConnection, request: Request) -> Response:
         """Return the response, which the caller must send unless it was streamed. Raises `ConnectionError`."""
         clock = self._server.clock
         request_id, started_ms = self._choose_request_id(request), clock.monotonic_ms()
-        response: web.StreamResponse
+        response: Response
         try:
             if isinstance(request, DirectRequest):
                 response = await self._run_route(connection, request, request_id)
@@ -77,15 +78,13 @@ class Dispatcher:
             )
             bug = Problem("internal", "internal error. The node's log has details under this request's id", close=True)
             response = problem_response(bug, request_id)
-        if not response.prepared:
+        if isinstance(response, ShortResponse) or not response.prepared:
             response.headers["Quorate-Request-Id"] = request_id
         if self._server.command_log.is_slow(duration_ms := clock.monotonic_ms() - started_ms):
             self._log_slow(connection, request, duration_ms)
         return response
 
-    async def _run_any_request(
-        self, connection: HttpConnection, request: web.BaseRequest, request_id: str
-    ) -> web.StreamResponse:
+    async def _run_any_request(self, connection: HttpConnection, request: web.BaseRequest, request_id: str) -> Response:
         """Run a request that aiohttp has parsed. A direct one has a small head, need not wait, and is for a key."""
         _check_head_size(request)
         waited_ms = 0
@@ -105,7 +104,7 @@ class Dispatcher:
             connection.turn.end()
             connection.release()
 
-    async def _run_route(self, connection: HttpConnection, request: Request, request_id: str) -> web.StreamResponse:
+    async def _run_route(self, connection: HttpConnection, request: Request, request_id: str) -> Response:
         # Use the raw path, because `request.path` is already percent-decoded.
         path, _, query = request.raw_path.partition("?")
         found = self._find_route(request.method, path)
@@ -122,11 +121,11 @@ class Dispatcher:
             if uses_data and call.has_arrived():  # Otherwise `read_body` waits for the turn.
                 await call.take_turn()
             response = await (self._run_audited_action(route, call) if need is Need.ACTION else route.handler(call))
-            if uses_data:
+            if isinstance(response, ShortResponse):
+                connection.user_counts.sent_bytes += len(response.body) if uses_data else 0
+            elif uses_data:
+                connection.user_counts.sent_bytes += response.content_length or 0
                 body = response.body if type(response) is web.Response else None
-                connection.user_counts.sent_bytes += (
-                    len(body) if isinstance(body, bytes) else response.content_length or 0
-                )
                 if isinstance(body, bytes) and len(body) > limits.HTTP_PIECE_BYTES:
                     return await _send_long_document(call, response, body, route.changes)
             return response
@@ -190,7 +189,7 @@ class Dispatcher:
         server.mark_authenticated(connection, outcome)
         return outcome
 
-    async def _run_audited_action(self, route: Route, call: Call) -> web.StreamResponse:
+    async def _run_audited_action(self, route: Route, call: Call) -> Response:
         """Run an operator's action, and log it with its result."""
         result = "unknown"
         try:

@@ -10,16 +10,15 @@ ignored, because proxies add their own.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Literal
-from urllib.parse import unquote_to_bytes
 
 import msgspec
 from msgspec.structs import replace
 
 from quorate.api.arguments import hash_operation_id, integer_option, parse_cursor, parse_prefix
+from quorate.api.http.escapes import unescape
 from quorate.api.http.preconditions import parse_http_date, parse_read_etags, parse_write_etags
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import check_bucket_name, check_key
@@ -44,7 +43,6 @@ Place = Literal["path", "query", "header"]
 """The part of a request that carries a parameter."""
 
 QUERY_PARAMETERS_MAX = 16
-_BAD_ESCAPE = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 
 
 class Parameter(msgspec.Struct, frozen=True):
@@ -57,19 +55,6 @@ class Parameter(msgspec.Struct, frozen=True):
     """Converts the unescaped bytes to the parameter's value, or raises `CallerError`."""
     schema: dict[str, Any] = msgspec.field(default_factory=lambda: {"type": "string"})
     example: str = ""
-
-
-def unescape(text: str) -> bytes:
-    """Percent-decode a part of a path or query. Raises `CallerError` if an escape is malformed."""
-    # aiohttp represents bytes that are not UTF-8 as surrogates.
-    raw = text.encode("utf-8", "surrogateescape")
-    if b"%" not in raw:
-        return raw
-    if _BAD_ESCAPE.search(raw):
-        raise CallerError(
-            "invalid percent-encoding: % must be followed by two hexadecimal digits. Write a literal % as %25"
-        )
-    return unquote_to_bytes(raw)
 
 
 def parse_query(query: str, known: Mapping[str, Parameter]) -> dict[str, Any]:

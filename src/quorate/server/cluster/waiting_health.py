@@ -62,6 +62,7 @@ class _NoStore:
 async def _answer_and_close(handler: Handler, call: Call) -> web.StreamResponse:
     """Close the connection after each response, so that the client's next request can reach a node that serves."""
     response = await handler(call)
+    assert isinstance(response, web.StreamResponse)
     response.force_close()
     return response
 

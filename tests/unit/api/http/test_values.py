@@ -12,11 +12,12 @@ from hypothesis import strategies as st
 
 from quorate.api.arguments import hash_operation_id
 from quorate.api.http.dispatch import FAILURES_LOGGED_MAX
+from quorate.api.http.escapes import unescape
 from quorate.api.http.handlers.siblings import _entity_tag, boundary_of, multipart_body
-from quorate.api.http.parameters import unescape
 from quorate.base import limits
 from quorate.base.failure import Failure
 from quorate.dynamo.versions.record import Context, Sibling
+from quorate.values.versions.context_tokens import encode_context
 from tests.support.project.sampling import examples
 from tests.support.protocols.http_session import KEY, VALUE_BYTES_MAX, Session, run
 
@@ -326,7 +327,7 @@ def test_a_reader_with_the_current_etag_gets_304() -> None:
 
 def test_a_value_keeps_the_etag_that_an_earlier_release_gave_it() -> None:
     context = Context({1: 1, 2: 1}, 10, shown=(2,))
-    assert _entity_tag(context, [Sibling(2, 1, 10, b"milk")], False) == "90b3ab04f0729ab2"
+    assert _entity_tag(context, encode_context(context), [Sibling(2, 1, 10, b"milk")], False) == "90b3ab04f0729ab2"
 
 
 def test_the_etag_changes_when_a_sibling_expires() -> None:

@@ -17,16 +17,15 @@ from functools import lru_cache
 from typing import Final
 
 import msgspec
-from aiohttp import web
 from msgspec.structs import replace
-from multidict import CIMultiDict
 from xxhash import xxh3_64_hexdigest
 
 from quorate.api.http.bodies import send
-from quorate.api.http.call import JSON_TYPE, Call
+from quorate.api.http.call import JSON_TYPE, Call, Response, ShortResponse
 from quorate.api.http.documents import SiblingDocument, SiblingsDocument
 from quorate.api.http.preconditions import is_unchanged, parse_byte_range
 from quorate.api.http.problems import Problem
+from quorate.base.limits import HTTP_PIECE_BYTES
 from quorate.data.typed.typed_values import siblings_of
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import Context, Sibling
@@ -46,10 +45,11 @@ VALUE_SECURITY_HEADERS: Final = {
 
 def header_token(call: Call, context: Context) -> str:
     """Encode a context for a response's headers. In a `conflicts=none` bucket, they have it twice: also as ETag."""
-    return encode_context(context, _HEADER_TOKENS_BYTES_MAX // (2 if call.supports_conditions else 1))
+    is_halved = bool(context.marks) and call.supports_conditions  # Only the totals of counters can be left out.
+    return encode_context(context, _HEADER_TOKENS_BYTES_MAX // (2 if is_halved else 1))
 
 
-async def respond_to_get(call: Call, result: GetResult) -> web.StreamResponse:
+async def respond_to_get(call: Call, result: GetResult) -> Response:
     """The response to a get that has returned `result`. Raises `Problem` if the key has no value."""
     siblings = siblings_of(result)
     token = header_token(call, result.context)
@@ -59,8 +59,9 @@ async def respond_to_get(call: Call, result: GetResult) -> web.StreamResponse:
             detail = "the key was deleted, or its value has expired"
         raise Problem("not-found", detail, {"Quorate-Context": token}, context=token)
     multipart = len(siblings) > 1 and _prefers_multipart(call.request.headers.get("Accept", ""))
-    tag = token if call.supports_conditions and len(siblings) == 1 else _entity_tag(result.context, siblings, multipart)
-    headers = CIMultiDict(VALUE_SECURITY_HEADERS)
+    is_condition = len(siblings) == 1 and call.supports_conditions
+    tag = token if is_condition else _entity_tag(result.context, token, siblings, multipart)
+    headers = VALUE_SECURITY_HEADERS.copy()
     headers["Quorate-Context"] = token
     headers["ETag"] = f'"{tag}"'
     modified_ms = max([sibling.time for sibling in siblings]) >> 16
@@ -74,7 +75,7 @@ async def respond_to_get(call: Call, result: GetResult) -> web.StreamResponse:
             "condition-not-met", "the key's value has changed. Read it again", {"Quorate-Context": token}, context=token
         )
     if "If-None-Match" in options and options["If-None-Match"].match_weakly(tag):
-        return web.Response(status=304, headers=headers)
+        return ShortResponse(304, headers)
     if len(siblings) == 1:
         headers["Content-Type"] = siblings[0].content_type.strip() or CONTENT_TYPE_DEFAULT
         return await _send_value(call, headers, siblings[0].value)
@@ -86,7 +87,7 @@ async def respond_to_get(call: Call, result: GetResult) -> web.StreamResponse:
     return await send(call, 300, headers, msgspec.json.encode(SiblingsDocument(token, documents_of(siblings))))
 
 
-async def _send_value(call: Call, headers: CIMultiDict[str], value: bytes) -> web.StreamResponse:
+async def _send_value(call: Call, headers: dict[str, str], value: bytes) -> Response:
     """Send the value, or the byte range that a GET asks for. If the If-Range header has a date, the whole value is
     sent, because a date is too imprecise to identify a version."""
     headers["Accept-Ranges"] = "bytes"
@@ -94,6 +95,8 @@ async def _send_value(call: Call, headers: CIMultiDict[str], value: bytes) -> we
     if "Range" in call.options and call.request.method == "GET":
         tag = headers["ETag"].encode()
         part = parse_byte_range(call.options["Range"], len(value)) if call.options.get("If-Range", tag) == tag else None
+    if part is None and len(value) <= HTTP_PIECE_BYTES:
+        return ShortResponse(200, headers, value)
     if part is None:
         return await send(call, 200, headers, value)
     if not part:
@@ -153,10 +156,12 @@ def http_date(unix_s: int) -> str:
     return formatdate(unix_s, usegmt=True)
 
 
-def _entity_tag(context: Context, siblings: list[Sibling], multipart: bool) -> str:
+def _entity_tag(context: Context, token: str, siblings: list[Sibling], multipart: bool) -> str:
     """The entity tag of a response. It ignores the context fields that were added in later releases, so that all
-    releases compute the same tag."""
-    token = encode_context(replace(context, shown=None, operations=(), since=0, unread=()))
+    releases compute the same tag. `token` is the context's `header_token`."""
+    basic = replace(context, shown=None, operations=(), since=0, unread=())
+    if context.marks or basic != context:
+        token = encode_context(basic)
     form = "".join([f"|{sibling.actor}:{sibling.counter}" for sibling in siblings])
     return xxh3_64_hexdigest(f"{token}{form}{'|multipart' if multipart else ''}".encode())
 

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from quorate.api.arguments import content_type
 from quorate.api.http.bodies import read_body, read_value
-from quorate.api.http.call import Call
+from quorate.api.http.call import Call, Response, ShortResponse
 from quorate.api.http.handlers.conditions import is_conditional, precondition_problem, write_if_met
 from quorate.api.http.handlers.siblings import header_token, respond_to_get
 from quorate.api.http.problems import Problem
@@ -36,11 +36,11 @@ _DELETE_BODY_BYTES_MAX = 64 * 1024
 """The size limit for the body of a DELETE, which is read and discarded."""
 
 
-async def get_value(call: Call) -> web.StreamResponse:
+async def get_value(call: Call) -> Response:
     return await respond_to_get(call, await call.perform(lambda session: typed_reads.get_whole(session, call.key)))
 
 
-async def put_value(call: Call) -> web.StreamResponse:
+async def put_value(call: Call) -> Response:
     conditional = is_conditional(call)
     kind = content_type(call.request.headers.get("Content-Type", "").encode("utf-8", "surrogateescape"), "Content-Type")
     value = await read_value(call)
@@ -66,7 +66,7 @@ async def create_value(call: Call) -> web.StreamResponse:
     return web.Response(status=201, text=key, headers=headers)
 
 
-async def delete_value(call: Call) -> web.StreamResponse:
+async def delete_value(call: Call) -> Response:
     conditional = is_conditional(call)
     if call.request.body_exists:
         await read_body(call, _DELETE_BODY_BYTES_MAX)
@@ -79,7 +79,7 @@ async def _put_typed(session: Session, request: PutRequest) -> PutResult:
     return await typed_reads.with_whole_before(session, (request.bucket, request.key), result)
 
 
-async def _write_and_respond(call: Call, request: PutRequest, conditional: bool) -> web.StreamResponse:
+async def _write_and_respond(call: Call, request: PutRequest, conditional: bool) -> Response:
     typed = is_typed(request.content_type)
 
     async def write(condition: int, context: Context | None) -> PutResult:
@@ -105,4 +105,4 @@ async def _write_and_respond(call: Call, request: PutRequest, conditional: bool)
     headers = {"Quorate-Context": token}
     if call.supports_conditions and not (request.delete or typed):
         headers["ETag"] = f'"{token}"'
-    return web.Response(status=204, headers=headers)
+    return ShortResponse(204, headers)
