@@ -265,8 +265,11 @@ def test_commands_that_have_used_half_of_their_time_are_refused_but_not_those_be
 @pytest.mark.parametrize(("missed", "is_small"), [(1, False), (10, True)])
 def test_missed_deadlines_shrink_the_window_as_timeouts_do_but_begin_no_peak(busy, missed, is_small):
     queue = busy.server.queue
-    for _ in range(missed):
-        connect(busy, "KV.GET k TIMEOUT 100", "GET other", user="shop")
+    wait_for(busy, 100)
+    connect(busy, "GET light")
+    clients = [connect(busy, "KV.GET k TIMEOUT 100") for _ in range(missed)]
+    wait_for(busy, 100)
+    assert all(str(client.replies()[0]).startswith("OVERLOADED") for client in clients)
     for _ in range(8):
         queue.note_busy()
         busy.pass_time(100)
