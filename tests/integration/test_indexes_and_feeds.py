@@ -141,7 +141,9 @@ def test_a_client_that_follows_an_idle_change_feed_uses_long_polls_rather_than_m
 
 
 @pytest.mark.extended
-def test_a_wrong_numeric_range_is_refused_over_http_and_on_the_command_line(make_cluster: MakeCluster) -> None:
+def test_a_doubtful_numeric_range_is_refused_or_warned_of_over_http_and_on_the_command_line(
+    make_cluster: MakeCluster,
+) -> None:
     cluster = make_cluster(1, patient=True)
     with quorate.connect(cluster.addresses, timeout_ms=30_000) as client:
         users = client.bucket("users")
@@ -149,12 +151,18 @@ def test_a_wrong_numeric_range_is_refused_over_http_and_on_the_command_line(make
             users.map(name).put("age", age)
         users.index("age").create()
     with closing(HTTPConnection(cluster.members[0].http_address, timeout=30)) as connection:
-        connection.request("GET", "/v1/buckets/users/indexes/age?from=5")
+        connection.request("GET", "/v1/buckets/users/indexes/age?from=5&to=30")
         refused = connection.getresponse()
         assert refused.status == 400 and b"--type number" in refused.read()
-    entries = json.load(send_http_request(cluster, "indexes/age?from=5&text=true"))["entries"]
-    assert [entry["key"] for entry in entries] == ["ada"]
+    doubtful, meant = (
+        json.load(send_http_request(cluster, f"indexes/age?from=5{more}")) for more in ("", "&text=true")
+    )
+    assert "--type number" in doubtful.pop("warning") and doubtful == meant
+    assert [entry["key"] for entry in meant["entries"]] == ["ada"]
     query = ("index", "query", "users", "age", "--from", "5")
-    result = cluster.cli(*query)
-    assert result.returncode and b"--type number" in result.stderr
-    assert run_cli_for_lines(cluster, *query, "--text") == ["ada"]
+    refused, doubtful, meant = (cluster.cli(*query, *more) for more in (["--to", "30"], [], ["--text"]))
+    assert refused.returncode and b"--type number" in refused.stderr
+    assert (doubtful.returncode, doubtful.stdout, meant.stdout, meant.stderr) == (0, b"ada\n", b"ada\n", b"")
+    assert b"--type number" in doubtful.stderr
+    assert b"--type number" in cluster.cli("index", "create", "users", "age").stderr
+    assert b"warning" not in cluster.cli("index", "create", "users", "age", "--type", "text").stderr

@@ -161,13 +161,19 @@ def test_add_stores_each_value_under_a_new_key(db: quorate.Client) -> None:
     assert [bucket.get(key).value for key in keys] == [{"n": 0}, {"n": 1}] and 0 < bucket.ttl(keys[0]) <= 600
 
 
-def test_the_type_of_a_bound_says_whether_a_field_of_a_map_is_a_number(db: quorate.Client) -> None:
+def test_the_type_of_a_bound_says_whether_a_field_of_a_map_is_a_number(db: quorate.Client, caplog) -> None:
     bucket = db.bucket("postcodes")
     for code in (10115, 20095):
         bucket.map(str(code)).put("code", code)
     index = bucket.index("code")
+    index.create(type="text")
+    assert not caplog.text
     index.create()
-    assert [key for key, _ in index.query(start="1", stop="2")] == ["10115"]
+    assert 'type="number"' in caplog.text
+    bucket.map("text").put("code", "10117")
+    assert [key for key, _ in index.query(start="1", stop="2")] == ["10115", "text"]
+    assert [key for key, _ in index.query("10117")] == ["text"]
+    assert [key for key, _ in index.query(10115.0)] == ["10115"]
     with pytest.raises(quorate.CallerError, match='type="number"'):
         list(index.query(start=1, stop=2))
 

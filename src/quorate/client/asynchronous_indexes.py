@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import json
+import logging
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import suppress
@@ -21,6 +22,7 @@ from quorate.base.errors import CallerError, Forbidden, PeerError, QuorateError,
 from quorate.base.numbers import number_of
 from quorate.client.calls import Calls, document, execute_cluster_wide
 from quorate.client.fields.model_fields import ABSENT, value_at
+from quorate.client.number_fields import NUMBER_SAMPLE, holds_numbers, numbers_warning
 from quorate.client.options import NotGiven
 from quorate.client.typed import TypedCodec, index_type_of, typed_codec_in
 from quorate.client.values import Codec, Got, got_of_reply
@@ -36,6 +38,8 @@ from quorate.client.wire.commands import (
 )
 from quorate.client.wire.protocol import Command
 from quorate.interface.feeds import POLL_MS, DuplicateFilter
+
+_log: Final = logging.getLogger(__name__)
 
 T = TypeVar("T")
 Page = tuple[list[T], str]
@@ -77,7 +81,7 @@ class Index:
         the index gets the stored name. A field that is not always stored, such as a computed one, is refused.
 
         Waits up to `wait` seconds until the existing keys are indexed, and returns the `status` at that time. It does
-        not wait while too many nodes are down for queries.
+        not wait while too many nodes are down for queries. It logs a warning if an index without a `type` has numbers.
         """
         ends = monotonic() + (wait.total_seconds() if isinstance(wait, timedelta) else wait)
         field = self._name if field is None else field
@@ -95,9 +99,20 @@ class Index:
             await self._calls.sleep(_POLL_S)
             state = await _run_admin_command(self._calls, "KV.INDEX", "LIST", self._bucket)
             status = self._find_own_index(state.get("indexes", []))
-            if state.get("stalled"):
-                break
+            if state.get(
+                "stalled"
+            ):  # Unlike a listing, a repeated creation reports what the reachable nodes have built.
+                return await self._declare(field, status["type"])
+        if type is _TYPE_DEFAULT and status["type"] == "text" and status["state"] == "ready":
+            await self._warn_if_field_holds_numbers(status["field"])
         return status
+
+    async def _warn_if_field_holds_numbers(self, field: str) -> None:
+        command = read_command("KV.QUERY", self._bucket, _encode_query_value(self._name), *NUMBER_SAMPLE)
+        command.expects = list
+        with suppress(QuorateError):  # The index has been created.
+            if holds_numbers(await self._calls.execute(command, self._bucket, None), field):
+                _log.warning("%s", numbers_warning(self._name, 'type="number"', 'type="text"'))
 
     async def _find_stored_name(self, typed: TypedCodec, path: str) -> str:
         """Return the spelling of the field `path` that this index has already, or else the bucket's values have."""
@@ -215,7 +230,7 @@ class Index:
             return execute_cluster_wide(self._calls, command, self._bucket)
 
         reply = None
-        if option := _meaning_of([bound for bound in (start, stop) if bound is not None]):
+        if option := _meaning_of([bound for bound in (value, start, stop) if bound is not None and bound is not ...]):
             try:
                 reply = await ask(option)
             except CallerError as error:  # Nodes before 0.16.0 lack the option, and always compare text.

@@ -21,7 +21,8 @@ from quorate.base.keyspace import check_bucket_name
 from quorate.base.limits import LIST_PAGE_KEYS_MAX, LIST_PAGE_MS, LISTED_READS_MAX, RANGE_BYTES_MAX
 from quorate.data import paged_reads
 from quorate.data.fan_out import for_each, get_each
-from quorate.data.index_checks.misplaced_numbers import NumberSearch, span_of_term
+from quorate.data.index_checks.misplaced_numbers import LISTINGS_MAX, NumberSearch
+from quorate.data.index_checks.spellings import Part, parts_for_range, parts_for_value, span_of_term, without_quotes
 from quorate.data.keys import Key
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session, size_of
@@ -31,7 +32,7 @@ from quorate.dynamo.versions.record import Sibling
 from quorate.interface.index_queries import TERM_BYTES_MAX, EntriesPage, EntriesRequest, IndexRange
 from quorate.interface.store import KeysPage, Store
 from quorate.values.indexes.declarations import Index, find_index
-from quorate.values.indexes.numeric_ranges import NumericRange, are_prefixes, number_in, numeric_range
+from quorate.values.indexes.numeric_ranges import NumericRange, number_in, numeric_range
 from quorate.values.indexes.terms import TEXT_BYTES_MAX, shown_terms, term_of
 
 FOREIGN_CURSOR_ERROR: Final = (
@@ -59,9 +60,11 @@ class Query(NamedTuple):
     partial: bool = False
     """True if the client accepts an incomplete page when too few replicas answer."""
     text: bool = False
-    """True if hashes' fields are meant as text, even if they and the bounds spell numbers."""
+    """True if the bounds or the value are meant as text, even if they spell numbers."""
     numbers: bool = False
-    """True if they are meant as numbers, even if the bounds could be prefixes."""
+    """True if they are meant as numbers, and so are the digits in hashes, whose fields have no type."""
+    warns: bool = False
+    """True to get a warning if the page would be wrong with `numbers`."""
 
 
 async def query(session: Session, node: Store, request: Query) -> KeysPage:
@@ -74,20 +77,86 @@ async def query(session: Session, node: Store, request: Query) -> KeysPage:
     index = find_index(node.indexes.declared(bucket), request.name)
     span = _range_of_query(index, request)
     tag = xxh3_64_digest(repr((index.id, node.admin.bucket_epoch(bucket), span.begin, span.end, span.reverse)).encode())
+    parts = _parts_of_query(index, request, span)
     if request.cursor:
-        span = _range_after_cursor(span, request.cursor, tag)
-    walk = IndexWalk(session, node, bucket, index, span, is_partial=request.partial)
-    hits, rest = await _collect_page(session, walk, min(request.limit, LIST_PAGE_KEYS_MAX), span.reverse)
-    terms = [hit.term for hit in hits]
-    hashes_hold_text = request.text or (not request.numbers and are_prefixes(request.start, request.stop, terms))
-    if (numbers := numeric_range(index, request.start, request.stop, hashes_hold_text)) is not None:
-        hits = _in_numeric_order(numbers, hits, span.reverse, is_whole=rest is None and not request.cursor)
-        is_text = hits and not any(numbers.is_number(hit.term, hit.result.siblings) for hit in hits)
-        if not request.cursor and not is_text:
-            await _refuse_misplaced_numbers(session, node, request, numbers, span, checks_order=rest is not None)
+        parts = [part._replace(span=_range_after_cursor(part.span, request.cursor, tag)) for part in parts]
+    hits, rest, incomplete = await _collect_parts(session, node, index, request, parts)
+    if len(parts) > 1 and request.value is None:
+        hits.sort(key=lambda hit: without_quotes(index, hit.term, hit.result.siblings) + hit.key, reverse=span.reverse)
+    warning = ""
+    if (numbers := numeric_range(index, request.start, request.stop, request.text, request.numbers)) is not None:
+        check = partial(_check_numbers, session, node, request, span, hits, rest is not None)
+        hits = await check(numbers, LISTINGS_MAX)
+        if request.warns and numbers.hashes_hold_text and not request.cursor:
+            try:
+                await check(numbers._replace(hashes_hold_text=False, needs_proof=False), 1)
+            except CallerError as error:
+                warning = str(error)
     cursor = b"" if rest is None else tag + (rest.end if span.reverse else rest.begin)
     values = [await value_to_send(session, (bucket, hit.key), hit.result) for hit in hits if request.values]
-    return KeysPage([hit.key for hit in hits], urlsafe_b64encode(cursor).decode().rstrip("="), values, walk.incomplete)
+    keys = [hit.key for hit in hits]
+    return KeysPage(keys, urlsafe_b64encode(cursor).decode().rstrip("="), values, incomplete, warning)
+
+
+def _parts_of_query(index: Index, request: Query, span: IndexRange) -> list[Part]:
+    """Return the parts of the index that may have hits, in the order of reading."""
+    if index.type != "text":
+        return [Part(span)]
+    if request.value is None:
+        parts = parts_for_range(index, span, request.start, request.stop)
+    else:
+        parts = parts_for_value(index, span, request.value, request.text, request.numbers)
+    parts.sort(key=lambda part: part.span.begin, reverse=span.reverse)
+    return [part._replace(span=replace(part.span, reverse=span.reverse)) for part in parts]
+
+
+async def _collect_parts(
+    session: Session, node: Store, index: Index, request: Query, parts: list[Part]
+) -> tuple[list[Hit], IndexRange | None, bool]:
+    """Return a page of hits, the range at which the next page begins, and whether too few replicas have answered."""
+    limit = min(request.limit, LIST_PAGE_KEYS_MAX)
+    hits: list[Hit] = []
+    incomplete = False
+    for span, matches in parts:
+        if len(parts) > 1 and span.end and span.begin >= span.end:
+            continue  # The cursor has passed this part.
+        if sum(map(_size_of_hit, hits)) >= RANGE_BYTES_MAX:
+            return hits, span, incomplete
+        walk = IndexWalk(session, node, request.bucket, index, span, is_partial=request.partial)
+        found, rest = await _collect_page(session, walk, max(1, limit - len(hits)), span.reverse)
+        incomplete |= walk.incomplete
+        if found and len(hits) == limit:
+            return hits, span, incomplete
+        hits += [hit for hit in found if matches(hit.term, hit.result.siblings)]
+        if rest is not None:
+            return hits, rest, incomplete
+    return hits, None, incomplete
+
+
+async def _check_numbers(
+    session: Session,
+    node: Store,
+    request: Query,
+    span: IndexRange,
+    hits: list[Hit],
+    has_more: bool,
+    numbers: NumericRange,
+    listings_max: int,
+) -> list[Hit]:
+    """Return a page of a text index in numeric order. Raises `CallerError` if the query misplaces a number."""
+
+    async def read_first(part: IndexRange) -> Sequence[Sibling] | None:
+        walk = IndexWalk(session, node, request.bucket, numbers.declared, part, is_partial=request.partial)
+        found, _ = await _collect_page(session, walk, 1, False)
+        return found[0].result.siblings if found else None
+
+    hits = _in_numeric_order(numbers, hits, span.reverse, is_whole=not (has_more or request.cursor))
+    is_text = hits and not any(numbers.is_number(hit.term, hit.result.siblings) for hit in hits)
+    if not request.cursor and not is_text:
+        is_local = session.local_reader is not None
+        entries = EntriesRequest(request.bucket, numbers.declared.id, span, 1, partial=request.partial, local=is_local)
+        await NumberSearch(session, node, entries, numbers, read_first).run(has_more, listings_max)
+    return hits
 
 
 def _in_numeric_order(numbers: NumericRange, hits: list[Hit], reverse: bool, is_whole: bool) -> list[Hit]:
@@ -96,28 +165,15 @@ def _in_numeric_order(numbers: NumericRange, hits: list[Hit], reverse: bool, is_
     for hit in hits:
         if (number := number_in(hit.term)) is not None and numbers.is_number(hit.term, hit.result.siblings):
             if not numbers.contains(number):
-                raise numbers.refusal("include", hit.term, hit.result.siblings)
+                raise numbers.refusal("include", hit.term)
             found.append((number, hit))
     ordered = [hit for _, hit in sorted(found, key=lambda pair: pair[0], reverse=reverse)]
     if is_whole:
         return ordered if len(ordered) == len(hits) else hits
     for wanted, (_, hit) in zip(ordered, found, strict=True):
         if wanted is not hit:
-            raise numbers.refusal("misorder", wanted.term, wanted.result.siblings)
+            raise numbers.refusal("misorder", wanted.term)
     return hits
-
-
-async def _refuse_misplaced_numbers(
-    session: Session, node: Store, request: Query, numbers: NumericRange, span: IndexRange, checks_order: bool
-) -> None:
-    async def read_first(part: IndexRange) -> Sequence[Sibling] | None:
-        walk = IndexWalk(session, node, request.bucket, numbers.declared, part, is_partial=request.partial)
-        hits, _ = await _collect_page(session, walk, 1, False)
-        return hits[0].result.siblings if hits else None
-
-    is_local = session.local_reader is not None
-    entries = EntriesRequest(request.bucket, numbers.declared.id, span, 1, partial=request.partial, local=is_local)
-    await NumberSearch(session, node, entries, numbers, read_first).run(checks_order)
 
 
 async def read_listed(session: Session, key: Key, incomplete: bool) -> GetResult | None:

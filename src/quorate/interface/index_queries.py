@@ -110,7 +110,7 @@ class IndexesDocument(msgspec.Struct, frozen=True):
     feed: Literal["off", "building", "ready"] = "off"
     """The state of the bucket's change feed."""
     stalled: bool = False
-    """True if so many nodes are down that no index can be shown as ready until they return."""
+    """True if so many nodes are down that queries are unavailable. A listing then shows no index as ready."""
 
 
 def build_subject(bucket: bytes, index: str) -> str:

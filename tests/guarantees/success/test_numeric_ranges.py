@@ -5,6 +5,7 @@ import json
 import pytest
 from hiredis import ReplyError
 
+from quorate.data import indexes
 from quorate.data.index_checks import misplaced_numbers
 from tests.support.clusters.redis_cluster import RedisCluster
 from tests.support.protocols.cluster_client import session_of
@@ -21,6 +22,16 @@ def indexed(values, kind, size=1):
     client.pipeline(*writes)
     cluster.world.run(2_000)
     return client
+
+
+def query(client, options):
+    """Return the keys of all pages."""
+    keys, cursor = [], b""
+    while True:
+        cursor, page = client.call("KV.QUERY", "b", "n", *options.split(), *(["CURSOR", cursor] if cursor else []))
+        keys += [key.decode() for key in page]
+        if not cursor:
+            return keys
 
 
 def check(client, bounds, expected):
@@ -51,38 +62,76 @@ def check(client, bounds, expected):
     ],
 )
 def test_a_text_index_answers_a_numeric_range_rightly_or_names_the_remedy(kind, values, bounds, expected):
-    check(indexed(values, kind), bounds, expected)
+    check(indexed(values, kind), bounds + " NUMBERS" * (kind == "hash"), expected)
 
 
-def test_digits_that_are_text_are_compared_as_text():
+def test_digits_that_may_be_text_are_compared_as_text():
     check(indexed(["9", "10", "100"], "json"), "FROM 1 TO 2", ["10", "100"])
-    client = indexed(["009", "010", "025", "100"], "hash")
-    check(client, "FROM 005 TO 030", ["009", "010", "025"])
-    check(client, "FROM 10 TO 30", None)
-    check(client, "FROM 0 TO 1 TEXT", ["009", "010", "025"])
-
-
-def test_a_range_of_prefixes_in_hashes_needs_no_option():
-    client = indexed([10115, 1998877, 20095], "hash")
-    check(client, "FROM 1 TO 2", [10115, 1998877])
-    check(client, "FROM 1011 TO 1012", [10115])
+    check(indexed([9, 10, 100], "json"), "FROM 1 TO 2 TEXT", [10, 100])
+    client = indexed(["009", "010", "10115", "1998877", "2", "20095"], "hash")
+    check(client, "FROM 005 TO 030", ["009", "010"])
+    check(client, "FROM 10 TO 30", [10115, 1998877, 2, 20095])
+    check(client, "FROM 19", [1998877, 2, 20095])
     check(client, "FROM 1 TO 2 NUMBERS", None)
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize("kind", ["json", "hash"])
+def test_a_range_that_is_empty_as_text_means_numbers(kind):
+    client = indexed([9, 10, 25, 100], kind)
+    check(client, "FROM 5 TO 30", None)
+    check(client, "FROM 5 TO 30 TEXT", None)
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize("paging", ["", "LIMIT 1", "LIMIT 1 REV"])
+def test_a_number_is_found_under_its_other_spellings(paging):
+    client = indexed([25, 25.0, 25.01, 250, 1e22], "json")
+    others = [("SET", "b:padded", '{"a": {"n": 25.00}}'), ("SET", "b:text", '{"a": {"n": "25.0"}}')]
+    client.pipeline(*others, ("HSET", "b:hash", "a.n", "25.0"))
+    assert sorted(query(client, f"EQ 25 {paging}")) == ["25", "25.0", "padded"]
+    assert sorted(query(client, f"EQ 25 NUMBERS {paging}")) == ["25", "25.0", "hash", "padded"]
+    assert sorted(query(client, f"EQ 25.0 {paging}")) == ["25", "25.0", "hash", "padded", "text"]
+    assert query(client, f"EQ 25 TEXT {paging}") == ["25"]
+    assert query(client, f"EQ {10**22} {paging}") == ["1e+22"]
+    assert query(client, f"EQ 1e-999999999 {paging}") == []
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize("paging", ["", "LIMIT 1", "LIMIT 1 REV"])
+def test_text_that_a_map_has_quoted_is_found_without_its_quotes(paging):
+    client = indexed(["01067", '"10115"', '"20095"', '"true"', "1 Main St"], "hash")
+    client.call("SET", "b:json", json.dumps({"a": {"n": '"10115"'}}))
+    for options, expected in {
+        "EQ 10115 TEXT": ['"10115"'],
+        "EQ true": ['"true"'],
+        'EQ "10115"': ['"10115"', "json"],
+        "FROM 0 TO 2": ['"10115"', "01067", "1 Main St"],
+        "FROM 10115 TO 20095": ['"10115"'],
+        "FROM 10116": ['"20095"'],
+        "TO 1": ['"true"', "01067", "json"],
+    }.items():
+        assert sorted(query(client, f"{options} {paging}")) == expected, options
+    assert query(client, "FROM 0 TO 2") == ["01067", "1 Main St", '"10115"']
 
 
 @pytest.mark.extended
 @pytest.mark.parametrize("kind", ["json", "hash"])
 def test_one_longer_number_in_the_middle_of_a_large_index_counts_until_it_is_deleted(kind):
     client = indexed([*range(1_000, 3_500), 22_000], kind, size=3)
-    check(client, "FROM 3498", None)
-    check(client, "FROM 3498 TO 3600", [3_498, 3_499])
+    check(client, "FROM 3498 NUMBERS", None)
+    check(client, "FROM 3498 TO 3600 NUMBERS", [3_498, 3_499])
     client.call("DEL", "b:22000")
-    check(client, "FROM 3498", [3_498, 3_499])
+    check(client, "FROM 3498 NUMBERS", [3_498, 3_499])
 
 
-def test_the_search_skips_repeated_values_and_reaches_both_ends(monkeypatch):
+def test_the_search_skips_repeated_values_and_refuses_what_it_cannot_prove(monkeypatch):
     monkeypatch.setattr(misplaced_numbers, "LIST_PAGE_KEYS_MAX", 4)
-    monkeypatch.setattr(misplaced_numbers, "LISTINGS_MAX", 2)
-    check(indexed([*range(100, 140), 99], "hash"), "TO 102", None)
-    client = indexed([2_500], "hash")
+    monkeypatch.setattr(indexes, "LISTINGS_MAX", 3)
+    client = indexed(range(100, 140), "json")
+    check(client, "FROM 138", None)
+    check(client, "FROM 138 TO 200", [138, 139])
+    check(indexed([str(one) for one in range(100, 140)], "json"), "FROM 200", [])
+    client = indexed([200], "hash")
     client.pipeline(*[("HSET", f"b:{one}-{copy}", "a.n", str(one)) for one in (200, 300) for copy in range(20)])
-    check(client, "FROM 400", None)
+    check(client, "FROM 400 NUMBERS", [])

@@ -27,6 +27,7 @@ def test_only_a_request_that_changes_nothing_succeeds_at_a_lone_node():
     replies = [client.call(*line.split()) for line in REPEATED]
     assert not any(isinstance(reply, ReplyError) for reply in replies), replies
     assert json.loads(replies[0])["r"] == 1 and json.loads(replies[2])["stalled"]
+    assert [index["state"] for index in json.loads(replies[2])["indexes"]] == ["ready"]
     assert all(str(client.call(*line.split())).startswith("UNAVAILABLE") for line in NEW)
     assert cluster.nodes[1].view.version == version
 

@@ -36,10 +36,13 @@ def feed_command(action: str, bucket: str, cluster: Cluster, as_json: bool) -> N
     with cluster.link() as link:
         if action == "off":
             warn_if_unknown(link, name)
-        if action != "show":
-            link.document("KV.FEED", action, name, write=True)
-        while (state := link.document("KV.INDEX", "LIST", name)["feed"]) == "building" and action == "on":
+        listing = ("KV.INDEX", "LIST", name)
+        change = ("KV.FEED", action, name)
+        document = link.document(*listing) if action == "show" else link.document(*change, write=True)
+        while (state := document["feed"]) == "building" and action == "on":
             time.sleep(POLL_MS / 1000)
+            # Unlike a listing, a repeated change reports what the reachable nodes have built.
+            document = link.document(*change, write=True) if document.get("stalled") else link.document(*listing)
     show_document({"feed": state}, as_json, lambda _: show_message(f"the change feed of {bucket} is {state}"))
 
 

@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import math
 import time
+from contextlib import suppress
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
 from quorate.base.errors import CallerError, QuorateError, Unavailable
+from quorate.base.numbers import number_of
 from quorate.cli.common.options import bucket_bytes, partial_option, warn_of_partial_result, write_bytes
 from quorate.cli.connections.bucket_names import warn_if_unknown
 from quorate.cli.connections.link import Cluster, Link, node_options
 from quorate.cli.connections.running_jobs import fetch_jobs
 from quorate.cli.output.jobs import job_bar, slowest_progress
 from quorate.cli.output.json_values import entry_fields, json_line, key_line
-from quorate.cli.output.tables import show_document, show_line, show_table
+from quorate.cli.output.tables import show_document, show_line, show_message, show_table
+from quorate.client.number_fields import NUMBER_SAMPLE, holds_numbers, numbers_warning
 from quorate.interface.index_queries import build_subject
 
 POLL_INTERVAL_S = 0.2
@@ -65,7 +69,15 @@ def create_command(
         document = link.document("KV.INDEX", "CREATE", stored, name, name if field is None else field, kind, write=True)
         if not no_wait:
             document = _wait_until_built(link, stored, name, document)
+            if click.get_current_context().get_parameter_source("kind") is ParameterSource.DEFAULT:
+                _warn_if_field_holds_numbers(link, stored, _find_index(document, name))
     show_document(document, as_json, _print_indexes)
+
+
+def _warn_if_field_holds_numbers(link: Link, bucket: bytes, index: dict[str, Any]) -> None:
+    with suppress(QuorateError):  # The index has been created.
+        if holds_numbers(link.command("KV.QUERY", bucket, index["name"], *NUMBER_SAMPLE), index["field"]):
+            show_message(f"warning: {numbers_warning(index['name'], '--type number', '--type text')}", err=True)
 
 
 def _wait_until_built(link: Link, bucket: bytes, name: str, document: dict[str, Any]) -> dict[str, Any]:
@@ -85,6 +97,10 @@ def _wait_until_built(link: Link, bucket: bytes, name: str, document: dict[str, 
             show(*(slowest_progress(jobs) if jobs else (index["progress"], f"building {name}")))
             time.sleep(POLL_INTERVAL_S)
             document = link.document("KV.INDEX", "LIST", bucket)
+            if document.get(
+                "stalled"
+            ):  # Unlike a listing, a repeated creation reports what the reachable nodes have built.
+                document = link.document("KV.INDEX", "CREATE", bucket, name, index["field"], index["type"], write=True)
         show(1.0, f"built {name}")
     return document
 
@@ -136,7 +152,7 @@ def _count_entries(link: Link, bucket: bytes, name: str, count_all: bool) -> tup
 @click.argument("value", required=False)
 @click.option("--from", "start", help="Lower bound of the field, inclusive.")
 @click.option("--to", "stop", help="Upper bound of the field, exclusive.")
-@click.option("--text", "as_text", is_flag=True, help="Compare hashes' fields as text, even if the bounds are numbers.")
+@click.option("--text", "as_text", is_flag=True, help="Compare text, even if the bounds or VALUE spell numbers.")
 @click.option("--reverse", is_flag=True, help="List the greatest first.")
 @click.option("--limit", type=click.IntRange(min=1), help="List at most this many keys.")
 @partial_option
@@ -170,6 +186,19 @@ def query_command(
             )
         if link.incomplete:
             warn_of_partial_result()
+        if not as_text and any(
+            bound is not None and number_of(bound.encode(errors="replace")) is not None for bound in (start, stop)
+        ):
+            _warn_if_wrong_as_numbers(link, command, limit)
+
+
+def _warn_if_wrong_as_numbers(link: Link, query: list[bytes | str], limit: int | None) -> None:
+    """The digits in hashes have been compared as text, which is right for postcodes, but not for prices."""
+    try:
+        next(link.pages([*query, "NUMBERS"], limit))
+    except QuorateError as error:
+        if "is a text index" in str(error):
+            show_message(f"warning: {error}", err=True)
 
 
 def _find_index(document: dict[str, Any], name: str) -> dict[str, Any]:

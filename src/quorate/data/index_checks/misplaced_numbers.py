@@ -8,22 +8,21 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
-from itertools import islice, pairwise
 from typing import Final
 
 from msgspec.structs import replace
 
 from quorate.base.limits import LIST_PAGE_KEYS_MAX
+from quorate.base.numbers import Number
+from quorate.data.index_checks.spellings import span_of_term
 from quorate.data.session import Session
 from quorate.dynamo.versions.record import Sibling
 from quorate.interface.index_queries import EntriesPage, EntriesRequest, IndexRange
 from quorate.interface.store import Store
 from quorate.values.indexes.numeric_ranges import NumericRange, number_in
 
-LISTINGS_MAX: Final = 12
-"""The most listings from each end of the index. Longer and shorter numbers usually gather at its ends."""
-SUSPECTS_MAX: Final = 100
-"""The most suspicious values whose keys are read."""
+LISTINGS_MAX: Final = 100
+"""The most listings of one search. A query that is not proved right by then is refused."""
 _ALL_NUMBERS: Final = IndexRange(b"+", b":")
 _SIGNED_OR_PADDED: Final = IndexRange(b"+", b"1")
 
@@ -33,10 +32,6 @@ ReadFirst = Callable[[IndexRange], Awaitable[Sequence[Sibling] | None]]
 
 class _HoldsText(Exception):
     """The field holds digits as text, so the order of text is the right one."""
-
-
-def span_of_term(term: bytes, reverse: bool = False) -> IndexRange:
-    return IndexRange(term, term[:-1] + bytes([term[-1] + 1]), reverse)
 
 
 class NumberSearch:
@@ -50,38 +45,40 @@ class NumberSearch:
         self._request = request
         self._numbers = numbers
         self._read_first = read_first
+        self._last_included: tuple[bytes, Number] | None = None
 
-    async def run(self, checks_order: bool) -> None:
+    async def run(self, checks_order: bool, listings_max: int) -> None:
         """Raise `CallerError` if the query misses or includes a number wrongly, or with `checks_order` misorders it."""
+        span = _SIGNED_OR_PADDED if self._numbers.has_one_length else _ALL_NUMBERS
+        holds_numbers = False
         with suppress(_HoldsText):
-            terms = await self._list_terms(_SIGNED_OR_PADDED if self._numbers.has_one_length else _ALL_NUMBERS)
-            for verb, suspects in islice(self._suspects(terms, checks_order), SUSPECTS_MAX):
-                values = [await self._read_number(term) for term in suspects]
-                if (siblings := values[0]) is not None and None not in values:
-                    raise self._numbers.refusal(verb, suspects[0], siblings)
+            for _ in range(listings_max):
+                request = replace(self._request, span=span, limit=LIST_PAGE_KEYS_MAX)
+                page: EntriesPage = await self._session.ask(self._node.indexes.entries, request)
+                terms = list(dict.fromkeys([term for term, _ in page.entries]))
+                await self._check_terms(terms, checks_order)
+                if page.rest is None:
+                    return
+                if terms and not holds_numbers:  # A large index of text needs no search.
+                    number_term = next((term for term in terms if number_in(term) is not None), None)
+                    if number_term is None:
+                        raise _HoldsText
+                    holds_numbers = await self._read_number(number_term) is not None
+                span = IndexRange(max([page.rest.begin, *[span_of_term(term).end for term in terms[-1:]]]), span.end)
+                if span.begin >= span.end:
+                    return
+                await self._session.pause()
+            if self._numbers.needs_proof:
+                raise self._numbers.refusal_of_large_index()
 
-    async def _list_terms(self, whole: IndexRange) -> list[bytes]:
-        listed: set[bytes] = set()
-        begin, end = whole.begin, whole.end
-        for listing in range(2 * LISTINGS_MAX):
-            span = IndexRange(begin, end, reverse=listing >= LISTINGS_MAX)
-            request = replace(self._request, span=span, limit=LIST_PAGE_KEYS_MAX)
-            page: EntriesPage = await self._session.ask(self._node.indexes.entries, request)
-            listed.update([term for term, _ in page.entries])
-            if page.rest is None:
-                break
-            begin, end = page.rest.begin, page.rest.end
-            if page.entries:
-                last = span_of_term(page.entries[-1][0])
-                begin, end = (begin, min(end, last.begin)) if span.reverse else (max(begin, last.end), end)
-            if begin >= end:
-                break
-            await self._session.pause()
-        return sorted(listed)
+    async def _check_terms(self, terms: list[bytes], checks_order: bool) -> None:
+        for verb, suspects in self._suspects(terms, checks_order):
+            values = [await self._read_number(term) for term in suspects]
+            if values[0] is not None and None not in values:
+                raise self._numbers.refusal(verb, suspects[0])
 
     def _suspects(self, terms: list[bytes], checks_order: bool) -> Iterator[tuple[str, list[bytes]]]:
         """Yield what the query may do wrong, and the terms that prove it if keys still have them."""
-        included = []
         for term in terms:
             if (number := number_in(term)) is None:
                 continue
@@ -89,10 +86,9 @@ class NumberSearch:
             if is_included != self._numbers.contains(number):
                 yield "include" if is_included else "miss", [term]
             elif is_included and checks_order:
-                included.append((term, number))
-        for (earlier, greater), (later, smaller) in pairwise(included):
-            if greater > smaller:
-                yield "misorder", [later, earlier]
+                if self._last_included is not None and self._last_included[1] > number:
+                    yield "misorder", [term, self._last_included[0]]
+                self._last_included = term, number
 
     async def _read_number(self, term: bytes) -> Sequence[Sibling] | None:
         siblings = await self._read_first(span_of_term(term))

@@ -99,10 +99,11 @@ class IndexService(Component):
             ring = replace(present.ring, version=present.ring.version + 1)
             return replace(present, ring=ring, used_indexes=changed(present.indexes, change, ring.version))
 
+        is_repeat = self._changes_nothing(change)
         failure = await self._decisions.apply(following, lambda: self._changes_nothing(change))
         if failure is not None and (failure.kind == "caller" or not self._changes_nothing(change)):
             return failure
-        return await self._collect_progress(change.bucket)
+        return await self._collect_progress(change.bucket, is_repeat)
 
     def _changes_nothing(self, change: IndexChange) -> bool:
         """True if this node's ring has the change already. Repeating it then needs no majority."""
@@ -110,7 +111,8 @@ class IndexService(Component):
         has_all = all(any(one.is_like(wanted) for one in declared) for wanted in change.create)
         return has_all and not any(one.name in change.drop for one in declared)
 
-    async def _collect_progress(self, bucket: bytes) -> IndexesDocument | Failure:
+    async def _collect_progress(self, bucket: bytes, is_repeat: bool = False) -> IndexesDocument | Failure:
+        """With `is_repeat`, a node that is cut off reports what it has built, so that a service can start there."""
         if not self._view.serves:
             return Failure("unavailable", self._rings.why_not_serving)
         indexes, others = self.declared(bucket), self._view.other_numbers
@@ -123,13 +125,15 @@ class IndexService(Component):
         # Members that did not answer count as having indexed nothing. Disconnected ones are left out if queries can
         # reach a quorum without them.
         silent = list(filter(self._peers.connected, missing)) if self._have_quorums(bucket, reports) else missing
+        is_stalled = not self._have_quorums(bucket, [*reports, *filter(self._peers.connected, missing)])
+        if is_repeat and is_stalled:
+            silent = []
         total = (len(reports) + len(silent)) * self._view.ring.partitions
         shown = {
             one.name: _index_document(one, sum([done.get(one.id, 0) for done in reports.values()]), total)
             for one in indexes
         }
         feed = shown.pop(FEED.name, None)
-        is_stalled = not self._have_quorums(bucket, [*reports, *filter(self._peers.connected, missing)])
         return IndexesDocument(
             list(shown.values()), self._peers.names(missing), "off" if feed is None else feed.state, is_stalled
         )
