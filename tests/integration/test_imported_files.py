@@ -42,8 +42,11 @@ def test_changes_after_a_scan_reach_the_table_and_its_index(shared_cluster, comm
     file.write_text(json.dumps({"Items": [item(pk="a", n=1), item(pk="b", n=2)]}, indent=4))
     assert command("import", "dynamodb.moved", file)["imported"] == 2
     changes = [{"Keys": item(pk="a")}, {"Keys": item(pk="c")}, {"Keys": item(pk="b"), "NewImage": item(pk="b", n=3)}]
-    file.write_text("\n".join(json.dumps({"Metadata": {}, **change}) for change in changes))
-    assert command("import", "dynamodb.moved", file)["deleted"] == 2
+    rows = [{"Item": item(pk="a", n=1)}, {"Item": item(pk="b", n=2)}, *[{"Metadata": {}, **one} for one in changes]]
+    file.write_text("\n".join(map(json.dumps, rows)))
+    for target in (["dynamodb.moved", file], ["moved-plain", file, "--key", "pk"]):
+        summary = command("import", *target)
+        assert (summary["deleted"], summary["replaced"]) == (2, 0)
     for options in ({}, {"IndexName": "by-n"}):
         assert client.scan(TableName="moved", **options)["Items"] == [item(pk="b", n=3)]
 

@@ -35,7 +35,7 @@ class Write(NamedTuple):
 
 def write_in(row: dict[str, Any]) -> Write:
     """Unwrap a row that lacks the key at its top level. Raises `CallerError` if an import cannot apply it."""
-    if _is_change(row):
+    if is_change(row):
         return Write(_object_in(row, "NewImage")) if "NewImage" in row else Write(_object_in(row, "Keys"), True)
     action = next(iter(row)) if len(row) == 1 else ""
     if action in BATCH_REQUESTS + TRANSACTION_ACTIONS:
@@ -47,7 +47,7 @@ def write_in(row: dict[str, Any]) -> Write:
     return Write(row["Item"] if isinstance(row.get("Item"), dict) else row)
 
 
-def _is_change(row: dict[str, Any]) -> bool:
+def is_change(row: dict[str, Any]) -> bool:
     # `Metadata` rules out the record of a stream, which can lack `NewImage` without being a delete.
     return {"Metadata", "Keys"} <= row.keys() <= _CHANGE_FIELDS
 
@@ -135,13 +135,17 @@ class PlainRows(LineRows):
             item, deletes = _write_for_bucket(row, self._key_field)
         except (ValueError, RecursionError) as error:
             raise CallerError(f"the row is not a valid DynamoDB item: {error}") from None
-        if self._replaces_bucket and (deletes or _is_change(row)):
+        if self._replaces_bucket and (deletes or is_change(row)):
             raise CallerError("the file has changes, and a load needs all keys. Apply it with `quorate import`")
         names = key_fields(self._key_field, item)
         if deletes and item.keys() != set(names):  # The bucket's key might hold another item.
             raise CallerError(f"a delete needs the table's whole key: --key {','.join(item)}")
         key = key_of(_scalars_of(item, names), self._key_field)
-        return key, [DELETION if deletes else Value(_encode_json(_to_plain_json({"M": item})), JSON_TYPE)]
+        if deletes:
+            return key, [DELETION]
+        # With only a part of the table's key, a change may replace another item.
+        is_own_change = is_change(row) and _object_in(row, "Keys").keys() <= set(names)
+        return key, [Value(_encode_json(_to_plain_json({"M": item})), JSON_TYPE, is_change=is_own_change)]
 
 
 def _scalars_of(item: dict[str, Any], names: Sequence[str]) -> dict[str, str]:

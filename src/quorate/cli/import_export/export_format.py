@@ -54,6 +54,8 @@ class Value(msgspec.Struct, frozen=True, gc=False):
     """True if the expiry comes from the bucket's `ttl`, so that later writes renew it."""
     deletes: bool = False
     """True if the row deletes its key. Only DynamoDB's files have such rows."""
+    is_change: bool = False
+    """True for a row of DynamoDB's incremental export, which is meant to replace an earlier one."""
 
 
 DELETION = Value(b"", "", 0, deletes=True)

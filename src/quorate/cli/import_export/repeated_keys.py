@@ -28,6 +28,11 @@ class Repeats(NamedTuple):
     warning: str = ""
 
 
+def _may_replace_by_mistake(row: Row) -> bool:
+    value = row.values[0]
+    return not (value.members_before or value.deletes or value.is_change)
+
+
 class RepeatedKeys:
     """Collects the keys of rows. If its file cannot be written, the import goes on, and `count` reports that."""
 
@@ -39,8 +44,8 @@ class RepeatedKeys:
         self._error = ""
 
     def add(self, rows: Iterable[Row | Rejected]) -> None:
-        first_parts = (row for row in rows if isinstance(row, Row) and not row.values[0].members_before)
-        self._insert("INSERT INTO keys VALUES (?, ?)", ((row.line, xxh3_128_digest(row.key)) for row in first_parts))
+        counted = (row for row in rows if isinstance(row, Row) and _may_replace_by_mistake(row))
+        self._insert("INSERT INTO keys VALUES (?, ?)", ((row.line, xxh3_128_digest(row.key)) for row in counted))
 
     def leave_out(self, lines: Iterable[int]) -> None:
         self._insert("INSERT OR IGNORE INTO rejected VALUES (?)", zip(lines))

@@ -29,6 +29,7 @@ from quorate.cli.import_export.dynamodb_items import (
     Write,
     begins_with_item,
     checked_attributes,
+    is_change,
     to_attribute_value,
     write_in,
 )
@@ -165,12 +166,13 @@ class _ItemConverter:
 
     def convert_json_row(self, row: dict[str, Any]) -> tuple[bytes, list[Value]]:
         partition_key = self._table.key_schema[0].name
+        replaces = is_change(row)
         row, deletes = Write(row) if _is_key_value(row.get(partition_key)) else write_in(row)
         # In plain JSON, a key is never an object. So a row whose key is an object must be DynamoDB JSON.
         if not isinstance(row.get(partition_key), dict):
             row = {name: self._typed_value(name, one) for name, one in row.items() if self._keeps_attribute(name, one)}
         if not deletes:
-            return self.convert_item(row)
+            return self.convert_item(row, replaces)
         key = checked_attributes(row)
         self._table.check_key(key)
         return self._table.key_of(key)[1], [DELETION]
@@ -182,11 +184,11 @@ class _ItemConverter:
     def _typed_value(self, name: str, value: Any) -> dict[str, Any]:
         return {self.kinds[name]: value} if name in self.kinds and isinstance(value, str) else to_attribute_value(value)
 
-    def convert_item(self, given: dict[str, Any]) -> tuple[bytes, list[Value]]:
+    def convert_item(self, given: dict[str, Any], replaces: bool = False) -> tuple[bytes, list[Value]]:
         item = checked_attributes(given)
         check_size(item)
         self._table.check_item(item)
-        return self._table.key_of(item)[1], [Value(msgspec.json.encode(item), JSON_TYPE, 0)]
+        return self._table.key_of(item)[1], [Value(msgspec.json.encode(item), JSON_TYPE, 0, is_change=replaces)]
 
 
 def _is_key_value(value: Any) -> bool:
