@@ -140,3 +140,37 @@ def test_each_method_of_a_bucket_works_on_each_type_or_is_refused(db, store, whe
         type_now = store(name, f"{key}-deleted", kind)
         call("delete", f"{key}-deleted")
         assert type_now() == b"none"
+
+
+@pytest.mark.parametrize("kind", ["map", "set", "sorted_set", "list"])
+def test_a_collection_that_was_read_is_put_back_only_with_a_content_type(db, store, shared_cluster, kind):
+    bucket, key = db.bucket("types-none"), f"put-back-{kind}"
+    type_now = store("types-none", key, kind)
+    stored_type, (sibling,) = type_now(), bucket.get(key).siblings
+    for put_back in (
+        lambda: bucket.put(key, sibling.value),
+        lambda: bucket.put_many({key: sibling.value}),
+        lambda: db.transaction(lambda tx: tx.bucket("types-none").put(key, sibling.value)),
+    ):
+        with pytest.raises(quorate.WrongType, match="content_type="):
+            put_back()
+    bucket.put(key, sibling.value, content_type=sibling.content_type)
+    assert (type_now(), bucket.get(key).value) == (stored_type, sibling.value)
+    bucket.delete(key)
+    bucket.put(key, sibling.value)
+    assert type_now() == b"string"
+
+
+def test_the_command_line_warns_if_json_replaces_a_collection(store, shared_cluster):
+    store("types-none", "piped", "map")
+    first, second = (shared_cluster.cli("put", "types-none", "piped", '{"m": "1"}') for _ in range(2))
+    assert b"--type application/vnd.quorate.hash+json" in first.stderr and not second.stderr
+
+
+@pytest.mark.parametrize("keep_ttl", [False, True])
+def test_a_transaction_adds_keys_and_updates_a_ttl_as_a_bucket_does(db, keep_ttl):
+    bucket = db.bucket("types-none")
+    outside, inside = bucket.add(1, ttl=1_000), db.transaction(lambda tx: tx.bucket("types-none").add(1, ttl=1_000))
+    bucket.update(outside, lambda old: old + 1, keep_ttl=keep_ttl)
+    db.transaction(lambda tx: tx.bucket("types-none").update(inside, lambda old: old + 1, keep_ttl=keep_ttl))
+    assert [(bucket.get(key).value, bucket.ttl(key) > 0) for key in (outside, inside)] == [(2, keep_ttl)] * 2

@@ -210,6 +210,9 @@ class Bucket(Generic[Written, Read]):
         requires that the key is unchanged since that context. There, `context` acts like `if_context`. If the condition
         is not met, nothing is stored, and `ConditionNotMet` is raised, whose `got` is the key's current content. Other
         buckets refuse conditions with a `CallerError`.
+
+        After this client has read the key as a map, set or other collection, a dictionary or list needs a
+        `content_type`. Otherwise `WrongType` is raised, because the key would become plain JSON.
         """
         codec = codec or self._codec
         writer = None if codec is None else await codec_for_write(self._calls, self._name, codec, timeout_ms)
@@ -226,6 +229,8 @@ class Bucket(Generic[Written, Read]):
             strict,
             commands.condition_of(context, if_absent, if_present, if_context),
         )
+        if content_type is None and self._calls.read_collections.may_be_flattened(self._name, key, value, writer):
+            self._calls.read_collections.refuse_flattening(self._name, key, await self.get(key, timeout_ms=timeout_ms))
         return await self._write(command, key, codec, timeout_ms)
 
     async def add(
@@ -272,7 +277,9 @@ class Bucket(Generic[Written, Read]):
         value may be old. `get_many`, `keys`, `range` and index queries take `local` too.
         """
         command = commands.get_command(self._name, key, r, local)
-        return got_of_reply(await self._calls.execute(command, self._name, timeout_ms), codec or self._codec, key)
+        got = got_of_reply(await self._calls.execute(command, self._name, timeout_ms), codec or self._codec, key)
+        self._calls.read_collections.note(self._name, key, got)
+        return got
 
     async def get_many(
         self,
@@ -290,7 +297,9 @@ class Bucket(Generic[Written, Read]):
         """
         reads = {key: commands.get_command(self._name, key, r, local) for key in _check_key_list(keys, "get")}
         replies = await read_all(self._calls, list(reads.values()), self._name, timeout_ms)
-        return {key: got_of_reply(reply, codec or self._codec, key) for key, reply in zip(reads, replies, strict=True)}
+        found = {key: got_of_reply(reply, codec or self._codec, key) for key, reply in zip(reads, replies, strict=True)}
+        self._calls.read_collections.note_all(self._name, found.items())
+        return found
 
     async def put_many(
         self,
@@ -318,6 +327,10 @@ class Bucket(Generic[Written, Read]):
                 )
             except CallerError as error:
                 raise CallerError(f"nothing was written, because of key {key!r:.100}: {error}") from None
+        known = self._calls.read_collections
+        if suspects := [key for key, value in values.items() if known.may_be_flattened(self._name, key, value, writer)]:
+            for key, got in (await self.get_many(suspects, timeout_ms=timeout_ms)).items():
+                known.refuse_flattening(self._name, key, got)
         return await self._write_many(writes, timeout_ms)
 
     async def delete_many(
@@ -401,7 +414,8 @@ class Bucket(Generic[Written, Read]):
         bucket's, and raise `SiblingsError` if there is none. After `OutcomeUnknown`, call its `retry()`, because
         another `update` might apply the change twice.
 
-        `ttl` works as in `put`. With `keep_ttl`, an existing key keeps its expiry, and `ttl` applies only to a new key.
+        As in `put`, the key gets `ttl` or the bucket's, in place of its own. With `keep_ttl`, an existing key keeps its
+        expiry, and `ttl` applies only to a new key.
 
         Stored fields that the bucket's type lacks are kept. `WrongType` is raised if siblings differ in such a field,
         or if `change` alters an item of a list that has one. It is also raised for a map, set or other collection.
@@ -604,7 +618,9 @@ class Bucket(Generic[Written, Read]):
         command = commands.range_command(
             self._name, prefix, start, stop, commands.page_size(limit), reverse, cursor, local
         )
-        return commands.range_of_reply(await execute_cluster_wide(self._calls, command, self._name), self._codec)
+        page = commands.range_of_reply(await execute_cluster_wide(self._calls, command, self._name), self._codec)
+        self._calls.read_collections.note_all(self._name, page[0])
+        return page
 
     def index(self, name: str) -> Index:
         """Return the secondary index `name`. Call its `create` once, and then `query` it."""

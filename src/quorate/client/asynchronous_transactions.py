@@ -6,6 +6,7 @@ from collections.abc import Callable, Coroutine
 from time import monotonic
 from types import UnionType
 from typing import Any, Generic, TypeVar, overload
+from uuid import uuid4
 
 from quorate.base.errors import CallerError, PeerError, Unavailable
 from quorate.base.keyspace import slot_of_name, split_name
@@ -118,6 +119,11 @@ class TransactionBucket(Generic[Written, Read]):
 
     async def get(self, key: Key, codec: Codec | None = None) -> Got[Read]:
         """What the key holds, including this transaction's own writes. Those have no context and no times yet."""
+        got = await self._read(key, codec)
+        self._transaction._calls.read_collections.note(self._name, key, got)
+        return got
+
+    async def _read(self, key: Key, codec: Codec | None) -> Got[Read]:
         transaction, name, codec = self._transaction, commands.name_of(self._name, key), codec or self._codec
         transaction._check_open()
         if write := transaction._clauses_by_key.get(name):
@@ -140,16 +146,25 @@ class TransactionBucket(Generic[Written, Read]):
         """Replace what the key holds. The arguments are those of `Bucket.put`."""
         name = commands.name_of(self._name, key)
         writer = await self._transaction._codec_for_write(self._name, codec or self._codec)
+        known = self._transaction._calls.read_collections
+        if content_type is None and known.may_be_flattened(self._name, key, value, writer):
+            known.refuse_flattening(self._name, key, await self.get(key))
         self._transaction._check_open()
         data, content_type = encode_value(value, content_type, writer)
         self._transaction._clauses_by_key[name] = (b"PUT", name, data, content_type.encode(), _encode_ttl(ttl))
+
+    async def add(self, value: Written, *, ttl: Seconds | None = None, content_type: str | None = None) -> str:
+        """Store `value` under a new, random key, and return that key. Each run of the transaction chooses another."""
+        key = uuid4().hex
+        await self.put(key, value, ttl, content_type)
+        return key
 
     async def update(
         self, key: Key, change: Callable[[Read], Written], ttl: Seconds | None = None, *, keep_ttl: bool = False
     ) -> Written:
         """Apply `change` to the key's value, and write and return the result, as `Bucket.update` does.
 
-        Unlike `put`, this keeps the stored fields that the bucket's type lacks.
+        Unlike `put`, this keeps the stored fields that the bucket's type lacks. It keeps the TTL only with `keep_ttl`.
         """
         name = commands.name_of(self._name, key)
         writer = await self._transaction._codec_for_write(self._name, self._codec)

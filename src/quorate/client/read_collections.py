@@ -5,7 +5,12 @@ A map is read as a plain `dict`, from which a program may build another, so the 
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Iterable
+from typing import Any, Final
+
+from quorate.base.errors import WrongType
+from quorate.client.values import JSON_TYPE, Codec, Got, collection_type_of, encode_value
+from quorate.client.wire.commands import Key, name_of
 
 _GENERATION_KEYS_MAX: Final = 10_000
 
@@ -28,6 +33,34 @@ class ReadCollections:
             self._older, self._newer = self._newer, set()
         self._newer.add(hash(name))
 
-    def discard(self, name: bytes) -> None:
+    def note(self, bucket: bytes, key: Key, got: Got) -> None:
+        """Remember `key` if `got` is a collection."""
+        if collection_type_of(got):
+            self.add(name_of(bucket, key))
+
+    def note_all(self, bucket: bytes, entries: Iterable[tuple[Key, Got]]) -> None:
+        for key, got in entries:
+            self.note(bucket, key, got)
+
+    def may_be_flattened(self, bucket: bytes, key: Key, value: Any, codec: Codec | None) -> bool:
+        """True if a put without a content type may write back what was read from a collection."""
+        return bool(self) and name_of(bucket, key) in self and _is_json_container(value, codec)
+
+    def refuse_flattening(self, bucket: bytes, key: Key, now: Got) -> None:
+        """Raise `WrongType` if the key is `now` still a collection."""
+        if not (content_type := collection_type_of(now)):
+            self._discard(name_of(bucket, key))
+            return
+        raise WrongType(
+            f"the key {key!r} holds a collection, which put would turn into plain JSON. To keep its type, pass "
+            f"content_type={content_type!r}. To replace it with JSON, pass content_type={JSON_TYPE!r}"
+        )
+
+    def _discard(self, name: bytes) -> None:
         self._newer.discard(hash(name))
         self._older.discard(hash(name))
+
+
+def _is_json_container(value: Any, codec: Codec | None) -> bool:
+    data, content_type = encode_value(value, None, codec)
+    return content_type == JSON_TYPE and data[:1] in (b"{", b"[")

@@ -71,6 +71,7 @@ class Changes(Blocking[indexes.Changes]):
 class TransactionBucket(Blocking[transactions.TransactionBucket], Generic[Written, Read]):
     get = blocking(transactions.TransactionBucket[Written, Read].get)
     put = blocking(transactions.TransactionBucket[Written, Read].put)
+    add = blocking(transactions.TransactionBucket[Written, Read].add)
     update = blocking(transactions.TransactionBucket[Written, Read].update)
     delete = blocking(transactions.TransactionBucket.delete)
 

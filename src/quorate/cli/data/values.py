@@ -30,6 +30,13 @@ from quorate.dynamo.ring.buckets import TTL_S_MAX
 
 JSON_TYPE = "application/json"
 TEXT_TYPE = "text/plain; charset=utf-8"
+_COLLECTION_BY_REDIS_TYPE = {
+    b"hash": "hash",
+    b"list": "list",
+    b"set": "set",
+    b"zset": "sorted-set",
+    b"stream": "stream",
+}
 
 w_option = click.option(
     "--w", type=click.IntRange(min=1), help="Replicas that must acknowledge.  [default: the bucket's w]"
@@ -100,13 +107,27 @@ def put_command(
         raise click.UsageError("give either a VALUE or --file")
     body = _read_value(source) if source is not None else (value or "").encode("utf-8", "surrogateescape")
     name, condition = _canonical_key_name(bucket, key), "ABSENT" if if_absent else if_context
+    may_be_collection = content_type is None and body.lstrip()[:1] in (b"{", b"[")
     content_type = JSON_TYPE if content_type == "json" else content_type or _guess_content_type(body, source)
     if content_type == JSON_TYPE:
         _warn_if_invalid_json(body)
     options = _option_arguments(CTX=context, IF=condition, W=w, TTL=ttl, TYPE=content_type, TIMEOUT=timeout_ms)
     with cluster.link(patience_ms=timeout_ms) as link:
+        replaced = _collection_type_of(link, name) if may_be_collection else None
         reply = link.command("KV.PUT", name, body, *options, *["STRICT"] * strict, write=True)
     _print_context(reply, bucket, key, as_json)
+    if replaced:
+        show_message(
+            f"warning: the key was a {replaced}, and is now a plain value. To keep its type, repeat the command with "
+            f"--type application/vnd.quorate.{replaced}+json",
+            err=True,
+        )
+
+
+def _collection_type_of(link: Link, name: bytes) -> str | None:
+    with contextlib.suppress(QuorateError):  # A put can succeed where a read fails.
+        return _COLLECTION_BY_REDIS_TYPE.get(link.command("TYPE", name))
+    return None
 
 
 @click.command(

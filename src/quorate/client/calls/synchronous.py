@@ -34,6 +34,7 @@ from quorate.client.policy.housekeeping import HousekeepingSchedule, learn_ring
 from quorate.client.policy.pauses import Pauses
 from quorate.client.policy.retries import Operation, RetryBudget
 from quorate.client.policy.routing import Router
+from quorate.client.read_collections import ReadCollections
 from quorate.client.wire import commands
 from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply
 
@@ -210,6 +211,7 @@ class SyncCalls:
     ) -> None:
         self.timeout_ms = timeout_ms
         self.indexed_fields: dict[bytes, tuple[float, list[str]]] = {}
+        self.read_collections = ReadCollections()
         self._seeds = seeds
         self._password = password
         self._tls = tls
