@@ -1,9 +1,12 @@
 """Each method of the Python client does what it says on each stored type, or raises `WrongType` and changes nothing."""
 
+import asyncio
+
 import pytest
 import redis
 
 import quorate
+import quorate.aio
 from tests.support.processes.patience import PATIENT_TIMEOUT_MS
 
 pytestmark = [pytest.mark.integration, pytest.mark.extended]
@@ -159,6 +162,18 @@ def test_a_collection_that_was_read_is_put_back_only_with_a_content_type(db, sto
     bucket.delete(key)
     bucket.put(key, sibling.value)
     assert type_now() == b"string"
+
+
+def test_an_asyncio_client_refuses_to_put_back_a_changed_map(db, shared_cluster):
+    async def change():
+        async with quorate.aio.connect(shared_cluster.addresses, timeout_ms=PATIENT_TIMEOUT_MS) as client:
+            bucket = client.bucket("types-siblings")
+            await bucket.map("cart").put("milk", 1)
+            await bucket.put("cart", await bucket.map("cart").all() | {"tea": 2})
+
+    with pytest.raises(quorate.WrongType):
+        asyncio.run(change())
+    assert db.bucket("types-siblings").map("cart").all() == {"milk": 1}
 
 
 def test_the_command_line_warns_if_json_replaces_a_collection(store, shared_cluster):

@@ -209,7 +209,9 @@ class Bucket(Blocking[aio.Bucket], Generic[Written, Read]):
         With `local`, a `conflicts=none` key is read from a copy in the client's region, which may be old.
         """
         command = commands.get_command(self._name, key, r, local)
-        return got_of_reply(self._calls.run(command, self._name, timeout_ms), codec or self._codec, key)
+        got = got_of_reply(self._calls.run(command, self._name, timeout_ms), codec or self._codec, key)
+        self._calls.read_collections.note(self._name, key, got)
+        return got
 
     def put(
         self,
@@ -243,6 +245,8 @@ class Bucket(Blocking[aio.Bucket], Generic[Written, Read]):
             strict,
             commands.condition_of(context, if_absent, if_present, if_context),
         )
+        if content_type is None and self._calls.read_collections.may_be_flattened(self._name, key, value, writer):
+            self._calls.read_collections.refuse_flattening(self._name, key, self.get(key, timeout_ms=timeout_ms))
         return self._write(command, key, codec, timeout_ms)
 
     def _write(self, command: Command, key: Key, codec: Codec | None, timeout_ms: float | None) -> str:
