@@ -99,6 +99,8 @@ class RequestStatistics:
 
     def __init__(self, now_ms: float) -> None:
         self.gets = dict.fromkeys(GET_RESULTS, 0)
+        self.internal_gets = dict.fromkeys(GET_RESULTS, 0)
+        """Those of the `gets` that were no client's reads (`GetRequest.is_internal`)."""
         self.puts = dict.fromkeys(PUT_RESULTS, 0)
         self.get_latency = LatencyHistogram()
         self.put_latency = LatencyHistogram()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
@@ -60,6 +61,8 @@ class Database:
         """The transactions that are waiting for locks, grouped by their list of keys. Each group runs as one batch."""
         self.batch_waiting_for_key: dict[Key, Any] = {}
         """Maps each key of a waiting transaction to the latest small batch that uses the key."""
+        self.transaction_reads: Counter[bool] = Counter()
+        """How many keys the read commands of transactions have found (True), and have not found (False)."""
         self.workspaces = 0
         """The number of workspaces created so far, which gives each a unique id."""
 

@@ -57,7 +57,7 @@ async def get_each(session: Session, keys: Sequence[Key], take: Callable[[Key, G
         some = keys[begin : begin + BULK_READ_KEYS_MAX]
         for bucket in dict(some):
             require(session.account, Need.READ, bucket)
-        decided = await session.store.transactions().read_decided(some)
+        decided = await session.store.transactions().read_decided(some, session.reads_internally)
         for key, found in decided.items():
             take(key, found)
         await for_each(session, [key for key in some if key not in decided], get)

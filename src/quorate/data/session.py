@@ -175,6 +175,8 @@ class Session:
         """In a step of a transaction, `is_write_abandoned` of the session that began the transaction."""
         self.may_use_lease = True
         """False if gets decide a transaction's outcome, and so must not rely on a leader's read lease."""
+        self.reads_internally = False
+        """True if its gets serve a transaction, which may repeat them. Its commands count their hits themselves."""
         self.has_written = False
         self.progress = ""
         """Describes the part of the command that is done, for the error message if the rest fails."""
@@ -289,6 +291,7 @@ class Session:
         session.patience.copy_from(self.patience)
         session.move = self.move
         session.may_use_lease = self.may_use_lease
+        session.reads_internally = self.reads_internally
         session.read_before_write = self.read_before_write
         session.pushed = self.pushed
         session.announces = self.announces
@@ -341,7 +344,7 @@ class Session:
         avoids_lease = not (r or self.may_use_lease)
         if avoids_lease:
             r = r_without_lease(self.store.bucket_properties(key[0]))
-        request = GetRequest(*key, r, self.left_ms())
+        request = GetRequest(*key, r, self.left_ms(), self.reads_internally)
         answer: GetResult | Failure
         # Call the workspace directly. It answers immediately, and a needless `await` is slow in deeply nested
         # coroutines.

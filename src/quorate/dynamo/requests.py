@@ -32,6 +32,8 @@ class GetRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The number of replicas that must answer. 0 selects the bucket's `r`."""
     timeout_ms: WaitMs = 0
     """The time limit of the get. 0 selects the node's default."""
+    is_internal: bool = False
+    """True if the get prepares or validates a transaction. It then counts as neither a hit nor a miss."""
 
 
 class PlainPutRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):

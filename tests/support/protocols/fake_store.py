@@ -305,7 +305,7 @@ class FakeTransactions:
     def serve_programs(self, run: Any, publisher: Any) -> None:
         """Do nothing, because the fake store never sends a transaction to a leader."""
 
-    async def read_decided(self, names: Any) -> dict[Any, Any]:
+    async def read_decided(self, names: Any, is_internal: bool = False) -> dict[Any, Any]:
         return {}
 
     def read_speculatively(self, key: Any) -> None:

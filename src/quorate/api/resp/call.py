@@ -303,7 +303,12 @@ async def execute(call: Call, command: Command, arguments: list[bytes]) -> bytes
     assert command.run is not None
     call.command = arguments
     started_ms = call.database.clock.monotonic_ms()
-    return _counted_reply(call, command, await call.outcome(started(command.run, call, arguments)), started_ms)
+    result = await call.outcome(started(command.run, call, arguments))
+    workspace = call.workspace
+    if command.reads_keys and workspace is not None and not workspace.at_leader and isinstance(result, bytes):
+        reads = [workspace.reads.get(call.key(name)) for name in command.keys(arguments)]
+        workspace.lookups += [found is not None and found.found for found in reads]
+    return _counted_reply(call, command, result, started_ms)
 
 
 def execute_at_leader(call: Call, command: Command, arguments: list[bytes]) -> bytes:

@@ -53,6 +53,7 @@ class Attempts:
     def __init__(self, session: Session, began_ms: float, speculates: bool = False, reserves: bool = True) -> None:
         self._session, session.announces = session, False
         session.may_use_lease = False
+        session.reads_internally = True
         self._database = session.database
         self._began_ms = began_ms
         self._queued_ms = 0
@@ -219,6 +220,9 @@ class Attempts:
                 raise Failed(BECAME_ALWAYS_WRITABLE) from failed
             raise
         if result.done:
+            if self._session.only_reads and not workspace.lookups:  # A lone command, such as SINTER.
+                workspace.lookups = [found.found for found in workspace.reads.values()]
+            self._database.transaction_reads.update(workspace.lookups)
             for author, what in workspace.after_commit:
                 author.on_committed(what)
         return result

@@ -67,10 +67,21 @@ async def read_all(session: Session, keys: Sequence[Key], take: OnKeyRead) -> No
             take(key, found)
     elif not _needs_transaction(session, keys) or len(keys) > limits.ISOLATED_KEYS_MAX:
         await get_each(session, keys, take)
-    elif _is_large(keys):
-        await _read_many_keys(session, keys, take)
     else:
-        await _read_in_transaction(session, keys, take)
+        await _read_at_one_moment(session, keys, take)
+
+
+async def _read_at_one_moment(session: Session, keys: Sequence[Key], take: OnKeyRead) -> None:
+    exists: dict[Key, bool] = {}
+
+    def note(key: Key, found: GetResult) -> None:
+        exists[key] = found.found
+        take(key, found)
+
+    session.reads_internally = True
+    await (_read_many_keys if _is_large(keys) else _read_in_transaction)(session, keys, note)
+    session.reads_internally = False
+    session.database.transaction_reads.update(exists.values())
 
 
 async def _read_in_transaction(session: Session, keys: Sequence[Key], take: OnKeyRead) -> None:

@@ -56,6 +56,7 @@ class WatchedKeyChanged(Exception):
 async def watch(session: Session, keys: Sequence[Key]) -> dict[Key, Context]:
     """Read the current versions of these keys, to pass to `atomically` as `watched`."""
     require_no_conflicts(session.store, keys, "WATCH needs")
+    session.reads_internally = True
     return {key: found.context for key, found in zip(keys, await for_each(session, keys, session.get), strict=True)}
 
 

@@ -332,7 +332,7 @@ class Transactions(Protocol):
     def read_speculatively(self, key: KeyName) -> GetResult | None:
         """Read this node's own copy, which may be outdated or undecided. If it returns None, use a get."""
 
-    async def read_decided(self, names: Sequence[KeyName]) -> dict[KeyName, GetResult]:
+    async def read_decided(self, names: Sequence[KeyName], is_internal: bool = False) -> dict[KeyName, GetResult]:
         """Read up to `BULK_READ_KEYS_MAX` distinct keys as gets would, with one message to each node. The caller must
         get the keys that the result lacks, such as those being written."""
 

@@ -10,6 +10,7 @@ from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.get_tally import DONE
 from quorate.dynamo.quorum.jobs import Get
 from quorate.dynamo.quorum.messages import ReadReply
+from quorate.dynamo.quorum.request_outcomes import outcome_of
 from quorate.dynamo.requests import GetRequest
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Record
@@ -35,6 +36,7 @@ class RegisterGet(GetOperation):
     ) -> None:
         super().__init__(node.parts, node.coordinator.restart_get, bucket, placement, key, r, timeout_ms)
         self.node = node
+        self.is_internal = False
         self._read_at_leader = read_at_leader
 
     def _is_usable(self, member: int, message: ReadReply) -> bool:
@@ -84,7 +86,10 @@ class RegisterGet(GetOperation):
         result = got(record, key_hash(self.key), self.node.ports.clock.wall_ms(), False)
         if not result.siblings and result.collection is None and record is not None and holds_values(record):
             return self._ask_leader()  # Removing an expired value is a write, so the leader must do it.
-        return self._answer(result)
+        step = self._answer(result)
+        if self.is_internal and self.answered:
+            self.node.load.measures.internal_gets[outcome_of(result)] += 1
+        return step
 
     def _ask_leader(self) -> int:
         left_ms = max(1, int(self._remaining_ms()))
@@ -92,7 +97,8 @@ class RegisterGet(GetOperation):
         self._abandon()
         _, name, own_key = split_storage_key(self.key)
         bucket = self.node.view.bucket(name)
-        get = Get(bucket, GetRequest(name, own_key, r_without_lease(bucket.properties)), self.reply, limit)
+        request = GetRequest(name, own_key, r_without_lease(bucket.properties), is_internal=self.is_internal)
+        get = Get(bucket, request, self.reply, limit)
         get.timeout_ms = left_ms
         self._read_at_leader(get)
         return DONE

@@ -49,6 +49,8 @@ class LeasedGets:
         group.read_ms = began_ms
         node.ports.count("leased_reads")
         node.load.measures.gets[outcome_of(result)] += 1
+        if get.request.is_internal:
+            node.load.measures.internal_gets[outcome_of(result)] += 1
         node.load.measures.get_latency.record(clock.monotonic_ms() - began_ms)
         get.reply(result)
         return True

@@ -21,7 +21,6 @@ from typing import Final, Protocol
 from quorate.base.admission.limit import Limit
 from quorate.base.failure import NOW_CONFLICTS_NONE_ERROR, Failure
 from quorate.dynamo.quorum.forward import ForwardOperation
-from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.jobs import Get, Put
 from quorate.dynamo.quorum.jobs import Job as Request
 from quorate.dynamo.quorum.operations import Operations
@@ -105,7 +104,7 @@ class GroupPath(Path):
         get.r = max(get.r, get.bucket.r)  # Always ask a majority: fewer replicas could miss the last write.
         super().get(get)
 
-    def new_get(self, bucket: BucketView, placement: Placement, key: bytes, r: int, timeout_ms: int) -> GetOperation:
+    def new_get(self, bucket: BucketView, placement: Placement, key: bytes, r: int, timeout_ms: int) -> RegisterGet:
         return RegisterGet(self.node, self._ask_leader, bucket, placement, key, r, timeout_ms)
 
     def _coordinate_get(self, get: Get) -> None:
@@ -123,7 +122,9 @@ class GroupPath(Path):
         ):
             self._read_at_leader(get)
         else:
-            self.new_get(get.bucket, get.placement, get.key, get.r, get.timeout_ms).start(get.reply)
+            operation = self.new_get(get.bucket, get.placement, get.key, get.r, get.timeout_ms)
+            operation.is_internal = get.request.is_internal
+            operation.start(get.reply)
 
     def _forward_get(self, get: Get) -> None:
         targets, may_lead = self._targets(get)

@@ -39,7 +39,7 @@ class BulkReads:
         self._node = node
         serve_questions(node.peers, BulkRead, self._answer)
 
-    async def read(self, names: Sequence[KeyName]) -> dict[KeyName, GetResult]:
+    async def read(self, names: Sequence[KeyName], is_internal: bool = False) -> dict[KeyName, GetResult]:
         """See `values.transactions.protocol.Transactions.read_decided`."""
         node = self._node
         view = node.view
@@ -63,6 +63,7 @@ class BulkReads:
         found = {name: result for name, key in keys.items() if (result := self._result(key, copies[key])) is not None}
         for result in found.values():
             node.load.measures.gets[outcome_of(result)] += 1
+            node.load.measures.internal_gets[outcome_of(result)] += is_internal
         return found
 
     def _key_and_majority(self, name: KeyName, rotation: int) -> tuple[bytes, list[int]]:

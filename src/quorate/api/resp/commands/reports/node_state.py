@@ -62,8 +62,10 @@ def _read_counters(server: RespListener) -> Numbers:
     for name, usage in server.command_log.usages.items():
         counts |= {f"{field} {name}": getattr(usage, field) for field in ("calls", "total_ms", "rejected", "failed")}
     if server.process.measures is not None:
-        gets = server.process.measures.gets
-        counts |= {"hits": gets["ok"] + gets["siblings"], "misses": gets["not_found"]}
+        measures, in_transactions = server.process.measures, server.database.transaction_reads
+        gets = {outcome: count - measures.internal_gets[outcome] for outcome, count in measures.gets.items()}
+        counts["hits"] = gets["ok"] + gets["siblings"] + in_transactions[True]
+        counts["misses"] = gets["not_found"] + in_transactions[False]
     return counts
 
 
