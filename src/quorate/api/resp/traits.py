@@ -45,6 +45,10 @@ class Pops(Enum):
 class Traits(TypedDict, total=False):
     """The optional keyword arguments of a declaration."""
 
+    example: str
+    """Valid arguments, with `$` before each key, such as "$h f 2". A command that writes keys needs one. Tests compare
+    its keys with the declared ones, and run it on those of `tests/support/protocols/command_examples.py`."""
+
     # Keys.
     find_keys: Callable[[list[bytes]], list[bytes]]
     """Extracts the keys if they have no fixed positions, as in XREAD."""

@@ -10,7 +10,7 @@ from quorate.api.resp.commands import ALL_COMMANDS
 from quorate.values.requests import ForwardPut
 from quorate.values.step_types import RunBatch
 from tests.support.clusters.transaction_cluster import TransactionCluster, bypass_leaders
-from tests.support.protocols.command_examples import ONE_PUT, PROGRAMS, SET_UP, library
+from tests.support.protocols.command_examples import EXAMPLES, ONE_PUT, PROGRAMS, SET_UP, library
 
 
 @pytest.fixture(scope="module")
@@ -35,6 +35,13 @@ def puts_sent(client, *commands):
     assert "ReplyError" not in repr(client.pipeline(*commands))
     assert cluster.counter("transactions_declined") == declined, commands
     return [message.request for _, _, message in cluster.sent if isinstance(message, ForwardPut)]
+
+
+def test_each_declaration_finds_the_keys_of_its_example():
+    for name, example in EXAMPLES.items():
+        words = example.encode().split()
+        found = ALL_COMMANDS[name.encode()].keys([name.encode(), *words])
+        assert found == [word for word in words if word.startswith(b"$")], name
 
 
 def test_every_write_command_has_an_example():

@@ -51,15 +51,6 @@ OPERATOR_COMMANDS = {
     ("KV.UNDO", "carts"),
 }
 """Commands that an application user may not run."""
-WELL_FORMED_ARGUMENTS = {
-    "xread": "STREAMS {} 0",
-    "xreadgroup": "GROUP g c STREAMS {} >",
-    "xgroup": "CREATE {} g 0",
-    "xinfo": "STREAM {}",
-    "memory": "USAGE {}",
-    "object": "ENCODING {}",
-}
-"""The arguments of commands whose key follows a keyword."""
 
 
 def session_of(name: str = "shop") -> Session:
@@ -76,8 +67,9 @@ def key_commands(bucket: str) -> list[tuple[str, ...]]:
     found = []
     for entry in dict.fromkeys(ALL_COMMANDS.values()):
         key = f"{bucket}:key"
-        if entry.name in WELL_FORMED_ARGUMENTS:
-            found.append((entry.name, *WELL_FORMED_ARGUMENTS[entry.name].format(key).split()))
+        example = entry.traits.get("example", "").split()
+        if sum(word[0] == "$" for word in example) == 1 and example[0][0] != "$" and not entry.count_at:
+            found.append((entry.name, *[key if word[0] == "$" else word for word in example]))  # After a keyword.
         elif entry.count_at:
             destination = ["carts:ok"] * (entry.count_at - 1)
             found.append((entry.name, *destination, "2", "carts:ok", key))

@@ -141,6 +141,7 @@ COMMANDS = [
         consensus=BITS_ERROR_PREFIX,
         events=writes("$", b"setbit"),
         grows=True,
+        example="$s 1 0",
     ),
     on_key("bitcount", bitcount, 2, USUAL_ARGUMENTS_MAX, "How many bits are set", READ, _GROUP),
     on_key("bitpos", bitpos, 3, USUAL_ARGUMENTS_MAX, "The first bit that is set, or clear", READ, _GROUP),
@@ -156,6 +157,7 @@ COMMANDS = [
         sources=slice(1, None),
         consensus=if_in_place(BITS_ERROR_PREFIX),
         grows=True,
+        example="NOT $to $s",
     ),
     on_key(
         "bitfield",
@@ -168,6 +170,7 @@ COMMANDS = [
         consensus=only_if(_changes_bits, BITS_ERROR_PREFIX),
         writes_if=_changes_bits,
         events=writes("$", b"setbit"),
+        example="$s SET u8 0 1",
     ),
     on_key("bitfield_ro", bitfield, 2, USUAL_ARGUMENTS_MAX, "Read integers in a value", READ, _GROUP),
 ]

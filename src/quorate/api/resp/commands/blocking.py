@@ -169,6 +169,7 @@ COMMANDS = [
         1,
         pops=Pops.REQUEUED,
         events=pops_from_named_end(1),
+        example="1 $l LEFT",
     ),
     _multi_pop_command("blmpop", LIST, "LMPOP, and wait for an element if there is none", "list"),
     _multi_pop_command("bzmpop", SORTED_SET, "ZMPOP, and wait for a member if there is none", "sorted-set"),

@@ -143,6 +143,7 @@ COMMANDS = [
         events=writes("g", b"expire"),
         is_one_put=True,
         joins_batches=True,
+        example="$s 9",
     ),
     on_key(
         "pexpire",
@@ -156,6 +157,7 @@ COMMANDS = [
         consensus=_IF_CONDITIONAL,
         is_one_put=True,
         joins_batches=True,
+        example="$s 9",
     ),
     on_key(
         "expireat",
@@ -168,6 +170,7 @@ COMMANDS = [
         consensus=_IF_CONDITIONAL,
         is_one_put=True,
         joins_batches=True,
+        example="$s 1",
     ),
     on_key(
         "pexpireat",
@@ -180,6 +183,7 @@ COMMANDS = [
         consensus=_IF_CONDITIONAL,
         is_one_put=True,
         joins_batches=True,
+        example="$s 1",
     ),
     on_key(
         "persist",
@@ -192,6 +196,7 @@ COMMANDS = [
         events=writes("g", b"persist"),
         is_one_put=True,
         joins_batches=True,
+        example="$s",
     ),
     on_key(
         "getex",
@@ -203,5 +208,6 @@ COMMANDS = [
         "string",
         writes_if=lambda arguments: len(arguments) > 2,
         is_one_put=True,
+        example="$s EX 9",
     ),
 ]

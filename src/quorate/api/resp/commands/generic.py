@@ -157,6 +157,7 @@ _SORT: Final = with_optional_target(
     find_patterns=_patterns_of_sort,
     consensus=for_target(LISTS_ERROR_PREFIX),
     events=stores("l", b"sortstore"),
+    example="$l STORE $to",
 )
 _SORT_RO: Final = on_key(
     "sort_ro", sort, 2, USUAL_ARGUMENTS_MAX, "SORT without STORE", READ, _GROUP, find_patterns=_patterns_of_sort
@@ -174,12 +175,23 @@ _COPY: Final = on_keys(
     sources=slice(0, 1),
     events=writes("g", b"copy_to"),
     grows=True,
+    example="$l $to",
 )
 
 
 COMMANDS = [
-    on_keys("exists", exists, 2, BULK_ARGUMENTS_MAX, "How many of these keys exist", READ, _GROUP, is_short=True),
-    on_keys("touch", exists, 2, BULK_ARGUMENTS_MAX, "How many of these keys exist", READ, _GROUP),
+    on_keys(
+        "exists",
+        exists,
+        2,
+        BULK_ARGUMENTS_MAX,
+        "How many of these keys exist",
+        READ,
+        _GROUP,
+        is_short=True,
+        example="$s $n",
+    ),
+    on_keys("touch", exists, 2, BULK_ARGUMENTS_MAX, "How many of these keys exist", READ, _GROUP, example="$s $n"),
     on_key("type", type_, 2, 2, "The type of a value", READ, _GROUP, is_short=True),
     on_keys(
         "del",
@@ -192,8 +204,20 @@ COMMANDS = [
         is_short=True,
         events=writes("g", b"del"),
         is_one_put=True,
+        example="$s",
     ),
-    on_keys("unlink", del_, 2, BULK_ARGUMENTS_MAX, "Delete keys", WRITE, _GROUP, is_short=True, is_one_put=True),
+    on_keys(
+        "unlink",
+        del_,
+        2,
+        BULK_ARGUMENTS_MAX,
+        "Delete keys",
+        WRITE,
+        _GROUP,
+        is_short=True,
+        is_one_put=True,
+        example="$s",
+    ),
     _COPY,
     _SORT,
     _SORT_RO,
@@ -211,8 +235,20 @@ COMMANDS = [
         grows=True,
         is_one_put=True,
     ),
-    on_keys("object", object_, 2, USUAL_ARGUMENTS_MAX, "The encoding or idle time of a key", READ, _GROUP, (2, 2, 1)),
-    on_keys("rename", rename, 3, 3, "Give a value another key", WRITE, _GROUP, (1, 2, 1), events=RENAMES),
+    on_keys(
+        "object",
+        object_,
+        2,
+        USUAL_ARGUMENTS_MAX,
+        "The encoding or idle time of a key",
+        READ,
+        _GROUP,
+        (2, 2, 1),
+        example="ENCODING $s",
+    ),
+    on_keys(
+        "rename", rename, 3, 3, "Give a value another key", WRITE, _GROUP, (1, 2, 1), events=RENAMES, example="$h $to"
+    ),
     on_keys(
         "renamenx",
         renamenx,
@@ -224,5 +260,6 @@ COMMANDS = [
         (1, 2, 1),
         consensus=for_target(CONDITIONS_NEED),
         events=RENAMES,
+        example="$h $to",
     ),
 ]

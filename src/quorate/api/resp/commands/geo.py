@@ -154,7 +154,7 @@ async def geosearchstore(call: Call, arguments: list[bytes]) -> bytes:
     return await _run_search(call, arguments[0], arguments[2], options, arguments[1])
 
 
-def _georadius_command(name: str, center: bytes, may_store: bool) -> Command:
+def _georadius_command(name: str, center: bytes, may_store: bool, example: str = "") -> Command:
     """Define a variant of GEORADIUS, which is GEOSEARCH with the centre and radius as positional arguments. `center` is
     the equivalent GEOSEARCH option: FROMLONLAT or FROMMEMBER."""
     start = 4 + _GEOSEARCH_OPTIONS[center]
@@ -180,6 +180,7 @@ def _georadius_command(name: str, center: bytes, may_store: bool) -> Command:
         lambda arguments: parse(arguments)[1],
         consensus=if_in_place(IN_PLACE_ERROR_PREFIX),
         events=stores("z", b"georadiusstore"),
+        example=example,
     )
 
 
@@ -194,6 +195,7 @@ COMMANDS = [
         _GROUP,
         grows=True,
         is_one_put=True,
+        example="$geo 2 2 n",
     ),
     on_key("geopos", geopos, 2, USUAL_ARGUMENTS_MAX, "The positions of members", READ, _GROUP),
     on_key("geohash", geohash, 2, USUAL_ARGUMENTS_MAX, "The geohashes of members", READ, _GROUP),
@@ -212,9 +214,10 @@ COMMANDS = [
         consensus=if_in_place(IN_PLACE_ERROR_PREFIX),
         events=stores("z", b"geosearchstore"),
         grows=True,
+        example="$to $geo FROMMEMBER m BYRADIUS 1 km",
     ),
-    _georadius_command("georadius", b"FROMLONLAT", may_store=True),
+    _georadius_command("georadius", b"FROMLONLAT", may_store=True, example="$geo 1 1 1 km STORE $to"),
     _georadius_command("georadius_ro", b"FROMLONLAT", may_store=False),
-    _georadius_command("georadiusbymember", b"FROMMEMBER", may_store=True),
+    _georadius_command("georadiusbymember", b"FROMMEMBER", may_store=True, example="$geo m 1 km STORE $to"),
     _georadius_command("georadiusbymember_ro", b"FROMMEMBER", may_store=False),
 ]

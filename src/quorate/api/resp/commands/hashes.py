@@ -269,6 +269,7 @@ COMMANDS = [
         is_short=True,
         events=writes("h", b"hset"),
         grows=True,
+        example="$h f 2",
     ),
     on_key(
         "hmset",
@@ -281,6 +282,7 @@ COMMANDS = [
         order=(SETS_FIELDS, slice(2, None, 2)),
         is_short=True,
         grows=True,
+        example="$h f 2",
     ),
     on_key(
         "hsetnx",
@@ -293,6 +295,7 @@ COMMANDS = [
         order=(SETS_FIELDS, slice(2, 3)),
         consensus=CONDITIONS_NEED,
         grows=True,
+        example="$h g 1",
     ),
     on_key("hget", hget, 3, 3, "The value of a field", READ, _GROUP, is_short=True),
     on_key("hmget", hmget, 3, USUAL_ARGUMENTS_MAX, "The values of several fields", READ, _GROUP, is_short=True),
@@ -313,6 +316,7 @@ COMMANDS = [
         order=(REMOVES_FIELDS, slice(2, None)),
         is_short=True,
         events=removes("h", b"hdel"),
+        example="$h f",
     ),
     on_key(
         "hincrby",
@@ -326,6 +330,7 @@ COMMANDS = [
         is_short=True,
         events=writes("h", b"hincrby"),
         grows=True,
+        example="$h f 1",
     ),
     on_key(
         "hincrbyfloat",
@@ -338,6 +343,7 @@ COMMANDS = [
         order=(SETS_FIELDS, slice(2, 3)),
         events=writes("h", b"hincrbyfloat"),
         grows=True,
+        example="$h f 1",
     ),
     on_key("hrandfield", _hrandfield, 2, USUAL_ARGUMENTS_MAX, "Random fields of a hash", READ, _GROUP),
     on_key("hscan", _hscan, 3, USUAL_ARGUMENTS_MAX, "A page of a hash's fields, with their values", READ, _GROUP),
@@ -351,6 +357,7 @@ COMMANDS = [
         _GROUP,
         consensus=FIELD_TTLS_NEED,
         events=_EXPIRES_FIELDS,
+        example="$h 9 FIELDS 1 f",
     ),
     on_key(
         "hpexpire",
@@ -362,6 +369,7 @@ COMMANDS = [
         _GROUP,
         consensus=FIELD_TTLS_NEED,
         events=_EXPIRES_FIELDS,
+        example="$h 9 FIELDS 1 f",
     ),
     on_key(
         "hexpireat",
@@ -373,6 +381,7 @@ COMMANDS = [
         _GROUP,
         consensus=FIELD_TTLS_NEED,
         events=_EXPIRES_FIELDS,
+        example="$h 9 FIELDS 1 f",
     ),
     on_key(
         "hpexpireat",
@@ -384,6 +393,7 @@ COMMANDS = [
         _GROUP,
         consensus=FIELD_TTLS_NEED,
         events=_EXPIRES_FIELDS,
+        example="$h 9 FIELDS 1 f",
     ),
     on_key(
         "hpersist",
@@ -395,6 +405,7 @@ COMMANDS = [
         _GROUP,
         consensus=FIELD_TTLS_NEED,
         events=writes("h", b"hpersist"),
+        example="$h FIELDS 1 f",
     ),
     on_key("httl", _field_ttl_command(b"EX"), 5, USUAL_ARGUMENTS_MAX, "Seconds until fields expire", READ, _GROUP),
     on_key(
@@ -428,6 +439,7 @@ COMMANDS = [
         _GROUP,
         consensus=FIELD_TTLS_NEED,
         events=_events_of_hgetex,
+        example="$h EX 9 FIELDS 1 f",
     ),
     on_key(
         "hsetex",
@@ -439,6 +451,7 @@ COMMANDS = [
         _GROUP,
         consensus=FIELD_TTLS_NEED,
         events=_events_of_hsetex,
+        example="$h FIELDS 1 f 2",
     ),
     on_key(
         "hgetdel",
@@ -450,5 +463,6 @@ COMMANDS = [
         _GROUP,
         pops=Pops.FINAL,
         consensus="HGETDEL needs",
+        example="$h FIELDS 1 f",
     ),
 ]

@@ -39,8 +39,18 @@ COMMANDS = [
         events=writes("$", b"pfadd"),
         grows=True,
         is_one_put=True,
+        example="$hll n",
     ),
-    on_keys("pfcount", pfcount, 2, USUAL_ARGUMENTS_MAX, "Estimate the number of distinct elements", READ, _GROUP),
+    on_keys(
+        "pfcount",
+        pfcount,
+        2,
+        USUAL_ARGUMENTS_MAX,
+        "Estimate the number of distinct elements",
+        READ,
+        _GROUP,
+        example="$hll $to",
+    ),
     on_keys(
         "pfmerge",
         pfmerge,
@@ -51,5 +61,6 @@ COMMANDS = [
         _GROUP,
         sources=slice(1, None),
         grows=True,
+        example="$to $hll",
     ),
 ]

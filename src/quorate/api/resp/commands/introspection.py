@@ -416,7 +416,7 @@ COMMANDS = [
         need=Need.NOTHING,
     ),
     Command("slowlog", slowlog, 2, 3, "This node's slow commands", ADMIN, group="server", need=Need.ADMIN),
-    on_keys("memory", memory, 3, 5, "The size of a key", READ, "server", (2, 2, 1)),
+    on_keys("memory", memory, 3, 5, "The size of a key", READ, "server", (2, 2, 1), example="USAGE $s"),
     Command(
         "kv.top",
         kv_top,

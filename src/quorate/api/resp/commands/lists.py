@@ -148,6 +148,7 @@ COMMANDS = [
         is_short=True,
         events=writes("l", b"lpush"),
         grows=True,
+        example="$l 1",
     ),
     on_key(
         "rpush",
@@ -160,6 +161,7 @@ COMMANDS = [
         is_short=True,
         events=writes("l", b"rpush"),
         grows=True,
+        example="$l 1",
     ),
     on_key(
         "lpushx",
@@ -170,6 +172,7 @@ COMMANDS = [
         WRITE,
         _GROUP,
         grows=True,
+        example="$l 1",
     ),
     on_key(
         "rpushx",
@@ -181,6 +184,7 @@ COMMANDS = [
         _GROUP,
         events=writes("l", b"rpush"),
         grows=True,
+        example="$l 1",
     ),
     on_key(
         "lpop",
@@ -192,6 +196,7 @@ COMMANDS = [
         _GROUP,
         pops=Pops.REQUEUED,
         events=removes("l", b"lpop"),
+        example="$l",
     ),
     on_key(
         "rpop",
@@ -203,6 +208,7 @@ COMMANDS = [
         _GROUP,
         pops=Pops.REQUEUED,
         events=removes("l", b"rpop"),
+        example="$l",
     ),
     on_key(
         "lset",
@@ -213,6 +219,7 @@ COMMANDS = [
         WRITE,
         _GROUP,
         events=writes("l", b"lset"),
+        example="$l 0 3",
     ),
     on_key(
         "ltrim",
@@ -223,6 +230,7 @@ COMMANDS = [
         WRITE,
         _GROUP,
         events=removes("l", b"ltrim"),
+        example="$l 0 0",
     ),
     on_key(
         "lrem",
@@ -233,6 +241,7 @@ COMMANDS = [
         WRITE,
         _GROUP,
         events=removes("l", b"lrem"),
+        example="$l 0 1",
     ),
     on_key(
         "linsert",
@@ -244,6 +253,7 @@ COMMANDS = [
         _GROUP,
         events=writes("l", b"linsert"),
         grows=True,
+        example="$l AFTER 1 3",
     ),
     on_key("llen", llen, 2, 2, "How many elements a list has", READ, _GROUP),
     on_key("lindex", lindex, 3, 3, "An element of a list", READ, _GROUP),
@@ -260,6 +270,7 @@ COMMANDS = [
         (1, 2, 1),
         pops=Pops.REQUEUED,
         events=lambda arguments: moves(arguments[3], arguments[4]),
+        example="$l $to LEFT LEFT",
     ),
     on_keys(
         "rpoplpush",
@@ -272,5 +283,6 @@ COMMANDS = [
         (1, 2, 1),
         pops=Pops.REQUEUED,
         events=moves(b"RIGHT", b"LEFT"),
+        example="$l $to",
     ),
 ]

@@ -51,7 +51,7 @@ _FUNCTION_USAGE: Final = (
 )
 
 
-def _eval_command(name: str, summary: str, read_only: bool, script: Script) -> Command:
+def _eval_command(name: str, summary: str, read_only: bool, script: Script, example: str = "") -> Command:
     """Define a variant of `EVAL script numkeys [key …] [argument …]`."""
     by_digest = script is Script.DIGEST
     is_function = script is Script.FUNCTION
@@ -93,7 +93,9 @@ def _eval_command(name: str, summary: str, read_only: bool, script: Script) -> C
         return await (runs.run(call) if call.workspace is not None else run_until_outcome_known(call, keys, runs.run))
 
     flags = (*(READ if read_only else WRITE), "noscript")
-    return on_keys(name, run, 3, USUAL_ARGUMENTS_MAX, summary, flags, _GROUP, (3, 3, 1), count_at=2, script=script)
+    return on_keys(
+        name, run, 3, USUAL_ARGUMENTS_MAX, summary, flags, _GROUP, (3, 3, 1), count_at=2, script=script, example=example
+    )
 
 
 class _ScriptRuns:
@@ -283,13 +285,19 @@ def _need_for_function(arguments: list[bytes]) -> Need | Buckets:
 
 
 COMMANDS = [
-    _eval_command("eval", "Run a Lua script", read_only=False, script=Script.SOURCE),
-    _eval_command("evalsha", "Run a Lua script that was sent before", read_only=False, script=Script.DIGEST),
+    _eval_command("eval", "Run a Lua script", read_only=False, script=Script.SOURCE, example="return 1 $n"),
+    _eval_command(
+        "evalsha",
+        "Run a Lua script that was sent before",
+        read_only=False,
+        script=Script.DIGEST,
+        example="63143b6f8007b98c53ca2149822777b3566f9241 1 $n",
+    ),
     _eval_command("eval_ro", "Run a Lua script that only reads", read_only=True, script=Script.SOURCE),
     _eval_command(
         "evalsha_ro", "Run a Lua script that only reads and was sent before", read_only=True, script=Script.DIGEST
     ),
-    _eval_command("fcall", "Run a function of a library", read_only=False, script=Script.FUNCTION),
+    _eval_command("fcall", "Run a function of a library", read_only=False, script=Script.FUNCTION, example="up 1 $n"),
     _eval_command("fcall_ro", "Run a function that only reads", read_only=True, script=Script.FUNCTION),
     Command(
         "script",

@@ -90,6 +90,7 @@ COMMANDS = [
         is_short=True,
         events=writes("s", b"sadd"),
         grows=True,
+        example="$set n",
     ),
     on_key(
         "srem",
@@ -102,6 +103,7 @@ COMMANDS = [
         order=(REMOVES_MEMBERS, slice(2, None)),
         is_short=True,
         events=removes("s", b"srem"),
+        example="$set m",
     ),
     on_key("smembers", smembers, 2, 2, "All members of a set", READ, _GROUP),
     on_key("scard", count_command(SET), 2, 2, "How many members a set has", READ, _GROUP),
@@ -118,10 +120,20 @@ COMMANDS = [
         _GROUP,
         pops=Pops.REQUEUED,
         events=removes("s", b"spop"),
+        example="$set",
     ),
-    on_keys("smove", smove, 4, 4, "Move a member to another set", WRITE, _GROUP, (1, 2, 1)),
+    on_keys("smove", smove, 4, 4, "Move a member to another set", WRITE, _GROUP, (1, 2, 1), example="$set $to m"),
     on_key("sscan", scan_command(SET), 3, _ANY_COUNT, "A page of a set's members", READ, _GROUP),
-    on_keys("sinter", _combine_command(Operator.INTERSECTION), 2, _ANY_COUNT, "The intersection of sets", READ, _GROUP),
+    on_keys(
+        "sinter",
+        _combine_command(Operator.INTERSECTION),
+        2,
+        _ANY_COUNT,
+        "The intersection of sets",
+        READ,
+        _GROUP,
+        example="$set $to",
+    ),
     on_keys("sunion", _combine_command(Operator.UNION), 2, _ANY_COUNT, "The union of sets", READ, _GROUP),
     on_keys("sdiff", _combine_command(Operator.DIFFERENCE), 2, _ANY_COUNT, "The difference of sets", READ, _GROUP),
     on_keys(
@@ -135,6 +147,7 @@ COMMANDS = [
         sources=slice(1, None),
         events=stores("s", b"sinterstore"),
         grows=True,
+        example="$to $set",
     ),
     on_keys(
         "sunionstore",
@@ -147,6 +160,7 @@ COMMANDS = [
         sources=slice(1, None),
         events=stores("s", b"sunionstore"),
         grows=True,
+        example="$to $set",
     ),
     on_keys(
         "sdiffstore",
@@ -159,6 +173,7 @@ COMMANDS = [
         sources=slice(1, None),
         events=stores("s", b"sdiffstore"),
         grows=True,
+        example="$to $set",
     ),
     on_keys(
         "sintercard", _sintercard, 3, _ANY_COUNT, "The size of the intersection of sets", READ, _GROUP, (2, 2, 1), 1

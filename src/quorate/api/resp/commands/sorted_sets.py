@@ -318,16 +318,16 @@ def _parse_combination(
     return how, with_scores
 
 
-def _combine_command(name: str, operator: Operator, summary: str) -> Command:
+def _combine_command(name: str, operator: Operator, summary: str, example: str = "") -> Command:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         how, with_scores = _parse_combination(call, arguments, operator, stores=False)
         entries = await slices.sort_in_steps(call, await sorted_sets.combine_sorted_sets(call, how))
         return await _members_reply(call, entries, with_scores)
 
-    return on_keys(name, run, 3, USUAL_ARGUMENTS_MAX, summary, READ, _GROUP, (2, 2, 1), count_at=1)
+    return on_keys(name, run, 3, USUAL_ARGUMENTS_MAX, summary, READ, _GROUP, (2, 2, 1), count_at=1, example=example)
 
 
-def _store_command(name: str, operator: Operator, summary: str) -> Command:
+def _store_command(name: str, operator: Operator, summary: str, example: str = "") -> Command:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         how, _ = _parse_combination(call, arguments, operator, stores=True)
         return replies.integer(await sorted_sets.store_combined(call, call.key(arguments[1]), how))
@@ -345,6 +345,7 @@ def _store_command(name: str, operator: Operator, summary: str) -> Command:
         sources=slice(1, None),
         events=stores("z", name.encode()),
         grows=True,
+        example=example,
     )
 
 
@@ -372,6 +373,7 @@ COMMANDS = [
         is_short=True,
         events=_events_of_zadd,
         grows=True,
+        example="$z GT 2 m",
     ),
     on_key(
         "zincrby",
@@ -384,6 +386,7 @@ COMMANDS = [
         order=(SETS_SCORES, slice(3, None)),
         events=writes("z", b"zincr"),
         grows=True,
+        example="$z 1 m",
     ),
     on_key(
         "zrem",
@@ -396,6 +399,7 @@ COMMANDS = [
         order=(REMOVES_SCORES, slice(2, None)),
         is_short=True,
         events=removes("z", b"zrem"),
+        example="$z m",
     ),
     on_key("zscore", zscore, 3, 3, "The score of a member", READ, _GROUP, is_short=True),
     on_key("zmscore", zmscore, 3, _ANY_COUNT, "The scores of several members", READ, _GROUP),
@@ -416,6 +420,7 @@ COMMANDS = [
         _GROUP,
         pops=Pops.REQUEUED,
         events=removes("z", b"zpopmin"),
+        example="$z",
     ),
     on_key(
         "zpopmax",
@@ -427,6 +432,7 @@ COMMANDS = [
         _GROUP,
         pops=Pops.REQUEUED,
         events=removes("z", b"zpopmax"),
+        example="$z",
     ),
     on_keys(
         "zmpop",
@@ -440,6 +446,7 @@ COMMANDS = [
         1,
         pops=Pops.REQUEUED,
         events=pops_from_named_end(1),
+        example="1 $z MIN",
     ),
     _range_command("zrange", "Members in a range of ranks, scores or names", _ZRANGE_OPTIONS),
     _range_command("zrevrange", "Members in a range of ranks, the highest first", (_WITH_SCORES,), (_REVERSE,)),
@@ -468,6 +475,7 @@ COMMANDS = [
         sources=slice(1, None),
         events=stores("z", b"zrangestore"),
         grows=True,
+        example="$to $z 0 1",
     ),
     on_key(
         "zremrangebyrank",
@@ -478,6 +486,7 @@ COMMANDS = [
         WRITE,
         _GROUP,
         events=removes("z", b"zremrangebyrank"),
+        example="$z 0 1",
     ),
     on_key(
         "zremrangebyscore",
@@ -488,6 +497,7 @@ COMMANDS = [
         WRITE,
         _GROUP,
         events=removes("z", b"zremrangebyscore"),
+        example="$z 0 1",
     ),
     on_key(
         "zremrangebylex",
@@ -498,8 +508,9 @@ COMMANDS = [
         WRITE,
         _GROUP,
         events=removes("z", b"zremrangebylex"),
+        example="$z - +",
     ),
-    _combine_command("zunion", Operator.UNION, "The union of sorted sets"),
+    _combine_command("zunion", Operator.UNION, "The union of sorted sets", example="2 $z $to"),
     _combine_command("zinter", Operator.INTERSECTION, "The intersection of sorted sets"),
     _combine_command("zdiff", Operator.DIFFERENCE, "The difference of sorted sets"),
     on_keys(
@@ -513,7 +524,7 @@ COMMANDS = [
         (2, 2, 1),
         1,
     ),
-    _store_command("zunionstore", Operator.UNION, "Store the union of sorted sets"),
-    _store_command("zinterstore", Operator.INTERSECTION, "Store the intersection of sorted sets"),
-    _store_command("zdiffstore", Operator.DIFFERENCE, "Store the difference of sorted sets"),
+    _store_command("zunionstore", Operator.UNION, "Store the union of sorted sets", example="$to 1 $z"),
+    _store_command("zinterstore", Operator.INTERSECTION, "Store the intersection of sorted sets", example="$to 1 $z"),
+    _store_command("zdiffstore", Operator.DIFFERENCE, "Store the difference of sorted sets", example="$to 1 $z"),
 ]

@@ -159,7 +159,7 @@ async def incrbyfloat(call: Call, arguments: list[bytes]) -> bytes:
     return replies.encode(await counters.add(call, call.key(arguments[1]), amount), call.resp3)
 
 
-def _increment_command(name: str, sign: int, arguments: int, summary: str) -> Command:
+def _increment_command(name: str, sign: int, arguments: int, summary: str, example: str = "") -> Command:
     return on_key(
         name,
         partial(increment, sign=sign),
@@ -173,6 +173,7 @@ def _increment_command(name: str, sign: int, arguments: int, summary: str) -> Co
         events=writes("$", b"incrby"),
         grows=True,
         is_short=True,
+        example=example,
     )
 
 
@@ -182,12 +183,20 @@ def _events_of_set(arguments: Sequence[bytes]) -> Events:
 
 COMMANDS = [
     on_key("get", get, 2, 2, "The value of a key", READ, _GROUP, fast_path=plain.fast_get_handler, is_short=True),
-    on_keys("mget", mget, 2, BULK_ARGUMENTS_MAX, "The values of several keys", READ, _GROUP),
+    on_keys("mget", mget, 2, BULK_ARGUMENTS_MAX, "The values of several keys", READ, _GROUP, example="$s $n"),
     on_key("strlen", strlen, 2, 2, "The size of a value in bytes", READ, _GROUP),
     on_key("getrange", getrange, 4, 4, "A part of a value", READ, _GROUP),
     on_key("substr", getrange, 4, 4, "A part of a value", READ, _GROUP),
     on_keys(
-        "lcs", lcs, 3, USUAL_ARGUMENTS_MAX, "The longest common subsequence of two values", READ, _GROUP, (1, 2, 1)
+        "lcs",
+        lcs,
+        3,
+        USUAL_ARGUMENTS_MAX,
+        "The longest common subsequence of two values",
+        READ,
+        _GROUP,
+        (1, 2, 1),
+        example="$s $n",
     ),
     on_key("digest", digest, 2, 2, "The hash of a value", READ, _GROUP),
     on_key(
@@ -205,6 +214,7 @@ COMMANDS = [
         events=_events_of_set,
         grows=True,
         is_one_put=lacks_option(3, b"KEEPTTL", *COMPARISON_OPTIONS),
+        example="$s w NX",
     ),
     on_key(
         "setnx",
@@ -218,8 +228,20 @@ COMMANDS = [
         consensus=CONDITIONS_NEED,
         grows=True,
         is_one_put=True,
+        example="$to v",
     ),
-    on_key("getset", getset, 3, 3, "Set a key and return its old value", WRITE, _GROUP, grows=True, is_one_put=True),
+    on_key(
+        "getset",
+        getset,
+        3,
+        3,
+        "Set a key and return its old value",
+        WRITE,
+        _GROUP,
+        grows=True,
+        is_one_put=True,
+        example="$s w",
+    ),
     on_key(
         "setex",
         setex,
@@ -231,6 +253,7 @@ COMMANDS = [
         is_short=True,
         grows=True,
         is_one_put=True,
+        example="$s 9 v",
     ),
     on_key(
         "psetex",
@@ -243,6 +266,7 @@ COMMANDS = [
         is_short=True,
         grows=True,
         is_one_put=True,
+        example="$s 9 v",
     ),
     on_keys(
         "mset",
@@ -255,6 +279,7 @@ COMMANDS = [
         (1, -1, 2),
         grows=True,
         is_one_put=True,
+        example="$s v",
     ),
     on_keys(
         "msetnx",
@@ -267,6 +292,7 @@ COMMANDS = [
         (1, -1, 2),
         consensus=CONDITIONS_NEED,
         grows=True,
+        example="$to 1",
     ),
     on_key(
         "delex",
@@ -277,6 +303,7 @@ COMMANDS = [
         WRITE,
         _GROUP,
         consensus=only_if(lambda arguments: len(arguments) > 2),
+        example="$s IFEQ v",
     ),
     on_key(
         "getdel",
@@ -299,6 +326,7 @@ COMMANDS = [
         _GROUP,
         events=writes("$", b"append"),
         grows=True,
+        example="$s w",
     ),
     on_key(
         "setrange",
@@ -310,11 +338,12 @@ COMMANDS = [
         _GROUP,
         events=writes("$", b"setrange"),
         grows=True,
+        example="$s 1 w",
     ),
-    _increment_command("incr", 1, 2, "Add 1 to a number"),
-    _increment_command("decr", -1, 2, "Subtract 1 from a number"),
-    _increment_command("incrby", 1, 3, "Add to a number"),
-    _increment_command("decrby", -1, 3, "Subtract from a number"),
+    _increment_command("incr", 1, 2, "Add 1 to a number", example="$n"),
+    _increment_command("decr", -1, 2, "Subtract 1 from a number", example="$n"),
+    _increment_command("incrby", 1, 3, "Add to a number", example="$n 2"),
+    _increment_command("decrby", -1, 3, "Subtract from a number", example="$n 2"),
     on_key(
         "incrbyfloat",
         incrbyfloat,
@@ -326,5 +355,6 @@ COMMANDS = [
         events=writes("$", b"incrbyfloat"),
         grows=True,
         is_one_put=True,
+        example="$n 1",
     ),
 ]

@@ -175,6 +175,7 @@ COMMANDS = [
         GROUP,
         events=writes("t", b"xadd"),
         grows=True,
+        example="$x * f v",
     ),
     on_key(
         "xtrim",
@@ -185,6 +186,7 @@ COMMANDS = [
         WRITE,
         GROUP,
         events=removes("t", b"xtrim"),
+        example="$x MAXLEN 0",
     ),
     on_key(
         "xdel",
@@ -195,6 +197,7 @@ COMMANDS = [
         WRITE,
         GROUP,
         events=writes("t", b"xdel"),
+        example="$x 1-1",
     ),
     on_key("xlen", xlen, 2, 2, "How many entries a stream has", READ, GROUP),
     on_key("xrange", xrange, 4, USUAL_ARGUMENTS_MAX, "The entries between two ids", READ, GROUP),
@@ -216,5 +219,6 @@ COMMANDS = [
         WRITE,
         GROUP,
         events=writes("t", b"xsetid"),
+        example="$x 2-2",
     ),
 ]

@@ -220,8 +220,9 @@ COMMANDS = [
         GROUP,
         (2, 2, 1),
         events=lambda arguments: writes("t", b"xgroup-" + arguments[1].lower()),
+        example="DESTROY $x g",
     ),
-    on_key("xack", xack, 4, USUAL_ARGUMENTS_MAX, "Acknowledge pending entries", WRITE, GROUP),
+    on_key("xack", xack, 4, USUAL_ARGUMENTS_MAX, "Acknowledge pending entries", WRITE, GROUP, example="$x g 1-1"),
     on_key("xpending", xpending, 3, USUAL_ARGUMENTS_MAX, "The pending entries of a group", READ, GROUP),
     on_key(
         "xclaim",
@@ -231,6 +232,7 @@ COMMANDS = [
         "Give pending entries to another consumer",
         WRITE,
         GROUP,
+        example="$x g c 0 1-1",
     ),
     on_key(
         "xautoclaim",
@@ -240,5 +242,6 @@ COMMANDS = [
         "XCLAIM, for the next idle entries",
         WRITE,
         GROUP,
+        example="$x g c 0 0",
     ),
 ]

@@ -148,5 +148,15 @@ def _describe_group_fully(stream: Stream, name: bytes, group: Group, count: int)
 
 
 COMMANDS = [
-    on_keys("xinfo", xinfo, 2, USUAL_ARGUMENTS_MAX, "Describe a stream or its groups", READ, syntax.GROUP, (2, 2, 1))
+    on_keys(
+        "xinfo",
+        xinfo,
+        2,
+        USUAL_ARGUMENTS_MAX,
+        "Describe a stream or its groups",
+        READ,
+        syntax.GROUP,
+        (2, 2, 1),
+        example="STREAM $x",
+    )
 ]

@@ -210,7 +210,14 @@ def _stream_read_command(
 
 
 COMMANDS = [
-    _stream_read_command("xread", _parse_xread, 4, "The entries after an id; with BLOCK, wait for one", ("readonly",)),
+    _stream_read_command(
+        "xread",
+        _parse_xread,
+        4,
+        "The entries after an id; with BLOCK, wait for one",
+        ("readonly",),
+        example="STREAMS $x 0",
+    ),
     _stream_read_command(
         "xreadgroup",
         _parse_xreadgroup,
@@ -218,5 +225,6 @@ COMMANDS = [
         "Take entries for a consumer; with BLOCK, wait for one",
         WRITE,
         pops=Pops.REQUEUED,
+        example="GROUP g c STREAMS $x >",
     ),
 ]
