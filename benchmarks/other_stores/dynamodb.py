@@ -1,11 +1,15 @@
-"""Compare DynamoDB's API with Quorate's own HTTP API and with dynalite.
+"""Compare DynamoDB's API with an earlier release, with dynalite, and with Quorate's own HTTP API.
 
-    python -m benchmarks.other_stores.dynamodb [--rounds 5] [--seconds 1.5] [--items 1500]
-        [--dynalite node_modules/dynalite/cli.js]
+    python -m benchmarks.other_stores.dynamodb [--rounds 5] [--seconds 1.5] [--clients 32] [--items 1500]
+        [--baseline OLD/bin/python] [--dynalite node_modules/dynalite/cli.js] [--only requests,http,queries,stream]
 
-Three nodes (rocksdb), and clients that send one request at a time. The workloads take turns. Prints the median rate of
-each, the time of a Query in two tables whose sizes differ tenfold, and how soon a change appears in the stream. "HTTP
-put" and "HTTP get" use a `conflicts=none` bucket, as a table does.
+Three nodes (rocksdb), and clients that send one request at a time.
+
+    requests  the rate and processor time of each operation. The stores take turns, and each ratio is the median of the
+              rounds' ratios. A Query returns ten items. An `ADD` also stores a completion record, for retries
+    http      PutItem and GetItem beside HTTP's put and get. A table is a `conflicts=none` bucket
+    queries   the time of a Query in two tables whose sizes differ tenfold
+    stream    how soon a change appears in the stream
 """
 
 from __future__ import annotations
@@ -16,21 +20,28 @@ import itertools
 import json
 import statistics
 import subprocess
+import sys
 import tempfile
 import time
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
-from benchmarks.shared.local_nodes import cpu_s, free_base_port, running_cluster, say
+from benchmarks.shared.installed_cluster import installed_cluster
+from benchmarks.shared.local_nodes import cpu_s, free_base_port, say, say_table
+from benchmarks.shared.node_profile import HTTP_PORT_OFFSET
 from quorate.cli.connections.link import Link
 
 CLIENTS = 16
 KEYS = 800
 QUERIES = 100
 VALUE = "v" * 100
-INVOCATION_ID_PLACEHOLDER = b"0" * 36
+OURS = "Quorate"
+SETTLE_S = 0.1
+"""A turn's processor time includes this pause after it, because the third copy of a write follows a little later."""
+UNIQUE_TEXT = "0" * 36
+"""Stands for a text that differs in each request that is sent. As in an SDK, that is its invocation id."""
 INVOCATION_IDS = itertools.count()
 SIGNATURE_HEADERS = (
     "X-Amz-Date: 20260101T000000Z\r\nContent-Type: application/x-amz-json-1.0\r\nAuthorization: AWS4-HMAC-SHA256 "
@@ -38,12 +49,23 @@ SIGNATURE_HEADERS = (
 )
 
 
+class Store(NamedTuple):
+    addresses: list[str]
+    pids: list[int]
+
+
+class Turn(NamedTuple):
+    rate: float
+    cpu_us: float
+    """The processor time of the store's processes for one request."""
+
+
 def encode_http_request(method: str, path: str, body: str = "", headers: str = "") -> bytes:
     return f"{method} {path} HTTP/1.1\r\nHost: localhost\r\n{headers}Content-Length: {len(body)}\r\n\r\n{body}".encode()
 
 
 def encode_dynamodb_request(operation: str, service: str = "DynamoDB", **request: Any) -> bytes:
-    attempt = f"amz-sdk-invocation-id: {INVOCATION_ID_PLACEHOLDER.decode()}\r\namz-sdk-request: attempt=1\r\n"
+    attempt = f"amz-sdk-invocation-id: {UNIQUE_TEXT}\r\namz-sdk-request: attempt=1\r\n"
     return encode_http_request(
         "POST",
         "/",
@@ -83,9 +105,7 @@ async def open_http_connection(address: str) -> AsyncIterator[Callable[[bytes], 
     reader, writer = await asyncio.open_connection(host, int(port))
 
     async def ask(request: bytes) -> bytes:
-        writer.write(
-            request.replace(INVOCATION_ID_PLACEHOLDER, b"%036d" % next(INVOCATION_IDS), 1)
-        )  # As in an SDK, each request has its own id.
+        writer.write(request.replace(UNIQUE_TEXT.encode(), b"%036d" % next(INVOCATION_IDS)))
         head = (await reader.readuntil(b"\r\n\r\n")).lower()
         body = await reader.readexactly(int(head.partition(b"content-length:")[2].partition(b"\r")[0] or 0))
         if head[9:10] != b"2":
@@ -96,55 +116,91 @@ async def open_http_connection(address: str) -> AsyncIterator[Callable[[bytes], 
     writer.close()
 
 
-async def send_all(addresses: Sequence[str], requests: Sequence[bytes], seconds: float = 0) -> int:
-    """Send each request once, and then repeat them until `seconds` have passed. Returns how many were answered."""
+async def send_all(
+    addresses: Sequence[str], requests: Sequence[bytes], seconds: float = 0, clients: int = CLIENTS
+) -> int:
+    """Send the requests in turn for `seconds`, or each of them once if that is 0. Returns how many were answered."""
     ends_s = time.monotonic() + seconds
 
     async def client(number: int) -> int:
-        own, done = requests[number::CLIENTS], 0
+        own, done = requests[number::clients], 0
         async with open_http_connection(addresses[number % len(addresses)]) as ask:
-            while done < len(own) or (own and time.monotonic() < ends_s):
+            while own and (time.monotonic() < ends_s if seconds else done < len(own)):
                 await ask(own[done % len(own)])
                 done += 1
         return done
 
-    return sum(await asyncio.gather(*map(client, range(CLIENTS))))
+    return sum(await asyncio.gather(*map(client, range(clients))))
 
 
-async def compare_rates(ours: list[str], pids: list[int], dynalite: list[str], rounds: int, seconds: float) -> None:
-    puts = [put_item_request("plain", number) for number in range(KEYS)]
-    gets = [encode_dynamodb_request("GetItem", TableName="plain", Key=item_key(number)) for number in range(KEYS)]
-    paths = [f"/v1/buckets/native/keys/k{number}" for number in range(KEYS)]
-    workloads = {
-        "HTTP put": (ours, [encode_http_request("PUT", path, VALUE) for path in paths]),
-        "PutItem": (ours, puts),
-        "HTTP get": (ours, [encode_http_request("GET", path) for path in paths]),
-        "GetItem": (ours, gets),
-        "HTTP put, always-writable": (
-            ours,
-            [encode_http_request("PUT", path.replace("native", "other"), VALUE) for path in paths],
-        ),
-        "HTTP get, always-writable": (
-            ours,
-            [encode_http_request("GET", path.replace("native", "other")) for path in paths],
-        ),
-        **({"dynalite PutItem": (dynalite, puts), "dynalite GetItem": (dynalite, gets)} if dynalite else {}),
+def requests_by_operation() -> dict[str, list[bytes]]:
+    """Return one request for each item of the table `plain`. Every update changes its item."""
+
+    def for_each_item(operation: str, parameters: Callable[[int], dict[str, Any]]) -> list[bytes]:
+        return [encode_dynamodb_request(operation, TableName="plain", **parameters(number)) for number in range(KEYS)]
+
+    def update(expression: str, value: dict[str, str]) -> list[bytes]:
+        clauses = {"UpdateExpression": expression, "ExpressionAttributeValues": {":v": value}}
+        return for_each_item("UpdateItem", lambda number: {"Key": item_key(number), **clauses})
+
+    def partition(number: int) -> dict[str, Any]:
+        return {"KeyConditionExpression": "pk = :p", "ExpressionAttributeValues": {":p": item_key(number)["pk"]}}
+
+    def replacement(number: int) -> dict[str, Any]:
+        item = {**item_key(number), "v": {"S": UNIQUE_TEXT + VALUE[len(UNIQUE_TEXT) :]}}
+        return {"Item": item, "ConditionExpression": "attribute_exists(pk)"}
+
+    return {
+        "PutItem": [put_item_request("plain", number) for number in range(KEYS)],
+        "GetItem": for_each_item("GetItem", lambda number: {"Key": item_key(number)}),
+        "Query": for_each_item("Query", partition),
+        "UpdateItem with SET": update("SET w = :v", {"S": UNIQUE_TEXT}),
+        "UpdateItem with ADD": update("ADD n :v", {"N": "1"}),
+        "PutItem with a condition": for_each_item("PutItem", replacement),
     }
-    for addresses in filter(None, (ours, dynalite)):
-        await send_all(addresses, [create_table_request("plain")])
-    results: dict[str, list[tuple[float, float]]] = {name: [] for name in workloads}
-    for _ in range(rounds):
-        for name, (addresses, requests) in workloads.items():
-            began_s, used_s = time.monotonic(), sum(map(cpu_s, pids))
-            done = await send_all(addresses, requests, seconds)
-            results[name].append((done / (time.monotonic() - began_s), (sum(map(cpu_s, pids)) - used_s) / done))
-    rates = {name: statistics.median(rate for rate, _ in found) for name, found in results.items()}
-    for name, found in results.items():
-        cost = f", {1e6 * statistics.median(cost for _, cost in found):.0f} µs of the nodes' processors"
-        say(f"{name}: {rates[name]:.0f}/s{cost if workloads[name][0] is ours else ''}")
-    for item, value in (("PutItem", "HTTP put"), ("GetItem", "HTTP get")):
-        for other in filter(rates.__contains__, (value, f"{value}, always-writable", f"dynalite {item}")):
-            say(f"{item} / {other}: {rates[item] / rates[other]:.2f}")
+
+
+async def take_turns(
+    workloads: Mapping[str, tuple[Store, list[bytes]]], clients: int, options: argparse.Namespace
+) -> dict[str, list[Turn]]:
+    turns: dict[str, list[Turn]] = {name: [] for name in workloads}
+    for round_number in range(options.rounds):
+        for name in reversed([*workloads]) if round_number % 2 else workloads:
+            store, requests = workloads[name]
+            began_s, used_s = time.monotonic(), sum(map(cpu_s, store.pids))
+            done = await send_all(store.addresses, requests, options.seconds, clients)
+            rate = done / (time.monotonic() - began_s)
+            await asyncio.sleep(SETTLE_S)
+            turns[name].append(Turn(rate, 1e6 * (sum(map(cpu_s, store.pids)) - used_s) / done))
+    return turns
+
+
+async def compare_stores(stores: Mapping[str, Store], clients: int, options: argparse.Namespace) -> None:
+    others = [name for name in stores if name != OURS]
+    rows = []
+    for operation, requests in requests_by_operation().items():
+        turns = await take_turns({name: (store, requests) for name, store in stores.items()}, clients, options)
+        row = [operation, *[f"{statistics.median(values):,.0f}" for values in zip(*turns[OURS], strict=True)]]
+        for other in others:
+            pairs = list(zip(turns[OURS], turns[other], strict=True))
+            row.append(f"{statistics.median(ours.rate / theirs.rate for ours, theirs in pairs):.2f}")
+            row.append(f"{statistics.median(ours.cpu_us / theirs.cpu_us for ours, theirs in pairs):.2f}")
+        rows.append(row)
+    ratios = [f"{what} / {other}" for other in others for what in ("rate", "processor time")]
+    say_table([f"connections: {clients}", "a second", "processor time, µs", *ratios], rows)
+
+
+async def compare_with_http(ours: Store, clients: int, options: argparse.Namespace) -> None:
+    operations = requests_by_operation()
+    workloads = {name: (ours, operations[name]) for name in ("PutItem", "GetItem")}
+    for bucket, kind in (("native", "conflicts=none"), ("other", "always-writable")):
+        paths = [f"/v1/buckets/{bucket}/keys/k{number}" for number in range(KEYS)]
+        workloads[f"HTTP put, {kind}"] = ours, [encode_http_request("PUT", path, VALUE) for path in paths]
+        workloads[f"HTTP get, {kind}"] = ours, [encode_http_request("GET", path) for path in paths]
+        await send_all(ours.addresses, workloads[f"HTTP put, {kind}"][1])
+    for name, turns in (await take_turns(workloads, clients, options)).items():
+        rate, cpu_us = map(statistics.median, zip(*turns, strict=True))
+        say(f"{name}: {rate:.0f}/s, {cpu_us:.0f} µs of the nodes' processors")
 
 
 async def time_queries(addresses: list[str], items: int) -> None:
@@ -208,42 +264,56 @@ async def time_stream(addresses: list[str], count: int) -> None:
     say(f"PutItem with a stream of one shard: {rate:.0f}/s; in the stream after {1000 * late_s:.0f} ms at p99")
 
 
+def start_quorate(python: str, stack: ExitStack) -> Store:
+    cluster = stack.enter_context(installed_cluster(python))
+    with Link(cluster.addresses[0]) as link:
+        link.command("KV.BUCKET", "native", "conflicts=none")
+    ports = [int(address.rpartition(":")[2]) + HTTP_PORT_OFFSET for address in cluster.addresses]
+    return Store([f"127.0.0.1:{port}" for port in ports], cluster.pids)
+
+
+def start_dynalite(program: Path, stack: ExitStack) -> Store:
+    folder, port = stack.enter_context(tempfile.TemporaryDirectory()), free_base_port(1) + 1
+    settings = ["--host", "127.0.0.1", "--port", str(port), "--path", folder, "--createTableMs", "0"]
+    process = stack.enter_context(subprocess.Popen(["node", program, *settings], stdout=subprocess.PIPE))
+    stack.callback(process.terminate)
+    assert process.stdout is not None and process.stdout.readline(), "dynalite reports that it listens"
+    return Store([f"127.0.0.1:{port}"], [process.pid])
+
+
+async def measure(stores: Mapping[str, Store], options: argparse.Namespace) -> None:
+    parts, ours = options.only.split(","), stores[OURS]
+    for store in stores.values():
+        await send_all(store.addresses, [create_table_request("plain")])
+        await send_all(store.addresses, [put_item_request("plain", number) for number in range(KEYS)])
+    for clients in map(int, options.clients.split(",")):
+        if "requests" in parts:
+            await compare_stores(stores, clients, options)
+        if "http" in parts:
+            await compare_with_http(ours, clients, options)
+    if "queries" in parts:
+        await time_queries(ours.addresses, options.items)
+    if "stream" in parts:
+        await time_stream(ours.addresses, options.items)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=5, help="turns of each workload")
     parser.add_argument("--seconds", type=float, default=1.5, help="duration of a turn")
+    parser.add_argument("--clients", default="32", help="numbers of connections, separated by commas")
     parser.add_argument("--items", type=int, default=1_500, help="items in the smaller table, and in the stream")
+    parser.add_argument("--baseline", help="the Python of an earlier release's installation")
     parser.add_argument("--dynalite", type=Path, help="dynalite's cli.js, from `npm install dynalite`")
-    options, peer, dynalite = parser.parse_args(), None, []
-    with tempfile.TemporaryDirectory() as folder, running_cluster(Path(folder) / "cluster", 3) as nodes:
+    parser.add_argument("--only", default="requests,http,queries,stream", help="the parts to run")
+    options = parser.parse_args()
+    with ExitStack() as stack:
+        stores = {OURS: start_quorate(sys.executable, stack)}
+        if options.baseline:
+            stores["baseline"] = start_quorate(options.baseline, stack)
         if options.dynalite:
-            port = free_base_port(1) + 1
-            settings = [
-                "--host",
-                "127.0.0.1",
-                "--port",
-                str(port),
-                "--path",
-                f"{folder}/dynalite",
-                "--createTableMs",
-                "0",
-            ]
-            peer, dynalite = (
-                subprocess.Popen(["node", options.dynalite, *settings], stdout=subprocess.PIPE),
-                [f"127.0.0.1:{port}"],
-            )
-            assert peer.stdout is not None and peer.stdout.readline(), "dynalite reports that it listens"
-        try:
-            with Link(nodes.address()) as link:
-                link.command("KV.BUCKET", "native", "conflicts=none")
-            addresses, pids = [member.http_address for member in nodes.members], list(map(nodes.pid, (1, 2, 3)))
-            asyncio.run(compare_rates(addresses, pids, dynalite, options.rounds, options.seconds))
-            asyncio.run(time_queries(addresses, options.items))
-            asyncio.run(time_stream(addresses, options.items))
-        finally:
-            if peer is not None:
-                peer.terminate()
-                peer.wait()
+            stores["dynalite"] = start_dynalite(options.dynalite, stack)
+        asyncio.run(measure(stores, options))
 
 
 if __name__ == "__main__":
