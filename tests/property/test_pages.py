@@ -277,3 +277,25 @@ def test_paged_and_inline_collections_retain_the_same_expired_elements(apart_sin
         paged, plain = apply_changes(pages, paged, changes, 1, now_ms, rules), model.result()
         assert layout.unpaged(pages, paged) == plain
     assert len(plain.elements) // 50 == generations
+
+
+@pytest.mark.parametrize("is_key_large", [False, True], ids=["large values", "large keys"])
+def test_a_tiny_row_is_logged_without_its_large_neighbours(is_key_large: bool):
+    rng, stored = random.Random(1), PageSet()
+    large = [(b"%02d" % number, rng.randbytes(1_000)) for number in range(0, 100, 4)]
+    rows = [row(key + item, b"") if is_key_large else row(key, item) for key, item in large]
+    root = tree.apply_edits(stored, tree.EMPTY, {one[0]: one for one in rows}, 32)
+    sizes = []
+    for number in range(300):  # About one in 32 of these rows ends a page.
+        key, tiny = b"%02d\xff%d" % (number % 99, number), b"%d" % number
+        for edit in (row(key, tiny), None):
+            pages = PageSet(b"", stored.find, lambda page: stored.made[page].encoded)
+            root = tree.apply_edits(pages, root, {key: edit}, 32)
+            new = {page: pages.made[page] for page in pages.new_pages_under([root])}
+            entry = encode_entry(list(new), list(new.values()))
+            assert pages_in(entry, lambda page: stored.made[page].encoded) == {one: new[one].encoded for one in new}
+            sizes.append(
+                sum(sum(len(part) for *_, part in one.edits) if one.base else len(one.encoded) for one in new.values())
+            )
+            stored.made.update(new)
+    assert sum(sizes) / len(sizes) < (200 if is_key_large else 70)

@@ -52,7 +52,8 @@ def encode_entry(ids: list[bytes], pages: list[NewPage]) -> bytes:
     """Encode a log entry for at most `ENTRY_PAGES_MAX` new pages."""
     patches: list[object] = []
     for place, made in enumerate(pages):
-        if made.base and ids[place][-1] % _WHOLE_PAGE_INTERVAL:
+        # The draw depends on both ids, because a queue returns to the same page after each push and pop.
+        if made.base and (ids[place][-1] ^ made.base[-1]) % _WHOLE_PAGE_INTERVAL:
             patches.append((made.base, made.edits))
         else:
             patches.append((b"", [(0, 0, made.encoded)]))

@@ -37,6 +37,8 @@ LEAF: Final = 255
 _SINGLE_BYTES: Final = [bytes([number]) for number in range(256)]
 _EDITS_MAX: Final = 8
 """The most edits in the patch of one page."""
+_SHORT_EDIT_BYTES: Final = 256
+"""An edit of at most this size is not worth shortening."""
 _NO_EDITS: Final[list[Edit]] = []
 _NEAR_ROWS: Final = 4
 """If a row is at most this many rows from either end of its page, its byte offset is found by encoding the rows in
@@ -118,10 +120,18 @@ def _splices_to_edits(encoded: bytes, rows: Rows, splices: list[Splice], count: 
             at = _unique_offset(encoded, old or _encode(rows[splice.begin]))
         if at < 0:
             return None
-        edits.append((at, at + len(old), _encode_rows(splice.new)))
+        new = _encode_rows(splice.new)
+        kept = _shared_key_bytes(rows[splice.begin], splice.new[0]) if old and len(new) > _SHORT_EDIT_BYTES else 0
+        edits.append((at + kept, at + len(old), new[kept:] if kept else new))
     if count != len(rows):
         edits.append((2, head_end, _array_header(count)))
     return edits
+
+
+def _shared_key_bytes(old: Row, new: Row) -> int:
+    """How many leading bytes two encoded rows share because their keys are equal. A parent's row repeats the last key
+    of its child, which in a set is a whole member."""
+    return len(_encode((old[0],))) if old[0] == new[0] else 0
 
 
 def _encode_rows(rows: Rows) -> bytes:

@@ -9,7 +9,7 @@ Every function may raise `PagesMissing`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from heapq import heappop, heappush
 from operator import itemgetter
 from typing import Final, cast
@@ -27,6 +27,8 @@ _LONG_KEY_BYTES: Final = SHORT_NAME_BYTES_MAX + 8
 keys are long. The extra 8 bytes allow for a score in the key."""
 _FAST_PATH_EDITS_MAX: Final = 128
 """The most edits for which the fast path, `_edit_subtree`, is tried."""
+_BASES_MAX: Final = 3
+"""How many replaced pages are compared with a new one. A small change replaces at most two."""
 _oldest_time_in_row: Final = itemgetter(3)
 _newest_time_in_row: Final = itemgetter(4)
 
@@ -62,7 +64,7 @@ def summary(pages: PageSet, root: bytes) -> Row:
 def find(pages: PageSet, root: bytes, key: bytes) -> Row | None:
     if not root:
         return None
-    rows = _rows_of_page_at(pages, root, key, 0)
+    rows = pages.get(_page_at(pages, root, key, 0))
     at = _search_rows(rows, key, 0, len(rows))
     return rows[at] if at < len(rows) and rows[at][0] == key else None
 
@@ -244,9 +246,11 @@ def _edit_level(pages: PageSet, root: bytes, level: int, edits: Edits, fanout: i
     while waiting:
         rows: Rows = []
         may_end: list[bytes] = []
+        rewritten: list[bytes] = []
         start = waiting[-1]
         while True:
-            old = _rows_of_page_at(pages, root, start, level)
+            rewritten.append(_page_at(pages, root, start, level))
+            old = pages.get(rewritten[-1])
             end = old[-1][0]
             rows += old
             may_end.append(end)
@@ -258,7 +262,7 @@ def _edit_level(pages: PageSet, root: bytes, level: int, edits: Edits, fanout: i
                 break
             start = end + b"\0"  # The page's last row no longer marks a boundary, so join the page with the next one.
         places = sorted({_search_rows(rows, key, 0, len(rows)) for key in may_end} - {len(rows)})
-        for row in _split_into_pages(pages, level, rows, places, fanout):
+        for row in _split_into_pages(pages, level, rows, places, fanout, rewritten):
             above[row[0]] = row
     return above
 
@@ -296,7 +300,7 @@ def _edit_subtree(
         if last.begin == len(rows):
             ends += is_page_boundary(level, rows[-1], fanout)
     if ends:
-        return _split_into_pages(pages, level, after, range(len(after)), fanout)
+        return _split_into_pages(pages, level, after, range(len(after)), fanout, [page])
     made = pages.make_changed(page, rows, splices, after)
     return [_parent_row_after(above, made, rows, splices, after) if above[2] else (b"", made, 0, 0, 0)]
 
@@ -371,23 +375,52 @@ def _set_row(rows: Rows, key: bytes, row: Row | None) -> None:
     rows[at : at + (at < len(rows) and rows[at][0] == key)] = () if row is None else (row,)
 
 
-def _split_into_pages(pages: PageSet, level: int, rows: Rows, places: Iterable[int], fanout: int) -> Rows:
-    """Divide `rows` into pages, which may end only at `places`. Returns the rows that refer to these pages."""
+def _split_into_pages(
+    pages: PageSet, level: int, rows: Rows, places: Iterable[int], fanout: int, rewritten: Sequence[bytes] = ()
+) -> Rows:
+    """Divide `rows` into pages, which may end only at `places`. Returns the rows that refer to these pages. They take
+    the place of the pages `rewritten`."""
     made, begin = [], 0
     for at in places:
         if is_page_boundary(level, rows[at], fanout):
-            made.append(pages.add(level, rows[begin : at + 1]))
+            made.append(_add_page(pages, level, rows[begin : at + 1], rewritten))
             begin = at + 1
     if begin < len(rows):
-        made.append(pages.add(level, rows[begin:]))
+        made.append(_add_page(pages, level, rows[begin:], rewritten))
     return made
 
 
-def _rows_of_page_at(pages: PageSet, root: bytes, key: bytes, level: int) -> Rows:
-    """The rows of the page at this level that contains `key`, or would contain it."""
+def _add_page(pages: PageSet, level: int, rows: Rows, rewritten: Sequence[bytes]) -> Row:
+    """Make a page of `rows`, as a patch of the most similar page in `rewritten`, if there is one. Otherwise a tiny row
+    that splits or joins pages would store and send its large neighbours again."""
+    base, splice, most_bytes = EMPTY, Splice(0, 0, rows), 0
+    for page in rewritten[:_BASES_MAX]:
+        old = pages.get(page)
+        if old == rows:
+            return parent_row_for(page, rows)
+        difference = _splice_between(old, rows)
+        shared_bytes = sum([len(row[0]) + len(row[1]) for row in old[: difference.begin] + old[difference.end :]])
+        if shared_bytes > most_bytes:
+            base, splice, most_bytes = page, difference, shared_bytes
+    if not base:
+        return pages.add(level, rows)
+    return parent_row_for(pages.make_changed(base, pages.get(base), [splice], rows), rows)
+
+
+def _splice_between(old: Rows, new: Rows) -> Splice:
+    """The splice that turns `old` into `new`, and keeps the rows that they share at both ends."""
+    shortest, first, last = min(len(old), len(new)), 0, 0
+    while first < shortest and old[first] == new[first]:
+        first += 1
+    while first + last < shortest and old[-1 - last] == new[-1 - last]:
+        last += 1
+    return Splice(first, len(old) - last, new[first : len(new) - last])
+
+
+def _page_at(pages: PageSet, root: bytes, key: bytes, level: int) -> bytes:
+    """The page at this level that contains `key`, or would contain it."""
     page = root
-    while True:
+    while page[0] != LEAF - level:
         rows = pages.get(page)
-        if page[0] == LEAF - level:
-            return rows
         page = rows[_search_rows(rows, key, 0, len(rows) - 1)][1]
+    return page

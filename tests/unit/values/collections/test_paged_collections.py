@@ -368,3 +368,21 @@ def test_small_changes_move_a_medium_hash_into_pages(conflicts, fields, value_by
 def test_a_short_queue_of_large_jobs_stays_in_its_record():
     push = ("LPUSH", "j" * 1_000)
     assert not _has_pages_after("none", [push] * 10 + [push, ("RPOP",)] * 6)
+
+
+LARGE_MEMBERS = [f"{number:01000}" for number in range(25)]
+
+
+@pytest.mark.parametrize(
+    ("fill", "change"),
+    [
+        (("RPUSH", *LARGE_MEMBERS), ("LPUSH", "a")),
+        (("RPUSH", "".join(LARGE_MEMBERS)), ("LPUSH", "a")),
+        (("SADD", *LARGE_MEMBERS), ("SADD", "a")),
+        (("ZADD", *[part for member in LARGE_MEMBERS for part in (1, member)]), ("ZADD", 1, "a")),
+        (("HSET", *field_arguments(range(25), "v" * 1_000)), ("HSET", "a", 1)),
+    ],
+    ids=["list", "list of one", "set", "sorted set", "hash"],
+)
+def test_few_large_members_move_into_pages_at_the_first_small_change(fill, change):
+    assert _has_pages_after("none", [fill, change])
