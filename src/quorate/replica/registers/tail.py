@@ -168,6 +168,15 @@ class Tail:
             found.update(entry.records)
         return found
 
+    def last_unapplied_with(self, is_wanted: Callable[[bytes, bytes], bool]) -> int:
+        """The number of the last unapplied entry with a record for which `is_wanted(key, record)` holds, or 0. A key's
+        earlier records count too, because its latest may never be decided."""
+        for number in range(self.last.step, self.applied, -1):
+            for key, body in self.entry(number).records.items():
+                if is_wanted(key, body):
+                    return number
+        return 0
+
     def history_of(self, key: bytes, after: Ballot, before: Ballot) -> list[bytes]:
         """The records of `key` in the unapplied entries between two ballots, oldest first."""
         entries = self.after(self.applied)

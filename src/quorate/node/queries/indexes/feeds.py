@@ -18,6 +18,7 @@ from typing import Final
 
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
+from quorate.base.keyspace import bucket_of_storage_key
 from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
 from quorate.base.ports import Space, WriteOperation
 from quorate.dynamo.gossip.answers import Answers, GatherOperation
@@ -96,7 +97,7 @@ class Feeds(Component):
         def answer(status: Status) -> None:
             reply(self._build_reply(member, question) if status == Status.OK else FeedReply(question.id, status))
 
-        self._scanner.when_ready(question.bucket, answer)
+        self._scanner.when_ready(lambda key, _: bucket_of_storage_key(key) == question.bucket, answer)
 
     def _build_reply(self, member: int, question: FeedAsk) -> FeedReply:
         node, feed = self._node, self._index_entries.builds.get(question.feed)

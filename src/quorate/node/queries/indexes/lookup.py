@@ -32,6 +32,7 @@ from quorate.node.queries.indexes.cover import CoverGather, by_preference, spare
 from quorate.node.queries.indexes.coverage import complete, coverage_failure
 from quorate.node.queries.indexes.entries import IndexEntries
 from quorate.node.queries.indexes.messages import IndexAsk, IndexReply, LocalIndexAsk
+from quorate.node.queries.indexes.unapplied_terms import UnappliedTerms
 from quorate.node.queries.listing.scanner import Scanner
 
 ATTEMPTS_MAX: Final = 3
@@ -50,6 +51,7 @@ class IndexLookup(Component):
         super().__init__(node)
         self._scanner = scanner
         self._index_entries = entries
+        self._unapplied_terms = UnappliedTerms(node.view)
         self._peers.dispatch.register(
             {IndexAsk: self._on_index_ask, LocalIndexAsk: self._on_index_ask, IndexReply: self._peers.dispatch.on_reply}
         )
@@ -165,7 +167,9 @@ class IndexLookup(Component):
                 status = Status.OVERLOADED
             reply(self._build_reply(question) if status == Status.OK else IndexReply(question.id, status))
 
-        self._scanner.when_ready(question.bucket, answer, type(question) is LocalIndexAsk)
+        build = self._index_entries.builds.get(question.index)
+        is_wanted = self._unapplied_terms.filter_for(question, None if build is None else build.index)
+        self._scanner.when_ready(None if type(question) is LocalIndexAsk else is_wanted, answer)
 
     def _build_reply(self, question: IndexAsk) -> IndexReply:
         build, count = self._index_entries.builds.get(question.index), self._view.ring.partitions

@@ -334,7 +334,7 @@ class Listing:
             )
         gather.send(questions)
         if (own := questions.get(node.ports.number)) is not None:
-            self._scanner.when_ready(own.bucket, partial(self._scan_here, gather, own), self._request.local)
+            self._scanner.when_ready_for(own, partial(self._scan_here, gather, own))
 
     def _scan_here(self, gather: GatherOperation, message: Scan, status: Status) -> None:
         own, scanned = self._node.ports.number, []

@@ -36,6 +36,7 @@ from quorate.node.queries.listing.messages import (
     ScanReply,
 )
 from quorate.replica.bucket_ranges import live_records
+from quorate.replica.registers.tail_store import RecordFilter
 from quorate.replica.retries.deduplication import attempts_in_doubt
 from quorate.replica.sizes.meter import NEVER, Meter, first_sibling_ms
 from quorate.storage.envelope import unpack
@@ -56,6 +57,36 @@ class _ScanBudget:
 
     def is_spent(self) -> bool:
         return self.keys <= 0 or self.records <= 0 or self.size_bytes <= 0
+
+
+def _range_of(message: Scan, position: ScanPosition) -> tuple[bytes, bytes]:
+    """The storage keys that a scan reads in one partition: begin ≤ key < end."""
+    bucket, partition = message.bucket, position.partition
+    begin = listed_key(partition, bucket, message.prefix)
+    end = prefix_end(begin)
+    begin = max(begin, listed_key(partition, bucket, position.begin))
+    if position.end:
+        end = min(end, listed_key(partition, bucket, position.end))
+    return begin, end
+
+
+class _ScannedRanges:
+    """The storage keys that a scan reads."""
+
+    def __init__(self, message: Scan) -> None:
+        self._message = message
+        self._positions = {position.partition: position for position in message.positions}
+        self._ranges: dict[int, tuple[bytes, bytes]] = {}
+        """The range in each partition. It is computed on demand, because usually no write is waiting."""
+
+    def contain(self, key: bytes, body: bytes) -> bool:
+        partition = key[0] << 8 | key[1]
+        if partition not in self._positions:
+            return False
+        if partition not in self._ranges:
+            self._ranges[partition] = _range_of(self._message, self._positions[partition])
+        begin, end = self._ranges[partition]
+        return begin <= key < end
 
 
 def _empty_reply(number: int, status: int) -> ScanReply:
@@ -95,9 +126,9 @@ class Scanner:
         self._meter = Meter()
         self._scan_queue = ScanQueue(node.ports)
 
-    def when_ready(self, bucket: bytes, then: Callable[[Status], None], is_local: bool = False) -> None:
-        """Call `then(Status.OK)` once all accepted writes of `bucket` are applied, and the scan is first in the
-        queue. A local read waits for no writes."""
+    def when_ready(self, is_wanted: RecordFilter | None, then: Callable[[Status], None]) -> None:
+        """Call `then(Status.OK)` once the accepted writes that `is_wanted` selects are applied, and the scan is first
+        in the queue. A local read passes None, and waits for no writes."""
 
         def on_applied(is_applied: bool) -> None:
             if is_applied:
@@ -105,10 +136,14 @@ class Scanner:
             else:
                 then(Status.NOT_READY)
 
-        if is_local:
+        if is_wanted is None:
             on_applied(True)
         else:
-            self._storage.tails.when_applied(bucket, on_applied)
+            self._storage.tails.when_records_applied(is_wanted, on_applied)
+
+    def when_ready_for(self, message: Scan, then: Callable[[Status], None]) -> None:
+        """Like `when_ready`, for the writes of the keys that `message` asks for."""
+        self.when_ready(None if type(message) is LocalScan else _ScannedRanges(message).contain, then)
 
     def scan(self, message: Scan) -> list[ScannedPartition]:
         """List the requested live keys, partition by partition, until the limit or the scan's budget is reached.
@@ -136,11 +171,7 @@ class Scanner:
         self, message: Scan, position: ScanPosition, budget: _ScanBudget, now_ms: int
     ) -> ScannedPartition:
         view, bucket, partition = self._view, message.bucket, position.partition
-        begin = listed_key(partition, bucket, message.prefix)
-        end = prefix_end(begin)
-        begin = max(begin, listed_key(partition, bucket, position.begin))
-        if position.end:
-            end = min(end, listed_key(partition, bucket, position.end))
+        begin, end = _range_of(message, position)
         keys: list[ScannedKey] = []
         dead: ScannedKey | None = None
         mixed = bucket == ALL_BUCKETS and view.has_bucket_epochs
@@ -233,9 +264,7 @@ class Scanner:
 
     def on_scan(self, member: int, message: Scan, age_ms: float) -> None:
         sent_ms = self._node.ports.clock.monotonic_ms() - age_ms
-        self.when_ready(
-            message.bucket, partial(self._answer_scan, member, message, sent_ms), type(message) is LocalScan
-        )
+        self.when_ready_for(message, partial(self._answer_scan, member, message, sent_ms))
 
     def _answer_scan(self, member: int, message: Scan, sent_ms: float, status: Status) -> None:
         age_ms = self._node.ports.clock.monotonic_ms() - sent_ms
