@@ -17,6 +17,7 @@ def test_the_table_workload_passes_its_checks(seed: int) -> None:
     outcome = run(seed, OPTIONS)
     assert outcome.violations == []
     assert outcome.operations["sums checked"] and outcome.operations["feed changes"]
+    assert outcome.operations["edits queried"]
 
 
 @pytest.mark.slow

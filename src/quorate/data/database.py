@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from quorate.base import limits
@@ -68,6 +68,17 @@ class Database:
 
     def limit_transactions(self, keys_max: int, bytes_max: int) -> None:
         self.transaction_keys_max, self.transaction_bytes_max = keys_max, bytes_max
+
+    def is_contended(self, key: Key) -> bool:
+        """True if a transaction recently lost a race on this key, so that an attempt without its lock would likely
+        fail."""
+        lost_ms = self.contended.get(key)
+        return lost_ms is not None and self.clock.monotonic_ms() - lost_ms < limits.CONTENDED_MS
+
+    def note_contention(self, keys: Iterable[Key]) -> None:
+        if len(self.contended) >= limits.CONTENDED_KEYS_MAX:
+            self.contended.clear()
+        self.contended.update(dict.fromkeys(keys, self.clock.monotonic_ms()))
 
     def check_key_count(self, count: int) -> None:
         """Raise `TransactionTooLarge` if a transaction may not use this many keys."""

@@ -39,6 +39,13 @@ class KeyLocks:
         if not waiter.keys_awaited:
             granted(None)
 
+    def try_acquire(self, keys: Sequence[Key]) -> bool:
+        """Take all `keys` if they are free, and otherwise none."""
+        if any(key in self._queues for key in keys):
+            return False
+        self.acquire(keys, lambda _: None)
+        return True
+
     def release(self, keys: Sequence[Key]) -> None:
         for key in keys:
             queue = self._queues[key]

@@ -23,6 +23,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from quorate.base.failure import Failure
 from quorate.base.keyspace import TOKEN_BUCKET
@@ -35,10 +36,12 @@ from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.errors import TableError
 from quorate.data.tables.expressions.syntax import Action, Call, Constant
 from quorate.data.tables.limits import TOKEN_TTL_MS
-from quorate.data.tables.storage import encode, load, privileged_session, store
+from quorate.data.tables.storage import decoded, encode, load, privileged_session, put_request, store
 from quorate.data.tables.table import bucket_of
 from quorate.data.tables.values import SET_TYPES, kind_of
 from quorate.data.tables.writes import Write, Written
+from quorate.dynamo.requests import GetResult
+from quorate.values.requests import PutRequest
 
 COMPLETIONS_BYTES_MAX: Final = 16 * KIB
 """The size limit for all completion records of one item. About 350 records with empty replies fit."""
@@ -133,9 +136,9 @@ class _UpdateOnceGuard:
         self._build_reply = reply_of
         self._completions = _Completions()
 
-    async def prevents_writes(self, inside: Session) -> bool:
+    def prevents_writes(self, found: GetResult, now_ms: int) -> bool:
         request_id, is_retry = self._attempt.request_id, self._attempt.is_retry
-        self._completions = completions = await load(inside, self.key, _COMPLETIONS_DECODER) or _Completions()
+        self._completions = completions = decoded(found, _COMPLETIONS_DECODER) or _Completions()
         for completion in completions.kept:
             # An equal id is a repeat only if one of the two attempts is a retry. Two first attempts with the same id
             # are different requests, from a client that reuses its ids.
@@ -144,10 +147,10 @@ class _UpdateOnceGuard:
                 self.outcome = _REPLY_LOST if reply is None else reply
                 return True
         self.outcome = _OUTCOME_FORGOTTEN
-        return is_retry and inside.now_ms() - completions.lost_ms < TOKEN_TTL_MS
+        return is_retry and now_ms - completions.lost_ms < TOKEN_TTL_MS
 
-    async def note(self, inside: Session, results: Sequence[Written]) -> None:
-        self.outcome, now_ms = self._build_reply(results[0]), inside.now_ms()
+    def record(self, results: Sequence[Written], now_ms: int) -> PutRequest:
+        self.outcome = self._build_reply(results[0])
         reply = encode(self.outcome)
         new = _Completion(
             self._attempt.request_id,
@@ -155,7 +158,8 @@ class _UpdateOnceGuard:
             self._attempt.is_retry,
             msgspec.Raw(reply if len(reply) <= REPLY_BYTES_MAX else b"null"),
         )
-        await store(inside, self.key, _add_and_evict(self._completions, new), COMPLETION_TTL_MS)
+        put = put_request(self.key, _add_and_evict(self._completions, new), COMPLETION_TTL_MS)
+        return replace(put, expiry_ms=now_ms + COMPLETION_TTL_MS)
 
 
 def _add_and_evict(completions: _Completions, new: _Completion) -> _Completions:
@@ -202,8 +206,8 @@ class Token(NamedTuple):
     def key(self) -> Key:
         return TOKEN_BUCKET, self.name
 
-    async def prevents_writes(self, inside: Session) -> bool:
-        used, attempt = await load(inside, self.key, _TOKEN_USE_DECODER), self.attempt
+    def prevents_writes(self, found: GetResult, now_ms: int) -> bool:
+        used, attempt = decoded(found, _TOKEN_USE_DECODER), self.attempt
         if isinstance(used, _TokenUse):
             if (
                 attempt is not None
@@ -211,18 +215,17 @@ class Token(NamedTuple):
                 and (attempt.may_be_retry or used.by_retry)
             ):
                 return True
-            used = used.digest if self.digest and inside.now_ms() - used.at_ms < TOKEN_TTL_MS else None
+            used = used.digest if self.digest and now_ms - used.at_ms < TOKEN_TTL_MS else None
         if used not in (None, self.digest):
             message = "The request uses the same client token as a previous, but non-identical request."
             raise TableError("IdempotentParameterMismatchException", message)
         return used is not None
 
-    async def note(self, inside: Session, results: Sequence[Written]) -> None:
+    def record(self, results: Sequence[Written], now_ms: int) -> PutRequest:
         if self.attempt is None:
-            await store(inside, self.key, self.digest, TOKEN_TTL_MS)
-        else:
-            use = _TokenUse(self.digest, self.attempt.request_id, inside.now_ms(), self.attempt.is_retry)
-            await store(inside, self.key, use, COMPLETION_TTL_MS)
+            return put_request(self.key, self.digest, TOKEN_TTL_MS)
+        use = _TokenUse(self.digest, self.attempt.request_id, now_ms, self.attempt.is_retry)
+        return put_request(self.key, use, COMPLETION_TTL_MS)
 
 
 async def table_to_delete(session: Session, catalog: Catalog, name: str, attempt: Attempt | None) -> str:

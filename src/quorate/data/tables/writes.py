@@ -2,6 +2,7 @@
 
 An unconditional put or delete that needs no old item and no stream record is a single write. Any other change is a
 transaction: it reads the items, computes the new ones, and commits them with their stream records if none has changed.
+If it has one item and no stream, its first attempt needs no workspace (`data.transactions.uncontended`).
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from quorate.base import steps
 from quorate.base.failure import Failure
 from quorate.data.keys import Key
-from quorate.data.rights import Need
+from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session, raise_if_failure
 from quorate.data.tables import late_writes, limits, streams
 from quorate.data.tables.catalog import Catalog
@@ -34,6 +35,7 @@ from quorate.data.tables.storage import (
 )
 from quorate.data.tables.table import Table, is_too_large
 from quorate.data.tables.values import Item, item_size
+from quorate.data.transactions.uncontended import commit_if_uncontended
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import Context
 from quorate.values.elements.changes import IF_UNCHANGED
@@ -90,11 +92,12 @@ class RepeatGuard(Protocol):
     @property
     def key(self) -> Key: ...
 
-    async def prevents_writes(self, inside: Session) -> bool:
-        """True if the writes must not be applied, usually because an earlier attempt has applied them."""
+    def prevents_writes(self, found: GetResult, now_ms: int) -> bool:
+        """True if the writes must not be applied, usually because an earlier attempt has applied them. `found` is the
+        value of `key`."""
 
-    async def note(self, inside: Session, results: Sequence[Written]) -> None:
-        """Record that the writes were applied, as part of the same transaction."""
+    def record(self, results: Sequence[Written], now_ms: int) -> PutRequest:
+        """The put that records that the writes were applied. It is part of the same transaction."""
 
 
 class TransactionCancelled(TableError):
@@ -203,6 +206,11 @@ async def write_guarded(
     """Apply one write as a transaction, or return None if `guard` stops it. Raises the item's own error instead of
     `TransactionCancelled`."""
     try:
+        # A retry may have to add its first attempt's stream record (`late_writes`), which only `write_all` does.
+        if write.table.stream is None and not write.is_retry:
+            results = await _Transaction(catalog, [write], guard).run_if_uncontended(session)
+            if results is not None:
+                return results
         return await write_all(session, catalog, [write], guard)
     except TransactionCancelled as cancelled:
         raise cancelled.errors[0] or cancelled from None
@@ -270,6 +278,44 @@ class _Transaction:
         await self._add_missed_stream_records(session, results)
         return results
 
+    async def run_if_uncontended(self, session: Session) -> list[Written] | None:
+        """Try once to apply a single write to a table without a stream. Returns None if nothing was done."""
+        key, guard = self._item_keys[0], self._guard
+        require(session.account, Need.READ, key[0])
+        require(session.account, Need.WRITE, key[0])
+        session.patience.resolve_ms = limits.RESOLVE_MS
+        outcome: list[Written] | TransactionCancelled = []
+
+        async def plan(found: list[GetResult]) -> list[PutRequest] | None:
+            nonlocal outcome
+            now_ms = session.now_ms()
+            if not self._are_tables_current(session) or (guard and guard.prevents_writes(found[1], now_ms)):
+                return None
+            try:
+                outcome = await self._compute_new_items(session, found[:1])
+            except TransactionCancelled as cancelled:
+                outcome = cancelled
+                return []
+            old, new = outcome[0]
+            puts = [] if old == new else [put_request(key, new)]
+            return puts if guard is None else [*puts, guard.record(outcome, now_ms)]
+
+        try:
+            if not await commit_if_uncontended(session, self._keys, plan):
+                return None
+            if isinstance(outcome, TransactionCancelled):
+                raise outcome
+            if session.database.clock.monotonic_ms() >= self._current_until_ms:
+                await self._add_missed_stream_records(session, outcome)
+        except Failed as error:
+            _note_writes_in_doubt(session, self._catalog, self._writes, error)
+            raise
+        return outcome
+
+    def _are_tables_current(self, session: Session) -> bool:
+        self._current_until_ms = min([self._catalog.current_until_ms(write.table) for write in self._writes])
+        return session.database.clock.monotonic_ms() < self._current_until_ms
+
     async def _add_missed_stream_records(self, session: Session, results: list[Written] | None) -> None:
         is_late = session.database.clock.monotonic_ms() >= self._current_until_ms
         for at, write in enumerate(self._writes):
@@ -293,13 +339,12 @@ class _Transaction:
         assert inside.workspace is not None, "this is a transaction"
         if inside.workspace.lacks(self._keys):
             return None  # The runner reads the missing keys, and runs the body again.
-        self._current_until_ms = min([self._catalog.current_until_ms(write.table) for write in self._writes])
-        if inside.database.clock.monotonic_ms() >= self._current_until_ms:
+        if not self._are_tables_current(inside):
             raise _DescriptionOutdated
-        guarding = privileged_session(inside)
-        if self._guard is not None and await self._guard.prevents_writes(guarding):
+        guard, guarding = self._guard, privileged_session(inside)
+        if guard is not None and guard.prevents_writes(await guarding.get(guard.key), inside.now_ms()):
             return None
-        results = await self._compute_new_items(inside)
+        results = await self._compute_new_items(inside, [await inside.get(key) for key in self._item_keys])
         records: dict[Key, list[streams.Record]] = {}
         for write, head, (old, new) in zip(self._writes, self._stream_head_keys, results, strict=True):
             if old != new and head is not None:
@@ -316,16 +361,15 @@ class _Transaction:
         for key, (old, new) in zip(self._item_keys, results, strict=True):
             if old != new:
                 await store(inside, key, new)
-        if self._guard is not None:
-            await self._guard.note(guarding, results)
+        if guard is not None:
+            await guarding.put(guard.record(results, inside.now_ms()))
         return results
 
-    async def _compute_new_items(self, inside: Session) -> list[Written]:
+    async def _compute_new_items(self, inside: Session, stored: Sequence[GetResult]) -> list[Written]:
         results: list[Written] = []
         errors: list[TableError | None] = []
         olds, long_steps, size = [], inside.database.long_steps, 0
-        for write, key in zip(self._writes, self._item_keys, strict=True):
-            found = await inside.get(key)
+        for write, key, found in zip(self._writes, self._item_keys, stored, strict=True):
             is_large = json_bytes(found) > limits.LONG_JSON_BYTES
             old = await self._decode_large_item(inside, key, found) if is_large else decoded(found, ITEM_DECODER)
             olds.append(old)

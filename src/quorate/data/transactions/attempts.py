@@ -213,12 +213,7 @@ class Attempts:
         publication = publications.for_commit(self._database.store, workspace.after_commit) if writes else b""
         if publication:
             workspace.after_commit.clear()
-        try:
-            result = await self._commit_writes(writes, workspace.versions(), publication)
-        except Failed as failed:
-            if failed.failure.code is Code.NEEDS_CONSENSUS:
-                raise Failed(BECAME_ALWAYS_WRITABLE) from failed
-            raise
+        result = await self.commit_writes(writes, workspace.versions(), publication)
         if result.done:
             if self._session.only_reads and not workspace.lookups:  # A lone command, such as SINTER.
                 workspace.lookups = [found.found for found in workspace.reads.values()]
@@ -227,18 +222,24 @@ class Attempts:
                 author.on_committed(what)
         return result
 
-    async def _commit_writes(
-        self, writes: list[PutRequest], reads: dict[Key, Context], publication: bytes
+    async def commit_writes(
+        self, writes: list[PutRequest], reads: dict[Key, Context], publication: bytes = b""
     ) -> PutResult | CommitResult:
-        if not writes:
-            return CommitResult(await self.are_unchanged(reads))
-        if len(reads) == 1:
-            return await self._write_one(replace(writes[0], publication=publication))
-        for count, write in enumerate(writes):
-            if not count % _WRITES_PER_STEP and len(writes) > _WRITES_PER_STEP:
-                await self._session.pause()
-            del reads[write.bucket, write.key]
-        return await self.write_all(writes, reads, publication)
+        """Commit conditional `writes`. `reads` has the versions of all keys that were used, and is consumed."""
+        try:
+            if not writes:
+                return CommitResult(await self.are_unchanged(reads))
+            if len(reads) == 1:
+                return await self._write_one(replace(writes[0], publication=publication))
+            for count, write in enumerate(writes):
+                if not count % _WRITES_PER_STEP and len(writes) > _WRITES_PER_STEP:
+                    await self._session.pause()
+                del reads[write.bucket, write.key]
+            return await self.write_all(writes, reads, publication)
+        except Failed as failed:
+            if failed.failure.code is Code.NEEDS_CONSENSUS:
+                raise Failed(BECAME_ALWAYS_WRITABLE) from failed
+            raise
 
     async def _write_one(self, request: PutRequest) -> PutResult:
         """Commit a transaction that has used one key, as one conditional write."""

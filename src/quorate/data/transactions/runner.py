@@ -215,7 +215,7 @@ class _Batch:
         """Read, run and commit until a commit succeeds, and return the outcome of each transaction."""
         attempts = self._attempts
         reads: dict[Key, GetResult] = {}
-        if self._database.contended and any(map(self._is_contended, self._keys)):
+        if self._database.contended and any(map(self._database.is_contended, self._keys)):
             attempts.take_ticket()
         key_count, free_runs = len(self._keys), _UNCOUNTED_RERUNS_MAX
         while True:
@@ -237,7 +237,8 @@ class _Batch:
             result = await attempts.commit(workspace, writes)
             if result.done:
                 return outcomes
-            self._note_contention((result.refused if isinstance(result, CommitResult) else ()) or workspace.versions())
+            refused = result.refused if isinstance(result, CommitResult) else ()
+            self._database.note_contention(refused or workspace.versions())
             attempts.is_firm = attempts.is_firm or self._is_long(writes)
             await attempts.back_off_after_lost_race()
 
@@ -262,7 +263,7 @@ class _Batch:
                 self._preparation.work = None
                 attempts.end()
                 self._preparation.result = await work()
-                self._note_contention(self._declared_keys[:_SHARED_KEYS_MAX])
+                self._database.note_contention(self._declared_keys[:_SHARED_KEYS_MAX])
                 attempts.start_over_with_locks()
                 reads.clear()
                 return None
@@ -301,18 +302,6 @@ class _Batch:
         """True if the reads are recent enough to reuse in a run that needs more keys."""
         return self._database.clock.monotonic_ms() - self._reads_began_ms < _KEEP_READS_MS
 
-    def _is_contended(self, key: Key) -> bool:
-        """True if a transaction recently lost a race on this key, so that an attempt without its lock would likely
-        fail."""
-        lost_ms = self._database.contended.get(key)
-        return lost_ms is not None and self._database.clock.monotonic_ms() - lost_ms < limits.CONTENDED_MS
-
-    def _note_contention(self, keys: Iterable[Key]) -> None:
-        contended = self._database.contended
-        if len(contended) >= limits.CONTENDED_KEYS_MAX:
-            contended.clear()
-        contended.update(dict.fromkeys(keys, self._database.clock.monotonic_ms()))
-
     async def _read_missing_keys(self, reads: dict[Key, GetResult]) -> None:
         """Read the batch's keys that are missing from `reads`, and add them to it."""
 
@@ -320,7 +309,7 @@ class _Batch:
             if key in unreserved:
                 return self._charge_read(await self._get_with_retries(key))
             return self._charge_read(
-                await self._attempts.read(key, self._expected_key_count(), self._is_contended(key))
+                await self._attempts.read(key, self._expected_key_count(), self._database.is_contended(key))
             )
 
         if not reads:
@@ -407,7 +396,7 @@ class _Batch:
         if self._loads_all():
             found = self._attempts.read_speculatively(key)
         else:
-            found = self._attempts.read_immediately(key, count, self._is_contended(key))
+            found = self._attempts.read_immediately(key, count, self._database.is_contended(key))
         if found is None or count > database.transaction_keys_max:
             return False
         size_bytes = size_of(found)

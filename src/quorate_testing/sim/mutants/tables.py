@@ -6,8 +6,11 @@ from typing import Any, Final
 
 from quorate.data.tables import completions, streams, writes
 from quorate.data.tables.catalog import Catalog
+from quorate.data.transactions.attempts import Attempts
+from quorate.node.queries.indexes import unapplied_terms
 from quorate.node.queries.indexes.entries import IndexEntries
 from quorate.node.queries.indexes.feed_list import Feed
+from quorate.node.queries.listing.scanner import Scanner
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
@@ -35,6 +38,29 @@ def the_items_of_a_transaction_commit_apart(patches: Patches) -> None:
 )
 def updates_leave_no_receipts(patches: Patches) -> None:
     patches.replace(completions, "are_needed", lambda write: False)
+
+
+@mutant(
+    "An uncontended write reports a failed condition from its node's outdated copy.",
+    ("reply",),
+    WITHOUT_FAULTS,
+    WHY_THESE_OPTIONS,
+)
+def a_condition_fails_on_a_local_copy(patches: Patches) -> None:
+    async def confirm(self: Attempts, seen: Any) -> bool:
+        return len(seen) == 1 or await genuine(self, seen)
+
+    genuine = patches.replace(Attempts, "confirm", confirm)
+
+
+@mutant("An index query waits for no write that is only in a tail.", ("index",), WITHOUT_FAULTS, WHY_THESE_OPTIONS)
+def an_index_query_ignores_the_tails(patches: Patches) -> None:
+    patches.replace(unapplied_terms, "_terms_of_record", lambda index, key, body: set())
+
+
+@mutant("A range waits for no write that is only in a tail.", ("index",), WITHOUT_FAULTS, WHY_THESE_OPTIONS)
+def a_range_ignores_the_tails(patches: Patches) -> None:
+    patches.replace(Scanner, "when_ready_for", lambda self, message, then: self.when_ready(None, then))
 
 
 @mutant(

@@ -41,7 +41,7 @@ def key_of(name: str) -> Document:
     return {attribute: {"S": part} for attribute, part in zip(("pk", "sk"), name.split("/"), strict=True)}
 
 
-def _key_schema(*names: str) -> list[Document]:
+def key_schema(*names: str) -> list[Document]:
     return [{"AttributeName": name, "KeyType": kind} for name, kind in zip(names, ("HASH", "RANGE"), strict=True)]
 
 
@@ -50,7 +50,7 @@ def _provisioned_throughput(shards: int) -> Document:
 
 
 def _index_definition(name: str) -> Document:
-    return {"IndexName": name, "KeySchema": _key_schema(*INDEXES[name]), "Projection": {"ProjectionType": "ALL"}}
+    return {"IndexName": name, "KeySchema": key_schema(*INDEXES[name]), "Projection": {"ProjectionType": "ALL"}}
 
 
 def update_request(name: str, expression: str, **values: Any) -> Document:
@@ -84,7 +84,7 @@ class Ledger:
         request: Document = {
             "TableName": NAME,
             "AttributeDefinitions": _ATTRIBUTE_DEFINITIONS,
-            "KeySchema": _key_schema("pk", "sk"),
+            "KeySchema": key_schema("pk", "sk"),
         }
         request |= _provisioned_throughput(self._shards) | {"LocalSecondaryIndexes": [_index_definition("local")]}
         request["GlobalSecondaryIndexes"] = [_index_definition("by_group") | _provisioned_throughput(1)]
@@ -184,7 +184,7 @@ class Ledger:
         request = (
             named
             | _provisioned_throughput(1)
-            | {"AttributeDefinitions": _ATTRIBUTE_DEFINITIONS[:2], "KeySchema": _key_schema("pk", "sk")}
+            | {"AttributeDefinitions": _ATTRIBUTE_DEFINITIONS[:2], "KeySchema": key_schema("pk", "sk")}
         )
         if (await self._sdk.call(rng, "CreateTable", request, expected="ResourceInUseException")).ok:
             for _ in range(3):

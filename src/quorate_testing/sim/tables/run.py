@@ -26,6 +26,7 @@ from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.faults.context import WorkloadData
 from quorate_testing.sim.mixed.operator import Reply, Stuck
 from quorate_testing.sim.tables import ledger, profiles
+from quorate_testing.sim.tables.documents import Documents
 from quorate_testing.sim.tables.local_reads import LocalReads
 from quorate_testing.sim.tables.offers import Offers
 from quorate_testing.sim.tables.ports import TablePorts
@@ -35,6 +36,8 @@ from quorate_testing.sim.transactions.phases import WAIT_LIMIT_MS, Phases
 
 PROFILE_SHARE: Final = 0.2
 """Share of the clients' operations that use the bucket of profiles instead of the DynamoDB table."""
+DOCUMENT_SHARE: Final = 0.25
+"""Share of the clients' operations that use the table of documents."""
 OFFER_SHARE: Final = 0.4
 """Share of the seeds whose table has a TTL, and of their operations that use it."""
 LOCAL_READ_SHARE: Final = 0.3
@@ -65,6 +68,7 @@ class TableLoad(Bursts):
         self.table.pad = ValueSizes(streams).pad
         (bucket,) = draw_buckets(streams, ["profiles"])
         self.profiles = profiles.Profiles(self.ports, self.table, bucket.encode())
+        self.documents = Documents(self.ports, self.table)
         self.offers: Offers | None = None
         if streams.stream("offers").chance(OFFER_SHARE):
             self.offers = Offers(self.ports, self.table, self._slowest_wall_ms)
@@ -92,6 +96,8 @@ class TableLoad(Bursts):
         take_turn = self.offers.take_turn if self.offers and rng.chance(OFFER_SHARE) else game.take_turn
         if self.local_reads and rng.chance(LOCAL_READ_SHARE):
             take_turn = self.local_reads.take_turn
+        if rng.chance(DOCUMENT_SHARE):
+            take_turn = self.documents.take_turn
         self.begin(take_turn(SeededRng(rng.below(1 << 31))), done)
 
     def touch(self, key: str, rng: SeededRng) -> None:
@@ -141,6 +147,7 @@ class TableSimulation(Phases[TableLoad]):
             self.cluster.start(number)
         self.wait(self._is_cluster_settled, "the cluster did not start")
         self._retry_until_done(self.load.ledger.create, "a healthy cluster failed to create the table")
+        self._retry_until_done(self.load.documents.create, "a healthy cluster failed to create the second table")
         if self.load.offers:
             self._retry_until_done(self.load.offers.enable, "a healthy cluster failed to enable the TTL")
         if self.load.local_reads:
@@ -175,6 +182,7 @@ class TableSimulation(Phases[TableLoad]):
         if self.load.offers:
             self._retry_until_done(self.load.offers.audit, "expired items remain")
         self._retry_until_done(self.load.ledger.audit, "the table cannot be read")
+        self._retry_until_done(self.load.documents.audit, "the documents cannot be read")
         self._retry_until_done(self.load.profiles.audit, "the profiles cannot be read")
         self._check_no_intents_remain()
 
