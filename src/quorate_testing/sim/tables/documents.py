@@ -71,8 +71,9 @@ class Documents:
             return Answer(FAILED)
         marks = {"L": [{"S": one} for one in (*_marks_in([old]), mark)]}
         version = {"N": str(_version_of(old) + 1)}
-        values = {":old": {"N": str(_version_of(old))}}
+        values: Document = {":old": {"N": str(_version_of(old))}}
         condition = "version = :old" if old else "version = :old OR attribute_not_exists(pk)"
+        request: Document
         if rng.chance(0.5):
             operation, request = "PutItem", {"Item": key | {"marks": marks, "version": version}}
         else:

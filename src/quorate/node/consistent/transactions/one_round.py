@@ -49,7 +49,16 @@ def _fits_one_step(request: CommitRequest) -> bool:
 def _may_take_steps(request: CommitRequest, primary: PutRequest) -> bool:
     if not _LARGE_KEYS_MIN <= len(request.writes) + len(request.reads) <= KEYS_MAX:
         return False
-    return not adopts_tree(primary.changes) and all(write.condition for write in request.writes)
+    return not adopts_tree(primary.changes) and all(write.condition or not write.changes for write in request.writes)
+
+
+def _may_have_lost_needlessly(request: CommitRequest, put: PutRequest, result: CommitResult | Failure) -> bool:
+    """True if a commit in steps was refused although its primary is unchanged, and it overwrites keys, as an MSET does.
+    Another client may have written such a key meanwhile, which is no conflict for a commit with intents."""
+    if type(put.step) is not CommitLarge or isinstance(result, Failure) or result.done:
+        return False
+    is_primary_refused = (bucket_name(put.bucket), put.key) in result.refused
+    return not is_primary_refused and not all(write.condition for write in request.writes)
 
 
 class OneRoundCommits:
@@ -127,7 +136,8 @@ class OneRoundCommits:
         """Like `commit`. Returns None if the caller should go on with intents, which saves running a long script again.
         A commit that the caller has numbered cannot go on, because its number is used up."""
         result = await self.commit(request, put)
-        return None if result is _RETRY_WITH_INTENTS and put.delivery is None else result
+        needs_intents = result is _RETRY_WITH_INTENTS or _may_have_lost_needlessly(request, put, result)
+        return None if needs_intents and put.delivery is None else result
 
     async def commit(self, request: CommitRequest, put: PutRequest) -> CommitResult | Failure:
         # The caller has numbered the commit already, and resolves an unknown outcome itself.

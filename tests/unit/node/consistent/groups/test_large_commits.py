@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from quorate.base.limits import ONE_ROUND_KEYS_MAX
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.net.waits import pause
 from quorate.node.consistent.groups import commits, key_writes
@@ -137,3 +138,22 @@ def test_voters_apply_a_large_entry_in_steps_and_listings_wait_for_it():
     cluster.run_until(lambda: not any(node.storage.tails.busy for node in cluster.nodes.values()))
     assert cluster.counter("large_commits") == 1
     assert max(stored_by_iteration.values()) < count / 4 < count <= sum(stored_by_iteration.values())
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("event", ["none", "a key is written", "the primary is written", "leader dies"])
+def test_a_large_mset_is_one_entry_unless_it_is_disturbed(event):
+    cluster = group_cluster()
+    keys = [f"b:m{number:04}" for number in range(ONE_ROUND_KEYS_MAX + 50)]
+    client = cluster.client(2)
+    client.send(("MSET", *[word for key in keys for word in (key, "new")]))
+    run_until_keys_are_read(cluster)
+    if event == "leader dies":
+        cluster.kill(1)
+    elif event != "none":
+        cluster.client(1).send(("SET", keys[1 if event == "a key is written" else 0], "other"))
+    assert client.reply() == b"OK"
+    values = cluster.client(3).call("MGET", *keys)
+    assert set(values[1:]) == {b"new"} and values[0] in (b"new", b"other")
+    if event in ("none", "a key is written"):
+        assert (cluster.counter("large_commits"), cluster.counter("transaction_retries")) == (event == "none", 0)
