@@ -241,6 +241,14 @@ groups:
         annotations:
           summary: "The cluster has never had a good backup"
 
+      - alert: QuorateHistoryOverdue
+        expr: time() - max by (job) (quorate_history_latest_seconds) > 300
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The history cannot restore the last five minutes"
+
       # Replicas
       - alert: QuorateHintsStay
         expr: |

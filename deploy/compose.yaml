@@ -71,6 +71,8 @@ services:
       BACKUP_KEEP: ${BACKUP_KEEP:-7}
       # To encrypt the backups: the 64 digits of a key.
       BACKUP_KEY: ${BACKUP_KEY:-}
+      # With `true`, the nodes also archive their changes, so that any second can be restored.
+      QUORATE_BACKUP_HISTORY: ${BACKUP_HISTORY:-false}
     init: true
     healthcheck: {disable: true}
 

@@ -56,6 +56,9 @@ backup:
   keySecret: ""
   schedule: "0 3 * * *"
   keep: 7
+  # From the next backup on, the nodes also archive their changes, so that any second can be restored.
+  # To turn that off again, also run `quorate backup stop-history`.
+  history: false
 
 # The nodes' service account, if a cloud role gives them access to S3.
 serviceAccountName: ""

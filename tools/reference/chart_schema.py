@@ -77,7 +77,9 @@ def text() -> str:
         storage=_object(size=_QUANTITY, className=_TEXT),
         tls=_object(secret=_TEXT),
         users=_list(_object("name", "secret", name=_TEXT, secret=_TEXT, read=buckets, write=buckets, admin=_FLAG)),
-        backup=_object(url=_TEXT, secret=_TEXT, keySecret=_TEXT, schedule=_TEXT, keep=_integer(1)),
+        backup=_object(
+            url=_TEXT, secret=_TEXT, keySecret=_TEXT, schedule=_TEXT, keep=_integer(1), history={"type": "boolean"}
+        ),
         serviceAccountName=_TEXT,
         podMonitor=_object(secret=_TEXT, labels=_map(_TEXT)),
         serviceType={"enum": ["ClusterIP", "NodePort", "LoadBalancer"]},

@@ -151,6 +151,7 @@ _STORAGE: Final = (
      f"The next one waits {snapshots.SNAPSHOT_REST_FACTOR} times as long as this one took."),
     ("Backup speed", f"{_size(limits.BACKUP_BYTES_PER_S_MAX)}/s per node", ""),
     ("Free space on the backup disk", f"{limits.BACKUP_FREE_FRACTION_MIN:.0%}", "The backup stops at this point."),
+    ("Spool of the history", f"{limits.HISTORY_SPOOL_FRACTION_MAX:.0%} of the disk", "Further changes leave a gap."),
 )  # fmt: skip
 _SECTIONS: Final = {
     "Data": _DATA,

@@ -16,13 +16,16 @@ spec:
       backoffLimit: 2
       # A job that hangs must not block the next day's.
       activeDeadlineSeconds: 72000
-      # The backup is good after exit codes 5 (a node is down) and 8 (--keep failed), so a retry would not help.
+      # The backup is good after exit codes 5 (a node is down) and 8 (--keep or --history failed), so do not retry.
       podFailurePolicy:
         rules:
           - {action: FailJob, onExitCodes: {operator: In, values: [5, 8]}}
       template:
         spec:
           {{- $args := list "backup" .url (printf "--keep=%d" (int .keep)) }}
+          {{- if .history }}
+          {{- $args = append $args "--history" }}
+          {{- end }}
           {{- if .keySecret }}
           {{- $args = append $args "--key-file=/job-secret/backup.key" }}
           {{- end }}

@@ -18,7 +18,7 @@ from quorate.base.ports import Clock
 SAMPLE_INTERVAL_MS: Final = 1_000.0
 RATE_WINDOW_MS: Final = 60_000.0
 
-Unit = Literal["records", "bytes", "partitions"]
+Unit = Literal["records", "bytes", "partitions", "segments"]
 
 
 class JobReport(msgspec.Struct, frozen=True):

@@ -113,6 +113,10 @@ class Transport(Protocol):
     def flush(self, member: int) -> None:
         """Send the frame for `member` now. A frame is delivered whole, so later messages would delay its first ones."""
 
+    def set_preface(self, message: Any) -> None:
+        """Send `message` once on each present and future connection, ahead of its next messages. It replaces the
+        earlier preface, and an idle connection does not carry it."""
+
     def connected(self, member: int) -> bool: ...
 
     def heard_ms(self, member: int) -> float:

@@ -25,7 +25,7 @@ MEANINGS = {
     UNAVAILABLE: "Unavailable: nothing was done. For `backup` and its `verify`: a good backup lacks some nodes.",
     OUTCOME_UNKNOWN: "Outcome unknown: the write may have been done.",
     CONDITION_NOT_MET: "The condition was not met: nothing was written.",
-    NOT_PRUNED: "For `backup`: the backup is good, but --keep has failed.",
+    NOT_PRUNED: "For `backup`: the backup is good, but --keep or --history has failed.",
     INTERRUPTED: "Interrupted by Ctrl-C.",
     BROKEN_PIPE: "The program that reads the output closed the pipe.",
 }

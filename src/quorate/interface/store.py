@@ -22,6 +22,7 @@ from quorate.dynamo.requests import Collection, GetRequest, GetResult, PutReply,
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.versions.record import Sibling
+from quorate.interface.backups.history import HistoryWindow
 from quorate.interface.feeds import FeedList, FeedRequest
 from quorate.interface.index_queries import EntriesPage, EntriesRequest, IndexesDocument
 from quorate.interface.local_reads import LocalReader
@@ -464,6 +465,9 @@ class ClusterAdmin(Protocol):
 
     @property
     def auto_replace(self) -> AutoReplaceAdmin: ...
+
+    @property
+    def history(self) -> HistoryWindow: ...
 
     def feature_level(self, reply: Callable[[Admin | Failure], None]) -> None:
         """Reply with the cluster's `feature_level`, which selects the data formats in use, and with the highest level

@@ -29,6 +29,7 @@ from quorate.dynamo.ring.transition import Side, StagedRing, side_of
 from quorate.dynamo.ring.transition import read_ring as read_ring  # noqa: PLC0414 - nodes import it from here
 from quorate.metadata.auto_replace import AUTO_REPLACE_OFF, AutoReplace
 from quorate.metadata.bucket_epochs import NO_BUCKET_EPOCHS, BucketEpochs
+from quorate.metadata.history import HistorySetting
 from quorate.metadata.paxos.protocol import RING_BYTES_MAX, RingValue
 from quorate.metadata.placement.regions import (
     deciding_bits,
@@ -105,6 +106,12 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
     guarantee, so it chooses some defaults."""
     used_auto_replace: AutoReplace | msgspec.UnsetType = msgspec.UNSET
     """The state of automatic replacement, which the property `auto_replace` returns. Since level 14."""
+    used_history: HistorySetting | msgspec.UnsetType = msgspec.UNSET
+    """Where the nodes archive their changes, which the property `history` returns. Since level 15."""
+
+    @property
+    def history(self) -> HistorySetting | None:
+        return None if self.used_history is msgspec.UNSET else self.used_history
 
     @property
     def auto_replace(self) -> AutoReplace:
@@ -159,7 +166,8 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
 
     def public(self) -> ClusterMetadata:
         """Return a copy without secrets and password hashes, for nodes that are not members."""
-        return replace(self, secrets=[], users=without_passwords(self.users))
+        history = msgspec.UNSET if self.history is None else replace(self.history, key=b"")
+        return replace(self, secrets=[], users=without_passwords(self.users), used_history=history)
 
     def quorums(self) -> dict[bytes, Quorum]:
         """Return the quorum of `DEFAULTS`, followed by that of each bucket with settings of its own."""
@@ -375,9 +383,9 @@ def as_detached_cluster(value: RingValue, cluster_id: str, peers: Mapping[str, s
         transition = replace(transition, before=moved(transition.before), after=moved(transition.after))
     ring = replace(ring, cluster_id=cluster_id, transition=transition)
     secrets = [one.derived(cluster_id) for one in metadata.secrets]
-    # The spares stay with the original cluster, and the copy's hosts may start far apart.
+    # The spares and the history stay with the original cluster, and the copy's hosts may start far apart.
     detached = replace(metadata, ring=ring, past=[], secrets=secrets, used_auto_replace=msgspec.UNSET)
-    return encode_metadata(detached, value.forced)
+    return encode_metadata(replace(detached, used_history=msgspec.UNSET), value.forced)
 
 
 _decode_metadata = msgspec.msgpack.Decoder(ClusterMetadata).decode

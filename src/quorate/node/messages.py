@@ -13,6 +13,7 @@ from quorate.interface.notifications import messages as notifications
 from quorate.metadata import messages as membership
 from quorate.metadata.paxos import protocol as ring_paxos
 from quorate.net.codec import Codec
+from quorate.node.admin.history import messages as history
 from quorate.node.admin.reports import messages as reports
 from quorate.node.available.expiry import messages as expiry
 from quorate.node.available.leases import messages as leases
@@ -46,6 +47,7 @@ CODEC: Final = Codec(
     crdt,
     expiry,
     groups,
+    history,
     indexes,
     leases,
     links,

@@ -326,6 +326,8 @@ class NodeProcess:
             backups.stop()
         await copy.written()
         node.stop()  # Stop the node last, so that no write changes the store after it has saved its hash trees.
+        if backups is not None:
+            backups.shipping.stop()
 
     async def _serve_clients(self, node: Node, resp: RespServer, http: HttpServer, listeners: Listeners) -> None:
         """Serve clients until the node must stop, and then finish their requests."""

@@ -85,12 +85,20 @@ class Wire:
         """The other members, or None until the node has set them."""
         self.departed: list[int] = []
         self.lingering: list[int] = []
+        self._preface: PeerMessage | None = None
+        self._sent_prefaces: dict[int, PeerMessage] = {}
 
     def send(self, member: int, message: PeerMessage) -> bool:
         if not self.connected(member):
             return False
+        if self._preface is not None and self._sent_prefaces.get(member) is not self._preface:
+            self._sent_prefaces[member] = self._preface
+            self._cluster.transmit(self._number, member, self._preface)
         self._cluster.transmit(self._number, member, message)
         return True
+
+    def set_preface(self, message: PeerMessage) -> None:
+        self._preface = message
 
     def flush(self, member: int) -> None:
         self._cluster.end_frame(self._number, member)

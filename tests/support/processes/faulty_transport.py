@@ -52,6 +52,9 @@ class FaultyTransport:
     def flush(self, member: int) -> None:
         self._inner.flush(member)
 
+    def set_preface(self, message: PeerMessage) -> None:
+        self._inner.set_preface(message)
+
     def connected(self, member: int) -> bool:
         return self._inner.connected(member)
 

@@ -747,6 +747,10 @@ class FakeStore:
 
         return SimpleNamespace(show=answer, set_delay=answer, forget_spare=answer)
 
+    @property
+    def history(self) -> Any:
+        return SimpleNamespace(destination="", window=None)
+
     def raise_feature_level(self, reply: Callable[[Admin | Failure], None]) -> None:
         self._answer(("raise_feature_level",), reply, lambda: Admin({"feature_level": 10, "supported": {"n1": 10}}))
 

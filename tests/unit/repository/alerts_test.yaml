@@ -259,6 +259,19 @@ tests:
           - exp_labels: {severity: warning, job: quorate}
             exp_annotations: {summary: "Spares that cannot be used: 1"}
 
+  - name: The history stops advancing after ten minutes, although one node still reports an older second.
+    interval: 1m
+    input_series:
+      - {series: 'quorate_history_latest_seconds{job="quorate", instance="a"}', values: 0+60x10 600x20}
+      - {series: 'quorate_history_latest_seconds{job="quorate", instance="b"}', values: 0x30}
+    alert_rule_test:
+      - {alertname: QuorateHistoryOverdue, eval_time: 15m}
+      - alertname: QuorateHistoryOverdue
+        eval_time: 22m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate}
+            exp_annotations: {summary: The history cannot restore the last five minutes}
+
   - name: The first good backup is made after 28 hours.
     interval: 4m
     input_series:

@@ -90,6 +90,7 @@ class RocksDbEngine:
         block_cache_bytes: int = BLOCK_CACHE_BYTES_DEFAULT,
         write_buffer_bytes: int = WRITE_BUFFER_BYTES_DEFAULT,
         on_torn_log: Callable[[Path], None] = lambda path: None,
+        keeps_logs: bool = False,
     ) -> None:
         self._path = path
         self._pinned_bytes_max = PINNED_BUFFERS_MAX * write_buffer_bytes
@@ -106,7 +107,9 @@ class RocksDbEngine:
         mark = read_high_water_mark(path)
         is_full = may_lack_room(path / DATABASE_NAME)
         self._space = RocksDbSpace(path / DATABASE_NAME, lambda: self._families, self._garbage, is_full)
-        self._database, damaged = open_database(path, block_cache_bytes, write_buffer_bytes, mark, on_torn_log, is_full)
+        self._database, damaged = open_database(
+            path, block_cache_bytes, write_buffer_bytes, mark, on_torn_log, is_full, keeps_logs
+        )
         lower_background_priority()
         try:
             self._cache_handles(self._database)

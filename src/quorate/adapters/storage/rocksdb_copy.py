@@ -33,6 +33,7 @@ from quorate.base.ports import Space
 ATTEMPTS_MAX: Final = 10
 CHECK_TIMEOUT_S: Final = 600.0
 _CACHE_BYTES: Final = 8 * MIB
+_ERASED_RANGES: Final = ((b"", b"tail "), (b"tail!", b"\xff"))
 
 
 def copy_running_database(database: Path, copy: Path, on_copied: Callable[[], None] = lambda: None) -> None:
@@ -100,7 +101,8 @@ def _prune_and_check(copy: Path) -> str:
 def _erase_metadata(copy: Path) -> list[str]:
     """Erase the node's metadata (`Space.META`) from the copy, and return the names of the remaining tables.
 
-    Keys that begin with the byte 255 are kept: they identify retried writes, and a restore needs them.
+    Keys that begin with the byte 255 are kept: they identify retried writes, and a restore needs them. So are the
+    tails of the replica groups, from which a history continues.
     """
     options, families = options_for(_CACHE_BYTES, _CACHE_BYTES, STRICT_RECOVERY)
     for one in (options, *families.values()):
@@ -108,7 +110,8 @@ def _erase_metadata(copy: Path) -> list[str]:
     before = {file.name for file in copy.iterdir()}
     database = Rdict(str(copy), options, families)
     meta = database.get_column_family(FAMILY_NAMES[Space.META])
-    meta.delete_range(b"", b"\xff")  # Use one range deletion, because indexes have a row for every record.
+    for start, end in _ERASED_RANGES:  # Use range deletions, because indexes have a row for every record.
+        meta.delete_range(start, end)
     meta.flush()
     meta.compact_range(None, None, purge_options())
     tables = sorted(Path(file["name"]).name for file in database.live_files())

@@ -26,6 +26,7 @@ from quorate.base.errors import DamagedStore, NewerFormat
 
 DATABASE_NAME: Final = "rocksdb"
 _CURRENT_BYTES_MAX: Final = 64
+_LOGS_KEPT_S: Final = 365 * 86_400
 log = logging.getLogger("quorate.storage")
 
 
@@ -36,12 +37,14 @@ def open_database(
     mark: HighWaterMark | None,
     on_torn_log: Callable[[Path], None],
     pauses_merges: bool,
+    keeps_logs: bool = False,
 ) -> tuple[Rdict, bool]:
     """Open the database in `path`/rocksdb. Also return whether writes may have been lost to damage. Raises
     `StartupError`.
 
     `on_torn_log(path)` is called before the log is cut at its damage or replayed across a gap, and may raise
-    `DamagedStore`.
+    `DamagedStore`. If it `keeps_logs`, the caller must remove the finished ones (`log_reader`). That option cannot be
+    changed later, so a node always sets it, in case a history is turned on.
     """
     directory = path / DATABASE_NAME
     try:
@@ -60,6 +63,8 @@ def open_database(
         options, families = options_for(block_cache_bytes, write_buffer_bytes, mode)
         for family in (options, *families.values()):
             family.set_disable_auto_compactions(pauses_merges)
+        if keeps_logs:
+            options.set_wal_ttl_seconds(_LOGS_KEPT_S)
         return Rdict(str(directory), options, families)
 
     torn = ""

@@ -125,6 +125,8 @@ class PeerConnection:
         self.received_ms = self.opened_ms
         self.pulse = Pulse()
         self.remote = "unknown address"
+        self.preface: PeerMessage | None = None
+        """A message that must precede the next ones (`Transport.set_preface`)."""
         self._owner = owner
         self._codec = codec
         self._handshake = handshake
@@ -262,6 +264,9 @@ class PeerConnection:
             return
         self._queued_messages = []
         self._queued_bytes = 0
+        if self.preface is not None:
+            queue.insert(0, self.preface)
+            self.preface = None
         body = encode_messages(queue)
         if len(body) > BODY_BYTES_MAX:
             self._write_split(queue)

@@ -111,6 +111,7 @@ class TcpTransport:
         self._counters_by_member: dict[int, PeerCounters] = {}
         self._ready: dict[int, PeerConnection] = {}
         """The connection that carries messages to each connected member, by member number."""
+        self._preface: PeerMessage | None = None
         self._heartbeats = Heartbeats(identity.number, clock, scheduler, self._ready)
         self.dialers: dict[int, Dialer] = {}
         self._dial_pacer = DialPacer()
@@ -213,6 +214,11 @@ class TcpTransport:
         if connection is not None:
             connection.flush()
 
+    def set_preface(self, message: PeerMessage) -> None:
+        self._preface = message
+        for connection in self._ready.values():
+            connection.preface = message
+
     def connected(self, member: int) -> bool:
         return member in self._ready
 
@@ -293,6 +299,7 @@ class TcpTransport:
         assert peer is not None and number not in self._ready
         self._refusal_log.forget(_log_subject(number))
         self._ready[number] = connection
+        connection.preface = self._preface
         self._displaced_since_ms = inf
         if connection.dialled is None and number in self.dialers:
             # Cancel this node's own dial: if it succeeded, it would replace this connection and fail its requests.

@@ -8,6 +8,7 @@ from quorate.api.dynamodb import batches, items, queries, statements, streams, t
 from quorate.api.dynamodb.call import Call, Document, Operation
 from quorate.api.dynamodb.decoding import decode_large_request, decode_small_request
 from quorate.api.dynamodb.definitions import ADVICE_BY_OPERATION
+from quorate.api.dynamodb.echoed_options import recovery_advice
 from quorate.base.admission.limit import ABANDONED
 from quorate.base.errors import Forbidden
 from quorate.base.failure import Failure
@@ -84,7 +85,7 @@ async def respond(call: Call, target: str, body: bytes) -> Reply:
 async def _decode_and_run(call: Call, target: str, body: bytes) -> Reply:
     request: Document = {}
     try:
-        operation = _find_operation(target)
+        operation = _find_operation(call, target, body)
         if len(body) <= LONG_JSON_BYTES:
             request = decode_small_request(operation.shape, target, body)
         else:
@@ -98,10 +99,12 @@ async def _decode_and_run(call: Call, target: str, body: bytes) -> Reply:
     return Reply(reply.status, reply.document, reply.error, request.get("TableName", ""))
 
 
-def _find_operation(target: str) -> Operation:
+def _find_operation(call: Call, target: str, body: bytes) -> Operation:
     operation = OPERATIONS.get(target)
     if operation is None:
-        advice = next((f". {advice}" for part, advice in ADVICE_BY_OPERATION.items() if part in target), "")
+        general = next((advice for part, advice in ADVICE_BY_OPERATION.items() if part in target), "")
+        advice = recovery_advice(call, target.rpartition(".")[2], body) or general
+        advice = advice and f". {advice}"
         raise TableError(
             "UnknownOperationException", f"The operation {target[:128]} is not supported by Quorate{advice}"
         )

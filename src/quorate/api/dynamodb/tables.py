@@ -190,7 +190,7 @@ async def handle_continuous_backups(call: Call, request: Document) -> Document:
     given = request.get("PointInTimeRecoverySpecification")
     if given and with_recovery(call, given, table) != table:
         table = await call.catalog.change(call.session, request["TableName"], partial(with_recovery, call, given))
-    recovery = {"PointInTimeRecoveryDescription": describe_recovery(table, call.session.now_ms())}
+    recovery = {"PointInTimeRecoveryDescription": describe_recovery(call, table)}
     return {"ContinuousBackupsDescription": {"ContinuousBackupsStatus": "ENABLED", **recovery}}
 
 

@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from quorate.cli.inspection.history import history_problems
 from quorate.cli.inspection.links import unstable_lines
 from quorate.cli.inspection.overload import overload_lines
 from quorate.cli.output.regions import regions_behind, small_region_warnings
@@ -33,6 +34,7 @@ def problems_of(document: Document) -> list[str]:
         *_unhealthy_node_lines(status),
         *overload_lines(status),
         *_cluster_problems(status),
+        *history_problems(status),
         *(line for host, workers in status.hosts for line in _host_problems(status, host, workers)),
         *unstable_lines(status),
         *small_region_warnings(document),

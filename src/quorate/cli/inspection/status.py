@@ -14,6 +14,7 @@ from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.connections.undos import fetch_undos, print_undos
 from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.inspection.echoed_options import fetch_echoed_options, print_echoed_options
+from quorate.cli.inspection.history import history_lines
 from quorate.cli.inspection.links import print_links
 from quorate.cli.inspection.problems import backup_age_s, problems_of, troubled_nodes, warning_text
 from quorate.cli.inspection.staleness import staleness_text
@@ -123,6 +124,8 @@ def _print_status(document: dict[str, Any], all_workers: bool, wide: bool) -> No
         show_line(f"last good backup: {duration_text(age_s)} ago")
     else:
         show_line("no good backup recorded; see `quorate backup --help`")
+    for line in history_lines(status):
+        show_line(line)
     if transfers["plan"] is not None:
         show_line(f"{plan_text(transfers)}; `quorate transfers` shows its progress")
     _print_lines([*transfers.get("blocked", []), *problems_of(document)])

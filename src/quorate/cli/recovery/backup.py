@@ -32,6 +32,7 @@ from quorate.cli.exit_codes import ERROR, NOT_PRUNED, OK, UNAVAILABLE, NotFound
 from quorate.cli.import_export.s3 import PathOrS3
 from quorate.cli.output.jobs import local_job
 from quorate.cli.output.tables import show_document, show_message, show_table, size_text
+from quorate.cli.recovery import history
 from quorate.cli.recovery.key_file import key_file_option, new_key_command, read_keys, warn_if_key_is_in
 from quorate.cli.recovery.verification import open_archive, verified_backup
 from quorate.interface.backups.backups import ID_FORMAT, KEPT_BACKUPS_MAX
@@ -112,10 +113,14 @@ def backup_command() -> None:
     their environment, and AWS_ENDPOINT_URL for another service than AWS. `list` and `verify` need them in their own.
 
     With --key-file, each node encrypts its part before it writes it. Only this command needs the file.
+
+    With --history, the nodes then archive their changes to DEST every minute, and `quorate restore --to` can load any
+    second. That stays on until `quorate backup stop-history`.
     """
 
 
 backup_command.add_command(new_key_command)
+backup_command.add_command(history.stop_history_command)
 
 
 @backup_command.command(
@@ -130,6 +135,13 @@ backup_command.add_command(new_key_command)
     metavar="N",
     help="Afterwards, remove the backups before the latest N good ones.",
 )
+@click.option(
+    "--history",
+    "begins_history",
+    is_flag=True,
+    envvar="QUORATE_BACKUP_HISTORY",
+    help="From now on, also archive all changes to DEST, for `restore --to`.  [env: QUORATE_BACKUP_HISTORY]",
+)
 @click.option("--full", is_flag=True, help="Copy every file, and share none with earlier backups.")
 @click.option("--region", help="Copy only the nodes in this region. Leaves out buckets that the region does not store.")
 @key_file_option
@@ -138,6 +150,7 @@ backup_command.add_command(new_key_command)
 def create_command(
     folder: Path | ObjectStore,
     keep: int | None,
+    begins_history: bool,
     full: bool,
     region: str | None,
     key_file: Path | None,
@@ -151,8 +164,10 @@ def create_command(
       0  every node has written its part
       5  some nodes have not, but the others have every acknowledged write
       1  there is no backup, or it may lack acknowledged writes; --keep removes nothing
-      8  the backup has every acknowledged write, but --keep has failed
+      8  the backup has every acknowledged write, but --keep or --history has failed
     """
+    if begins_history and region is not None:
+        raise click.UsageError("a history needs backups of all regions. Leave out --region or --history")
     key = None
     if key_file is not None:
         require_library()
@@ -171,10 +186,15 @@ def create_command(
     if key is None and isinstance(folder, Path) and (holders := _holders_of_encrypted_backups(members, cluster, path)):
         reason = f"{path} has encrypted backups on {holders[0]}. Add --key-file, or choose another folder"
         parts = {member["name"]: {"state": "failed", "reason": reason} for member in members}
+        has_history = False
     else:
         copied = threading.Event()
-        with transactions_paused(everyone, cluster, copied) as silent:
+        with (
+            history.kept_for_backup(cluster, path, key, begins_history) as outcome,
+            transactions_paused(everyone, cluster, copied) as silent,
+        ):
             parts = _write_parts(members, cluster, ["START", path, backup_id, *options], key, silent, copied)
+            has_history, outcome.has_part = outcome.is_on, any(part["state"] == "done" for part in parts.values())
     document = {
         "id": backup_id,
         "folder": path,
@@ -190,6 +210,8 @@ def create_command(
                     [one for one in everyone if one["name"] not in silent],
                 )
             )
+    if has_history and document["covered"]:
+        document["history"] = history.confirm_history(cluster, path)
     if keep is not None and document["covered"]:
         done = [member for member in members if parts[member["name"]]["state"] == "done"]
         document |= _prune_old_backups(done, cluster, path, keep, backup_id)
@@ -197,7 +219,8 @@ def create_command(
     # Take at least a second: backup ids are times in whole seconds, and the next backup needs a different id.
     while time.monotonic() - began < 1:
         sleep_poll_interval()
-    return NOT_PRUNED if document.get("keep_errors") else _exit_code(document["complete"], document["covered"])
+    has_failed = document.get("keep_errors") or ("history" in document and not document["history"]["works"])
+    return NOT_PRUNED if has_failed else _exit_code(document["complete"], document["covered"])
 
 
 def _holders_of_encrypted_backups(members: list[dict[str, Any]], cluster: Cluster, path: str) -> list[str]:
@@ -367,6 +390,8 @@ def _print_backup_result(document: dict[str, Any]) -> None:
         _print_coverage(document["complete"], document["uncovered_partitions"], document["partitions"])
     if not document["covered"] and not elsewhere:
         click.echo("No earlier backup was removed. Start another one when `quorate status` reports no problems.")
+    if "history" in document:
+        history.print_confirmation(document["history"])
     if document.get("removed"):
         click.echo(f"removed {', '.join(document['removed'])}")
     if document.get("versions_retained"):
@@ -389,11 +414,16 @@ def _print_coverage(complete: bool, uncovered: int, partitions: int) -> None:
 @folder_argument
 @json_option
 def list_command(folder: Path | ObjectStore, as_json: bool) -> None:
-    """List the backups in DEST: a folder on this machine, or s3://BUCKET/PREFIX. This needs no key."""
+    """List the backups in DEST: a folder on this machine, or s3://BUCKET/PREFIX. This needs no key.
+
+    It also shows the seconds that a history covers. With --json, they are in the last backup's field `history`.
+    """
     if isinstance(folder, Path) and not folder.exists():
         raise NotFound(f"there is no folder {folder} on this machine. Nodes write their backups to their own disks")
     archive = open_archive(folder)
     documents = [_describe_backup(_read_for_list(archive, backup_id)) for backup_id in archive.ids()]
+    if (catalog := history.read_catalog(folder)) is not None and documents:
+        documents[-1]["history"] = history.describe_window(catalog.covered())
     show_document(documents, as_json, _print_list)
 
 
@@ -422,15 +452,23 @@ def verify_command(folder: Path | ObjectStore, backup_id: str | None, key_file: 
 
     Exits with 0 if all parts are there and intact, 5 if the readable copies have every acknowledged write, else 1.
     A backup that is in S3 or encrypted is first copied to the temporary folder (TMPDIR).
+
+    It also reads the history since that backup. Damage there exits with 1 if it costs any second, and else with 5.
     """
-    with verified_backup(folder, backup_id, read_keys(key_file)) as backup:
+    keys = read_keys(key_file)
+    with verified_backup(folder, backup_id, keys) as backup:
         document = {
             **_describe_backup(backup),
             "records": backup.records,
             "too_large": list(map(printable, backup.too_large)),
         }
+    checked = history.verify_history(folder, backup, keys)
+    if checked is not None:
+        document["history"] = checked
     show_document(document, as_json, _print_verified)
-    return ERROR if backup.too_large else _exit_code(document["complete"], document["covered"])
+    if backup.too_large or (checked and checked["lost_seconds"]):
+        return ERROR
+    return _exit_code(document["complete"] and not (checked and checked["problems"]), document["covered"])
 
 
 def _describe_backup(backup: Backup) -> dict[str, Any]:
@@ -459,6 +497,8 @@ def _print_list(documents: list[dict[str, Any]]) -> None:
     if any(one["key_id"] for one in documents):
         heads.append("key")
     show_table(heads, [row[: len(heads)] for row in rows])
+    if documents and "history" in documents[-1]:
+        history.print_window(documents[-1]["history"])
 
 
 def _print_verified(document: dict[str, Any]) -> None:
@@ -474,6 +514,8 @@ def _print_verified(document: dict[str, Any]) -> None:
         click.echo(f"key {name} is too large to be restored: merge its siblings, and make another backup")
     if document["problems"]:
         click.echo("`quorate backup DEST --full` makes a backup that shares no files with the damaged ones.")
+    if "history" in document:
+        history.print_window(document["history"])
 
 
 @contextmanager

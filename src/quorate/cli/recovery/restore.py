@@ -18,6 +18,7 @@ from quorate.cli.exit_codes import NotFound
 from quorate.cli.import_export.s3 import PathOrS3
 from quorate.cli.output.tables import show_message
 from quorate.cli.recovery.bucket_restore import BucketRestore
+from quorate.cli.recovery.history import verified_moment
 from quorate.cli.recovery.key_file import key_file_option, read_keys
 from quorate.cli.recovery.key_restore import KeyRestore
 from quorate.cli.recovery.time_window import TimeWindow, parse_window, zone_notice
@@ -40,10 +41,12 @@ _BUCKET_OPTIONS: Final = ("merge", "incomplete", "accept_revived_keys", "hold_wr
     "  quorate restore /backups --bucket carts --bucket 'shop-*' --replace --dry-run\n"
     "  quorate restore /backups --bucket carts --key alice --key bob\n"
     "  quorate restore /backups --bucket carts --written-between 14:05 14:30\n"
+    "  quorate restore /backups --to 16:59:30 --bucket carts --replace\n"
     "  quorate restore /backups --id 20261223T161500Z --bucket carts --as carts-before",
 )
 @click.argument("folder", metavar="SRC", type=PathOrS3(exists=True, file_okay=False))
 @click.option("--id", "backup_id", metavar="ID", help="The backup to load.  [default: the latest in SRC]")
+@click.option("--to", metavar="TIME", help="Load the state of this second from the history, or of the `latest` one.")
 @click.option(
     "--bucket",
     "buckets",
@@ -90,6 +93,7 @@ _BUCKET_OPTIONS: Final = ("merge", "incomplete", "accept_revived_keys", "hold_wr
 def restore_command(
     folder: Path | ObjectStore,
     backup_id: str | None,
+    to: str | None,
     buckets: tuple[str, ...],
     keys: tuple[str, ...],
     windows: tuple[tuple[str, str], ...],
@@ -104,6 +108,9 @@ def restore_command(
     disk, copy these folders into one first. Until the restore ends, the nodes refuse writes to the buckets that it
     loads. A backup that is in S3 or encrypted is copied to the temporary folder (TMPDIR). --bucket and --key copy only
     the files that they read. Buckets share files, so --bucket saves little below about 64 MiB for each partition.
+
+    --to needs a history (`quorate backup --history`), and rebuilds that second in TMPDIR. All other options then work
+    as for a backup. A second that the history does not cover is refused, with the nearest ones that it does.
 
     With --merge, clients can write to always-writable buckets, and later writes and deletes win: deleted keys stay
     deleted, so a backup older than `grace` is refused. To see old values, load them under another name with --as. The
@@ -134,10 +141,17 @@ def restore_command(
         raise click.UsageError(f"--{given[0].replace('_', '-')} cannot be combined with --key or --written-between")
     if with_ttls and not window:
         raise click.UsageError("--with-ttls needs --written-between. Other restores always include the TTLs")
-    if window and backup_id is None:
-        backup_id = _latest_backup_before(folder, window)
-    with verified_backup(folder, backup_id, read_keys(key_file), needs_all=False, selection=selection) as backup:
-        _check_backup(folder, backup, options.get("incomplete", False))
+    incomplete = options.get("incomplete", False)
+    if to is not None:
+        if backup_id is not None:
+            raise click.UsageError("give --id or --to, not both")
+        source = verified_moment(folder, to, read_keys(key_file), selection, options["cluster"], incomplete)
+    else:
+        if window and backup_id is None:
+            backup_id = _latest_backup_before(folder, window)
+        source = verified_backup(folder, backup_id, read_keys(key_file), needs_all=False, selection=selection)
+    with source as backup:
+        _check_backup(folder, backup, incomplete)
         if buckets and not keys:
             _check_buckets(backup, selection, target, options["cluster"])
         if keys or window:

@@ -1,4 +1,4 @@
-"""The times of `restore --written-between`."""
+"""The times of `restore --written-between` and `restore --to`."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from quorate.cli.common.options import duration_in_seconds
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 
 _UNIX_SECONDS: Final = re.compile(r"[0-9]{10}(\.[0-9]+)?")
+_YEAR_9999_S: Final = 253_370_764_800
 
 
 class TimeWindow(NamedTuple):
@@ -42,6 +43,14 @@ def parse_window(start: str, end: str, now_s: float) -> TimeWindow:
             "--written-between needs a FROM in the past, and before TO. A time without a zone is local time"
         )
     return TimeWindow(int(1000 * start_s), int(1000 * end_s))
+
+
+def parse_second(text: str, now_s: float) -> int:
+    """Parse the time of `restore --to`. Raises `UsageError`."""
+    second = _parse_time(text, now_s)
+    if not 0 <= second < _YEAR_9999_S:
+        raise click.UsageError(f"{text!r} is before 1970 or too far in the future")
+    return int(second)
 
 
 def zone_notice(texts: tuple[str, str], window: TimeWindow) -> str:

@@ -52,7 +52,7 @@ def verified_backup(
         _verify_files_and_records(backup, selection)
         yield backup
         return
-    with _termination_as_interrupt(), temporary_folder() as folder:
+    with termination_as_interrupt(), temporary_folder() as folder:
         if not needs_all:
             drop_redundant_parts(backup, shutil.disk_usage(folder).free)
         if selection != EVERYTHING:
@@ -76,7 +76,7 @@ def other_backup_advice(place: Path | ObjectStore, unusable_id: str) -> str:
 
 
 @contextmanager
-def _termination_as_interrupt() -> Iterator[None]:
+def termination_as_interrupt() -> Iterator[None]:
     """Treat SIGTERM and SIGHUP like Ctrl-C, so that they leave no plaintext in the temporary folder."""
     with ExitStack() as stack:
         for number in (signal.SIGTERM, signal.SIGHUP):
@@ -87,9 +87,13 @@ def _termination_as_interrupt() -> Iterator[None]:
 
 
 def _verify_files_and_records(backup: Backup, selection: Selection) -> None:
-    from quorate.server.backups.reader import read_records  # noqa: PLC0415 - loads RocksDB
-
     with transfer_bar(backup.local_bytes, "verified") as on_bytes:
         verify(backup, on_bytes, reads_tables=selection == EVERYTHING)
+    read_selected_records(backup, selection)
+
+
+def read_selected_records(backup: Backup, selection: Selection) -> None:
+    from quorate.server.backups.reader import read_records  # noqa: PLC0415 - loads RocksDB
+
     with local_job("checked", "records") as show:
         read_records(backup, show, selection)

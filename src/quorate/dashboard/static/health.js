@@ -3,6 +3,7 @@
 import { byId, counted, duration, h, prose, show, sum } from "./dom.js";
 import { byHost, namesText } from "./hosts.js";
 import { isOverloaded, overloadFindings } from "./overload.js";
+import { recoveryFindings } from "./recovery.js";
 import { usageFindings } from "./usage.js";
 
 const DISK_LOW = 0.1;
@@ -27,6 +28,7 @@ export function judge(cluster, transfers, { defaults, buckets }, isLocal, usage 
   const findings = [
     ...overloadFindings(members),
     ...ofNodes(cluster, down),
+    ...recoveryFindings(cluster),
     ...ofCluster({ ...cluster, warnings }, transfers),
     ...usageFindings(usage),
   ];

@@ -5,6 +5,7 @@ import { addChart } from "./charts.js";
 import { byId, clock, counted, duration, fact, h, milliseconds, number, prose, show, size, sum, table } from "./dom.js";
 import { lastBackupS } from "./health.js";
 import { byHost, hostRows, namesText } from "./hosts.js";
+import { recoveryNote } from "./recovery.js";
 
 const STEP_MS = 5000;
 const HOUR_MS = 3600000;
@@ -189,6 +190,7 @@ function drawEvents() {
 }
 
 function drawBackups({ nodes, missing }, cluster) {
+  show(byId("recovery-note"), recoveryNote(cluster));
   const lastS = lastBackupS(cluster);
   const parts = Object.entries(nodes)
     .filter(([, { backup }]) => backup)

@@ -141,6 +141,11 @@ class Table(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
         """The table's enabled stream, or None."""
         return self.streams[-1] if self.streams and not self.streams[-1].disabled_ms else None
 
+    def echoes_recovery(self, has_history: bool) -> bool:
+        """True if the table reports point-in-time recovery without having it. Real recovery ends with the history."""
+        stored = self.settings.get(RECOVERY_SETTING)
+        return stored is not None and not has_history and not stored.get("IsReal")
+
     def index(self, name: str) -> Index | None:
         return next((index for index in self.indexes if index.name == name), None)
 

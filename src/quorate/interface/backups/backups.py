@@ -11,6 +11,8 @@ from quorate.interface.store import Admin
 ID_FORMAT: Final = "%Y%m%dT%H%M%SZ"
 """The format of a backup's id. The id is the time at which the backup began, in UTC."""
 KEPT_BACKUPS_MAX: Final = 10_000
+HISTORY_KEY_CONTEXT: Final = "history"
+"""Takes the place of the backup's id when the key of a history is sent to a node."""
 PAUSE_STAGES: Final = ("DRAIN", "FREEZE", "RENEW", "END")
 """The stages of pausing multi-key transactions while a backup copies the stores
 (`node.consistent.transactions.backup_pause`)."""
@@ -60,3 +62,14 @@ class Backups(Protocol):
         `good_id` is the good backup that the caller has just made. It is None if the caller is the command line of
         release 0.10.
         """
+
+    def start_history(
+        self, folder: str, key_id: str, wrapped_key: bytes | None, reply: Callable[[Admin | Failure], None]
+    ) -> None:
+        """Have all nodes archive their changes to `folder`, and reply as `show_history` does. `wrapped_key` is the key
+        of the history, which is derived from the backup key `key_id`."""
+
+    def stop_history(self, reply: Callable[[Admin | Failure], None]) -> None: ...
+
+    def show_history(self, ships: bool, reply: Callable[[Admin | Failure], None]) -> None:
+        """Reply with `history`: a `HistoryReport`, or null. If it `ships`, the node begins to archive its changes."""

@@ -153,6 +153,19 @@ class OverloadReport(Struct, frozen=True):
     """The same by the clients' IP addresses."""
 
 
+class HistoryReport(Struct, frozen=True):
+    """The archive of changes from which `restore --to` loads any second."""
+
+    destination: str
+    key_id: str
+    earliest_s: int | None
+    latest_s: int | None
+    """The first and last second that the cluster can restore, as far as this node has learned."""
+    spooled_bytes: int
+    problem: str
+    """Why this node's changes do not reach the history, or empty."""
+
+
 class NodeReport(Struct, frozen=True, kw_only=True):
     """A node's report about itself. If it is `silent` or `unreachable`, only `state` and `reason` are present."""
 
@@ -210,6 +223,7 @@ class NodeReport(Struct, frozen=True, kw_only=True):
     lost_connections: dict[str, int] | UnsetType = UNSET
     """How often the connection to each member has ended in the last five minutes."""
     last_backup_s: int | UnsetType = UNSET
+    history: HistoryReport | UnsetType = UNSET
     led_buckets: list[str | None] | UnsetType = UNSET
     """The buckets with `placement=together` that this node leads. Null stands for those with the defaults."""
     full_limits: list[str] | UnsetType = UNSET

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 
-from quorate.base.errors import CallerError
+from quorate.base.errors import CallerError, StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import check_bucket_name, check_key
 from quorate.base.steps import run
@@ -14,6 +14,7 @@ from quorate.interface.reports.bucket_sizes import EVERY_BUCKET, ClusterSizes, S
 from quorate.interface.store import Admin, BucketEpochStep, RestoredRecord, RotationStep
 from quorate.metadata.bucket_epochs import Author
 from quorate.metadata.users import PasswordHash, UserChange
+from quorate.node.admin.history.service import History
 from quorate.node.admin.replacement.service import AutoReplacement
 from quorate.node.admin.reports.inspection import Inspection
 from quorate.node.admin.reports.overload import overload_report
@@ -31,7 +32,14 @@ from quorate.node.upkeep.service import Upkeep
 class AdminCommands:
     """Implements `interface.store.ClusterAdmin`, which describes the methods."""
 
-    def __init__(self, node: NodeContext, ring_service: RingService, upkeep: Upkeep, groups: Groups) -> None:
+    def __init__(
+        self,
+        node: NodeContext,
+        ring_service: RingService,
+        upkeep: Upkeep,
+        groups: Groups,
+        on_disk_failed: Callable[[StorageError], None],
+    ) -> None:
         self._node = node
         self._ring_service = ring_service
         self._repair = OnDemandRepair(node, upkeep.anti_entropy)
@@ -53,7 +61,9 @@ class AdminCommands:
             node, ring_service.decisions, ring_service.candidates, ring_service.reconfiguration, self.inspection.status
         )
         self.inspection.replacement = self.auto_replace
-        ring_service.on_ring.append(self.auto_replace.on_ring)
+        self.history = History(node, ring_service.decisions, on_disk_failed)
+        self.inspection.history = self.history.report
+        ring_service.on_ring += [self.auto_replace.on_ring, self.history.on_ring]
 
     def where(self, bucket: bytes, key: bytes, reply: Reply) -> None:
         """Reply with the replicas of a key, and the record that each holds."""

@@ -3,7 +3,7 @@
 - Files are encrypted with Cobblestone-256 (C2SP's chunked encryption): AES-256-GCM in chunks, under a key that is
   derived for each file. It detects changed, reordered and missing chunks.
 - `quorate backup` sends the key to each node with HPKE (RFC 9180), so no log or recording of the connection has it.
-  A node keeps the key only in memory, while it writes its part.
+  A node keeps the key only in memory, while it writes its part. The ring stores only the key of the history.
 
 Rejected: giving nodes only a public key. They could not compare their files with the previous backup's, and anyone with
 that key could forge a backup.
@@ -51,6 +51,10 @@ class BackupKey:
     def id(self) -> str:
         """The public name of this key."""
         return self._derive(b"id")[:8].hex()
+
+    def for_history(self) -> BackupKey:
+        """Return the key of a history. The nodes must store it, so it opens no backup."""
+        return BackupKey(self._derive(b"history"))
 
     def pseudonym(self, name: bytes) -> bytes:
         """Return a replacement for `name` that is the same on every node, and reveals nothing without the key."""

@@ -131,8 +131,12 @@ class S3Archive:
 
 
 class S3PartWriter(Writer[ObjectStore]):
-    def _prepare(self) -> dict[str, StoredFile]:
+    def claim(self) -> None:
         archive = S3Archive(self.target)
+        self._mark_prefix(archive)
+        self._check_archive_order(archive)
+
+    def _mark_prefix(self, archive: S3Archive) -> None:
         own, mark = archive.ids(self.node), f"cluster/{self.cluster_id}/{folder_of(self.node)}"
         try:
             archive.require_cluster(self.cluster_id)
@@ -143,6 +147,11 @@ class S3PartWriter(Writer[ObjectStore]):
             if not own:  # Remove this node's claim, or the two clusters would lock each other out.
                 self.target.delete([mark])
             raise
+
+    def _prepare(self) -> dict[str, StoredFile]:
+        archive = S3Archive(self.target)
+        own = archive.ids(self.node)
+        self._mark_prefix(archive)
         if self.id in own:
             raise BackupFailed(f"{archive} already has a backup with the id {self.id}. Start another backup")
         self._check_archive_order(archive)

@@ -92,6 +92,12 @@ class ObjectStore:
             for page in self._store.list(key or None):
                 yield from ((one["path"][len(key) :].lstrip("/"), one["size"]) for one in page)
 
+    def folders(self, folder: str) -> list[str]:
+        """Return the names of the folders directly below `folder`."""
+        with self._translate_errors(folder):
+            prefixes = self._store.list_with_delimiter(self._object_key(folder))["common_prefixes"]
+        return sorted(prefix.rstrip("/").rpartition("/")[2] for prefix in prefixes)
+
     def size(self, name: str) -> int:
         with self._translate_errors(name):
             return self._store.head(self._object_key(name))["size"]

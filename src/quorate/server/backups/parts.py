@@ -4,6 +4,7 @@
                                      store/        a copy of the node's store
                                      good          exists if the backup has every acknowledged write
              cluster / ID                          the cluster that the folder belongs to
+             history /                             the changes between the backups (`history.archive`)
 
 Each node writes one *part*, which describes both itself and the cluster. So there is no central file that could be
 lost, and parts from several disks form a backup once they are copied into one folder. A part without `part.json` was
@@ -34,6 +35,7 @@ from quorate.base.ports import Space
 from quorate.compat.levels import may_lack_traces
 from quorate.interface.backups.backups import ID_FORMAT
 from quorate.interface.backups.coverage import Replication, replication_of, straddles_conversion, uncovered_partitions
+from quorate.interface.backups.history import Base
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.users import User, Users
 from quorate.server.backups.encryption import BackupKey, encrypted_size
@@ -117,6 +119,8 @@ class Part(msgspec.Struct, frozen=True):
     before Quorate 0.3."""
     sealed: Sealed | msgspec.UnsetType = msgspec.UNSET
     """Set until an encrypted part is decrypted. The other fields are then only its outline (`sealed_parts`)."""
+    history: Base | msgspec.UnsetType = msgspec.UNSET
+    """Set if the node's history in the same place can continue from this part. Since level 15."""
 
     @property
     def key_id(self) -> str | None:

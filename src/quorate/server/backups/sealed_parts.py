@@ -79,4 +79,5 @@ def _outline(part: Part) -> Part:
         epochs=0,
         files=[StoredFile(file.name, file.size_bytes, "", file.uploaded_in) for file in part.files],
         feature_level=part.feature_level,
+        history=part.history,
     )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import calendar
 import logging
+import queue
 import shutil
 import threading
 import time
@@ -18,16 +19,19 @@ from quorate import __version__
 from quorate.adapters.runtime.system import LoopScheduler
 from quorate.base.errors import CallerError, QuorateError, StartupError
 from quorate.base.failure import Failure
-from quorate.base.feature_level import FEATURE_LEVEL_MIN
-from quorate.interface.backups.backups import ID_FORMAT
+from quorate.base.feature_level import FEATURE_LEVEL_MIN, LEVEL_0_16
+from quorate.interface.backups.backups import HISTORY_KEY_CONTEXT, ID_FORMAT
+from quorate.interface.backups.history import Base, Position
 from quorate.interface.reports.activity import LastBackup
 from quorate.interface.store import Admin
 from quorate.metadata.placement.regions import region_of
 from quorate.node.node import Node
-from quorate.server.backups.encryption import KeyRecipient
+from quorate.server.backups.encryption import BackupKey, KeyRecipient
+from quorate.server.backups.history.archive import open_history, prune_history
+from quorate.server.backups.history.shipping import Shipping
 from quorate.server.backups.in_s3 import S3Archive, S3PartWriter
 from quorate.server.backups.object_store import SCHEME, ObjectStore
-from quorate.server.backups.parts import BackupFolder, Part, StoredFile, is_backup_id
+from quorate.server.backups.parts import Archive, BackupFolder, Part, StoredFile, is_backup_id
 from quorate.server.backups.writer import BackupFailed, PartWriter, Progress, Writer, prune, record_good
 from quorate.server.directory.data_directory import DataDirectory, Identity
 from quorate.server.directory.json_files import read_as, reason, write_document
@@ -35,6 +39,8 @@ from quorate.server.directory.json_files import read_as, reason, write_document
 STATUS_REPLY_DELAY_MS: Final = 200.0
 STOP_TIMEOUT_S: Final = 10.0
 LAST_BACKUP_NAME: Final = "last_backup.json"
+SYNC_TIMEOUT_S: Final = 60.0
+_HIGHEST_ID: Final = "99991231T235959Z"
 
 log = logging.getLogger("quorate.backup")
 
@@ -44,6 +50,10 @@ class _GoodBackup(msgspec.Struct):
 
     cluster_id: str
     began_s: int
+
+
+def _second_of_id(backup_id: str) -> int:
+    return calendar.timegm(time.strptime(backup_id, ID_FORMAT))
 
 
 class _PartState:
@@ -68,6 +78,9 @@ class _PartState:
         """True if transactions were paused when the backup began. They must stay paused until the store is copied."""
         self.pinned = False
         """True once the store is copied, so that later writes cannot get into this part."""
+        self.mark: Position | None = None
+        """The mark before the copy, if the cluster keeps a history in the same place."""
+        self.base: Base | msgspec.UnsetType = msgspec.UNSET
         self.progress = Progress()
         self.problem = ""
         self.ended = False
@@ -96,6 +109,7 @@ class BackupService:
         self._is_pruning = False
         self._scheduler = scheduler
         self._current_part: _PartState | None = None
+        self.shipping = Shipping(identity, node, directory, scheduler)
         # Remove a copy that a crash has left behind, because it keeps deleted files on the disk.
         shutil.rmtree(copy, ignore_errors=True)
         try:
@@ -144,9 +158,7 @@ class BackupService:
             reply(Failure("caller", str(error)))
             return
         written = self._current_part = _PartState(folder, backup_id, self._node, regional)
-        identity, describe = self._identity, partial(self._build_part, written)
-        how = (backup_id, identity.cluster_id, identity.name, full, describe, written.progress, key)
-        writer = PartWriter(Path(folder), *how) if store is None else S3PartWriter(store, *how)
+        writer = self._make_writer(written, store, full, key)
         written.thread = threading.Thread(
             target=self._write_part, args=(written, writer), name="quorate-backup", daemon=True
         )
@@ -154,11 +166,56 @@ class BackupService:
         def on_sealed(lacking: list[int]) -> None:
             written.unfilled = sorted({*written.unfilled, *lacking})
             written.traces = self._node.storage.registers.traced.traces()
+            if self._node.admin.history.destination == folder:
+                written.mark = self._node.admin.history.marks.begin_base()
             written.thread.start()
             self._publish_progress(written)
             reply(Admin(self._status_document()))
 
         self._node.consensus.backup_pause.seal(on_sealed)
+
+    def _make_writer(
+        self, written: _PartState, store: ObjectStore | None, full: bool, key: BackupKey | None
+    ) -> Writer[Any]:
+        identity, describe = self._identity, partial(self._build_part, written)
+        how = (written.backup_id, identity.cluster_id, identity.name, full, describe, written.progress, key)
+        return PartWriter(Path(written.folder), *how) if store is None else S3PartWriter(store, *how)
+
+    def start_history(
+        self, folder: str, key_id: str, wrapped_key: bytes | None, reply: Callable[[Admin | Failure], None]
+    ) -> None:
+        """Turn the history on, unless a backup to `folder` would be refused."""
+        try:
+            self._node.view.metadata.require_level(LEVEL_0_16, "a history")
+            if not (Path(folder).is_absolute() or folder.startswith(SCHEME)) or not folder.isprintable():
+                raise CallerError("a history needs an absolute path in UTF-8, or an S3 URL")
+            store = ObjectStore(folder) if folder.startswith(SCHEME) else None
+            key = None if wrapped_key is None else self._key_recipient.unwrap(wrapped_key, HISTORY_KEY_CONTEXT)
+        except CallerError as error:
+            reply(Failure("caller", str(error)))
+            return
+        # This part is never written. Its id is the highest, because the backup itself checks the order of the ids.
+        writer = self._make_writer(_PartState(folder, _HIGHEST_ID, self._node, False), store, False, key)
+
+        def claim() -> dict[str, Any]:
+            writer.claim()
+            return {}
+
+        def on_claimed(result: Admin | Failure) -> None:
+            if isinstance(result, Failure):
+                reply(result)
+            else:
+                self._node.admin.history.turn_on(folder, key_id, b"" if key is None else key.secret, reply)
+
+        self._reply_from_thread(claim, f"cannot write to {folder}", on_claimed)
+
+    def stop_history(self, reply: Callable[[Admin | Failure], None]) -> None:
+        self._node.admin.history.turn_off(reply)
+
+    def show_history(self, ships: bool, reply: Callable[[Admin | Failure], None]) -> None:
+        if ships:
+            self.shipping.ship()
+        reply(self._node.admin.history.document())
 
     def public_key(self) -> bytes:
         return self._key_recipient.public_key
@@ -181,6 +238,7 @@ class BackupService:
         jobs = self._node.ports.tasks.jobs
         if written.ended:
             jobs.end("backup", written.backup_id)
+            self.shipping.on_backups_changed()
             return
         jobs.update(
             "backup", written.progress.done_bytes, written.progress.total_bytes or None, "bytes", written.backup_id
@@ -222,10 +280,13 @@ class BackupService:
         def remove() -> dict[str, Any]:
             try:
                 if not folder.startswith(SCHEME):
-                    return {"removed": prune(Path(folder), identity.name, keep, good_id)}
+                    removed = prune(Path(folder), identity.name, keep, good_id)
+                    self._prune_history(folder, BackupFolder(Path(folder)), members)
+                    return {"removed": removed}
                 archive = S3Archive(ObjectStore(folder))
                 archive.require_cluster(identity.cluster_id)
                 removed = archive.prune(identity.name, keep, members)
+                self._prune_history(folder, archive, members)
                 return {"removed": removed, "versioned": bool(removed) and archive.is_versioned(identity.name)}
             finally:
                 self._is_pruning = False
@@ -233,13 +294,23 @@ class BackupService:
         self._is_pruning = True
         self._reply_from_thread(remove, f"cannot remove old backups from {folder}", reply)
 
+    def _prune_history(self, folder: str, archive: Archive, members: list[str]) -> None:
+        """Remove the segments before the oldest backup that is left. Runs in a thread."""
+        files = open_history(folder)
+        backups = map(archive.read, archive.ids() if files.folders() else ())
+        if parts := next((backup.parts.values() for backup in backups if backup.parts), None):
+            marks = [part.history.first_s for part in parts if part.history is not msgspec.UNSET]
+            until_s = min(marks or [_second_of_id(part.backup) for part in parts])
+            prune_history(files, self._identity.name, members, until_s)
+            self._scheduler.deliver(self.shipping.on_backups_changed)
+
     def record(self, backup_id: str, reply: Callable[[Admin | Failure], None]) -> None:
         """Store the start time of the latest good backup, which the alert for overdue backups uses."""
         if not is_backup_id(backup_id):
             reply(Failure("caller", "invalid backup id. An id is the backup's start time, such as 20261223T161500Z"))
             return
         # Cap the time at now. A time in the future, from a wrong clock, would silence the alert for overdue backups.
-        began_s = min(calendar.timegm(time.strptime(backup_id, ID_FORMAT)), int(time.time()))
+        began_s = min(_second_of_id(backup_id), int(time.time()))
         written = self._current_part
 
         def store() -> dict[str, Any]:
@@ -289,8 +360,14 @@ class BackupService:
                 raise BackupFailed("transactions resumed before this node had copied its store. Start another backup")
             written.pinned = True
 
+        def copy_store(copy: Path) -> None:
+            self._copy_store(copy, on_copied)
+            before, after = written.mark, self._node.admin.history.marks.position
+            if before is not None and after is not None and after.run == before.run and self._sync_store():
+                written.base = Base(before.run, before.second, after.second)
+
         try:
-            writer.write(lambda copy: self._copy_store(copy, on_copied), self._copy)
+            writer.write(copy_store, self._copy)
         except QuorateError as error:
             written.problem = str(error)
             log.error("backup %s has failed on this node: %s", written.backup_id, error)
@@ -299,6 +376,16 @@ class BackupService:
             log.exception("backup %s has failed on this node; this is a bug", written.backup_id)
         written.seconds = time.monotonic() - written.began_s
         written.ended = True
+
+    def _sync_store(self) -> bool:
+        """Wait in a thread until the log is on the disk, or a power cut could leave a base ahead of its history."""
+        results: queue.SimpleQueue[bool] = queue.SimpleQueue()
+        commits = self._node.storage.commits
+        self._scheduler.deliver(lambda: commits.wait(True, lambda _, durable: results.put(durable), None))
+        try:
+            return results.get(timeout=SYNC_TIMEOUT_S)
+        except queue.Empty:
+            return False
 
     def _build_part(self, written: _PartState, files: list[StoredFile]) -> Part:
         node, identity = self._node, self._identity
@@ -319,6 +406,7 @@ class BackupService:
             feature_level=max(node.view.level, FEATURE_LEVEL_MIN),
             users=written.users,
             traces=msgspec.msgpack.encode(written.traces).hex(),
+            history=written.base,
         )
 
     def _status_document(self) -> dict[str, Any]:

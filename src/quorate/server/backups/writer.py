@@ -113,6 +113,10 @@ class Writer(ABC, Generic[Target]):
         finally:
             shutil.rmtree(copy, ignore_errors=True)
 
+    @abstractmethod
+    def claim(self) -> None:
+        """Mark the target as this cluster's. Raises `QuorateError` or `OSError` if it would refuse this part."""
+
     def _remove_unfinished_parts(self) -> None:
         """Remove this node's unfinished parts to free space before the store is copied. Does nothing for S3."""
 
@@ -209,11 +213,14 @@ class PartWriter(Writer[Path]):
     def _part_path(self) -> Path:
         return self.target / self.id / folder_of(self.node)
 
+    def claim(self) -> None:
+        self._check_archive_order(BackupFolder(self.target))
+        self._mark_folder()
+
     def _remove_unfinished_parts(self) -> None:
         if (self._part_path / PART_FILE_NAME).exists():
             raise BackupFailed(f"{self._part_path} exists already. Start another backup")
-        self._check_archive_order(BackupFolder(self.target))
-        self._mark_folder()
+        self.claim()
         for directory in _own_parts(self.target, self.node).values():
             if directory.exists() and not (directory / PART_FILE_NAME).exists():
                 shutil.rmtree(directory)

@@ -78,7 +78,11 @@ class StoreHealing:
         except OSError as error:
             raise open_error(self._path, error) from error
         return RocksDbEngine(
-            self._path, deliver, block_cache_bytes=block_cache_bytes, on_torn_log=refuse_lossy_log_truncation
+            self._path,
+            deliver,
+            block_cache_bytes=block_cache_bytes,
+            on_torn_log=refuse_lossy_log_truncation,
+            keeps_logs=True,
         )
 
     def rebuild(self, damage: DamagedStore) -> None:

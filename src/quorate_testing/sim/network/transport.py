@@ -28,7 +28,7 @@ class Connection:
     """A connection between two processes. Each side opens and closes independently, and is indexed by its member
     number in `state` and `transports`."""
 
-    __slots__ = ("_frame_ages", "heard_ms", "state", "transports")
+    __slots__ = ("_frame_ages", "heard_ms", "prefaces", "state", "transports")
 
     def __init__(self, transports: dict[int, SimTransport]) -> None:
         assert len(transports) == 2
@@ -36,6 +36,8 @@ class Connection:
         self.state = dict.fromkeys(transports, OPENING)
         self.heard_ms = {number: transport.clock.monotonic_ms() for number, transport in transports.items()}
         """When each side last received a frame, by its own monotonic clock."""
+        self.prefaces: dict[int, PeerMessage] = {}
+        """The latest preface that each side has sent."""
         self._frame_ages = {number: FrameAge() for number in transports}
 
     def is_open_between(self, first: SimTransport, second: SimTransport) -> bool:
@@ -84,6 +86,7 @@ class SimTransport:
         self.listening = False
         """True once the node has called `set_members`."""
         self._outbox: dict[int, list[PeerMessage]] = {}
+        self._preface: PeerMessage | None = None
         self._pinged_ms: dict[int, float] = {}
         self.sent: dict[int, int] = {}
         self.received: dict[int, int] = {}
@@ -109,6 +112,9 @@ class SimTransport:
     def flush(self, member: int) -> None:
         if member in self._outbox:
             self._send_frame(member, self._outbox.pop(member))
+
+    def set_preface(self, message: PeerMessage) -> None:
+        self._preface = message
 
     def connected(self, member: int) -> bool:
         return member in self.connections
@@ -156,5 +162,8 @@ class SimTransport:
     def _send_frame(self, member: int, messages: list[PeerMessage]) -> None:
         connection = self.connections.get(member)
         if connection is not None:
+            if self._preface is not None and connection.prefaces.get(self._member) is not self._preface:
+                connection.prefaces[self._member] = self._preface
+                messages = [self._preface, *messages]
             self.sent[member] = self.sent.get(member, 0) + 1
             self._network.transmit(connection, self._member, member, encode_messages(messages))

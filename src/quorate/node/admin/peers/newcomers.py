@@ -19,6 +19,7 @@ from quorate.dynamo.gossip.messages import Probe, ProbeReply
 from quorate.metadata.paxos import protocol as consensus
 from quorate.metadata.paxos.ledger import Memory
 from quorate.net.messages import PeerMessage
+from quorate.node.admin.history.messages import MarkReached
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.common.introductions.messages import Introduction, IntroductionReply
@@ -40,6 +41,7 @@ _HARMLESS_MESSAGES: Final = (
     Probe,
     ProbeReply,
     IntroductionReply,
+    MarkReached,
 )
 """The messages that a newcomer may always send."""
 

@@ -26,6 +26,7 @@ from quorate.interface.reports.node_report import (
     AntiEntropyReport,
     AutoReplaceReport,
     GroupsReport,
+    HistoryReport,
     HomeHints,
     KeptHints,
     NodeReport,
@@ -110,6 +111,7 @@ class Inspection(Component):
         self.last_backup_s = 0
         """When the last backup that contains every acknowledged write began, in Unix seconds, or 0. Set by the
         server."""
+        self.history: Callable[[], HistoryReport | None] = lambda: None
         self.certificate_fault: Callable[[], str] = str
         """Returns why clients refuse this node's certificate, or "". Set by the server."""
         self.groups: Callable[[], dict[str, Any]] = dict
@@ -189,6 +191,7 @@ class Inspection(Component):
             links=link_reports(self._node) or UNSET,
             lost_connections=self._node.cross_region.links.lost_connections() or UNSET,
             last_backup_s=self.last_backup_s or UNSET,
+            history=self.history() or UNSET,
             led_buckets=self._led_buckets(groups) or UNSET,
             writable_bytes=self.writable_bytes(),
             auto_replace=self.replacement.report(),

@@ -40,6 +40,7 @@ class Clocks:
         """For each connected peer, its wall clock minus this node's monotonic clock."""
         self.notice = ""
         """A warning for `quorate status` if clocks differ, and no majority shows which is right."""
+        self._was_confirmed = False
         self._doubt_ends_ms: float | None = None
         self._awaited_members: set[int] = set()
         """The members that have yet to answer about the latest jump."""
@@ -48,6 +49,13 @@ class Clocks:
         )
         ports.clock.on_jump = self._on_jump
         peers.dispatch.register({ClockJumped: self._on_peer_jumped, ClockReading: self._on_reading})
+
+    @property
+    def is_agreed(self) -> bool:
+        """True if most hosts have had this node's time since it started, or there is none to compare with."""
+        is_unchecked = not self._ports.options.clock_check_interval_ms
+        is_agreed = self._was_confirmed or is_unchecked or len(set(self._view.hosts.values())) <= 1
+        return is_agreed and not self._view.wrong_clock
 
     def on_time(self, member: int, wall_ms: int) -> None:
         """Record the wall clock that `member` has sent. 0 means that it has sent none."""
@@ -101,6 +109,7 @@ class Clocks:
         is_unopposed = bool(jump_ms) and (has_all_times or has_timed_out) and 0 < agreeing == len(offsets_ms)
         is_confirmed = 1 + agreeing >= majority(hosts) or is_unopposed
         if is_confirmed:
+            self._was_confirmed = True
             clock.follow_system(is_confirmed=hosts > 1)
         elif jump_ms and not wrong:
             self.notice = f"its clock has jumped {_describe_offset(jump_ms)} the time that it uses. {_CLOCK_ADVICE}"

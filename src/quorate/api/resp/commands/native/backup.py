@@ -41,13 +41,14 @@ from quorate.interface.store import Admin
 
 PATH_BYTES_MAX: Final = 4_096
 BACKUP_ID_BYTES: Final = 16
+KEY_ID_BYTES: Final = 16
 WRITE_HOLD_MAX_MS: Final = 60_000
 _BACKUP_USAGE: Final = "KV.BACKUP takes START folder id [FULL], STATUS, DONE id, or PRUNE folder keep [id]"
 
 
 def kv_backup(connection: Requester, arguments: list[bytes]) -> None:
     """KV.BACKUP START folder id [FULL] [REGION] [KEY wrapped] | PUBLICKEY | STATUS | DONE id | PAUSE stage | PRUNE
-    folder keep [id] | ENCRYPTED folder"""
+    folder keep [id] | ENCRYPTED folder | HISTORY [SHIP | OFF | ON folder [key-id wrapped]]"""
     backups = _require_backups(connection)
     match [arguments[1].upper(), *arguments[2:]]:
         case [b"STATUS"]:
@@ -59,6 +60,8 @@ def kv_backup(connection: Requester, arguments: list[bytes]) -> None:
             _start_backup(connection, _parse_folder_path(folder), _parse_backup_id(name), options)
         case [b"ENCRYPTED", folder]:
             backups.check_encrypted(_parse_folder_path(folder), connection.pending_reply().tell)
+        case [b"HISTORY", *words]:
+            _history(connection, words)
         case [b"DONE", name]:
             backups.record(_parse_backup_id(name), connection.pending_reply().tell)
         case [b"PAUSE", stage] if stage.upper().decode("latin-1") in PAUSE_STAGES:
@@ -75,16 +78,36 @@ def _start_backup(connection: Requester, folder: str, backup_id: str, options: l
     words = [one.upper() for one in options]
     wrapped_key = None
     if words[-2:-1] == [b"KEY"]:
-        try:
-            wrapped_key = bytes.fromhex(words[-1].decode())
-        except ValueError:
-            raise CallerError("KEY takes hexadecimal digits. Use `quorate backup --key-file`") from None
+        wrapped_key = _parse_digits(words[-1])
         del words[-2:]
     if not set(words) <= {b"FULL", b"REGION"}:
         raise CallerError(_BACKUP_USAGE)
     _require_backups(connection).start(
         folder, backup_id, b"FULL" in words, b"REGION" in words, wrapped_key, connection.pending_reply().tell
     )
+
+
+def _parse_digits(word: bytes) -> bytes:
+    try:
+        return bytes.fromhex(word.decode())
+    except ValueError:
+        raise CallerError("KEY takes hexadecimal digits. Use `quorate backup --key-file`") from None
+
+
+def _history(connection: Requester, words: list[bytes]) -> None:
+    backups = _require_backups(connection)
+    match [*[word.upper() for word in words[:1]], *words[1:]]:
+        case [] | [b"SHIP"]:
+            backups.show_history(bool(words), connection.pending_reply().tell)
+        case [b"OFF"]:
+            backups.stop_history(connection.pending_reply().tell)
+        case [b"ON", folder]:
+            backups.start_history(_parse_folder_path(folder), "", None, connection.pending_reply().tell)
+        case [b"ON", folder, key_id, wrapped] if len(key_id) == KEY_ID_BYTES:
+            key = (_parse_digits(key_id).hex(), _parse_digits(wrapped))
+            backups.start_history(_parse_folder_path(folder), *key, connection.pending_reply().tell)
+        case _:
+            raise CallerError("KV.BACKUP HISTORY takes SHIP, OFF, or ON folder. Use `quorate backup --history`")
 
 
 def kv_restore(connection: RespConnection, arguments: list[bytes]) -> None:

@@ -13,7 +13,7 @@ from quorate.data.fan_out import for_each
 from quorate.data.rights import Need
 from quorate.data.session import Session
 from quorate.data.tables.catalog import Catalog
-from quorate.data.tables.table import ENCRYPTION_SETTING, RECOVERY_SETTING, Table
+from quorate.data.tables.table import ENCRYPTION_SETTING, Table
 
 
 def kv_echoed(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -29,8 +29,10 @@ async def _tables_by_option(session: Session, catalog: Catalog) -> dict[str, lis
     tables = await for_each(session, catalog.buckets(), partial(catalog.read, session))
     live: list[Table] = [table for table in tables if table and not table.deleting]
     return {
-        option: [table.name for table in live if setting in table.settings]
-        for option, setting in (("encryption", ENCRYPTION_SETTING), ("point_in_time_recovery", RECOVERY_SETTING))
+        "encryption": [table.name for table in live if ENCRYPTION_SETTING in table.settings],
+        "point_in_time_recovery": [
+            table.name for table in live if table.echoes_recovery(bool(catalog.node.admin.history.destination))
+        ],
     }
 
 

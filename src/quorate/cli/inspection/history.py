@@ -1,0 +1,40 @@
+"""The lines of `status` about the history, from which `restore --to` loads any second."""
+
+from __future__ import annotations
+
+import time
+
+from quorate.base.plain_text import printable
+from quorate.cli.output.tables import duration_text, names_text
+from quorate.interface.backups.history import OVERDUE_S, utc_text
+from quorate.interface.reports.documents import ClusterDocument
+
+
+def _latest_second(status: ClusterDocument) -> int:
+    return max((one.report.history.latest_s or 0 for one in status.members if one.report.history), default=0)
+
+
+def history_lines(status: ClusterDocument) -> list[str]:
+    history = next((member.report.history for member in status.members if member.report.history), None)
+    if history is None:
+        return []
+    where = f"history in {printable(history.destination.encode())}"
+    if not (latest_s := _latest_second(status)):
+        return [f"{where}: no second can be restored yet"]
+    age = duration_text(max(0.0, time.time() - latest_s))
+    return [f"{where}: can restore up to {utc_text(latest_s)}, {age} ago"]
+
+
+def history_problems(status: ClusterDocument) -> list[str]:
+    nodes_by_problem: dict[str, list[str]] = {}
+    for member in status.members:
+        if member.report.history and member.report.history.problem:
+            nodes_by_problem.setdefault(member.report.history.problem, []).append(member.name)
+    lines = [
+        f"The history of {names_text(status.shorten(names))} is interrupted: {problem}."
+        for problem, names in nodes_by_problem.items()
+    ]
+    latest_s = _latest_second(status)
+    if latest_s and (age_s := time.time() - latest_s) > OVERDUE_S:
+        lines.append(f"The history ends {duration_text(age_s)} ago. If all hosts are lost, so are the writes since.")
+    return lines

@@ -1,0 +1,280 @@
+"""The command line's side of the history: `backup --history`, `backup stop-history` and `restore --to`."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from itertools import pairwise
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+import msgspec
+
+from quorate.base.errors import CallerError, DamagedRecord, Forbidden, QuorateError
+from quorate.base.reply_codes import ReplyCode, code_of
+from quorate.cli.connections.link import Cluster, node_options
+from quorate.cli.connections.member_routes import routed_members
+from quorate.cli.exit_codes import NotFound
+from quorate.cli.import_export.s3 import temporary_folder
+from quorate.cli.output.jobs import local_job
+from quorate.cli.output.tables import show_document, show_message
+from quorate.cli.recovery.time_window import parse_second
+from quorate.cli.recovery.verification import open_archive, read_selected_records, termination_as_interrupt
+from quorate.interface.backups.backups import HISTORY_KEY_CONTEXT
+from quorate.interface.backups.history import utc_text
+from quorate.server.backups.encryption import BackupKey
+from quorate.server.backups.history.archive import open_history
+from quorate.server.backups.object_store import ObjectStore
+from quorate.server.backups.parts import Backup
+from quorate.server.backups.selection import Selection
+
+if TYPE_CHECKING:
+    from quorate.server.backups.history.moments import Catalog
+
+# ruff: noqa: PLC0415 - `moments` loads RocksDB
+
+Document = dict[str, Any]
+
+BACKUP_WAIT_S: Final = 60.0
+"""How long `backup` waits for the history to reach the new backup."""
+RECENT_WAIT_S: Final = 10.0
+"""How long other commands wait for the nodes to upload their latest changes."""
+_POLL_S: Final = 0.5
+_REPLY_TIMEOUT_S: Final = 3.0
+_NODES_IN_FLIGHT: Final = 64
+_GAPS_SHOWN: Final = 20
+
+
+def fetch_history(cluster: Cluster) -> Document | None:
+    """Return the cluster's `HistoryReport`, or None if it keeps no history."""
+    try:
+        history: Document | None = cluster.document("KV.BACKUP", "HISTORY")["history"]
+    except Forbidden:
+        raise
+    except CallerError:  # The node runs Quorate 0.15, or keeps its data in memory.
+        return None
+    return history
+
+
+@dataclass
+class BackupOutcome:
+    is_on: bool
+    """True if the cluster keeps a history in the backup's destination."""
+    has_part: bool = False
+
+
+@contextmanager
+def kept_for_backup(cluster: Cluster, destination: str, key: BackupKey | None, begins: bool) -> Iterator[BackupOutcome]:
+    """Turn the history on before a backup, and off again if that writes nothing. A history that is already in
+    `destination` gets the backup's key."""
+    before = fetch_history(cluster)
+    continues = before is not None and before["destination"] == destination
+    if begins and before is not None and not continues:
+        await_second(cluster, int(time.time()) + 1, RECENT_WAIT_S)
+    # A ring change needs a majority, which a backup does not. So do not ask for one that changes nothing.
+    is_unchanged = before is not None and continues and before["key_id"] == ("" if key is None else key.id)
+    if (begins or continues) and not is_unchanged:
+        _turn_on(cluster, destination, key)
+    if begins and before is not None and not continues:
+        show_message(f"The history in {before['destination']} ends here, and a new one begins.", err=True)
+    outcome = BackupOutcome(begins or continues)
+    try:
+        yield outcome
+    finally:
+        if begins and before is None and not outcome.has_part:
+            with suppress(QuorateError):
+                turn_off(cluster)
+
+
+def _turn_on(cluster: Cluster, destination: str, key: BackupKey | None) -> None:
+    with cluster.link() as link:
+        encryption = []
+        if key is not None:
+            public_key = bytes.fromhex(link.document("KV.BACKUP", "PUBLICKEY")["public_key"])
+            encryption = [key.id, key.for_history().wrap(public_key, HISTORY_KEY_CONTEXT).hex()]
+        try:
+            link.document("KV.BACKUP", "HISTORY", "ON", destination, *encryption, write=True)
+        except CallerError as error:
+            if code_of(error) is not ReplyCode.BACKUP_USAGE:
+                raise
+            raise CallerError("this version has no history. Upgrade all nodes, and run `quorate level raise`") from None
+
+
+def turn_off(cluster: Cluster) -> None:
+    cluster.document("KV.BACKUP", "HISTORY", "OFF", write=True)
+
+
+def await_second(cluster: Cluster, second: int, limit_s: float) -> Document:
+    """Have the nodes upload their changes until `second` can be restored, or the time is up. Return the `latest_s`
+    that can be restored, and the `problems` by node."""
+    members, deadline = routed_members(cluster), time.monotonic() + limit_s
+
+    def ship(member: Document) -> Document:
+        with suppress(QuorateError), cluster.at(member).link(_REPLY_TIMEOUT_S) as link:
+            return link.document("KV.BACKUP", "HISTORY", "SHIP")["history"] or {}
+        return {}
+
+    with ThreadPoolExecutor(_NODES_IN_FLIGHT) as pool:
+        while True:
+            reports = dict(zip([one["name"] for one in members], pool.map(ship, members), strict=True))
+            latest_s = max(report.get("latest_s") or 0 for report in reports.values())
+            if latest_s >= second or time.monotonic() > deadline:
+                problems = {name: report["problem"] for name, report in reports.items() if report.get("problem")}
+                return {"latest_s": latest_s or None, "problems": problems}
+            time.sleep(_POLL_S)
+
+
+def confirm_history(cluster: Cluster, destination: str) -> Document:
+    """Wait until a second after the backup that has just ended can be restored, and describe the result."""
+    second = int(time.time()) + 1
+    found = await_second(cluster, second, BACKUP_WAIT_S)
+    return {"destination": destination, "works": (found["latest_s"] or 0) >= second, **found}
+
+
+def print_confirmation(history: Document) -> None:
+    if history["works"]:
+        click.echo(f"history: on, in {history['destination']}. `quorate restore --to` loads any later second.")
+        return
+    for name, problem in history["problems"].items():
+        click.echo(f"{name}: {problem}")
+    show_message("The history is on, but cannot restore a second after this backup yet. Check `quorate status`.")
+
+
+@click.command(
+    "stop-history", short_help="Stop archiving changes.", epilog="\b\nExample:\n  quorate backup stop-history"
+)
+@node_options
+def stop_history_command(cluster: Cluster, as_json: bool) -> None:
+    """Turn off the history that `quorate backup DEST --history` has turned on.
+
+    The seconds that are already in DEST can still be restored, until --keep removes them with their backups.
+    """
+    history, latest_s = fetch_history(cluster), None
+    if history is not None:
+        latest_s = await_second(cluster, int(time.time()) + 1, RECENT_WAIT_S)["latest_s"]
+    turn_off(cluster)
+    message = "The cluster keeps no history."
+    if history is not None:
+        message = f"Stopped the history in {history['destination']}."
+        message += f" Its latest second is {utc_text(latest_s)}." if latest_s else ""
+    document = {"destination": history and history["destination"], "latest_s": latest_s}
+    show_document(document, as_json, lambda _: show_message(message))
+
+
+def read_catalog(place: Path | ObjectStore) -> Catalog | None:
+    """List the history in `place`. Returns None if there is none."""
+    files = open_history(place)
+    if not files.folders():
+        return None
+    from quorate.server.backups.history.moments import Catalog
+
+    return Catalog(open_archive(place), files)
+
+
+@contextmanager
+def verified_moment(
+    place: Path | ObjectStore, to: str, keys: Sequence[BackupKey], selection: Selection, cluster: Cluster, is_lax: bool
+) -> Iterator[Backup]:
+    """Yield the second `to` as a temporary backup. Unless `is_lax`, refuse a second that is not covered."""
+    from quorate.server.backups.history.moments import Moment
+
+    wanted = None if to == "latest" else parse_second(to, time.time())
+    _fetch_recent_changes(place, cluster, wanted)
+    catalog = read_catalog(place)
+    if catalog is None:
+        raise NotFound(f"there is no history in {place}. `quorate backup --history` begins one. Leave out --to")
+    covered = catalog.covered()
+    second = covered[-1][1] if wanted is None and covered else wanted
+    if second is None:
+        raise NotFound(f"the history in {place} covers no second. Leave out --to, to restore the latest backup")
+    with termination_as_interrupt(), temporary_folder() as folder:
+        moment = Moment(catalog, second, keys, folder)
+        if not any(first_s <= second <= last_s for first_s, last_s in covered) and not (is_lax and moment.segments):
+            raise NotFound(
+                f"the history in {place} does not cover {utc_text(second)}. {_nearest_text(covered, second)}"
+            )
+        if keys and not all(one.description.key_id for one in moment.segments):
+            show_message("warning: this history is not encrypted, so the key cannot show who wrote it", err=True)
+        show_message(f"restoring the state of {utc_text(second)}", err=True)
+        with local_job("replayed", "segments") as show:
+            counts = iter(range(len(moment.segments)))
+            backup = moment.build(lambda: show(next(counts), len(moment.segments)))
+        backup.problems = {node: text.replace(f"{folder}/", "") for node, text in backup.problems.items()}
+        read_selected_records(backup, selection)
+        yield backup
+
+
+def _fetch_recent_changes(place: Path | ObjectStore, cluster: Cluster, wanted: int | None) -> None:
+    """If the target cluster itself keeps this history, have it upload the seconds that are still on its disks."""
+    history, now_s = fetch_history(cluster), int(time.time())
+    second = now_s + 1 if wanted is None else wanted
+    destination = str(place.absolute() if isinstance(place, Path) else place)
+    if history and history["destination"] == destination and (history["latest_s"] or 0) < second <= now_s + 1:
+        await_second(cluster, second, RECENT_WAIT_S)
+
+
+def _nearest_text(covered: list[tuple[int, int]], second: int) -> str:
+    nearest = [last_s for _, last_s in covered if last_s < second][-1:]
+    nearest += [first_s for first_s, _ in covered if first_s > second][:1]
+    if not nearest:
+        return "It covers no second. Leave out --to, to restore the latest backup"
+    return f"The nearest that it covers: {' and '.join(f'--to {utc_text(one)}' for one in nearest)}"
+
+
+def verify_history(place: Path | ObjectStore, backup: Backup, keys: Sequence[BackupKey]) -> Document | None:
+    """Read the segments since `backup`, and describe the window without the damaged ones. None if there is none."""
+    catalog = read_catalog(place)
+    if catalog is None:
+        return None
+    listed = catalog.covered()
+    marks = [part.history.first_s for part in backup.readable.values() if part.history is not msgspec.UNSET]
+    problems = _remove_damaged_segments(catalog, min(marks), keys) if marks else []
+    covered = catalog.covered() if problems else listed
+    listed_s, covered_s = (sum(last_s - first_s + 1 for first_s, last_s in one) for one in (listed, covered))
+    return {**describe_window(covered), "problems": problems, "lost_seconds": listed_s - covered_s}
+
+
+def _remove_damaged_segments(catalog: Catalog, since_s: int, keys: Sequence[BackupKey]) -> list[str]:
+    """Read the segments from `since_s` on. Remove the damaged ones from `catalog`, and return their problems."""
+    from quorate.server.backups.history.moments import read_steps
+
+    problems = []
+    due = [(folder, one) for folder, found in catalog.segments.items() for one in found if one.last_s >= since_s]
+    with termination_as_interrupt(), temporary_folder() as scratch, local_job("checked", "segments") as show:
+        for count, (folder, segment) in enumerate(due):
+            show(count, len(due))
+            try:
+                for _ in read_steps(catalog.files, folder, keys, scratch, segment):
+                    pass
+            except DamagedRecord as error:
+                problems.append(f"{folder}: {error}")
+                catalog.segments[folder].remove(segment)
+    return problems
+
+
+def describe_window(covered: list[tuple[int, int]]) -> Document:
+    """Describe the ranges of seconds that can be restored, and the gaps between them."""
+    return {
+        "earliest_s": covered[0][0] if covered else None,
+        "latest_s": covered[-1][1] if covered else None,
+        "gaps": [{"first_s": before[1] + 1, "last_s": after[0] - 1} for before, after in pairwise(covered)],
+    }
+
+
+def print_window(window: Document) -> None:
+    for problem in window.get("problems", ()):
+        click.echo(problem)
+    if window["latest_s"] is None:
+        click.echo("history: no second can be restored")
+        return
+    gaps = window["gaps"]
+    but = ", except:" if gaps else ""
+    click.echo(f"history: any second from {utc_text(window['earliest_s'])} to {utc_text(window['latest_s'])}{but}")
+    if len(gaps) > _GAPS_SHOWN:
+        click.echo(f"  {len(gaps) - _GAPS_SHOWN:,} earlier gaps, which --json lists")
+    for gap in gaps[-_GAPS_SHOWN:]:
+        click.echo(f"  gap from {utc_text(gap['first_s'])} to {utc_text(gap['last_s'])}")

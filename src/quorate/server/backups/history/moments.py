@@ -1,0 +1,205 @@
+"""Reads a history, and turns one of its seconds into an ordinary backup in a temporary folder.
+
+Each node's store is rebuilt by itself, one segment at a time, so the memory does not depend on the history's length.
+A node whose base or segments are damaged counts as missing, and the usual rules decide whether the others suffice.
+"""
+
+from __future__ import annotations
+
+import shutil
+import time
+from collections.abc import Callable, Generator, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from functools import cached_property, partial
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from quorate import __version__
+from quorate.adapters.storage.replay import ScratchStore, link_store, read_segment
+from quorate.base.errors import CallerError, DamagedRecord
+from quorate.base.ports import Space
+from quorate.interface.backups.backups import ID_FORMAT
+from quorate.interface.backups.history import (
+    Base,
+    NodeHistory,
+    Position,
+    Route,
+    Segment,
+    Span,
+    covered_seconds,
+    intervals,
+)
+from quorate.replica.history.net_changes import Step
+from quorate.replica.history.roll_forward import add_records, read_tails, replay, unapplied_records
+from quorate.replica.history.rows import MARK_KEY, RING_KEY, TRACES_KEY, RingRow, decode_mark
+from quorate.server.backups.encryption import BackupKey, NotAuthentic, require_library
+from quorate.server.backups.history.archive import HistoryFiles, bases_of, encryption_context, read_segments
+from quorate.server.backups.local_copy import fetch_backup
+from quorate.server.backups.parts import (
+    Archive,
+    Backup,
+    BackupFolder,
+    Part,
+    decode_metadata,
+    read_existing,
+    verify,
+)
+from quorate.server.backups.sealed_parts import unseal_backup
+from quorate.server.directory.json_files import raise_os_errors_as
+
+_LISTINGS_IN_FLIGHT: Final = 8
+_decode_step: Final = msgspec.msgpack.Decoder(Step).decode
+
+
+class Catalog:
+    """Lists a history and the backups beside it. That needs no key. Raises the errors of `HistoryFiles`."""
+
+    def __init__(self, archive: Archive, files: HistoryFiles) -> None:
+        self.archive = archive
+        self.files = files
+        folders = files.folders()
+        with ThreadPoolExecutor(_LISTINGS_IN_FLIGHT) as pool:
+            self.segments = dict(
+                zip(folders, pool.map(lambda one: read_segments(files, one, {}), folders), strict=True)
+            )
+        """The segments of each node, by its `folder_of` name."""
+
+    @cached_property
+    def bases(self) -> dict[Base, Part]:
+        backups = (read_existing(self.archive, backup_id) for backup_id in self.archive.ids())
+        return bases_of(part for backup in backups for part in backup.parts.values())
+
+    def spans(self) -> list[Span]:
+        return [span for found in self.segments.values() for span in NodeHistory(found, self.bases).spans()]
+
+    def covered(self) -> list[tuple[int, int]]:
+        """Return the first and last second of each range that can be restored."""
+        return covered_seconds(self.spans())
+
+    def routes(self, second: int) -> Iterator[tuple[str, Span, Route]]:
+        """Yield the folder, span and route of each member that can restore `second`."""
+        spans = [span for span in self.spans() if span.first_s <= second <= span.last_s]
+        folders = {one.description.run: folder for folder, found in self.segments.items() for one in found}
+        for interval in intervals(spans):
+            for span in interval.spans if interval.first_s <= second <= interval.last_s else ():
+                route = NodeHistory(self.segments[folders[span.run]], self.bases).route(Position(span.run, second))
+                assert route is not None
+                yield folders[span.run], span, route
+
+
+def key_for(segment: Segment, keys: Sequence[BackupKey]) -> BackupKey | None:
+    """Return the key that decrypts `segment`, or None if it is not encrypted. Raises `CallerError`."""
+    wanted = segment.description.key_id
+    if not wanted:
+        return None
+    require_library()
+    key = next((one for one in keys if one.id == wanted), None)
+    if key is None:
+        raise CallerError(f"the history is encrypted with key {wanted}. Name a file that has this key with --key-file")
+    return key.for_history()
+
+
+def read_steps(
+    files: HistoryFiles, folder: str, keys: Sequence[BackupKey], scratch: Path, segment: Segment
+) -> Generator[Step]:
+    """Download a segment to `scratch`, and yield its steps. Raises `DamagedRecord` if it is missing or damaged."""
+    path, pieces = scratch / "segment", files.pieces(folder, segment.name)
+    if (key := key_for(segment, keys)) is not None:
+        pieces = key.decrypt(pieces, encryption_context(folder, segment.name))
+    with raise_os_errors_as(CallerError, f"cannot copy the segment {folder}/{segment.name} to {scratch.parent}"):
+        try:
+            with path.open("wb") as out:
+                out.writelines(pieces)
+            yield from map(_decode_step, read_segment(path))
+        except FileNotFoundError:
+            raise DamagedRecord(f"the segment {segment.name} is missing") from None
+        except (NotAuthentic, DamagedRecord, msgspec.DecodeError):
+            raise DamagedRecord(f"the segment {segment.name} is damaged") from None
+
+
+class Moment:
+    """Builds the backup of one `second` in the empty `folder`."""
+
+    def __init__(self, catalog: Catalog, second: int, keys: Sequence[BackupKey], folder: Path) -> None:
+        self._catalog = catalog
+        self._second = second
+        self._keys = keys
+        self._routes = list(catalog.routes(second))
+        self.segments = [segment for _, _, route in self._routes for segment in route.segments]
+        self._backup = Backup(time.strftime(ID_FORMAT, time.gmtime(second)), folder, {}, {})
+
+    def build(self, on_segment: Callable[[], None]) -> Backup:
+        """Raises `CallerError` for a missing key, and `StorageError` if the temporary folder fails."""
+        for segment in self.segments:  # Refuse a missing key before any long download.
+            key_for(segment, self._keys)
+        backup, tails = self._backup, {}
+        for folder, span, route in self._routes:
+            standing = span.standing
+            node = next(one.name for one in standing.replication.ring.members if one.number == standing.number)
+            try:
+                self._copy_base(route, node)
+                with closing(ScratchStore(backup.store_of(node))) as store:
+                    replay(store, route, self._second, partial(self._steps_of, folder, on_segment))
+                    tails[standing.number] = read_tails(store)
+                    backup.parts[node] = self._describe(store, node, span)
+            except DamagedRecord as error:
+                backup.exclude(node, str(error))
+        records = unapplied_records(tails)
+        for node, part in backup.parts.items():
+            with closing(ScratchStore(backup.store_of(node))) as store:
+                add_records(store, records[part.number])
+        return backup
+
+    def _steps_of(self, folder: str, on_segment: Callable[[], None], segment: Segment) -> Generator[Step]:
+        on_segment()
+        return read_steps(self._catalog.files, folder, self._keys, self._backup.path, segment)
+
+    def _copy_base(self, route: Route, node: str) -> None:
+        """Put the store with which `route` begins into the moment's folder. Raises `DamagedRecord`."""
+        target, archive = self._backup.store_of(node), self._catalog.archive
+        if route.base is None:
+            target.mkdir(parents=True)
+            return
+        part = self._catalog.bases[route.base]
+        base = archive.read(part.backup)
+        base.parts = {part.node: part}
+        unseal_backup(base, self._keys)
+        if base.key is not None and not all(one.description.key_id for one in route.segments):
+            raise DamagedRecord(f"backup {base.id} is encrypted, but a segment after it is not")
+        is_in_place = isinstance(archive, BackupFolder) and base.key is None
+        if not is_in_place:
+            fetch_backup(archive, base, self._backup.path, lambda size: None)
+        verify(base)
+        if not base.parts:
+            shutil.rmtree(target, ignore_errors=True)
+            raise DamagedRecord(f"in backup {base.id}, {base.problems[part.node]}")
+        if is_in_place:
+            with raise_os_errors_as(CallerError, f"cannot write to {self._backup.path.parent}"):
+                link_store(base.store_of(part.node), target)
+
+    def _describe(self, store: ScratchStore, node: str, span: Span) -> Part:
+        mark, ring_row, traces = (store.get(Space.META, key) for key in (MARK_KEY, RING_KEY, TRACES_KEY))
+        if mark is None or ring_row is None or traces is None:
+            raise DamagedRecord("its history does not describe the ring")
+        ring = msgspec.msgpack.decode(ring_row, type=RingRow)
+        metadata = decode_metadata(ring.metadata.hex())
+        return Part(
+            backup=self._backup.id,
+            cluster_id=metadata.ring.cluster_id,
+            node=node,
+            number=span.standing.number,
+            at=time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(self._second)),
+            software=__version__,
+            members=[member.name for member in metadata.ring.members],
+            metadata=ring.metadata.hex(),
+            unfilled=span.standing.unfilled,
+            receives_hints=span.standing.receives_hints,
+            epochs=decode_mark(mark).epochs,
+            files=[],
+            feature_level=metadata.level,
+            users=ring.users,
+            traces=traces.hex(),
+        )
