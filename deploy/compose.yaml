@@ -60,8 +60,10 @@ services:
     command:
       - |
         : "$${BACKUP_TO:?set it to s3://BUCKET/PREFIX in deploy/.env}"
+        [ "$$BACKUP_HISTORY" != true ] || set -- --history
         while :; do
-          echo "$$BACKUP_KEY" | quorate backup "$$BACKUP_TO" --keep "$$BACKUP_KEEP" $${BACKUP_KEY:+--key-file=/dev/stdin}
+          echo "$$BACKUP_KEY" | quorate backup "$$BACKUP_TO" --keep "$$BACKUP_KEEP" "$$@" \
+            $${BACKUP_KEY:+--key-file=/dev/stdin}
           case $$? in 0 | 5 | 8) sleep 86400 ;; *) sleep 600 ;; esac
         done
     environment:
@@ -72,7 +74,7 @@ services:
       # To encrypt the backups: the 64 digits of a key.
       BACKUP_KEY: ${BACKUP_KEY:-}
       # With `true`, the nodes also archive their changes, so that any second can be restored.
-      QUORATE_BACKUP_HISTORY: ${BACKUP_HISTORY:-false}
+      BACKUP_HISTORY: ${BACKUP_HISTORY:-false}
     init: true
     healthcheck: {disable: true}
 

@@ -5,13 +5,17 @@ from __future__ import annotations
 import json
 import subprocess
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import boto3
+import pytest
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
+from tests.support.processes.cluster import ENVIRONMENT
 from tests.support.processes.free_ports import free_ports
 from tests.support.processes.settled import eventually
 
@@ -68,3 +72,19 @@ class S3Server:
         self._process.kill()
         self._process.wait()
         self._sockets.cleanup()
+
+
+@contextmanager
+def only_server(path: Path) -> Iterator[S3Server]:
+    """Run a server. Nodes and commands that start in this block know no other."""
+    server = S3Server(path)
+    with pytest.MonkeyPatch.context() as patch:
+        for name in [name for name in ENVIRONMENT if name.startswith("AWS_")]:
+            patch.delitem(ENVIRONMENT, name)
+        for name, value in server.environment.items():
+            patch.setitem(ENVIRONMENT, name, value)
+        try:
+            server.start()
+            yield server
+        finally:
+            server.kill()

@@ -159,6 +159,7 @@ def test_a_cluster_with_all_features_starts_backs_up_and_scales(s3: S3Server, tm
         output(three.job("CronJob", "quorate-backup"))
         output(shell, "backup", "verify", ALL_FEATURES["backup"]["url"])
         output(shell, "restore", ALL_FEATURES["backup"]["url"], "--bucket=carts", "--as=restored")
+        output(shell, "restore", ALL_FEATURES["backup"]["url"], "--to=latest", "--bucket=carts", "--as=latest")
         assert output(shell, "get", "restored", "alice") == b"milk"
 
         added = [pods.start(five.node(ordinal), ordinal) for ordinal in (3, 4)]

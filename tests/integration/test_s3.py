@@ -17,7 +17,7 @@ import pytest
 
 from quorate.base.limits import MIB
 from quorate.cli.connections.link import Link
-from tests.integration.s3_server import BUCKET, KEY_ID, SECRET_KEY, S3Server
+from tests.integration.s3_server import BUCKET, KEY_ID, SECRET_KEY, S3Server, only_server
 from tests.support.processes.boto_clients import BOTO_SESSION, connection_options
 from tests.support.processes.cluster import ENVIRONMENT, Cluster, MakeCluster, plan_on_free_ports, run_cli
 from tests.support.processes.settled import eventually
@@ -27,18 +27,8 @@ pytestmark = [pytest.mark.integration, pytest.mark.needs("weed")]
 
 @pytest.fixture(scope="module")
 def s3(tmp_path_factory: pytest.TempPathFactory) -> Iterator[S3Server]:
-    """Nodes and commands that start during the tests know only this server."""
-    server = S3Server(tmp_path_factory.mktemp("s3"))
-    with pytest.MonkeyPatch.context() as patch:
-        for name in [name for name in ENVIRONMENT if name.startswith("AWS_")]:
-            patch.delitem(ENVIRONMENT, name)
-        for name, value in server.environment.items():
-            patch.setitem(ENVIRONMENT, name, value)
-        try:
-            server.start()
-            yield server
-        finally:
-            server.kill()
+    with only_server(tmp_path_factory.mktemp("s3")) as server:
+        yield server
 
 
 def store_large_values(cluster: Cluster, seed: int, count: int) -> dict[str, bytes]:

@@ -22,7 +22,6 @@ from quorate.dynamo.requests import Collection, GetRequest, GetResult, PutReply,
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.versions.record import Sibling
-from quorate.interface.backups.history import HistoryWindow
 from quorate.interface.feeds import FeedList, FeedRequest
 from quorate.interface.index_queries import EntriesPage, EntriesRequest, IndexesDocument
 from quorate.interface.local_reads import LocalReader
@@ -280,6 +279,18 @@ class AutoReplaceAdmin(Protocol):
 
     def forget_spare(self, name: str, reply: Callable[[Admin | Failure], None]) -> None:
         """Stop expecting a spare. Fails with `caller` if it is unknown, or still running."""
+
+
+class HistoryWindow(Protocol):
+    """What a node reports to front ends about the cluster's history."""
+
+    @property
+    def destination(self) -> str:
+        """Empty if the cluster keeps no history."""
+
+    @property
+    def window(self) -> tuple[int, int] | None:
+        """The earliest and the latest second that can be restored, or None if there is none."""
 
 
 class ClusterAdmin(Protocol):

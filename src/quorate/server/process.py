@@ -184,6 +184,7 @@ class NodeProcess:
     _store: RocksDbEngine | None = None
     _compactor: Compactor | None = None
     _tasks: Tasks | None = None
+    _backups: BackupService | None = None
     _stopping: asyncio.Event = field(default_factory=asyncio.Event)
     _shared_addresses: dict[str, str] = field(default_factory=dict)
     _exit_code: int = 0
@@ -268,6 +269,8 @@ class NodeProcess:
             if self._tasks is not None:
                 self._tasks.stop()
             scheduler.close()  # Cancel all pending callbacks first, so that none of them reaches the closed store.
+            if self._backups is not None:
+                self._backups.shipping.end_shipper()
             if self._compactor is not None:
                 self._compactor.stop()
             try:
@@ -304,7 +307,7 @@ class NodeProcess:
         if self.attached:
             node.on_peers_changed = lambda: self._report_peers(node)
         node.when_serving(lambda: self._on_serving(node))
-        backups = self._make_backups(node)
+        backups = self._backups = self._make_backups(node)
         resp, http = self._make_interfaces(node, backups)
         node.ports.tasks.include(resp.tasks)
         node.ports.tasks.include(http.tasks)

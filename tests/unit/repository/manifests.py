@@ -24,7 +24,7 @@ ALL_FEATURES: Final = {
     "storage": {"className": "fast"},
     "tls": {"secret": "tls"},
     "users": [{"name": "shop", "secret": "shop", "write": ["carts"]}, {"name": "ann", "secret": "ann", "admin": True}],
-    "backup": {"url": "s3://backups/chart", "secret": "s3"},
+    "backup": {"history": True, "url": "s3://backups/chart", "secret": "s3"},
     "podMonitor": {"secret": "prometheus"},
     "settings": {"partitions": 16, "cache_bytes_max": 1 << 25, "sync_transactions": False, "http_hosts": ["a.example"]},
     "extraArgs": ["--grace=3600"],

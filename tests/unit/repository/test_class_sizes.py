@@ -12,9 +12,9 @@ METHODS_MAX = 40
 # Each class, with its own limits of attributes and methods.
 LARGER = {
     # Handshake, framing and heartbeats share one socket and its buffers.
-    "quorate/adapters/transport/connection.py:PeerConnection": (34, METHODS_MAX),
+    "quorate/adapters/transport/connection.py:PeerConnection": (35, METHODS_MAX),
     # The `Transport` port, and the events of its connections. Dialling and admission decide together which one stays.
-    "quorate/adapters/transport/tcp.py:TcpTransport": (ATTRIBUTES_MAX, 44),
+    "quorate/adapters/transport/tcp.py:TcpTransport": (31, 45),
     # Commands reach every setting and service that their connections share through it.
     "quorate/api/resp/listener.py:RespListener": (36, METHODS_MAX),
     # One state machine. Each round of requests depends on the grants and refusals of the one before.

@@ -127,7 +127,7 @@ def run_backup_unit(program: str, etc: Path, **secrets: str) -> list[str]:
     variables = dict(one.split("=") for one in settings["Environment"].split())
     script = shlex.split(settings["ExecStart"])[2].replace("$$", "$").replace("%H", "h1").replace("%%", "%")
     script = "hostname() { echo 192.0.2.1 2001:db8::1; }; " + script.replace("/opt/quorate/bin/quorate", program)
-    return run_command("sh", "-c", script.replace("/etc/quorate", str(etc)), **variables, **secrets).stdout.split()
+    return run_command("sh", "-c", script.replace("/etc/quorate", str(etc)), **variables | secrets).stdout.split()
 
 
 @pytest.mark.parametrize(("code", "pause_s"), [(0, 86_400), (5, 86_400), (8, 86_400), (1, 600)])
@@ -145,6 +145,15 @@ def test_the_compose_file_passes_the_backup_key_outside_the_command_line() -> No
         "sh", "-c", stand_ins + script.replace("$$", "$"), BACKUP_TO="/b", BACKUP_KEEP="7", BACKUP_KEY="ab"
     )
     assert done.stdout.splitlines() == ["backup /b --keep 7 --key-file=/dev/stdin", "ab"]
+
+
+@pytest.mark.parametrize("value", ["true", "false"])
+def test_the_timer_and_the_compose_file_keep_a_history_only_if_asked(value: str, tmp_path: Path) -> None:
+    (script,) = yaml.safe_load(COMPOSE_FILE.read_text())["services"]["backup"]["command"]
+    script = 'quorate() { echo "$@"; }; sleep() { exit; }\n' + script.replace("$$", "$")
+    composed = run_command("sh", "-c", script, BACKUP_TO="/b", BACKUP_KEEP="7", BACKUP_HISTORY=value).stdout.split()
+    for name, *arguments in (composed, run_backup_unit("echo", tmp_path, BACKUP_HISTORY=value)):
+        assert create_command.make_context(name, arguments).params["begins_history"] == (value == "true")
 
 
 def run_command(*command: str, **environment: str) -> subprocess.CompletedProcess[str]:

@@ -139,8 +139,7 @@ backup_command.add_command(history.stop_history_command)
     "--history",
     "begins_history",
     is_flag=True,
-    envvar="QUORATE_BACKUP_HISTORY",
-    help="From now on, also archive all changes to DEST, for `restore --to`.  [env: QUORATE_BACKUP_HISTORY]",
+    help="From now on, also archive all changes to DEST, for `restore --to`.",
 )
 @click.option("--full", is_flag=True, help="Copy every file, and share none with earlier backups.")
 @click.option("--region", help="Copy only the nodes in this region. Leaves out buckets that the region does not store.")

@@ -16,6 +16,7 @@ import msgspec
 
 from quorate.base.errors import CallerError, DamagedRecord, Forbidden, QuorateError
 from quorate.base.reply_codes import ReplyCode, code_of
+from quorate.cli.connections.cluster_link import sleep_poll_interval
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.connections.member_routes import routed_members
 from quorate.cli.exit_codes import NotFound
@@ -43,7 +44,6 @@ BACKUP_WAIT_S: Final = 60.0
 """How long `backup` waits for the history to reach the new backup."""
 RECENT_WAIT_S: Final = 10.0
 """How long other commands wait for the nodes to upload their latest changes."""
-_POLL_S: Final = 0.5
 _REPLY_TIMEOUT_S: Final = 3.0
 _NODES_IN_FLIGHT: Final = 64
 _GAPS_SHOWN: Final = 20
@@ -125,7 +125,7 @@ def await_second(cluster: Cluster, second: int, limit_s: float) -> Document:
             if latest_s >= second or time.monotonic() > deadline:
                 problems = {name: report["problem"] for name, report in reports.items() if report.get("problem")}
                 return {"latest_s": latest_s or None, "problems": problems}
-            time.sleep(_POLL_S)
+            sleep_poll_interval()
 
 
 def confirm_history(cluster: Cluster, destination: str) -> Document:

@@ -12,6 +12,7 @@ This node can restore 101 to 171, and 191 to 220. It was down in between, and th
 is useless, and the node is missing until its next *base*: its part of a backup.
 
 A second is *covered* if the nodes that can restore it have every acknowledged write, by the rules of `coverage`.
+Only, a node that is receiving hints counts. Its sender deletes a hint after the delivery, so one of them has it.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 from itertools import pairwise
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -64,7 +65,6 @@ class Standing(msgspec.Struct, frozen=True):
     number: int
     replication: Replication
     unfilled: list[int]
-    receives_hints: bool
     is_stale: bool
     """True if the store was set back to a snapshot, and may still hold keys that were deleted since."""
 
@@ -185,8 +185,7 @@ class Interval(NamedTuple):
         if not views or straddles_conversion(views):
             return False
         copies = {one.number: set(one.unfilled) for one in standings}
-        receiving = [one.number for one in standings if one.receives_hints]
-        return not uncovered_partitions(max(views, key=lambda one: one.ring.version), copies, receiving)
+        return not uncovered_partitions(max(views, key=lambda one: one.ring.version), copies)
 
 
 def intervals(spans: Iterable[Span]) -> Iterator[Interval]:
@@ -216,15 +215,3 @@ def covered_seconds(spans: Iterable[Span]) -> list[tuple[int, int]]:
         continues = ranges and ranges[-1][1] + 1 == first_s
         ranges.append((ranges.pop()[0] if continues else first_s, last_s))
     return ranges
-
-
-class HistoryWindow(Protocol):
-    """What a node reports to front ends about the cluster's history."""
-
-    @property
-    def destination(self) -> str:
-        """Empty if the cluster keeps no history."""
-
-    @property
-    def window(self) -> tuple[int, int] | None:
-        """The earliest and the latest second that can be restored, or None if there is none."""

@@ -180,6 +180,7 @@ class Cluster:
         self.rings = Rings(self.founding, lambda: loop.now_us)
         self.rings.versions_in_use = self._versions_in_use
         self.network = Network(loop, streams, trace, [])
+        self.on_added: Callable[[Machine], None] = lambda machine: None
         self.machines: dict[int, Machine] = {}
         self._disks: dict[int, Disk] = {}
         for member in metadata.ring.members:
@@ -245,6 +246,7 @@ class Cluster:
         machine = self.machines[number] = self._make_machine(own, founding, newborn)
         machine.clock.jump(self._skipped_days_ms)
         self._disks[number] = machine.disk
+        self.on_added(machine)
 
     def _make_machine(self, own: Member, founding: RingValue, newborn: bool) -> Machine:
         number = own.number

@@ -80,6 +80,15 @@ class BadBlock:
         return DamagedBlock("a block on the disk does not match its checksum", "")
 
 
+class WriteLog:
+    """Every batch that a disk has applied and not lost, as a write-ahead log that is never removed."""
+
+    def __init__(self, is_whole: bool) -> None:
+        self.is_whole = is_whole
+        """True if the log begins with the store's first write."""
+        self.batches: list[Sequence[WriteOperation]] = []
+
+
 class Disk:
     """The contents and the state of one machine's disk, which outlives its processes."""
 
@@ -103,10 +112,17 @@ class Disk:
         """True if the volume was detached. The process can still write to its open files."""
         self.written_pages: dict[bytes, bytes] = {}
         """Every page of a collection that was ever written to this disk, by id (see `pages.py`)."""
+        self.log: WriteLog | None = None
+        self._on_logged: Callable[[Sequence[WriteOperation]], None] = lambda batch: None
         self.wipe()
+
+    def keep_log(self, on_logged: Callable[[Sequence[WriteOperation]], None]) -> None:
+        self.write_back()
+        self.log, self._on_logged = WriteLog(self._fresh), on_logged
 
     def wipe(self) -> None:
         """Replace the disk with an empty one."""
+        self.log = self.log and WriteLog(is_whole=True)
         self.values: dict[Space, dict[bytes, bytes]] = {space: {} for space in Space}
         self.keys: dict[Space, list[bytes]] = {space: [] for space in Space}
         self._undo: list[list[WriteOperation]] = []
@@ -125,6 +141,7 @@ class Disk:
         """Roll back to `picture`. Unless the machine is `restarted`, the node can detect the rollback."""
         copy = DiskSnapshot(picture.values, picture.keys, picture.clean)
         self.values, self.keys = copy.values, copy.keys
+        self.log = self.log and WriteLog(is_whole=False)
         self.bad_block = None
         self._undo.clear()
         self._flushed_batch_count = 0
@@ -179,6 +196,8 @@ class Disk:
         """Drop the newest unsynced batches: a random number of them, or all. Returns the number dropped."""
         lost = len(self._undo) if loses_all else self._rng.below(len(self._undo) + 1)
         for _ in range(lost):
+            if self.log is not None:
+                self.log.batches.pop()
             for space, key, value in reversed(self._undo.pop()):
                 self._set_value(space, key, value)
         self._undo.clear()
@@ -232,6 +251,9 @@ class Disk:
             if self._observer is not None:
                 self._observer(space, key, old, value)
         self._undo.append(undo)
+        if self.log is not None:
+            self.log.batches.append(list(batch))
+            self._on_logged(batch)
         if len(self._undo) > UNSYNCED_BATCHES_MAX:
             self._flush_up_to(self._flushed_batch_count + UNSYNCED_BATCHES_MAX // 2)
 

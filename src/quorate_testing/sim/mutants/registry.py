@@ -48,6 +48,7 @@ MUTANT_MODULES: Final = (
     "one_fault",
     "replacement",
     "overload",
+    "history",
 )
 ALIASES: Final = {
     "a-replica-accepts-below-its-promise": "a-voter-follows-a-deposed-leader",

@@ -104,6 +104,9 @@ class AppendScenario:
         """Read each key on its own and then in transactions, and check the whole history. False if a read fails."""
         began_us = table.backup_began_us
         history = self.history if began_us is None else [_history_for_backup(one, began_us) for one in self.history]
+        if table.restored_second is not None:
+            ended_us = table.restored_second[1]
+            history = [replace(one, outcome=FAILED) if one.began_us > ended_us else one for one in history]
         plan = [(key, 0) for key in self.keys]
         for step in plan:
             if (yield from self._run_single_command(table, history, [step])).outcome != OK:

@@ -73,6 +73,8 @@ class Table:
         """If `backup_began_us` is set, the keys come from a restored backup that began at that time."""
         self.now_us = now_us
         self.backup_began_us = backup_began_us
+        self.restored_second: tuple[int, int] | None = None
+        """If the backup is a second of a history, that second, and the time after which it can have no write."""
         self.buckets: Sequence[str] = BUCKETS
         self.pad: Callable[[str], str] = lambda value: value
         """Gives a value its size."""
@@ -98,7 +100,9 @@ class Table:
         self.counts[what] = self.counts.get(what, 0) + 1
 
     def report_violation(self, check: str, message: str) -> None:
-        if self.backup_began_us is not None:
+        if self.restored_second is not None:
+            check, message = "history", f"second {self.restored_second[0]}: {check}: {message}"
+        elif self.backup_began_us is not None:
             check, message = "backup", f"{check}: {message}"
         self.violations.append(Violation(check, f"at {self.now_us() / 1000:.1f} ms, {message}"))
 

@@ -7,6 +7,7 @@ from functools import partial
 from typing import Final
 
 from quorate.base.failure import Failure
+from quorate.base.feature_level import LEVEL_0_16
 from quorate.base.keyspace import split_name
 from quorate.interface.membership import Remedy
 from quorate.interface.store import Admin
@@ -20,14 +21,17 @@ from quorate_testing.sim.mixed.operator import Stuck
 from quorate_testing.sim.transactions.backups import Backup, BackupRun
 from quorate_testing.sim.transactions.blackouts import Blackouts
 from quorate_testing.sim.transactions.dialogue import Dialogue, Table
-from quorate_testing.sim.transactions.features import BACKUP, CONVERSION, FORCE
+from quorate_testing.sim.transactions.features import BACKUP, CONVERSION, FORCE, HISTORY
+from quorate_testing.sim.transactions.history import CHECK_NAME, HistoryRun
 from quorate_testing.sim.transactions.load import Load
 from quorate_testing.sim.transactions.phases import WAIT_LIMIT_MS, Phases
 
 SHARES_BY_FEATURE: Final = {BACKUP: 0.3, CONVERSION: 0.15, FORCE: 0.5}
 """The share of the seeds that have each feature, if the options name none."""
+HISTORY_SHARE: Final = 0.2
+SAMPLED_SECONDS: Final = 2
+"""The number of seconds that are restored if the seed, and not the options, has chosen a history."""
 BACKUP_INTERVAL_S: Final = 2.5
-RESTORED_BUCKET_SUFFIX: Final = "-restored"
 FORCE_BUCKET_SUFFIX: Final = "-last"
 
 
@@ -40,6 +44,10 @@ class TransactionSimulation(Phases[Load]):
         # No backups with blackouts: a backup may hold writes that a later blackout destroys.
         self._backs_up = self._has_feature(BACKUP) and not self._has_blackouts
         self._backups: list[BackupRun] = []
+        rng = self.cluster.streams.stream("history")
+        is_wanted = HISTORY in options.features or (not options.features and rng.chance(HISTORY_SHARE))
+        can_keep = self.cluster.level >= LEVEL_0_16 and not self._has_blackouts and not options.leaks
+        self._history = HistoryRun(self.cluster, self.load, rng) if is_wanted and can_keep else None
 
     def _has_feature(self, feature: str) -> bool:
         return (
@@ -57,6 +65,9 @@ class TransactionSimulation(Phases[Load]):
         for scenario in self.load.scenarios:
             if not self._run_dialogue_and_wait(scenario.set_up()):
                 raise Stuck(f"a healthy cluster failed to write {scenario.keys}")
+        if self._history is not None:
+            self._history.turn_on(self._operator)
+            self._await_operator_requests()
         if self._choices.next_day:  # Skip days, so that tombstones are collected while their keys are in use.
             self.cluster.pass_days(2 * self.cluster.options.grace_ms)
 
@@ -71,6 +82,8 @@ class TransactionSimulation(Phases[Load]):
             self._allow_blackouts()
         if self._backs_up:
             self._schedule_backups()
+        if self._history is not None:
+            self._history.start()
 
     def _schedule_backups(self) -> None:
         seconds = self.options.seconds
@@ -109,6 +122,10 @@ class TransactionSimulation(Phases[Load]):
         self.load.on_transaction = begin
 
     def _heal(self) -> None:
+        if self._history is not None:
+            self._history.stop()
+            self.loop.after_ms(1_500, self._history.finish)
+            self.loop.run_until(self.loop.now_us + 1_500_000)
         self.wait(lambda: not self.load.turns_in_flight, "a request was never answered")
         converted = self._rng.choice(self.load.table.buckets)
         if self._has_feature(CONVERSION):  # Convert now, while the faults' unfinished transactions remain.
@@ -128,6 +145,8 @@ class TransactionSimulation(Phases[Load]):
         backups = [run.backup for run in self._backups if run.backup is not None]
         if backups:  # Prefer a backup that contains a half-finished transaction.
             self._restore(max(backups, key=lambda backup: sum(map(is_being_written, backup.bodies.values()))))
+        if self._history is not None:
+            self._restore_seconds(self._history)
         self._check_no_intents_remain()
         if self._has_feature(FORCE) and not self.options.leaks:  # That check needs a healthy cluster.
             self._lose_all_but_one_member()
@@ -176,19 +195,34 @@ class TransactionSimulation(Phases[Load]):
         for scenario in self.load.scenarios:
             self._retry_until_done(partial(scenario.audit, table), f"{scenario.keys[:3]} cannot be read", suffix)
 
-    def _restore(self, backup: Backup) -> None:
-        """Load the backup into new buckets, and check those."""
-        self._create_buckets(RESTORED_BUCKET_SUFFIX)
+    def _restore_seconds(self, history: HistoryRun) -> None:
+        covered = history.covered()
+        if HISTORY not in self.options.features:
+            covered = self._rng.sample(covered, min(len(covered), SAMPLED_SECONDS))
+        for place, interval in enumerate(covered):
+            moment = history.roll_forward(interval)
+            self._violations += [
+                Violation(CHECK_NAME, f"second {moment.second}: {one}") for one in history.wrong_notes(moment)
+            ]
+            self._restore(moment.backup, f"-at{place}", (moment.second, moment.ended_us))
+            self.load.table.count("seconds restored")
+            if len(interval.spans) < len(interval.spans[0].standing.replication.ring.members):
+                self.load.table.count("seconds restored without a member")
+
+    def _restore(self, backup: Backup, suffix: str = "-restored", second: tuple[int, int] | None = None) -> None:
+        """Load the backup into new buckets, and check those. `second` is for `Table.restored_second`."""
+        self._create_buckets(suffix)
         self._operator.begin_restore(
-            self.load.table.buckets[0] + RESTORED_BUCKET_SUFFIX,
+            self.load.table.buckets[0] + suffix,
             [(key, body) for (_, key), body in backup.bodies.items()],
         )
         self._await_operator_requests()
         for bucket in self.load.table.buckets:
-            self._operator.restore(bucket + RESTORED_BUCKET_SUFFIX, backup.restored_records(bucket), backup.pages)
+            self._operator.restore(bucket + suffix, backup.restored_records(bucket), backup.pages)
         self._await_operator_requests()
         table = Table(self.load.table.now_us, backup.began_us)
-        self._audit_scenarios(table, RESTORED_BUCKET_SUFFIX)
+        table.restored_second = second
+        self._audit_scenarios(table, suffix)
         self._violations += table.violations
         self._faults.scene.trace_action(None, "backup restored", f"the one from {backup.began_us / 1000:.1f} ms")
 

@@ -145,8 +145,7 @@ class Marks(Component):
         # Each change begins a segment, so a bootstrap's progress is recorded only once for each usual segment.
         if unfilled and before is not None and set(unfilled) <= set(before.unfilled):
             unfilled = before.unfilled
-        receives_hints, is_stale = bool(self._bootstrap.peers_with_hints), bool(storage.stamps.missed)
-        return Standing(self._history, self._ports.number, replication, unfilled, receives_hints, is_stale)
+        return Standing(self._history, self._ports.number, replication, unfilled, bool(storage.stamps.missed))
 
     def _write(self, batch: list[WriteOperation]) -> None:
         """Bypass the commit queue: its writes are not acknowledged yet, so they may follow the mark."""

@@ -35,7 +35,7 @@ _decode_spans: Final = msgspec.msgpack.Decoder(list[Span]).decode
 
 
 class History(Component):
-    """Implements `interface.backups.history.HistoryWindow`."""
+    """Implements `interface.store.HistoryWindow`."""
 
     def __init__(
         self, node: NodeContext, decisions: RingDecisions, on_disk_failed: Callable[[StorageError], None]

@@ -18,7 +18,7 @@ from typing import Final
 import msgspec
 
 from quorate import __version__
-from quorate.adapters.storage.replay import ScratchStore, link_store, read_segment
+from quorate.adapters.storage.history.replay import ScratchStore, link_store, read_segment
 from quorate.base.errors import CallerError, DamagedRecord
 from quorate.base.ports import Space
 from quorate.interface.backups.backups import ID_FORMAT
@@ -196,7 +196,7 @@ class Moment:
             members=[member.name for member in metadata.ring.members],
             metadata=ring.metadata.hex(),
             unfilled=span.standing.unfilled,
-            receives_hints=span.standing.receives_hints,
+            receives_hints=False,
             epochs=decode_mark(mark).epochs,
             files=[],
             feature_level=metadata.level,

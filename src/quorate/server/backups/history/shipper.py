@@ -27,6 +27,7 @@ from typing import Final
 
 import msgspec
 
+from quorate._platform import die_with_parent
 from quorate.base.errors import QuorateError
 from quorate.interface.backups.history import SEGMENT_S, Base, Description, NodeHistory, Segment, Span
 from quorate.metadata.history import HistorySetting
@@ -180,6 +181,7 @@ def _run_or_exit(work: Callable[[], None]) -> None:
 def main() -> None:
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):  # The node still needs its last changes archived.
         signal.signal(number, signal.SIG_IGN)
+    die_with_parent()
     with contextlib.suppress(OSError):
         os.nice(NICENESS)
     line = sys.stdin.buffer.readline()
@@ -188,7 +190,7 @@ def main() -> None:
     order = msgspec.json.decode(line, type=Order)
     Path(order.spool).mkdir(exist_ok=True)
     # The shipper of a killed node may still be running.
-    fcntl.flock(os.open(order.spool, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
+    fcntl.flock(os.open(order.spool, os.O_RDONLY), fcntl.LOCK_EX)
     shipper = Shipper(order)
     for work in (shipper.keep_cutting, shipper.keep_uploading):
         threading.Thread(target=_run_or_exit, args=(work,), daemon=True).start()

@@ -13,7 +13,6 @@ import shutil
 import subprocess
 import sys
 import threading
-import time
 from functools import partial
 from typing import Final
 
@@ -21,7 +20,7 @@ import msgspec
 
 from quorate.adapters.runtime.system import LoopScheduler
 from quorate.adapters.runtime.threads import in_thread
-from quorate.adapters.storage.log_reader import archived_logs
+from quorate.adapters.storage.history.log_reader import archived_logs
 from quorate.adapters.storage.rocksdb_open import DATABASE_NAME
 from quorate.base.limits import HISTORY_SPOOL_FRACTION_MAX
 from quorate.interface.backups.history import OVERDUE_S, Span
@@ -35,7 +34,6 @@ from quorate.server.directory.data_directory import DataDirectory, Identity, wor
 CHECK_INTERVAL_MS: Final = 2_000
 STOP_TIMEOUT_S: Final = 5.0
 """A node that stops waits this long for its last changes to be uploaded. The rest follows when it starts again."""
-_STOP_POLL_S: Final = 0.02
 _SPOOL_NAME: Final = "history"
 
 log = logging.getLogger("quorate.history")
@@ -54,6 +52,7 @@ class Shipping:
         self._process: subprocess.Popen[bytes] | None = None
         self._last_read = Report(b"", 0, "")
         """The shipper's latest report. The thread that reads them sets it."""
+        self._has_read = threading.Condition()
         self._announced = b""
         self._reported_ms = 0.0
         self._may_have_spool = True
@@ -74,14 +73,13 @@ class Shipping:
         This blocks the event loop, whose timers must not reach the store any more.
         """
         position = self._history.marks.position
-        self.ship()
-        for _ in range(int(STOP_TIMEOUT_S / _STOP_POLL_S)):
-            if self._process is None or position is None or self._process.poll() is not None:
-                break
-            if self._last_read.problem or self._last_read.archived_s >= position.second:
-                break
-            time.sleep(_STOP_POLL_S)
-        self._end_shipper()
+        if self._process is not None and position is not None:
+            self.ship()
+            with self._has_read:
+                self._has_read.wait_for(
+                    lambda: self._last_read.problem or self._last_read.archived_s >= position.second, STOP_TIMEOUT_S
+                )
+        self.end_shipper()
         if self._setting is None:
             with contextlib.suppress(OSError):
                 self._remove_leftovers()
@@ -89,7 +87,7 @@ class Shipping:
     def _follow_setting(self) -> None:
         setting = self._node.view.metadata.history
         if setting != self._setting:
-            self._end_shipper()
+            self.end_shipper()
             self._setting = setting
             self._set_problem("")
             self._start_shipper()
@@ -114,7 +112,7 @@ class Shipping:
         self._send(msgspec.json.encode(Order(setting, self._identity.cluster_id, self._identity.name, *paths)) + b"\n")
         threading.Thread(target=self._read_reports, args=(process,), name="quorate-history", daemon=True).start()
 
-    def _end_shipper(self) -> None:
+    def end_shipper(self) -> None:
         if self._process is not None:
             self._process.kill()
             self._process = None
@@ -130,7 +128,10 @@ class Shipping:
         with contextlib.suppress(RuntimeError):  # The event loop is closed.
             for line in process.stdout:
                 with contextlib.suppress(ValueError):  # A shipper that was killed can leave half a line.
-                    report = self._last_read = msgspec.json.decode(line, type=Report)
+                    report = msgspec.json.decode(line, type=Report)
+                    with self._has_read:
+                        self._last_read = report
+                        self._has_read.notify()
                     spans = msgspec.msgpack.decode(report.spans, type=list[Span]) if report.spans else None
                     self._scheduler.deliver(partial(self._on_report, process, report, spans))
             self._scheduler.deliver(partial(self._on_ended, process))

@@ -17,8 +17,8 @@ from msgspec.structs import replace
 
 from quorate._platform import sync_file
 from quorate.adapters.storage.atomic_files import replace_file
-from quorate.adapters.storage.log_reader import LogPosition, LogReader, archived_logs
-from quorate.adapters.storage.replay import SegmentWriter
+from quorate.adapters.storage.history.log_reader import LogPosition, LogReader, archived_logs
+from quorate.adapters.storage.history.replay import SegmentWriter
 from quorate.base.limits import MIB
 from quorate.metadata.history import HistorySetting
 from quorate.replica.history.net_changes import NEW_STORE, NetChanges, Progress, Second

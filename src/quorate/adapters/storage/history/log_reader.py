@@ -1,7 +1,7 @@
 """Reads the batches in a running store's write-ahead logs, from another process.
 
 No write bypasses these logs: Quorate ingests no files, and has no compaction filters. RocksDB moves a finished log to
-`archive/` instead of deleting it, and `archived_logs` lists those for whoever removes them.
+an archive folder instead of deleting it, and `archived_logs` lists those for whoever removes them.
 
 The reader syncs a log before it reads it, so a power cut cannot undo a batch that it has returned. It verifies no
 checksums, which would be slow in Python. Records have their own, and sequence numbers reveal a missing batch.

@@ -1,0 +1,161 @@
+"""`backup --history` and `restore --to` on real nodes."""
+
+from __future__ import annotations
+
+import os
+import signal
+import time
+from pathlib import Path
+
+import pytest
+from botocore.exceptions import ClientError
+
+from quorate.cli.connections.link import Link
+from quorate.interface.backups.history import utc_text
+from tests.support.processes.boto_clients import BOTO_SESSION, connection_options
+from tests.support.processes.cluster import Cluster, run_cli
+from tests.support.processes.settled import eventually
+
+pytestmark = pytest.mark.integration
+
+
+def next_second() -> int:
+    """Return a second that follows all earlier writes, and precedes all later ones."""
+    second = int(time.time()) + 1
+    eventually("that second is marked", lambda: time.time() > second + 0.5)
+    return second
+
+
+def command(cluster: Cluster, *words: str | bytes | int):
+    with Link(cluster.address()) as link:
+        return link.command(*words)
+
+
+def history_of(cluster: Cluster, action: str = "SHIP"):
+    with Link(cluster.address()) as link:
+        return link.document("KV.BACKUP", "HISTORY", action)["history"]
+
+
+def await_second(cluster: Cluster, second: int) -> None:
+    eventually("the second is archived", lambda: (history_of(cluster)["latest_s"] or 0) >= second)
+
+
+def shipper_of(cluster: Cluster) -> int:
+    for task in Path(f"/proc/{cluster.node(1).pid}/task").iterdir():
+        for child in (task / "children").read_text().split():
+            if b"shipper" in Path(f"/proc/{child}/cmdline").read_bytes():
+                return int(child)
+    return 0
+
+
+def test_a_second_is_restored_from_an_encrypted_history_that_shows_no_data_or_secret(make_cluster, tmp_path):
+    cluster, backups, key = make_cluster(1, patient=True), tmp_path / "backups", ["--key-file", str(tmp_path / "key")]
+    assert run_cli("backup", "new-key", key[1]).returncode == 0
+    command(cluster, "SET", "carts:before-the-backup", "0")
+    assert cluster.document("backup", str(backups), "--history", *key)["history"]["works"]
+    command(cluster, "MSET", "carts:alice", "the-first-value", "carts:bob", "2")
+    second = next_second()
+    command(cluster, "MSET", "carts:alice", "broken", "carts:late", "3")
+    command(cluster, "DEL", "carts:bob")
+
+    restore = ["restore", str(backups), "--bucket", "carts", "--as", "old", "--to"]
+    assert b"encrypted with key" in cluster.cli(*restore, str(second)).stderr
+    cluster.output(*restore, utc_text(second), *key)
+    names = [f"old:{name}" for name in ("before-the-backup", "alice", "bob", "late")]
+    assert command(cluster, "MGET", *names) == [b"0", b"the-first-value", b"2", None]
+    refused = cluster.cli(*restore, str(second - 3_600), *key)
+    assert refused.returncode and b"The nearest that it covers: --to 20" in b" ".join(refused.stderr.split())
+    assert b"can restore up to" in cluster.output("status")
+    stored = b"".join(file.read_bytes() for file in (backups / "history").rglob("*") if file.is_file())
+    assert not [one for one in (b"first-value", b"carts", cluster.plan.cluster.secret.encode()) if one in stored]
+    assert cluster.cli("backup", str(backups), "--history").returncode == 1, "the key was forgotten"
+    assert history_of(cluster)["key_id"]
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not Path("/proc/self/task").exists(), reason="finds the shipper in /proc")
+def test_a_history_outlasts_its_destination_its_shipper_and_its_node(make_cluster, tmp_path):
+    cluster, backups = make_cluster(1, patient=True), tmp_path / "backups"
+    cluster.output("backup", str(backups), "--history")
+    backups.rename(tmp_path / "unmounted")
+    command(cluster, "SET", "k", "during the outage")
+    outage_s = next_second()
+    eventually("the outage is reported", lambda: "is missing" in history_of(cluster)["problem"])
+    assert b"is interrupted" in cluster.cli("status").stdout
+    assert history_of(cluster)["latest_s"] < outage_s
+    killed = shipper_of(cluster)
+    os.kill(killed, signal.SIGKILL)
+    eventually("the shipper is restarted", lambda: shipper_of(cluster) not in (0, killed))
+    cluster.kill(1)
+    down_s = next_second()
+    (tmp_path / "unmounted").rename(backups)
+    cluster.restart(1)
+    await_second(cluster, int(time.time()))
+    command(cluster, "SET", "k", "just before the stop")
+    assert cluster.node(1).terminate() == 0
+
+    other = make_cluster(1, patient=True)
+    assert other.cli("restore", str(backups), "--to", str(down_s)).returncode
+    for to, value in ((str(outage_s), b"during the outage"), ("latest", b"just before the stop")):
+        other.output("restore", str(backups), "--to", to, "--replace", "--yes")
+        assert command(other, "GET", "k") == value
+    assert f"gap from {utc_text(down_s)}".encode() in run_cli("backup", "list", str(backups)).stdout
+
+
+@pytest.mark.slow
+def test_verify_finds_damage_keep_prunes_and_stop_ends_the_history(make_cluster, tmp_path):
+    cluster, backups = make_cluster(1, patient=True), tmp_path / "backups"
+    cluster.output("backup", str(backups), "--history")
+    command(cluster, "SET", "k", "1")
+    old_s = next_second()
+    await_second(cluster, old_s)
+    assert run_cli("backup", "verify", str(backups)).returncode == 0
+    segment = max(backups.glob("history/n1/*.segment"))
+    content = bytearray(segment.read_bytes())
+    content[20] ^= 1
+    segment.write_bytes(content)
+    verified = run_cli("backup", "verify", str(backups))
+    assert verified.returncode == 1 and segment.name.encode() in verified.stdout
+    assert cluster.cli("restore", str(backups), "--to", "latest", "--replace", "--yes").returncode == 1
+
+    next_second()
+    assert cluster.document("backup", str(backups), "--keep", "1")["history"]["works"], "it stays on"
+    assert not segment.exists() and run_cli("backup", "verify", str(backups)).returncode == 0
+    command(cluster, "SET", "k", "2")
+    cluster.output("backup", "stop-history")
+    command(cluster, "SET", "k", "3")
+    assert history_of(cluster) is None
+    eventually("the spool is removed", lambda: not list(cluster.plan.path.glob("n1/*/history")))
+    assert cluster.cli("restore", str(backups), "--to", str(old_s), "--replace", "--yes").returncode
+    cluster.output("restore", str(backups), "--to", "latest", "--replace", "--yes")
+    assert command(cluster, "GET", "k") == b"2"
+
+
+@pytest.mark.slow
+def test_dynamodb_reports_the_real_window_and_names_a_restore_that_works(make_cluster, tmp_path):
+    cluster = make_cluster(3, patient=True)
+    tables, table = BOTO_SESSION.client("dynamodb", **connection_options(cluster, 2)), {"TableName": "orders"}
+    key = {"KeySchema": [{"AttributeName": "id", "KeyType": "HASH"}], "BillingMode": "PAY_PER_REQUEST"}
+    tables.create_table(**table, **key, AttributeDefinitions=[{"AttributeName": "id", "AttributeType": "S"}])
+    enable = {"PointInTimeRecoverySpecification": {"PointInTimeRecoveryEnabled": True}}
+
+    def recovery():
+        described = tables.describe_continuous_backups(**table)
+        return described["ContinuousBackupsDescription"]["PointInTimeRecoveryDescription"]
+
+    with pytest.raises(ClientError, match="--history"):
+        tables.update_continuous_backups(**table, **enable)
+    cluster.output("backup", str(tmp_path / "backups"), "--history")
+    tables.update_continuous_backups(**table, **enable)
+    tables.put_item(**table, Item={"id": {"S": "1"}})
+    second = next_second()
+    tables.delete_item(**table, Key={"id": {"S": "1"}})
+    with pytest.raises(ClientError) as refusal:
+        tables.restore_table_to_point_in_time(SourceTableName="orders", TargetTableName="old", RestoreDateTime=second)
+    cluster.output(*str(refusal.value).split("`")[1].split()[1:])
+    assert tables.scan(TableName="old")["Items"] == [{"id": {"S": "1"}}]
+    eventually("the window has that second", lambda: recovery()["LatestRestorableDateTime"].timestamp() >= second)
+    assert recovery()["EarliestRestorableDateTime"].timestamp() < second
+    assert cluster.document("status")["echoed_options"]["point_in_time_recovery"] == []
+    cluster.output("backup", "stop-history")
+    assert recovery() == {"PointInTimeRecoveryStatus": "DISABLED"}

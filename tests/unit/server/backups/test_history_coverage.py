@@ -1,0 +1,96 @@
+"""A history covers a second only if enough nodes have an unbroken route to it."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from quorate.interface.backups.coverage import replication_of
+from quorate.interface.backups.history import (
+    EMPTY_STORE,
+    Base,
+    Description,
+    NodeHistory,
+    Position,
+    Segment,
+    Span,
+    Standing,
+    covered_seconds,
+    intervals,
+)
+from quorate.replica.history.net_changes import Step
+from quorate.replica.history.roll_forward import replay
+from tests.unit.server.backups.backup_nodes import make_metadata
+
+STANDING = Standing(1, 1, replication_of(make_metadata(3)), [], False)
+
+
+def segment(after_s, last_s, run=1, origin=None, standing=STANDING):
+    return Segment(after_s, last_s, Description(run, origin, standing))
+
+
+def seconds(history):
+    return [(span.first_s, span.last_s) for span in history.spans()]
+
+
+def span(number, first_s, last_s, **standing):
+    return Span(first_s, last_s, number, replace(STANDING, number=number, **standing))
+
+
+def replayed_marks(history, position):
+    applied = []
+
+    class Store:
+        def apply(self, ranges, rows):
+            applied.append(rows)
+
+    def steps_of(one):
+        return [Step(second, [], second) for second in range(min(one.after_s + 1, one.last_s), one.last_s + 1)]
+
+    replay(Store(), history.route(position), position.second, steps_of)
+    return applied
+
+
+def test_a_route_crosses_a_restart_but_no_lost_segment():
+    restarted = [segment(190, 190, 2, Position(1, 171)), segment(190, 220, 2), segment(280, 340, 2)]
+    history = NodeHistory([segment(100, 160), segment(160, 171), *restarted], [Base(1, 100, 102)])
+    assert seconds(history) == [(103, 171), (191, 220)]
+    assert history.route(Position(2, 300)) is None and history.route(Position(1, 102)) is None
+    assert seconds(NodeHistory([segment(100, 160), *restarted], [Base(1, 100, 102)])) == [(103, 160)]
+
+
+def test_a_new_store_needs_no_base_and_the_latest_base_is_used():
+    segments = [
+        segment(10, 10, 1, EMPTY_STORE),
+        segment(10, 20),
+        segment(20, 20, 2, Position(1, 20)),
+        segment(20, 30, 2),
+    ]
+    history = NodeHistory(segments, [Base(2, 20, 22)])
+    assert seconds(history) == [(11, 20), (21, 30)]
+    assert history.route(Position(2, 22)) == (None, segments)
+    assert history.route(Position(2, 23)) == (Base(2, 20, 22), segments[3:])
+
+
+def test_overlapping_segments_are_applied_once_and_only_up_to_the_second():
+    history = NodeHistory([segment(10, 15), segment(10, 12), segment(12, 18)], [Base(1, 10, 10)])
+    assert replayed_marks(history, Position(1, 14)) == [11, 12, 13, 14]
+    assert replayed_marks(history, Position(1, 17)) == [11, 12, 13, 14, 15, 16, 17]
+
+
+def test_a_store_that_was_set_back_leaves_out_the_seconds_that_it_lost():
+    stale = segment(50, 51, 2, standing=replace(STANDING, is_stale=True))
+    history = NodeHistory(
+        [segment(10, 40), segment(50, 50, 2, Position(1, 12)), stale, segment(51, 52, 2)], [Base(1, 10, 10)]
+    )
+    assert seconds(history) == [(11, 40), (52, 52)]
+    assert replayed_marks(history, Position(2, 52)) == [11, 12, 50, 51, 52]
+
+
+def test_one_node_may_be_missing_or_bootstrapping_but_not_two():
+    spans = [span(1, 1, 50), span(2, 1, 20), span(2, 31, 40, unfilled=[3]), span(2, 41, 60), span(3, 1, 25)]
+    assert covered_seconds(spans) == [(1, 25), (41, 50)]
+
+
+def test_a_removed_node_and_an_earlier_history_do_not_count():
+    (interval,) = intervals([span(1, 1, 9, history=2), span(2, 1, 9), span(4, 1, 9, history=2)])
+    assert [one.standing.number for one in interval.spans] == [1] and not interval.is_covered()
