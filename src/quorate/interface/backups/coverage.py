@@ -82,7 +82,9 @@ def _uncovered_in_region(
     """For each partition, whether the backup may lack a write that was acknowledged in `region`."""
     ring, everything = replication.ring, range(replication.ring.partitions)
     placements = JointPlacements(ring, region)
-    members = {name: [one.number for one in found] for name, found in members_by_region(ring.members).items()}
+    # While new members connect, they are not even fallbacks.
+    storing = ring.transition.before.members if ring.transition and placements.connecting else ring.members
+    members = {name: [one.number for one in found] for name, found in members_by_region(storing).items()}
     replicated: dict[Quorum, None] = {}
     for quorum, is_strict in replication.quorums:
         near = members[region_of(ring, placements.of(0, quorum.scheme).sides[0][0])]
@@ -109,9 +111,14 @@ def _uncovered_in_region(
 def _most_copies_held_by(members: list[int], near: list[int], quorum: Quorum, replication: Replication) -> int:
     """Return the most copies of one write that `members` can hold. `near` lists all members of their region."""
     hosts = {member.number: member.host for member in replication.ring.members}
-    has_enough_hosts = len({hosts[number] for number in near}) >= quorum.before.n
-    # Earlier releases choose fallbacks on any host, and a host that is still joining has no old replicas.
-    if has_enough_hosts and replication.level >= LEVEL_0_12 and replication.ring.transition is None:
+    transition = replication.ring.transition
+    # A host that is still joining has no old replicas.
+    before = replication.ring.members if transition is None else transition.before.members
+    has_enough_hosts = len({one.host for one in before if one.number in near}) >= quorum.before.n
+    after = before if transition is None else transition.after.members
+    is_relocating = any(hosts[one.number] != one.host for one in (*before, *after))
+    # Earlier releases choose fallbacks on any host.
+    if has_enough_hosts and not is_relocating and replication.level >= LEVEL_0_12:
         return len({hosts[number] for number in members})
     return len(members)
 

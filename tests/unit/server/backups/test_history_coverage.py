@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
 from msgspec.structs import replace
 
+from quorate.base.feature_level import FEATURE_LEVEL_MAX
+from quorate.dynamo.ring.buckets import BucketTable
+from quorate.dynamo.ring.schemes import Quorum
+from quorate.dynamo.ring.transition import Stage, staged
 from quorate.interface.backups.coverage import replication_of
 from quorate.interface.backups.history import (
     EMPTY_STORE,
@@ -17,8 +22,12 @@ from quorate.interface.backups.history import (
     covered_seconds,
     intervals,
 )
+from quorate.metadata.contents import ClusterMetadata
+from quorate.metadata.placement.create import create_ring
+from quorate.metadata.plans.plan import plan_join, start
 from quorate.replica.history.net_changes import Step
 from quorate.replica.history.roll_forward import replay
+from tests.support.clusters.small_cluster import member
 from tests.unit.server.backups.backup_nodes import make_metadata
 
 STANDING = Standing(1, 1, replication_of(make_metadata(3)), [], False)
@@ -94,3 +103,26 @@ def test_one_node_may_be_missing_or_bootstrapping_but_not_two():
 def test_a_removed_node_and_an_earlier_history_do_not_count():
     (interval,) = intervals([span(1, 1, 9, history=2), span(2, 1, 9), span(4, 1, 9, history=2)])
     assert [one.standing.number for one in interval.spans] == [1] and not interval.is_covered()
+
+
+def workers(*numbers):
+    return [replace(member(number), host=f"h{(number + 1) // 2}") for number in numbers]
+
+
+@pytest.mark.parametrize(
+    ("old_workers", "stage", "missing", "is_covered"),
+    [
+        (6, Stage.CONNECT, {5, 6, 7, 8}, True),
+        (6, Stage.READ_OLD, {5, 6}, True),
+        (6, Stage.READ_NEW, {5, 6}, True),
+        (6, Stage.READ_OLD, {5, 6, 7}, False),
+        (4, Stage.READ_OLD, {3, 4}, False),
+    ],
+)
+def test_one_host_may_be_missing_while_another_joins(old_workers, stage, missing, is_covered):
+    ring = staged(create_ring("c" * 32, workers(*range(1, old_workers + 1)), 64))
+    ring = start(ring, plan_join(ring, workers(old_workers + 1, old_workers + 2), [Quorum(3, 2, 2)]), staged=True)
+    ring = replace(ring, transition=replace(ring.transition, stage=stage))
+    replication = replication_of(ClusterMetadata(ring, BucketTable(3)).at_level(FEATURE_LEVEL_MAX))
+    spans = [span(one.number, 1, 1, replication=replication) for one in ring.members if one.number not in missing]
+    assert bool(covered_seconds(spans)) == is_covered
