@@ -52,7 +52,8 @@ def page() -> str:
     described_by = {row: _name(context) for context in reversed(commands) for row in _own_options(context)}
     return document(
         "Command line",
-        "Each command's `--help` has more detail, and examples.",
+        "Each command's `--help` has more detail, and examples. If you repeat an option that takes one value, the last "
+        "value counts, and the command warns.",
         table(("task", "commands"), index),
         "## Common options",
         "Every command that connects to a cluster takes these options. The others take `--json` too.",
