@@ -20,6 +20,7 @@
 #   make wheel     build packages in dist/: one compiled for this platform, one for all, and the client
 #   make release-wheels  the same on Linux, with the manylinux tag that PyPI requires
 #   make bench     measure a running cluster
+#   make headline  measure the README's figures beside other stores and the last release (as root; ARGS=--help)
 #   make instructions  fail if a request needs over 5% more instructions than in 0.13.0 (ARGS=--last: the last release)
 #   make sim       simulate 2,000 clusters with faults (`make sim-quick`: 100 short ones)
 #   make trials    inject faults into real processes
@@ -63,7 +64,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help setup compile run quick test test-extended test-slow test-slow-virtual test-slow-processes test-compiled macos releases foreign lowest check release-check static format docs site wheel release-wheels bench instructions sim sim-quick trials vm fuzz lock sbom clean
+.PHONY: help setup compile run quick test test-extended test-slow test-slow-virtual test-slow-processes test-compiled macos releases foreign lowest check release-check static format docs site wheel release-wheels bench headline instructions sim sim-quick trials vm fuzz lock sbom clean
 
 help:
 	@sed -n 's/^#   make/make/p' Makefile
@@ -206,6 +207,10 @@ wheel: compile
 # Needs a running cluster: `make run` in another terminal.
 bench: compile
 	$(BIN)/quorate bench $(ARGS)
+
+# Needs quiet cores. The results are kept in build/headline.
+headline: $(TOOLS) compile
+	$(BIN)/python -m benchmarks.headline.measure $(ARGS)
 
 # Needs valgrind and libfaketime. The release is kept in build/instructions.
 instructions: $(TOOLS) compile

@@ -60,9 +60,9 @@ class Round(NamedTuple):
 
 
 @contextmanager
-def redis_server(folder: Path) -> Iterator[int]:
+def redis_server(folder: Path, program: str | None = None) -> Iterator[int]:
     """Run Redis, and yield its port. Falls back to redis-check-rdb, which is the same binary as redis-server."""
-    program = shutil.which("redis-server") or shutil.which("redis-check-rdb")
+    program = program or shutil.which("redis-server") or shutil.which("redis-check-rdb")
     if program is None:
         raise SystemExit("redis-server is not installed")
     port = free_base_port(1) + 1
@@ -123,8 +123,8 @@ def run_and_count_jobs(queue: JobQueue, jobs: int) -> int:
     return jobs
 
 
-def measure(title: str, at_once: int, servers: dict[str, Server], options: argparse.Namespace) -> list[list[str]]:
-    """Measure the job queue `title` on all servers, and return its rows of the results table."""
+def measure(title: str, at_once: int, servers: dict[str, Server], options: argparse.Namespace) -> dict[str, Round]:
+    """Measure the job queue `title` on all servers, and return the medians of each server's rounds."""
     program, factor = QUEUES[title]
     jobs = factor * options.jobs
     with ExitStack() as stack:
@@ -143,14 +143,13 @@ def measure(title: str, at_once: int, servers: dict[str, Server], options: argpa
             profile(
                 f"{title}, one job", ours.addresses, ours.pids, partial(run_and_count_jobs, queues["Quorate"], jobs)
             )
-    rows = []
+    medians = {}
     for name, server in servers.items():
         own, concurrent = [one[name] for one in rounds], at_once * len(server.ports)
         each = ", ".join(f"{one.jobs_per_s:.0f}" for one in own)
         say(f"{title} with {concurrent} concurrent jobs on {name}: {each} jobs a second")
-        rate, *times_ms = map(statistics.median, zip(*own, strict=True))
-        rows.append([title, str(concurrent), name, f"{rate:,.0f}", *(f"{one:.2f}" if one else "" for one in times_ms)])
-    return rows
+        medians[name] = Round(*map(statistics.median, zip(*own, strict=True)))
+    return medians
 
 
 def main() -> None:
@@ -179,7 +178,9 @@ def main() -> None:
         rows = []
         for title in options.queues:
             for at_once in options.at_once.split(","):
-                rows += measure(title, int(at_once), servers, options)
+                for name, (rate, *times_ms) in measure(title, int(at_once), servers, options).items():
+                    times = [f"{one:.2f}" if one else "" for one in times_ms]
+                    rows.append([title, str(int(at_once) * len(servers[name].ports)), name, f"{rate:,.0f}", *times])
     say_table(["queue", "concurrent jobs", "server", "jobs a second", "all nodes, ms a job", "leader, ms a job"], rows)
 
 

@@ -18,6 +18,7 @@ import argparse
 import importlib
 import tempfile
 from collections import defaultdict
+from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -66,19 +67,19 @@ def main() -> None:
     install(stores)
     with tempfile.TemporaryDirectory(prefix="quorate-latency-") as folder, ExitStack() as stack:
         clusters = {store: start(store, Path(folder), stack, options.nodes) for store in stores}
-        curves = without_overload(measure(clusters, options), options.rounds)
+        curves = without_overload(measure(CONTENDERS, clusters, options), options.rounds)
     report(curves)
     if options.plot:
         plot(curves, options.plot)
 
 
-def measure(clusters: dict[str, Cluster], options: argparse.Namespace) -> Curves:
+def measure(contenders: Sequence[Contender], clusters: dict[str, Cluster], options: argparse.Namespace) -> Curves:
     sizes = {"keys": options.keys, "value_bytes": options.value_bytes}
-    for each in CONTENDERS:
+    for each in contenders:
         load(each, clusters[each.store], "fill", **sizes)
-    curves: Curves = {each.title: defaultdict(list) for each in CONTENDERS}
+    curves: Curves = {each.title: defaultdict(list) for each in contenders}
     for number in range(1, options.rounds + 1):
-        keeping_up = list(CONTENDERS)
+        keeping_up = list(contenders)
         for rate in sorted(map(int, options.rates.split(","))):
             seconds = max(options.seconds, options.requests / rate)
             for each in list(keeping_up):

@@ -89,7 +89,9 @@ def main() -> None:
     parser.add_argument("--concurrency", type=int, nargs="+", default=[64, 1], help="requests in flight")
     parser.add_argument("--value-bytes", type=int, default=1_000, help="size of each value")
     parser.add_argument("--keys", type=int, default=20_000, help="number of keys")
-    parser.add_argument("--java-warm-up", type=float, default=360, help="the most seconds of puts, and of gets")
+    parser.add_argument(
+        "--java-warm-up", type=float, default=360, help="the most seconds of puts, and of gets; 0 skips it"
+    )
     parser.add_argument("--install", action="store_true", help="only install the other stores")
     options = parser.parse_args()
     stores = options.stores.split(",")
@@ -121,11 +123,12 @@ def measure(contenders: list[Contender], clusters: dict[str, Cluster], options: 
     sizes = {"keys": options.keys, "value_bytes": options.value_bytes}
     for each in contenders:
         load(each, clusters[each.store], "fill", **sizes)
-        if each.store == "cassandra":
-            warm_up(each, clusters[each.store], options.java_warm_up, sizes)
+        needs_warm_up = each.store == "cassandra" and options.java_warm_up > 0
+        if needs_warm_up and not warm_up(each, clusters[each.store], options.java_warm_up, sizes):
+            say(f"{each.title} is still getting faster. Raise --java-warm-up.")
     for store, cluster in clusters.items():
         wait_until_idle(clusters)
-        pin_if_faster(Contender(store, store), cluster, options.seconds, sizes)
+        pin_if_faster(next(each for each in contenders if each.store == store), cluster, options.seconds, sizes)
     found: ResultsByPhase = defaultdict(lambda: defaultdict(list))
     for number in range(1, options.rounds + 1):
         for concurrency in options.concurrency:
@@ -139,16 +142,16 @@ def measure(contenders: list[Contender], clusters: dict[str, Cluster], options: 
     return found
 
 
-def warm_up(contender: Contender, cluster: Cluster, seconds_max: float, sizes: dict[str, int]) -> None:
-    """Send puts and gets in turn until both rates stop rising, which gives Java's JIT compiler time to work."""
+def warm_up(contender: Contender, cluster: Cluster, seconds_max: float, sizes: dict[str, int]) -> bool:
+    """Send puts and gets in turn, which gives Java's JIT compiler time to work. True if both rates stopped rising."""
     rates: dict[str, list[float]] = {phase: [] for phase in contender.phases}
     for _ in range(int(seconds_max / WINDOW_S)):
         for phase, found in rates.items():
             found.append(load(contender, cluster, phase, seconds=WINDOW_S, **sizes)["ops_per_s"])
             say(f"{contender.title} warms up: {found[-1]:,.0f} {phase}s a second")
         if all(map(has_levelled_off, rates.values())):
-            return
-    say(f"{contender.title} is still getting faster. Raise --java-warm-up.")
+            return True
+    return False
 
 
 def has_levelled_off(rates: list[float]) -> bool:

@@ -1,0 +1,1 @@
+"""What are the figures of this release, in one run?"""
