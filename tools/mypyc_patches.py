@@ -34,6 +34,7 @@ follow_imports = silent
 # pip may build with other versions of the dependencies than the locked ones, and their annotations differ.
 warn_unused_ignores = False
 warn_redundant_casts = False
+warn_return_any = False
 
 [mypy-*.*]
 preserve_asts = False
@@ -44,10 +45,11 @@ preserve_asts = True
 [mypy-hiredis.*,rocksdict.*]
 follow_untyped_imports = True
 
-# Only uncompiled modules import these, and pip builds without them (tools/build_backend.py).
+# pip builds without these (tools/build_backend.py), so compiled modules use them without their types.
 [mypy-aiohttp.*,click.*,cryptography.*,lupa.*,multidict.*,prometheus_client.*,rich.*,uvloop.*]
 follow_imports = skip
 follow_imports_for_stubs = True
+ignore_missing_imports = True
 """
 
 

@@ -49,6 +49,7 @@ def test_the_build_requirements_list_every_package_that_compiled_modules_import(
     packages = {name.partition(".")[0] for name in imported} - sys.stdlib_module_names - {"quorate", "mypy_extensions"}
     assigned = (node for node in parse_source("../tools/build_backend.py").body if isinstance(node, ast.Assign))
     (listed,) = (node.value for node in assigned if ast.unparse(node.targets[0]) == "TYPED_IMPORTS")
+    packages -= {"aiohttp", "multidict"}  # tools/mypyc_patches.py compiles without their types.
     assert packages == set(ast.literal_eval(listed)), "correct TYPED_IMPORTS in tools/build_backend.py"
 
 
