@@ -28,12 +28,14 @@ async def as_typed_value(session: Session, key: Key, found: GetResult) -> GetRes
 
 
 async def get_whole(session: Session, key: Key) -> GetResult:
-    return await as_typed_value(session, key, await session.get(key))
+    found = await session.get(key)
+    return found if found.collection is None else await as_typed_value(session, key, found)
 
 
 async def put(session: Session, request: PutRequest) -> PutResult:
     """Send a put. If its condition fails, the result includes the key's whole current value."""
-    return await with_whole_before(session, (request.bucket, request.key), await session.put(request))
+    result = await session.put(request)
+    return result if result.done else await with_whole_before(session, (request.bucket, request.key), result)
 
 
 async def with_whole_before(session: Session, key: Key, result: PutResult) -> PutResult:
