@@ -232,7 +232,9 @@ class Index:
         reply = None
         if option := _meaning_of([bound for bound in (value, start, stop) if bound is not None and bound is not ...]):
             try:
-                reply = await ask(option)
+                *reply, warning = await ask(option, b"WARN")
+                if warning:
+                    _log.warning("%s", warning.decode(errors="replace"))
             except CallerError as error:  # Nodes before 0.16.0 lack the option, and always compare text.
                 if "unknown option" not in str(error):
                     raise

@@ -86,10 +86,10 @@ async def query(session: Session, node: Store, request: Query) -> KeysPage:
     warning = ""
     if (numbers := numeric_range(index, request.start, request.stop, request.text, request.numbers)) is not None:
         check = partial(_check_numbers, session, node, request, span, hits, rest is not None)
-        hits = await check(numbers, LISTINGS_MAX)
+        hits, warning = await check(numbers, LISTINGS_MAX)
         if request.warns and numbers.hashes_hold_text and not request.cursor:
             try:
-                await check(numbers._replace(hashes_hold_text=False, needs_proof=False), 1)
+                await check(numbers._replace(hashes_hold_text=False), 1)
             except CallerError as error:
                 warning = str(error)
     cursor = b"" if rest is None else tag + (rest.end if span.reverse else rest.begin)
@@ -142,8 +142,9 @@ async def _check_numbers(
     has_more: bool,
     numbers: NumericRange,
     listings_max: int,
-) -> list[Hit]:
-    """Return a page of a text index in numeric order. Raises `CallerError` if the query misplaces a number."""
+) -> tuple[list[Hit], str]:
+    """Return a page of a text index in numeric order, and a warning if the index is too large to check. Raises
+    `CallerError` if the query misplaces a number."""
 
     async def read_first(part: IndexRange) -> Sequence[Sibling] | None:
         walk = IndexWalk(session, node, request.bucket, numbers.declared, part, is_partial=request.partial)
@@ -155,8 +156,9 @@ async def _check_numbers(
     if not request.cursor and not is_text:
         is_local = session.local_reader is not None
         entries = EntriesRequest(request.bucket, numbers.declared.id, span, 1, partial=request.partial, local=is_local)
-        await NumberSearch(session, node, entries, numbers, read_first).run(has_more, listings_max)
-    return hits
+        if not await NumberSearch(session, node, entries, numbers, read_first).run(has_more, listings_max):
+            return hits, numbers.warning_of_large_index()
+    return hits, ""
 
 
 def _in_numeric_order(numbers: NumericRange, hits: list[Hit], reverse: bool, is_whole: bool) -> list[Hit]:

@@ -125,11 +125,13 @@ def test_one_longer_number_in_the_middle_of_a_large_index_counts_until_it_is_del
     check(client, "FROM 3498 NUMBERS", [3_498, 3_499])
 
 
-def test_the_search_skips_repeated_values_and_refuses_what_it_cannot_prove(monkeypatch):
+def test_the_search_skips_repeated_values_and_warns_of_what_it_cannot_prove(monkeypatch):
     monkeypatch.setattr(misplaced_numbers, "LIST_PAGE_KEYS_MAX", 4)
     monkeypatch.setattr(indexes, "LISTINGS_MAX", 3)
     client = indexed(range(100, 140), "json")
-    check(client, "FROM 138", None)
+    check(client, "FROM 138", [138, 139])
+    assert b'type="number"' in client.call("KV.QUERY", "b", "n", "FROM", "138", "WARN")[2]
+    assert client.call("KV.QUERY", "b", "n", "FROM", "138", "TO", "200", "WARN")[2] == b""
     check(client, "FROM 138 TO 200", [138, 139])
     check(indexed([str(one) for one in range(100, 140)], "json"), "FROM 200", [])
     client = indexed([200], "hash")

@@ -11,6 +11,7 @@ import click
 from click.core import ParameterSource
 
 from quorate.base.errors import CallerError, QuorateError, Unavailable
+from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.base.numbers import number_of
 from quorate.cli.common.options import bucket_bytes, partial_option, warn_of_partial_result, write_bytes
 from quorate.cli.connections.bucket_names import warn_if_unknown
@@ -193,12 +194,12 @@ def query_command(
 
 
 def _warn_if_wrong_as_numbers(link: Link, query: list[bytes | str], limit: int | None) -> None:
-    """The digits in hashes have been compared as text, which is right for postcodes, but not for prices."""
-    try:
-        next(link.pages([*query, "NUMBERS"], limit))
-    except QuorateError as error:
-        if "is a text index" in str(error):
-            show_message(f"warning: {error}", err=True)
+    """The digits in hashes have been compared as text, which is right for postcodes, but not for prices. Or the index
+    is too large to check."""
+    size = min(limit or LIST_PAGE_KEYS_MAX, LIST_PAGE_KEYS_MAX)
+    with suppress(QuorateError):  # Nodes before 0.16.0 lack the option.
+        if warning := link.command(*query, "LIMIT", size, "WARN")[-1]:
+            show_message(f"warning: {warning.decode(errors='replace')}", err=True)
 
 
 def _find_index(document: dict[str, Any], name: str) -> dict[str, Any]:

@@ -22,7 +22,7 @@ from quorate.interface.store import Store
 from quorate.values.indexes.numeric_ranges import NumericRange, number_in
 
 LISTINGS_MAX: Final = 100
-"""The most listings of one search. A query that is not proved right by then is refused."""
+"""The most listings of one search. A query that is not proved right by then gets a warning."""
 _ALL_NUMBERS: Final = IndexRange(b"+", b":")
 _SIGNED_OR_PADDED: Final = IndexRange(b"+", b"1")
 
@@ -47,8 +47,9 @@ class NumberSearch:
         self._read_first = read_first
         self._last_included: tuple[bytes, Number] | None = None
 
-    async def run(self, checks_order: bool, listings_max: int) -> None:
-        """Raise `CallerError` if the query misses or includes a number wrongly, or with `checks_order` misorders it."""
+    async def run(self, checks_order: bool, listings_max: int) -> bool:
+        """Raise `CallerError` if the query misses or includes a number wrongly, or with `checks_order` misorders it.
+        Returns False if the index is too large to tell."""
         span = _SIGNED_OR_PADDED if self._numbers.has_one_length else _ALL_NUMBERS
         holds_numbers = False
         with suppress(_HoldsText):
@@ -58,7 +59,7 @@ class NumberSearch:
                 terms = list(dict.fromkeys([term for term, _ in page.entries]))
                 await self._check_terms(terms, checks_order)
                 if page.rest is None:
-                    return
+                    return True
                 if terms and not holds_numbers:  # A large index of text needs no search.
                     number_term = next((term for term in terms if number_in(term) is not None), None)
                     if number_term is None:
@@ -66,10 +67,10 @@ class NumberSearch:
                     holds_numbers = await self._read_number(number_term) is not None
                 span = IndexRange(max([page.rest.begin, *[span_of_term(term).end for term in terms[-1:]]]), span.end)
                 if span.begin >= span.end:
-                    return
+                    return True
                 await self._session.pause()
-            if self._numbers.needs_proof:
-                raise self._numbers.refusal_of_large_index()
+            return False
+        return True
 
     async def _check_terms(self, terms: list[bytes], checks_order: bool) -> None:
         for verb, suspects in self._suspects(terms, checks_order):

@@ -32,8 +32,6 @@ class NumericRange(NamedTuple):
     has_one_length: bool
     """True for two natural numbers of one length. Only a sign or padding can then hide a number between them."""
     hashes_hold_text: bool
-    needs_proof: bool = True
-    """True if the query is refused unless the whole index has been searched."""
 
     def contains(self, number: Number) -> bool:
         return (self.low is None or self.low <= number) and (self.high is None or number < self.high)
@@ -49,8 +47,9 @@ class NumericRange(NamedTuple):
             f"index '{self.declared.name}' is a text index, so it would {verb} the number {number}. {_REMEDY}"
         )
 
-    def refusal_of_large_index(self) -> CallerError:
-        return CallerError(
+    def warning_of_large_index(self) -> str:
+        """Such a query is not refused, because it is usually right, as for timestamps."""
+        return (
             f"index '{self.declared.name}' is a text index, and too large to check that it misses no number in this "
             f"range. Give two bounds with equally many digits, or change the index. {_REMEDY}"
         )

@@ -3,7 +3,8 @@
 KV.KEYS bucket [PREFIX text] [page options]
     -> [cursor, [key ...]]
 KV.RANGE prefix [FROM text] [TO text] [REV] [VALUES] [page options]
-KV.QUERY bucket index [EQ value | [FROM value] [TO value] [TEXT|NUMBERS]] [REV] [VALUES] [PARTIAL] [page options]
+KV.QUERY bucket index [EQ value | [FROM value] [TO value] [TEXT|NUMBERS]] [REV] [VALUES] [PARTIAL] [WARN]
+        [page options]
     -> [cursor, [key ...]], with VALUES [cursor, [[key, what KV.GET replies] ...]]
 KV.CHANGES bucket [WAIT ms] [PARTIAL] [page options]
     -> [cursor, [[key, event, what KV.GET replies] ...], 1 if more changes are waiting]
@@ -12,7 +13,7 @@ KV.FEED ON|OFF bucket
     -> the bucket's indexes, as JSON
 
 The page options are LIMIT n, CURSOR c and TIMEOUT ms. With PARTIAL, the reply ends with one more element: 1 if too few
-replicas have answered.
+replicas have answered. With WARN, it ends with yet another: a warning about a range of numbers, or an empty string.
 """
 
 from __future__ import annotations
@@ -65,6 +66,7 @@ _QUERY_OPTIONS: Final = {
     b"PARTIAL": flag,
     b"TEXT": flag,
     b"NUMBERS": flag,
+    b"WARN": flag,
 }
 _CHANGES_OPTIONS: Final = {b"WAIT": integer_option("WAIT", 0, WAIT_MS_MAX), b"PARTIAL": flag, **_PAGE_OPTIONS}
 
@@ -89,12 +91,15 @@ def _list_keys(pending: PendingReply, request: KeysRequest, on_page: Callable[[K
     session.run(session.keys(request), pending.unless_failed(on_page))
 
 
-def _encode_keys_page(page: KeysPage, names: list[bytes], values: bool = False, is_partial: bool = False) -> bytes:
+def _encode_keys_page(
+    page: KeysPage, names: list[bytes], values: bool = False, is_partial: bool = False, warns: bool = False
+) -> bytes:
     entries = list(map(replies.bulk, names))
     if values:
         entries = [b"*2\r\n%b%b" % entry for entry in zip(entries, map(encode_get_reply, page.results), strict=True)]
     mark = [replies.integer(page.incomplete)] * is_partial
-    return replies.array([replies.bulk(page.cursor.encode()), replies.array(entries), *mark])
+    warning = [replies.bulk(page.warning.encode())] * warns
+    return replies.array([replies.bulk(page.cursor.encode()), replies.array(entries), *mark, *warning])
 
 
 def kv_keys(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -184,6 +189,7 @@ def kv_query(connection: RespConnection, arguments: list[bytes]) -> None:
         b"PARTIAL" in options,
         b"TEXT" in options,
         b"NUMBERS" in options,
+        b"WARN" in options,
     )
     server = connection.server
     timeout_ms = connection.flow.time_left(options.get(b"TIMEOUT", NO_LIMIT))
@@ -193,7 +199,7 @@ def kv_query(connection: RespConnection, arguments: list[bytes]) -> None:
         session.local_reader = server.store.local_reader
 
     def on_page(page: KeysPage) -> None:
-        pending.fill(_encode_keys_page(page, page.keys, request.values, request.partial))
+        pending.fill(_encode_keys_page(page, page.keys, request.values, request.partial, request.warns))
 
     session.run(indexes.query(session, server.store, request), pending.unless_failed(on_page))
 
