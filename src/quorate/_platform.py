@@ -39,6 +39,9 @@ _OWN_THREADS_FOLDER: Final = Path("/proc/self/task")
 _OWN_SCHEDULING_FILE: Final = Path("/proc/thread-self/schedstat")
 _NOT_SUPPORTED_ERRNOS: Final = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY})
 _PR_SET_PDEATHSIG: Final = 1
+_TCP_COUNTS: Final = struct.Struct("=2xB33xI60xI44xI4xI48xQI")
+"""tcpi_retransmits, tcpi_retrans, tcpi_total_retrans, tcpi_min_rtt, tcpi_data_segs_out, tcpi_bytes_retrans and
+tcpi_dsack_dups."""
 _TCP_SYN_RECEIVED: Final = "03"
 _HUGE_PAGE_SETTINGS_FOLDER: Final = Path("/sys/kernel/mm/transparent_hugepage")
 _HUGE_PAGE_BYTES: Final = 2 << 20
@@ -511,6 +514,36 @@ def traffic_ages(descriptor: int) -> TrafficAges | None:
     # tcpi_last_data_sent, tcpi_last_data_recv, tcpi_last_ack_recv and tcpi_rtt
     sent_ms, data_ms, packet_ms, round_trip_us = struct.unpack_from("I4xII8xI", info, 44)
     return TrafficAges(float(sent_ms), float(data_ms), float(packet_ms), round_trip_us / 1000)
+
+
+class TcpCounts(NamedTuple):
+    """What the kernel has counted on a connection since it was opened."""
+
+    sent: int
+    """The packets with data, including those that were resent."""
+    lost: int
+    """The packets that were resent, except those that the peer reported as duplicates."""
+    round_trip_ms: float
+    """The shortest round trip of the last minutes. The average would include delayed acknowledgements."""
+    is_resending: bool
+
+
+def tcp_counts(descriptor: int) -> TcpCounts | None:
+    """Ask the kernel about a TCP connection. Returns None except on Linux 4.19 and later."""
+    option = getattr(socket, "TCP_INFO", None) if sys.platform == "linux" else None
+    if option is None or descriptor < 0:
+        return None
+    borrowed = socket.socket(fileno=descriptor)
+    try:
+        info = borrowed.getsockopt(socket.IPPROTO_TCP, option, _TCP_COUNTS.size)
+        timeouts, resending, resent, round_trip_us, sent, resent_bytes, duplicates = _TCP_COUNTS.unpack(info)
+    except (OSError, struct.error):
+        return None
+    finally:
+        borrowed.detach()
+    # The kernel also counts repeated attempts to connect, which follow every outage.
+    lost = resent - duplicates if resent_bytes else 0
+    return TcpCounts(sent, lost, round_trip_us / 1000, bool(timeouts or resending))
 
 
 def half_open_sources(port: int, tables: Path = Path("/proc/net")) -> set[str]:

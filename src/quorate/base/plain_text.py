@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import re
 import shlex
+from collections.abc import Sequence
 from typing import Final
 
+NAMES_SHOWN_MAX: Final = 6
 # Matches control characters except tab and newline, Unicode marks that reorder or break lines, and non-UTF-8 bytes.
 _UNPRINTABLE: Final = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
 
@@ -56,3 +58,10 @@ def duration_text(seconds: float) -> str:
         if seconds >= size:
             return f"{seconds / size:.1f} {unit}"
     return f"{seconds:.0f} s"
+
+
+def names_text(names: Sequence[str]) -> str:
+    """Join node names, as in "n1, n2, n3". A long list is shortened to its first names."""
+    if len(names) <= NAMES_SHOWN_MAX:
+        return ", ".join(names)
+    return f"{', '.join(names[: NAMES_SHOWN_MAX - 1])} and {len(names) - NAMES_SHOWN_MAX + 1} more"

@@ -48,7 +48,7 @@ COMMAND_GROUPS: dict[str, dict[str, tuple[str, str]]] = {
         "status": ("inspection.status", "Show the state of every node, and warnings."),
         "members": ("inspection.members", "List members and nodes that are waiting to join."),
         "ring": ("inspection.members", "Show each node's share of the ring."),
-        "where": ("inspection.status", "Show the replicas of a key, and what each has stored."),
+        "where": ("inspection.where", "Show every copy of a key: values, clocks and hints."),
         "top": ("inspection.top", "Show hot keys, large keys and slow commands."),
         "hints": ("inspection.status", "Show the writes that are stored for unreachable nodes."),
         "tasks": ("inspection.tasks", "Show background tasks and their errors."),

@@ -41,6 +41,7 @@ from quorate.adapters.metrics import Metrics, NodeFacts
 from quorate.adapters.runtime.system import LoopScheduler, SystemClock, SystemRng
 from quorate.adapters.runtime.threads import in_thread
 from quorate.adapters.storage.failures import damaged_store_error
+from quorate.adapters.transport.link_meter import LinkMeter
 from quorate.adapters.transport.signs_of_life import find_living
 from quorate.adapters.transport.tcp import TcpTransport
 from quorate.api.http_server import HttpServer
@@ -463,6 +464,9 @@ class NodeProcess:
             node.disk_watch.measure_room = self._store.space().room
         transport.attach(node)
         node.admin.auto_replace.find_living = partial(find_living, transport.dialers, self._standing.listen["peer"])
+        meter = LinkMeter(transport, self._standing.listen["peer"], self.clock, self._scheduler)
+        node.admin.inspection.measure_links = meter.measure
+        node.admin.inspection.is_local = self.supervised
         node.ring_service.candidates.own_settings = lambda: client_settings(
             self._reloading.current, self._standing.cluster.password, node.notifications.settings.as_redis
         )

@@ -155,7 +155,7 @@ def peer_states(transport: TcpTransport) -> dict[int, dict[str, Any]]:
     """Return the connection state and the `PeerCounters` of each member, by number."""
     states = {}
     for number, member in transport._roster.members.items():
-        connection = transport._ready.get(number)
+        connection = transport.connections.get(number)
         counters = transport._counters_by_member[number]
         states[number] = {
             "connected": connection is not None,

@@ -10,7 +10,7 @@ import pytest
 from quorate.cli.data.bucket import property_texts
 from quorate.cli.inspection.members import print_ring
 from quorate.cli.inspection.staleness import print_staleness
-from quorate.cli.inspection.status import print_replicas
+from quorate.cli.inspection.where import print_replicas
 from quorate.cli.output.regions import column, print_regions, regions_behind
 from quorate.dynamo.ring.buckets import BucketProperties, BucketSettings
 from tests.unit.cli.scripted_cluster import ScriptedCluster, cluster, run_command

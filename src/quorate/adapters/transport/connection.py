@@ -316,6 +316,11 @@ class PeerConnection:
         if self._transport is not None:
             self._transport.abort()
 
+    def descriptor(self) -> int:
+        """The socket's file descriptor, or -1 if it has none."""
+        found = None if self._transport is None else self._transport.get_extra_info("socket")
+        return -1 if found is None else int(found.fileno())
+
     def output_bytes(self) -> int:
         """Return the number of bytes that wait to be sent."""
         return self._queued_bytes + (self._buffered_frame_bytes() if self._transport is not None else 0)

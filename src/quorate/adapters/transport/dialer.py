@@ -86,6 +86,8 @@ class Dialer:
     address in the ring."""
     pacer: DialPacer = field(default_factory=DialPacer)
     """Shared by all dialers of a node."""
+    was_refused: bool = False
+    """True if the last attempt found the member's port closed, so its host runs but its process does not."""
     _failures: int = 0
     _rejected_s: float = -inf
     _task: asyncio.Task[None] | None = None
@@ -133,6 +135,7 @@ class Dialer:
 
     def connection_ended(self, lasted_ms: float, cause: Exception | None = None) -> None:
         """Schedule a new attempt after the connection has ended, whichever side had opened it."""
+        self.was_refused = False
         self._failures = 0 if lasted_ms > RECONNECT_DELAY_MAX_MS else self._failures + 1
         if isinstance(cause, HandshakeRefused) and cause.code in _REJECTIONS:
             self._rejected_s = asyncio.get_running_loop().time()
@@ -186,6 +189,7 @@ class Dialer:
 
     def _on_attempt_failed(self, member: Member, error: Exception) -> None:
         self._failures += 1
+        self.was_refused = isinstance(error, ConnectionRefusedError)
         if isinstance(error, ssl.SSLCertVerificationError):
             self._rejected_s = asyncio.get_running_loop().time()
         if not self._stopped:

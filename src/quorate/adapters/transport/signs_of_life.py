@@ -24,9 +24,14 @@ from quorate.net.address import split_address
 
 async def find_living(dialers: Mapping[int, Dialer], listen_address: str, numbers: Sequence[int]) -> list[int]:
     """Return those of the members `numbers` that fail their handshakes, or try in vain to reach `listen_address`."""
-    asked = [dialers[number] for number in numbers if number in dialers]
-    calling = await in_thread(_find_calling, [dialer.member for dialer in asked], split_address(listen_address)[1])
-    return [dialer.member.number for dialer in asked if dialer.member in calling or dialer.was_rejected_lately()]
+    calling = await find_calling(dialers, listen_address, numbers)
+    return [one for one in numbers if one in calling or (one in dialers and dialers[one].was_rejected_lately())]
+
+
+async def find_calling(dialers: Mapping[int, Dialer], listen_address: str, numbers: Sequence[int]) -> list[int]:
+    """Return those of the members `numbers` whose packets reach `listen_address`, but that miss the answers."""
+    members = [dialers[number].member for number in numbers if number in dialers]
+    return [member.number for member in await in_thread(_find_calling, members, split_address(listen_address)[1])]
 
 
 def _find_calling(members: Sequence[Member], port: int) -> list[Member]:

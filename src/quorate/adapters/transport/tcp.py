@@ -109,10 +109,10 @@ class TcpTransport:
         self._handler = handler
         self._roster = Roster(identity.number)
         self._counters_by_member: dict[int, PeerCounters] = {}
-        self._ready: dict[int, PeerConnection] = {}
+        self.connections: dict[int, PeerConnection] = {}
         """The connection that carries messages to each connected member, by member number."""
         self._preface: PeerMessage | None = None
-        self._heartbeats = Heartbeats(identity.number, clock, scheduler, self._ready)
+        self._heartbeats = Heartbeats(identity.number, clock, scheduler, self.connections)
         self.dialers: dict[int, Dialer] = {}
         self._dial_pacer = DialPacer()
         self._unauthenticated: dict[PeerConnection, None] = {}
@@ -202,34 +202,34 @@ class TcpTransport:
         """Simulate a network partition that separates this node from exactly these members."""
         self._partitioned_members = members
         for member in members:
-            if member in self._ready:
-                self._ready[member].end(None)
+            if member in self.connections:
+                self.connections[member].end(None)
 
     def send(self, member: int, message: PeerMessage) -> bool:
-        connection = self._ready.get(member)
+        connection = self.connections.get(member)
         return connection is not None and connection.send(message)
 
     def flush(self, member: int) -> None:
-        connection = self._ready.get(member)
+        connection = self.connections.get(member)
         if connection is not None:
             connection.flush()
 
     def set_preface(self, message: PeerMessage) -> None:
         self._preface = message
-        for connection in self._ready.values():
+        for connection in self.connections.values():
             connection.preface = message
 
     def connected(self, member: int) -> bool:
-        return member in self._ready
+        return member in self.connections
 
     def heard_ms(self, member: int) -> float:
-        connection = self._ready.get(member)
+        connection = self.connections.get(member)
         if connection is None:
             return -inf
         return self._heartbeats.heard_ms(connection) if self._heartbeats.is_on else connection.received_ms
 
     def is_overdue(self, member: int) -> bool:
-        connection = self._ready.get(member)
+        connection = self.connections.get(member)
         return connection is not None and self._heartbeats.is_overdue(connection)
 
     def exchanged(self, member: int) -> tuple[int, int]:
@@ -237,7 +237,7 @@ class TcpTransport:
         return (0, 0) if counters is None else (counters.frames_out, counters.frames_in)
 
     def waiting_bytes(self, member: int) -> int:
-        connection = self._ready.get(member)
+        connection = self.connections.get(member)
         return 0 if connection is None else connection.output_bytes()
 
     def set_members(
@@ -284,7 +284,7 @@ class TcpTransport:
         if peer.number == CANDIDATE:
             self._admit_candidate(connection)
             return
-        older = self._ready.get(peer.number)
+        older = self.connections.get(peer.number)
         if older is None or older.incarnation == connection.incarnation or not self._roster.admits(peer):
             self._admit_or_refuse(connection, peer)
         elif connection.dialled is not None:
@@ -296,9 +296,9 @@ class TcpTransport:
     def connection_ready(self, connection: PeerConnection) -> None:
         number = connection.member
         peer = self._roster.peer(number)
-        assert peer is not None and number not in self._ready
+        assert peer is not None and number not in self.connections
         self._refusal_log.forget(_log_subject(number))
-        self._ready[number] = connection
+        self.connections[number] = connection
         connection.preface = self._preface
         self._displaced_since_ms = inf
         if connection.dialled is None and number in self.dialers:
@@ -316,9 +316,9 @@ class TcpTransport:
         self._unauthenticated.pop(connection, None)
         self._candidate_connections.pop(connection, None)
         number = connection.member
-        was_ready = self._ready.get(number) is connection
+        was_ready = self.connections.get(number) is connection
         if was_ready:
-            del self._ready[number]
+            del self.connections[number]
         if self._running and not self.quiet.is_stopping():
             self._log_connection_end(connection, cause, was_ready)
         if was_ready:
@@ -376,7 +376,7 @@ class TcpTransport:
         if refused:
             connection.refuse(RefusalCode.STORE, refused)
             return
-        older = self._ready.get(number)
+        older = self.connections.get(number)
         if older is not None:
             log.info("%s reconnected from %s; dropping its older connection", peer.name, connection.remote)
             older.end(None)
@@ -391,7 +391,7 @@ class TcpTransport:
 
     def _loses_simultaneous_dial(self, newer: PeerConnection, number: int) -> bool:
         """True if both sides dialled at the same time, and `newer` must be closed in favour of the other connection."""
-        older, is_higher = self._ready.get(number), self._identity.number > number
+        older, is_higher = self.connections.get(number), self._identity.number > number
         if older is None:
             return is_higher and newer.dialled is None and bool(self._handshakes_with(number))
         if newer.opened_ms - older.opened_ms >= PEER_SILENCE_TIMEOUT_MS:
@@ -451,7 +451,7 @@ class TcpTransport:
 
     def _alternative_address(self, member: Member, failures: int) -> str:
         """Return another address at which to try `member` next, or "" for its address in the ring."""
-        taken = {connection.remote for connection in self._ready.values() if connection.dialled is not None}
+        taken = {connection.remote for connection in self.connections.values() if connection.dialled is not None}
         # Each address in the ring has its own dialer, which notices if another member answers there.
         taken |= {peer.peer_address for peer in self._roster.members.values()}
         return self._seed_addresses.next(member.number, failures, taken)
@@ -469,7 +469,7 @@ class TcpTransport:
         connection.admit(CANDIDATE, connection.counters)
 
     async def _connect(self, member: Member, host: str, port: int) -> None:
-        if member.number in self._ready:
+        if member.number in self.connections:
             return
         if self._is_cut_off or member.number in self._partitioned_members:
             raise ConnectionError("this node is cut off")
@@ -499,7 +499,7 @@ class TcpTransport:
             dialer.stop()
         self._counters_by_member.pop(number, None)
         self._refusal_log.forget(_log_subject(number))
-        connection = self._ready.get(number)
+        connection = self.connections.get(number)
         if connection is not None:
             connection.end(None)
 
@@ -511,7 +511,7 @@ class TcpTransport:
         self._tick_timer = self._scheduler.call_later(PEER_PING_INTERVAL_MS, self._tick_connections)
         heartbeats = self._heartbeats
         heartbeats.configure(len(self._roster.members))
-        for connection in [*(() if heartbeats.is_on else self._ready.values()), *self._candidate_connections]:
+        for connection in [*(() if heartbeats.is_on else self.connections.values()), *self._candidate_connections]:
             if not connection.ended:
                 connection.tick()
 
@@ -533,7 +533,7 @@ class TcpTransport:
         """
         now_ms = self._clock.monotonic_ms()
         self._displaced_since_ms = min(self._displaced_since_ms, now_ms)
-        return not self._ready and now_ms - self._displaced_since_ms >= DISPLACED_AFTER_MS
+        return not self.connections and now_ms - self._displaced_since_ms >= DISPLACED_AFTER_MS
 
     def _notify_handler(self, event: str, about: int | str) -> None:
         """Call the handler's method `event`. An exception is a bug and is logged; it must not affect the connection."""
@@ -560,7 +560,7 @@ class TcpTransport:
         if was_ready:
             log.warning("lost the connection with %s: %s", peer, cause or "closed")
             return
-        if cause is None and (connection.dialled is None or number in self._ready):
+        if cause is None and (connection.dialled is None or number in self.connections):
             return
         reason = str(cause or "closed before the handshake was done")
         if refusal is not None and refusal.code == RefusalCode.WRONG_IDENTITY and self._seed_addresses.addresses:

@@ -1,4 +1,4 @@
-"""The links in `quorate status`: a table of backlogs, and warnings about connections that keep breaking."""
+"""The links in `quorate status`: a table of backlogs, and warnings about the network."""
 
 from __future__ import annotations
 
@@ -32,6 +32,16 @@ def _outlook_text(link: LinkStatus) -> str:
     if link.catch_up_s is None:
         return "not at this rate"
     return f"in {duration_text(link.catch_up_s)}" if link.catch_up_s else "up to date"
+
+
+def network_lines(status: ClusterDocument) -> list[str]:
+    """Return a line for each fault of the network, and one for each side with the requests that work there."""
+    lines = [f"{fault.text} {fault.advice}" for fault in status.network.faults]
+    for side in status.network.sides if lines else ():
+        where = f"On {names_text(status.shorten(side.nodes))}: " if len(status.network.sides) > 1 else ""
+        if side.effects:
+            lines.append(where + " ".join(effect.text for effect in side.effects))
+    return lines
 
 
 def unstable_lines(status: ClusterDocument) -> list[str]:

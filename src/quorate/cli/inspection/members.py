@@ -18,10 +18,16 @@ from quorate.cli.output.tables import duration_text, show_document, show_line, s
 from quorate.metadata.placement.regions import format_region
 from quorate.metadata.workers import by_host
 
-_MEMBER_COLUMNS = ("side", "owns", "weight", "ring", "software", "zone", "host", "clients", "peers", "number")
+_MEMBER_COLUMNS = ("partitions", "weight", "ring version", "software", "zone", "host", "clients", "peers")
 _CANDIDATE_COLUMNS = ("host", "zone", "weight", "clients", "peers")
 _RING_COLUMNS = ("zone", "host", "number", "id")
-_FIELDS_BY_COLUMN = {"ring": "confirmed", "clients": "client_address", "peers": "peer_address"}
+_FIELDS_BY_COLUMN = {
+    "change": "side",
+    "partitions": "owns",
+    "ring version": "confirmed",
+    "clients": "client_address",
+    "peers": "peer_address",
+}
 """Maps a column's title to the member field that it shows, for the columns in which the two names differ."""
 _STAGE_DESCRIPTIONS = {
     0: "waiting for the new members to connect; nothing has changed yet",
@@ -37,7 +43,8 @@ _workers_option = click.option("--workers", "all_workers", is_flag=True, help="S
 def members_command(cluster: Cluster, as_json: bool, all_workers: bool) -> None:
     """List the hosts of the cluster, and those that are waiting for `quorate join`.
 
-    "state" is the member's state as the node that answers sees it; "ring" is the ring version that the member uses.
+    "state" is the member's state as the node that answers sees it. While members change, "change" shows who joins or
+    leaves.
     """
     show_document(cluster.document("KV.MEMBERS"), as_json, lambda found: _print_members(found, all_workers))
 
@@ -55,11 +62,12 @@ def _print_members(document: dict[str, Any], all_workers: bool) -> None:
     everybody = [one["name"] for one in members]
     for line in state_lines({reason: names_by_host(names, everybody) for reason, names in reasons.items()}):
         show_line(line)
+    columns = ("change", *_MEMBER_COLUMNS) if any(one["side"] != "stays" for one in members) else _MEMBER_COLUMNS
     rows = [
-        (name, _state_cell(nodes), *regions.region_cell(nodes[0], region), *_cells(nodes, _MEMBER_COLUMNS))
+        (name, _state_cell(nodes), *regions.region_cell(nodes[0], region), *_cells(nodes, columns))
         for name, nodes in rows_by_host(members, all_workers)
     ]
-    show_table(("node", "state", *region, *_MEMBER_COLUMNS), rows, by_importance=True)
+    show_table(("node", "state", *region, *columns), rows, by_importance=True)
     if document["candidates"]:
         click.echo("waiting for `quorate join NODE`:")
         rows = [
@@ -89,7 +97,7 @@ def _cells(nodes: list[dict[str, Any]], columns: tuple[str, ...]) -> list[object
 
 def _cell(title: str, values: list[Any]) -> object:
     """Combine the `values` of a host's workers."""
-    if title == "owns":
+    if title == "partitions":
         return sum(values)
     if title in ("clients", "peers"):
         return addresses_text(values)

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from quorate.cli.inspection.history import history_problems
-from quorate.cli.inspection.links import unstable_lines
+from quorate.cli.inspection.links import network_lines, unstable_lines
 from quorate.cli.inspection.overload import overload_lines
 from quorate.cli.output.regions import regions_behind, small_region_warnings
 from quorate.cli.output.tables import duration_text, names_text
@@ -31,6 +31,7 @@ def problems_of(document: Document) -> list[str]:
     """Return one line for each problem in a KV.STATUS document. Nodes with the same problem share a line."""
     status = msgspec.convert(document, ClusterDocument)
     return [
+        *network_lines(status),
         *_unhealthy_node_lines(status),
         *overload_lines(status),
         *_cluster_problems(status),
@@ -82,12 +83,13 @@ def _nodes_text(status: ClusterDocument, names: Iterable[str]) -> str:
 
 def _unhealthy_node_lines(status: ClusterDocument) -> list[str]:
     states: dict[tuple[str, str], list[str]] = {}
+    explained = {name for fault in status.network.faults for name in fault.nodes}
     for member in status.members:
-        if member.report.reason:
+        if member.report.reason and (member.report.has_answered or member.name not in explained):
             states.setdefault((member.report.state, member.report.reason), []).append(member.name)
     seen: dict[tuple[str, str], list[str]] = {}
     for name, health in status.peer_health.items():
-        if health.state != "up":
+        if health.state != "up" and name not in explained:
             seen.setdefault((health.state, health.reason), []).append(name)
     return state_lines({state: status.shorten(names) for state, names in states.items()}) + [
         f"{status.seen_by} sees {_nodes_text(status, names)} as {state}: {reason}"
@@ -138,7 +140,8 @@ def _node_problems(status: ClusterDocument, name: str, member: MemberStatus) -> 
     if report.ring_version < newest:
         lines.append(f"{name} uses ring version {report.ring_version}; the newest is {newest}")
     connected = {member.name, *report.connected_to}
-    if apart := [one.name for one in status.members if one.report.has_answered and one.name not in connected]:
+    apart = [one.name for one in status.members if one.report.has_answered and one.name not in connected]
+    if apart and not status.network.faults:
         lines.append(f"{name} is not connected to {_nodes_text(status, apart)}")
     if failing := [task.name for task in report.tasks if task.state == "failing"]:
         lines.append(f"{name} has failing background tasks: {names_text(failing)}. `quorate tasks` shows the errors.")

@@ -1,4 +1,4 @@
-"""`status`, `where` and `hints`: show the cluster's state, a key's replicas, and the writes that await delivery."""
+"""`status` and `hints`: show the cluster's state, and the writes that await delivery."""
 
 from __future__ import annotations
 
@@ -8,9 +8,8 @@ import click
 import msgspec
 
 from quorate.base.feature_level import LEVEL_0_14
-from quorate.base.keyspace import canonical_name
-from quorate.cli.common.options import bucket_bytes, key_bytes
 from quorate.cli.connections.link import Cluster, node_options
+from quorate.cli.connections.other_sides import ask_other_sides
 from quorate.cli.connections.undos import fetch_undos, print_undos
 from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.inspection.echoed_options import fetch_echoed_options, print_echoed_options
@@ -22,8 +21,7 @@ from quorate.cli.inspection.status_table import print_status_table
 from quorate.cli.membership.auto_replace import print_auto_replace
 from quorate.cli.membership.transfers import plan_text
 from quorate.cli.output.jobs import print_jobs
-from quorate.cli.output.json_values import iso_time
-from quorate.cli.output.regions import column, print_regions, region_cell
+from quorate.cli.output.regions import print_regions
 from quorate.cli.output.tables import (
     duration_text,
     names_text,
@@ -34,6 +32,7 @@ from quorate.cli.output.tables import (
     width_without_terminal,
 )
 from quorate.interface.reports.documents import ClusterDocument, hints_document, jobs_in_status
+from quorate.interface.reports.network import join_sides
 from quorate.metadata.plans.risks import balance_warnings
 
 PROBLEMS_SHOWN_MAX = 20
@@ -69,7 +68,10 @@ def status_command(cluster: Cluster, as_json: bool, all_workers: bool, wide: boo
     confirmed. "not at this rate" means that clients write faster than the link drains, and "after repair" that hints
     ran out of space.
 
-    Problems come first. In a narrow window, the last columns are left out, and so is the domain that all host names
+    Problems come first. If a member does not answer, the command also tries its client port, to tell a partition from a
+    dead host. It then says which requests still work on each side.
+
+    In a narrow window, the last columns are left out, and so is the domain that all host names
     share.
 
     The workers of a host share one line, with their sums, or the worst value for uptime, comparisons, free disk and
@@ -85,34 +87,15 @@ def status_command(cluster: Cluster, as_json: bool, all_workers: bool, wide: boo
         document["staleness"] = link.document("KV.STALENESS")
         document["undo"] = fetch_undos(link) if document.get("feature_level", 0) >= LEVEL_0_14 else []
         document["echoed_options"] = fetch_echoed_options(link, document.get("feature_level", 0))
+    if "network" in document and (away := [one for one in document["members"] if "name" not in one["report"]]):
+        other_sides = ask_other_sides(cluster, document["cluster_id"], away, "KV.STATUS")
+        document["network"] = join_sides(document, other_sides)["network"]
     with width_without_terminal(None if wide else STATUS_WIDTH):
         show_document(document, as_json, lambda found: _print_status(found, all_workers, wide))
     status = msgspec.convert(document, ClusterDocument)
     reports = [member.report for member in status.members]
     are_all_ready = all(one.state == "up" and not (one.not_ready_because or one.cannot_vote_because) for one in reports)
     return OK if are_all_ready and not any(warning.refused for warning in status.warnings) else ERROR
-
-
-@click.command("where", epilog="\b\nExample:\n  quorate where carts alice")
-@click.argument("bucket")
-@click.argument("key")
-@node_options
-def where_command(bucket: str, key: str, cluster: Cluster, as_json: bool) -> None:
-    """Show the replicas of KEY, and what each has stored."""
-    document = cluster.document("KV.WHERE", canonical_name(bucket_bytes(bucket), key_bytes(key)))
-    show_document(document, as_json, print_replicas)
-
-
-def print_replicas(document: dict[str, Any]) -> None:
-    click.echo(f"slot {document['slot']}, partition {document['partition']}")
-    click.echo(f"preference list: {', '.join(document['preference_list'])}")
-    click.echo(f"fallbacks, in this order: {', '.join(document['fallbacks']) or 'none'}")
-    region = column(document["replicas"])
-    rows = [row for replica in document["replicas"] for row in _replica_rows(replica, region)]
-    show_table(("node", *region, "state", "digest", "version", "value", "type", "written", "clock"), rows)
-    digests = {replica.get("digest") for replica in document["replicas"] if "digest" in replica}
-    if len(digests) > 1:
-        click.echo("The replicas differ. The next read of the key, or anti-entropy, repairs them.")
 
 
 def _print_status(document: dict[str, Any], all_workers: bool, wide: bool) -> None:
@@ -122,16 +105,20 @@ def _print_status(document: dict[str, Any], all_workers: bool, wide: bool) -> No
     show_line(f"{status.partitions} partitions, as {status.seen_by} sees it{_versions_in_use(status)}")
     if (age_s := backup_age_s(status)) is not None:
         show_line(f"last good backup: {duration_text(age_s)} ago")
-    else:
+    elif not _is_trial(status):
         show_line("no good backup recorded; see `quorate backup --help`")
     for line in history_lines(status):
         show_line(line)
     if transfers["plan"] is not None:
         show_line(f"{plan_text(transfers)}; `quorate transfers` shows its progress")
-    _print_lines([*transfers.get("blocked", []), *problems_of(document)])
+    problems = [*transfers.get("blocked", []), *problems_of(document)]
+    warnings = [warning for warning in status.warnings if warning.refused or not _is_trial(status)]
+    _print_lines(problems)
+    if _is_trial(status) and not problems and not warnings:
+        show_line("The cluster is healthy. It runs on one machine, which suits development.")
     if status.auto_replace.delay_s or status.auto_replace.spares:
         print_auto_replace(status.auto_replace)
-    for warning in status.warnings:
+    for warning in warnings:
         show_line(warning_text(warning), mark="warning: ")
     for line in balance_warnings(status.partitions, len(status.members)):
         show_line(line, mark="warning: ")
@@ -143,8 +130,18 @@ def _print_status(document: dict[str, Any], all_workers: bool, wide: bool) -> No
     print_regions(document)
     print_links(status)
     is_up = any(member.name == status.seen_by and member.report.state == "up" for member in status.members)
-    if is_up and not any(warning.refused for warning in status.warnings):
-        show_line(f"freshness, as {status.seen_by} has measured it: {staleness_text(document['staleness'])}")
+    staleness = document["staleness"]
+    if (
+        is_up
+        and not any(one.refused for one in warnings)
+        and (wide or staleness["r"] + staleness["w"] <= staleness["n"])
+    ):
+        show_line(f"freshness of reads with {staleness_text(staleness)}")
+
+
+def _is_trial(status: ClusterDocument) -> bool:
+    """True under `quorate up`, where one machine and the lack of backups are intended, and deserve no warning."""
+    return status.is_local and len({member.peer_address.rpartition(":")[0] for member in status.members}) == 1
 
 
 def _print_leaders(status: ClusterDocument, all_workers: bool) -> None:
@@ -181,32 +178,6 @@ def _versions_in_use(status: ClusterDocument) -> str:
     return "; " + "; ".join(
         f"version {version} on {names_text(status.shorten(names))}" for version, names in running.items()
     )
-
-
-def _replica_rows(replica: dict[str, Any], region: tuple[str, ...]) -> list[tuple[object, ...]]:
-    clock = ", ".join(f"{actor}:{counter}" for actor, counter in replica.get("clock", {}).items())
-    first = (replica["node"], *region_cell(replica, region), replica["state"], replica.get("digest", "–"))
-    held = [*map(_sibling_cells, replica.get("siblings", [])), *map(_collection_cells, replica.get("cells", []))]
-    one, *others = held or [("–",) * 4]
-    return [(*first, *one, clock or "–"), *((*[""] * len(first), *other, "") for other in others)]
-
-
-def _sibling_cells(sibling: dict[str, Any]) -> tuple[str, str, str, str]:
-    value = "tombstone" if sibling["tombstone"] else f"{sibling['value_bytes']} bytes"
-    return (
-        sibling["dot"],
-        value + _expiry_text(sibling),
-        sibling["content_type"] or "bytes",
-        iso_time(sibling["unix_ms"]),
-    )
-
-
-def _collection_cells(cells: dict[str, Any]) -> tuple[str, str, str, str]:
-    return "–", f"{cells['count']} cells{_expiry_text(cells)}", cells["type"], iso_time(cells["unix_ms"])
-
-
-def _expiry_text(held: dict[str, Any]) -> str:
-    return f", expires {iso_time(held['expiry_ms'])}" if held["expiry_ms"] else ""
 
 
 @click.command("hints", epilog="\b\nExamples:\n  quorate hints\n  quorate hints --json | jq .hints")

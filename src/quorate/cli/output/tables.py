@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from quorate.base.plain_text import duration_text as duration_text  # noqa: PLC0414 - commands import it from here
+from quorate.base.plain_text import names_text as names_text  # noqa: PLC0414
 from quorate.base.plain_text import printable, printable_line
 from quorate.cli.output.hosts import strip_common_domain
 
@@ -28,7 +29,6 @@ if TYPE_CHECKING:
 UNLIMITED_WIDTH = 10_000
 _STATE_STYLES = {"up": "green", "fenced": "red", "silent": "yellow", "unreachable": "red", "down": "red"}
 _STATE_STYLES |= {"running": "green", "scheduled": "green", "idle": "dim", "failing": "red"}
-NAMES_SHOWN_MAX = 6
 _PIPE_WIDTH: ContextVar[int | None] = ContextVar("pipe_width", default=None)
 
 
@@ -145,10 +145,3 @@ def size_text(size_bytes: int | None) -> str:
             return f"{size:.0f} {unit}" if unit == "bytes" else f"{size:.1f} {unit}"
         size /= 1024
     return f"{size:.1f} GiB"
-
-
-def names_text(names: Sequence[str]) -> str:
-    """Join node names, as in "n1, n2, n3". A long list is shortened to its first names."""
-    if len(names) <= NAMES_SHOWN_MAX:
-        return ", ".join(names)
-    return f"{', '.join(names[: NAMES_SHOWN_MAX - 1])} and {len(names) - NAMES_SHOWN_MAX + 1} more"

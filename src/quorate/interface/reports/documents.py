@@ -73,6 +73,48 @@ class UnstablePair(msgspec.Struct, frozen=True):
     losses: int
 
 
+class NetworkFault(msgspec.Struct, frozen=True):
+    """A node that does not answer, or a link that does not work. A `silent` node may be dead or cut off."""
+
+    kind: Literal["stopped", "silent", "partition", "cut", "one-way", "lossy", "rejected"]
+    nodes: list[str]
+    text: str
+    advice: str
+
+
+class NetworkEffect(msgspec.Struct, frozen=True):
+    """What happens to the requests for some buckets."""
+
+    kind: Literal["works", "stale", "fails"]
+    text: str
+
+
+class NetworkSide(msgspec.Struct, frozen=True):
+    """Nodes that reach each other, directly or through others. `effects` is empty in a healthy cluster."""
+
+    nodes: list[str]
+    effects: list[NetworkEffect]
+
+
+class BucketQuorum(msgspec.Struct, frozen=True):
+    """The properties that decide which faults some buckets tolerate. `buckets` names them for people."""
+
+    buckets: str
+    n: int
+    r: int
+    w: int
+    strict: bool
+    consensus: bool
+
+
+class NetworkDocument(msgspec.Struct, frozen=True):
+    """The faults of the network, and their effects. The first side is that of the answering node."""
+
+    faults: list[NetworkFault] = []
+    sides: list[NetworkSide] = []
+    quorums: list[BucketQuorum] = []
+
+
 class ClusterDocument(msgspec.Struct, frozen=True):
     """The cluster as one node sees it, with the report of every node that answers."""
 
@@ -94,6 +136,9 @@ class ClusterDocument(msgspec.Struct, frozen=True):
     links: list[LinkStatus] = []
     unstable_pairs: list[UnstablePair] = []
     auto_replace: AutoReplaceDocument = msgspec.field(default_factory=AutoReplaceDocument)
+    network: NetworkDocument = msgspec.field(default_factory=NetworkDocument)
+    is_local: bool = False
+    """True if `quorate up` or `quorate.local()` runs the answering node."""
 
     @property
     def hosts(self) -> list[tuple[str, list[MemberStatus]]]:
@@ -288,6 +333,14 @@ class WhereDocument(msgspec.Struct, frozen=True):
     preference_list: list[str]
     fallbacks: list[str]
     replicas: list[dict[str, Any]]
+    """Each replica's `node` and `state`, and the dots of the writes that it `lacks`. One with a record adds its
+    `digest`, `clock`, `short_clock`, `siblings` and `cells`. A sibling has its `dot`, `short_dot` and `writer`, and the
+    beginning of its value as `preview`."""
+    hints: list[dict[str, Any]] = []
+    """The key's hints, in the same form. `node` holds the hint `for` a replica."""
+    sides: list[list[str]] = []
+    """The members that the answering node reaches. Further lists are other sides of a partition, if they were asked."""
+    summary: str = ""
 
 
 class RepairDocument(msgspec.Struct, frozen=True):

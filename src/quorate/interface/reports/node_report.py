@@ -6,7 +6,7 @@ releases report less. A field that is `UNSET` is left out of the JSON.
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from msgspec import UNSET, Struct, UnsetType, field
 
@@ -55,6 +55,18 @@ class PeerHealth(Struct, frozen=True):
     state: str
     reason: str
     latency_ms: float
+
+
+class PeerLink(Struct, frozen=True, omit_defaults=True):
+    """What a node's operating system knows about its link to another member."""
+
+    round_trip_ms: float | None = None
+    sent: int = 0
+    lost: int = 0
+    """How many of the packets that were recently `sent` did not arrive."""
+    sign: Literal["refused", "rejected", "calling"] | None = None
+    """Without a connection: the member's port is closed (`refused`), the handshake fails (`rejected`), or its packets
+    arrive, but it misses the answers (`calling`)."""
 
 
 class RecentLatency(Struct, frozen=True):
@@ -188,6 +200,7 @@ class NodeReport(Struct, frozen=True, kw_only=True):
     disk_wait_s: float = 0.0
     connected_to: list[str] = []
     peers: dict[str, PeerHealth] = {}
+    network: dict[str, PeerLink] | UnsetType = UNSET
     hints: KeptHints = field(default_factory=lambda: KeptHints(0, 0, {}))
     partitions_being_filled: int = 0
     filling_waits_for: list[str] = []

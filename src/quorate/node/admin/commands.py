@@ -17,6 +17,7 @@ from quorate.metadata.users import PasswordHash, UserChange
 from quorate.node.admin.history.service import History
 from quorate.node.admin.replacement.service import AutoReplacement
 from quorate.node.admin.reports.inspection import Inspection
+from quorate.node.admin.reports.key_inspection import KeyInspection
 from quorate.node.admin.reports.overload import overload_report
 from quorate.node.admin.reports.readiness import Readiness
 from quorate.node.admin.reports.staleness.service import Staleness
@@ -66,14 +67,14 @@ class AdminCommands:
         ring_service.on_ring += [self.auto_replace.on_ring, self.history.on_ring]
 
     def where(self, bucket: bytes, key: bytes, reply: Reply) -> None:
-        """Reply with the replicas of a key, and the record that each holds."""
+        """Reply with the replicas of a key, the record that each holds, and its hints."""
         try:
             check_bucket_name(bucket)
             check_key(key)
         except CallerError as error:
             reply(Failure("caller", str(error)))
             return
-        self.inspection.where(bucket, key, reply)
+        run(KeyInspection(self._node, bucket, key).describe(), reply)
 
     def status(self, reply: Reply) -> None:
         self.inspection.status(reply)

@@ -150,7 +150,7 @@ def test_status_reports_a_plan_lagging_rings_and_mixed_versions(
     assert "plan p9 is in progress: n3 leaves (ring version 7); `quorate transfers` shows its progress" in out
     assert "n2 uses ring version 6; the newest is 7" in out
     assert "n1 uses ring" not in out
-    assert "freshness, as n1 has measured it: n=3 r=1 w=1: not enough measurements yet (2 of 1000)" in out
+    assert "freshness of reads with n=3 r=1 w=1: not enough measurements yet (2 of 1000)" in out
     assert "version 1.1 on n1, n3; version 1.0 on n2" in out
     assert "n2 is not connected to n3" in out
     assert "n3 is not connected" not in out

@@ -1,4 +1,4 @@
-"""Answers operators' questions: the state of the cluster, and what each replica holds of one key."""
+"""Collects the state of the cluster from the reports of its members."""
 
 from __future__ import annotations
 
@@ -10,18 +10,22 @@ from msgspec import UNSET, convert
 
 from quorate import __version__
 from quorate.base.databases import BUCKETS
-from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.errors import StorageError
 from quorate.base.failure import Code
 from quorate.base.feature_level import FEATURE_LEVEL_MAX
-from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
-from quorate.dynamo.gossip.answers import Answers, GatherOperation, answers, serve_questions
+from quorate.dynamo.gossip.answers import Wait, answers, serve_questions
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.quorum.messages import Read, ReadReply
 from quorate.dynamo.ring.buckets import DEFAULTS
-from quorate.dynamo.versions.actor import epoch_of, member_of
-from quorate.dynamo.versions.record import TOMBSTONE, Actor, Record, decode_record
 from quorate.interface.reports.activity import text_of
-from quorate.interface.reports.documents import AutoReplaceDocument, AwaitedMembers, ClusterDocument, MemberStatus
+from quorate.interface.reports.availability import DEFAULT_BUCKETS, group_quorums
+from quorate.interface.reports.documents import (
+    AutoReplaceDocument,
+    AwaitedMembers,
+    BucketQuorum,
+    ClusterDocument,
+    MemberStatus,
+)
+from quorate.interface.reports.network import describe_network
 from quorate.interface.reports.node_report import (
     AntiEntropyReport,
     AutoReplaceReport,
@@ -32,6 +36,7 @@ from quorate.interface.reports.node_report import (
     NodeReport,
     OverloadReport,
     PeerHealth,
+    PeerLink,
     RecentLatency,
     SweepReport,
     TreesReport,
@@ -39,7 +44,6 @@ from quorate.interface.reports.node_report import (
 from quorate.interface.store import Admin
 from quorate.metadata.placement.regions import owners_by_region, tokens_by_member
 from quorate.metadata.plans.risks import Risk, find_risks
-from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import run
 from quorate.node.admin.reports.links import combine_links, link_reports, unstable_pairs
 from quorate.node.admin.reports.messages import StatusReply, StatusRequest
@@ -47,10 +51,6 @@ from quorate.node.admin.reports.region_lag import region_lags, regions_document
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.common.ring.obstacles import lost_ring_vote_notice, lost_vote_notice, removal_command
-from quorate.storage.envelope import digest_of
-from quorate.values.elements.elements import COUNTER, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM, elements_of_type
-from quorate.values.expiry.key_epochs import key_epoch_of
-from quorate.values.pages.layout import are_paged, paged_in
 
 POSSIBLY_LOST_MS: Final = 60_000.0
 """A member that is unreachable for this long is reported as possibly lost. A restart takes less time than this."""
@@ -58,16 +58,6 @@ NAMED_BUCKETS_MAX: Final = 32
 """The most buckets in one list of a node's report."""
 OLD_COUNTER_NAMES: Final = {"writes_to_fallbacks": "writes_stood_in", "former_incarnations_found": "former_lives_found"}
 """Maps a counter's name to its name in the first release. Reports include both, for compatibility."""
-TYPE_NAMES_BY_KIND: Final = {
-    COUNTER: "counter",
-    HASH: "hash",
-    HYPERLOGLOG: "HyperLogLog",
-    LIST: "list",
-    SET: "set",
-    SORTED_SET: "sorted set",
-    STREAM: "stream",
-}
-_REPLICA_STATE_NAMES: Final = {int(Status.OK): "holds", int(Status.NOT_READY): "being filled"}
 
 
 async def status_reports(peers: Peers, members: Sequence[int], timeout_ms: int) -> dict[int, dict[str, Any]]:
@@ -87,7 +77,7 @@ class ReplacementReports(Protocol):
 
 
 class Inspection(Component):
-    """Builds the documents behind `quorate status` and `quorate where`."""
+    """Builds the document behind `quorate status`."""
 
     replacement: ReplacementReports
 
@@ -117,6 +107,10 @@ class Inspection(Component):
         self.groups: Callable[[], dict[str, Any]] = dict
         """Returns the part of the report that describes the replica groups that this node leads."""
         self.writable_bytes: Callable[[], int | None] = lambda: None
+        self.measure_links: Callable[[Callable[[dict[int, PeerLink]], None]], None] | None = None
+        """Measures the link to each member. Set by the server."""
+        self.is_local = False
+        """True under `quorate up`. Set by the server."""
         self._started_ms = node.ports.clock.monotonic_ms()
         self._risks: list[Risk] = []
         self._risks_ring_version = -1
@@ -127,6 +121,13 @@ class Inspection(Component):
         """This node's `NodeReport` in the form of its JSON."""
         report: dict[str, Any] = msgspec.to_builtins(self._own_report())
         return report
+
+    async def _report_with_links(self) -> dict[str, Any]:
+        if self.measure_links is None:
+            return self.report()
+        links = await Wait[dict[int, PeerLink]](self.measure_links)
+        named = {self._view.names[number]: link for number, link in links.items() if number in self._view.names}
+        return self.report() | {"network": msgspec.to_builtins(named)}
 
     def _own_report(self) -> NodeReport:
         now_ms = self._ports.clock.monotonic_ms()
@@ -236,7 +237,11 @@ class Inspection(Component):
 
     def status(self, reply: Callable[[Admin], None]) -> None:
         """Reply with the report of every member, or with the reason why it sent none."""
-        run(self._reports_of_others(), lambda found: reply(self._status_document(found)))
+        run(self._all_reports(), lambda found: reply(self._status_document(found)))
+
+    async def _all_reports(self) -> dict[int, dict[str, Any]]:
+        others = await self._reports_of_others()
+        return others | {self._ports.number: await self._report_with_links()}
 
     async def _reports_of_others(self) -> dict[int, dict[str, Any]]:
         """Late members are asked again if they still send, or are so distant that a lost packet explains the delay."""
@@ -259,9 +264,7 @@ class Inspection(Component):
         tokens = tokens_by_member(ring)
         members = []
         for member in ring.members:
-            if member.number == self._ports.number:
-                report = self.report()
-            elif member.number in reports:
+            if member.number in reports:
                 report = reports[member.number]
             elif self._ports.transport.connected(member.number):
                 report = {"state": "silent", "reason": "connected, but did not answer in time"}
@@ -279,6 +282,7 @@ class Inspection(Component):
             "partitions": ring.partitions,
             "seen_by": self._peers.names([self._ports.number])[0],
             "members": members,
+            **({"regions": regions} if regions else {}),
         }
         status = convert(document, ClusterDocument)
         document |= {
@@ -288,9 +292,14 @@ class Inspection(Component):
             "secret_rotating": len(self._view.metadata.secrets) > 1,
             "links": msgspec.to_builtins(combine_links(status.members)),
             "unstable_pairs": msgspec.to_builtins(unstable_pairs(status.members)),
-            **({"regions": regions} if regions else {}),
+            "network": msgspec.to_builtins(describe_network(status, self._bucket_quorums())),
+            "is_local": self.is_local,
         }
         return Admin(document)
+
+    def _bucket_quorums(self) -> list[BucketQuorum]:
+        named = {text_of(name): bucket.properties for name, bucket in self._view.named().items() if name != DEFAULTS}
+        return group_quorums({DEFAULT_BUCKETS: self._view.bucket(DEFAULTS).properties} | named)
 
     def _warnings(self, status: ClusterDocument) -> list[Risk]:
         """Warnings about the data or availability that the failure of one host could cost
@@ -328,95 +337,7 @@ class Inspection(Component):
         return AwaitedMembers([member.name for member in members if member.name in names], remedy)
 
     async def _answer_status_request(self, question: StatusRequest) -> StatusReply:
-        return StatusReply(question.id, msgspec.json.encode(self.report()))
-
-    def where(self, bucket: bytes, key: bytes, reply: Callable[[Admin], None]) -> None:
-        """Reply with a key's slot, partition and preference list, and with each replica's record."""
-        partition, placement = self._node.place(self._view.bucket(bucket), bucket, key)
-        stored_key = storage_key(partition, self._view.bucket_epochs.live(bucket), key)
-        members = tuple(dict.fromkeys((*placement.write_replicas, *placement.all_replicas)))
-        region_of = self._view.region_of
-
-        def done(answers: Answers) -> None:
-            replicas = []
-            for number in members:
-                held = self._describe_replica_record(answers[number]) if number in answers else {"state": "no answer"}
-                region = {"region": region_of[number]} if region_of else {}
-                replicas.append({"node": self._view.names[number], **region, **held})
-            document = {
-                "bucket": bucket.decode(errors="backslashreplace"),
-                "key": key.decode(errors="backslashreplace"),
-                "slot": slot_of_name(canonical_name(bucket, key)),
-                "partition": partition,
-                "preference_list": self._peers.names(list(placement.read_replicas)),
-                "fallbacks": self._peers.names(list(placement.fallbacks)),
-                "replicas": replicas,
-            }
-            reply(Admin(document))
-
-        timeout_ms = self._ports.options.request_timeout_ms // 2
-        others = [number for number in members if number != self._ports.number]
-        timeout_ms += int(self._peers.patience_ms(others))
-        gather = GatherOperation(self._peers, timeout_ms, done)
-        question: PeerMessage = Read(gather.id, timeout_ms, self._view.version, stored_key, True)
-        own = self._ports.number
-        gather.send(dict.fromkeys([*others, own] if placement.stores else others, question))
-        self._storage.tails.when_key_applied(stored_key, lambda _: gather.on_reply(own, self._read_local(stored_key)))
-
-    def _read_local(self, stored_key: bytes) -> ReadReply:
-        try:
-            stored = self._storage.records.read_written(stored_key)
-        except DamagedRecord:
-            return ReadReply(0, Status.DAMAGED)
-        except StorageError:
-            return ReadReply(0, Status.FENCED)
-        may_lack_writes = self._bootstrap.may_lack_writes(stored_key)
-        if stored is None:
-            return ReadReply(0, Status.NOT_READY if may_lack_writes else Status.ABSENT)
-        status = Status.NOT_READY if may_lack_writes else Status.OK
-        return ReadReply(0, status, digest_of(stored_key, stored[2]), stored[2])
-
-    def _describe_replica_record(self, answer: ReadReply) -> dict[str, Any]:
-        state = _REPLICA_STATE_NAMES.get(answer.status) or Status(answer.status).name.lower().replace("_", " ")
-        if not answer.body:
-            return {"state": state}
-        record = decode_record(answer.body)
-        return {
-            "state": state,
-            "digest": f"{answer.digest:016x}",
-            "clock": {self._actor_name(actor): counter for actor, counter in record.clock.items()},
-            "siblings": [
-                {
-                    "dot": f"{self._actor_name(sibling.actor)}:{sibling.counter}",
-                    "tombstone": sibling.kind == TOMBSTONE,
-                    "unix_ms": sibling.time >> 16,
-                    "expiry_ms": sibling.expiry_ms,
-                    "content_type": sibling.content_type,
-                    "value_bytes": len(sibling.value),
-                }
-                for sibling in record.siblings
-            ],
-            "cells": _describe_elements(record),
-        }
-
-    def _actor_name(self, actor: Actor) -> str:
-        number = member_of(actor)
-        return f"{self._view.names.get(number, f'#{number}')}@{epoch_of(actor):x}"
-
-
-def _describe_elements(record: Record) -> list[dict[str, Any]]:
-    """For each data type in the record, the number of elements, the time of the latest write, and the expiry. A counter
-    has one element for each node that has incremented it."""
-    return [
-        {
-            "type": name,
-            "count": paged_in(found[0]).count if are_paged(found) else len(found),
-            "unix_ms": max([element.time for element in found]) >> 16,
-            "expiry_ms": key_epoch_of(record, 0).expiry_ms,
-        }
-        for kind, name in TYPE_NAMES_BY_KIND.items()
-        if (found := elements_of_type(record.elements, kind))
-    ]
+        return StatusReply(question.id, msgspec.json.encode(await self._report_with_links()))
 
 
 def _with_earlier_names(counters: dict[str, int]) -> dict[str, int]:
