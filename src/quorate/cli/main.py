@@ -29,6 +29,7 @@ COMMAND_GROUPS: dict[str, dict[str, tuple[str, str]]] = {
     "Run nodes": {
         "up": ("nodes.local_cluster", "Run a whole cluster on this machine."),
         "start": ("nodes.start", "Run one node, or all workers of one host."),
+        "local": ("nodes.local_faults", "Cut off, kill, wipe or add a node of `quorate up`."),
         "doctor": ("nodes.start", "Check that this host is fit to run a node."),
     },
     "Read and write data": {

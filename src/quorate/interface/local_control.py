@@ -1,6 +1,6 @@
 """The interface for injecting faults into a cluster that runs on one machine.
 
-The supervisor process, `quorate up`, can pause, kill, cut off and start its nodes. A client sends such a request to any
+The supervisor process, `quorate up`, can pause, kill, cut off, wipe and add nodes. A client sends such a request to any
 of these nodes, which forwards it to the supervisor. Nodes that were started in any other way do not support this.
 """
 
@@ -11,7 +11,7 @@ from typing import Literal, Protocol, get_args
 
 import msgspec
 
-LocalAction = Literal["pause", "resume", "kill", "start", "cut", "heal"]
+LocalAction = Literal["pause", "resume", "kill", "start", "cut", "heal", "wipe", "add"]
 LocalState = Literal["starting", "running", "paused", "cut", "ended"]
 ACTIONS: tuple[str, ...] = get_args(LocalAction)
 ORDER_TIMEOUT_S = 60
@@ -19,12 +19,13 @@ ORDER_TIMEOUT_S = 60
 
 ALLOWED_ACTIONS_BY_STATE: dict[str, tuple[str, ...]] = {
     "starting": ("kill",),
-    "running": ("pause", "kill", "cut"),
+    "running": ("pause", "kill", "cut", "wipe"),
     "paused": ("resume", "kill"),
     "cut": ("heal", "kill"),
     "ended": ("start",),
 }
-"""The actions that are allowed in each state of a node."""
+"""The actions that are allowed in each state of a node. `wipe` restarts it with an empty disk. `add` takes a new
+name, and starts a node that waits to join."""
 
 
 class LocalNode(msgspec.Struct, frozen=True):

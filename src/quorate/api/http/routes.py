@@ -24,6 +24,7 @@ from quorate.api.http.handlers import (
     feeds,
     health,
     indexes,
+    local,
     transactions,
     users,
     values,
@@ -67,6 +68,7 @@ _TOO_LARGE = _problem_answer(413, "The body is too large.")
 _BODY_NOT_JSON = _problem_answer(415, "The body is compressed, or is not the expected JSON document.")
 _BODY_COMPRESSED = _problem_answer(415, "The body has a Content-Encoding.")
 _REFUSED = _problem_answer(409, "The cluster's state does not allow this; `detail` says why.")
+_NOT_LOCAL = _problem_answer(404, "No such node can be controlled here.")
 _VALUE_ANSWERS = (
     Answer(200, "The value.", media=("*/*",), headers=_VALUE_HEADERS),
     Answer(
@@ -329,12 +331,22 @@ ROUTES: tuple[Route, ...] = (
           (Answer(204, "The browser has sent the dashboard's placeholder."),
            _problem_answer(401, "Any other credentials."), _problem_answer(421, "The host name is unknown.")),
           group="dashboard", open=True),
-    Route("GET", "/v1/local", "getLocal", "The nodes of `quorate up`; empty in other clusters.", cluster.get_local,
+    Route("GET", "/v1/local", "getLocal", "The nodes of `quorate up`; empty in other clusters.", local.get_nodes,
           Need.ADMIN, (Answer(200, "The nodes.", LocalNodes), _UNAVAILABLE), group="local"),
+    Route("GET", "/v1/local/cluster", "getLocalCluster", "The cluster, with all sides of a partition.",
+          local.get_cluster, Need.ADMIN,
+          (Answer(200, "The cluster.", reports.ClusterDocument), _NOT_LOCAL, _UNAVAILABLE), group="local"),
+    Route("GET", "/v1/local/where/{bucket}/{key}", "getLocalWhere", "A key's copies on all sides of a partition.",
+          local.get_where, Need.ADMIN, (Answer(200, "The copies.", reports.WhereDocument), _NOT_LOCAL, _UNAVAILABLE),
+          group="local"),
+    Route("POST", "/v1/local/{node}/commands", "runCommandsLocally", "Run Redis commands on a node that is cut off.",
+          local.run_commands, Need.ADMIN,  # That node checks and audits each command.
+          (Answer(200, "The replies, which may be errors.", commands.RepliesDocument), _NOT_LOCAL, _TOO_LARGE,
+           _BODY_NOT_JSON, _OUTCOME_UNKNOWN), (), Body("The commands.", commands.CommandsRequest), "local"),
     Route("POST", "/v1/local/{node}/{action}", "actLocally", "Inject or undo a fault on a local node.",
-          cluster.inject_local_fault, Need.ACTION,
-          (Answer(200, "Done.", LocalNodes), _problem_answer(404, "No such node can be controlled here."), _REFUSED,
-           _TOO_LARGE, _BODY_NOT_JSON, _UNAVAILABLE), (), Body("An empty document.", cluster.EmptyRequest), "local"),
+          local.inject_fault, Need.ACTION,
+          (Answer(200, "Done.", LocalNodes), _NOT_LOCAL, _REFUSED,
+           _TOO_LARGE, _BODY_NOT_JSON, _UNAVAILABLE), (), Body("An empty document.", local.EmptyRequest), "local"),
     Route("GET", "/openapi.json", "openapi", "This document.", _get_openapi, Need.NOTHING,
           (Answer(200, "An OpenAPI 3.1 document.", dict),), group="health"),
 )  # fmt: skip

@@ -26,6 +26,7 @@ from quorate.base.limits import WORKERS_MAX
 from quorate.base.members import Member
 from quorate.base.plain_text import printable, quote_shell_word
 from quorate.cli.common.options import Duration, LocalPath, cluster_password_option, new_cluster_options
+from quorate.cli.nodes.added_nodes import AddedNodes
 from quorate.cli.nodes.supervisor import Child, NodeSpec, Supervisor, program_name
 from quorate.cli.output.hosts import host_lines
 from quorate.dynamo.ring.buckets import Conflicts
@@ -260,13 +261,16 @@ def up_command(data: Path, as_json: bool, **layout: Any) -> int:
         if not as_json:
             _print_cluster_ready(plan, children)
 
-    return asyncio.run(Supervisor(plan.specs(), "node", environment, serves, as_events=as_json, controlled=True).run())
+    added = AddedNodes(plan.path, plan.cluster.ring.members, PROCESSES_MAX)
+    specs = [*plan.specs(), *added.members()]
+    supervisor = Supervisor(specs, "node", environment, serves, as_events=as_json, controlled=True, new_node=added.add)
+    return asyncio.run(supervisor.run())
 
 
 def _print_cluster_ready(plan: LocalCluster, children: list[Child]) -> None:
     verb = "created" if plan.created else "resumed"
-    members = {member.name: member for member in plan.cluster.ring.members}
-    hosts = by_host(children, lambda child: (child.spec.name, members[child.spec.name].host))
+    host_of = {member.name: member.host for member in plan.cluster.ring.members}
+    hosts = by_host(children, lambda child: (child.spec.name, host_of.get(child.spec.name, "")))
     workers = max(len(those) for _, those in hosts)
     count = f"{len(hosts)} nodes" + (f" of {workers} workers" if workers > 1 else "")
     lines = ["", click.style(f"Cluster {verb}: {count}, data in {printable(str(plan.path))}", bold=True)]

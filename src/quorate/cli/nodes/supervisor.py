@@ -19,7 +19,7 @@ import sys
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -27,6 +27,7 @@ from typing import Any
 import click
 import msgspec
 
+from quorate.base.errors import StartupError
 from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.nodes.forked_node import ForkedNode
 from quorate.interface.local_control import (
@@ -37,7 +38,7 @@ from quorate.interface.local_control import (
     LocalRefusal,
     LocalState,
 )
-from quorate.server.directory.data_directory import REUSE_ADVICE, read_retirement
+from quorate.server.directory.data_directory import REUSE_ADVICE, erase_node, read_retirement
 from quorate.server.runtime.output import STDERR, STDOUT, LineWriter
 from quorate.server.runtime.stopping import watch_terminal
 
@@ -112,6 +113,8 @@ class Supervisor:
     """The format of log lines on stderr: `text`, prefixed with the node's name, or `json`."""
     controlled: bool = False
     """If true, clients can pause, kill and start nodes by sending a request to any node, which forwards it here."""
+    new_node: Callable[[str], NodeSpec] | None = None
+    """Prepares a node that a client adds, or raises `StartupError`. None if no node can be added."""
 
     def __post_init__(self) -> None:
         self._children: dict[str, Child] = {}
@@ -119,7 +122,7 @@ class Supervisor:
         self._stop_requests = 0
         self._group: asyncio.TaskGroup
         self._control = FaultControl(
-            self._children, self._restart_child, lambda text: self._print_notice(text, "yellow")
+            self._children, self._start_on_request, lambda text: self._print_notice(text, "yellow"), self.new_node
         )
 
     async def run(self) -> int:
@@ -209,9 +212,9 @@ class Supervisor:
         colour = _PREFIX_COLOURS[[*self._children, spec.name].index(spec.name) % len(_PREFIX_COLOURS)]
         return (click.style(f"{spec.name} │", fg=colour) if _uses_colour() else f"{spec.name} │") + " "
 
-    async def _restart_child(self, name: str) -> None:
+    async def _start_on_request(self, spec: NodeSpec) -> None:
         if not self._stop_requests:
-            await self._start(self._children[name].spec)
+            await self._start(spec)
 
     async def _relay_output(self, child: Child) -> None:
         """Relay a node's output until it ends."""
@@ -396,27 +399,53 @@ def program_name() -> str:
 class FaultControl:
     """Injects the faults that clients request through a node of `quorate up` (`interface.local_control`).
 
-    `start` restarts one of `children`, and `print_notice` prints a line. A node cuts its own connections, because doing
+    `start` starts a node's process, and `print_notice` prints a line. A node cuts its own connections, because doing
     so from outside would need special privileges.
     """
 
     children: dict[str, Child]
-    start: Callable[[str], Awaitable[None]]
+    start: Callable[[NodeSpec], Awaitable[None]]
     print_notice: Callable[[str], None]
+    new_node: Callable[[str], NodeSpec] | None = None
+    _one_action: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     async def answer(self, asker: Child, question: dict[str, Any]) -> None:
         """Apply the action in `question`, if any. Reply to `asker` with the nodes' states, or with a refusal."""
         name, action = question.get("node"), question.get("action")
         result: LocalNodes | LocalRefusal = self.nodes()
         if name is not None or action is not None:
-            result = await self._apply_action(str(name), str(action))
+            async with self._one_action:
+                result = await self._apply_action(str(name), str(action))
         what = "refusal" if isinstance(result, LocalRefusal) else "answer"
         send_to_child(asker, {"id": question.get("id"), what: result})
 
     def nodes(self) -> LocalNodes:
-        return LocalNodes([LocalNode(name, state_of(child)) for name, child in self.children.items()])
+        """List the nodes, except those that have left the cluster."""
+        states = {name: state_of(child) for name, child in self.children.items()}
+        return LocalNodes(
+            [
+                LocalNode(name, state)
+                for name, state in states.items()
+                if state != "ended" or read_retirement(self.children[name].spec.data_path) is None
+            ]
+        )
+
+    async def _add_node(self, name: str) -> LocalNodes | LocalRefusal:
+        if self.new_node is None:
+            return LocalRefusal("refused", "only `quorate up` can add a node")
+        if any(node.name == name for node in self.nodes().nodes):
+            return LocalRefusal("refused", f"{name} already exists. Choose another name")
+        try:
+            spec = self.new_node(name)
+        except StartupError as error:
+            return LocalRefusal("refused", str(error))
+        self.print_notice(f"{name}: add, as requested over HTTP.")
+        await self.start(spec)
+        return self.nodes()
 
     async def _apply_action(self, name: str, action: str) -> LocalNodes | LocalRefusal:
+        if action == "add":
+            return await self._add_node(name)
         child = self.children.get(name)
         if child is None or action not in ACTIONS:
             known = ", ".join(self.children)
@@ -433,7 +462,7 @@ class FaultControl:
             case "resume":
                 child.process.send_signal(signal.SIGCONT)
                 child.paused = False
-            case "kill":
+            case "kill" | "wipe":
                 child.killed = True
                 child.process.kill()
                 try:
@@ -442,8 +471,11 @@ class FaultControl:
                     return LocalRefusal(
                         "unavailable", f"{name} was killed but is still running; see the output of `quorate up`"
                     )
+                if action == "wipe":
+                    erase_node(child.spec.data_path)
+                    await self.start(child.spec)
             case "start":
-                await self.start(name)
+                await self.start(child.spec)
             case "cut" | "heal":
                 send_to_child(child, {"do": action})
                 child.cut = action == "cut"

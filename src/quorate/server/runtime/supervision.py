@@ -60,7 +60,7 @@ class Supervision:
 
     def act(self, node: str, action: LocalAction, reply: Reply) -> None:
         """Ask the supervisor to apply `action` to the local node `node`."""
-        if node == self.name and action in ("pause", "kill"):
+        if node == self.name and action in ("pause", "kill", "wipe"):
             reply(
                 LocalRefusal("refused", f"{node} would be unable to answer afterwards; use another node to {action} it")
             )
