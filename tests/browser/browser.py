@@ -38,6 +38,13 @@ _RETRYABLE_EXCEPTIONS = (
 )
 _ANSWERED_STATES = ("live", "degraded", "outage", "limited")
 DEADLINE_S = max(120.0, EVENT_TIMEOUT_S)
+REPLACE_STATUS = """
+const [fetched, status] = [window.fetch, arguments[0]];
+window.fetch = (url, options) => String(url).endsWith("/cluster")
+  ? Promise.resolve(new Response(status, { headers: { "Content-Type": "application/json" } }))
+  : fetched(url, options);
+"""
+"""A script that makes the page poll the status document in its argument."""
 
 
 class Page:

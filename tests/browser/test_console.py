@@ -556,7 +556,7 @@ def test_the_cluster_summary_shows_that_a_node_was_killed(driver: webdriver.Chro
         page.until(lambda: len(page.all("#ring .rank")) == 3, "the ring shows the replicas")
         page.press("local-n3-kill")
         page.until(lambda: "1 of 3 nodes is down" in page.text("health-title"), "the summary says so")
-        page.until(lambda: "n3 cannot be reached" in page.text("health-findings"), "it names the node")
+        page.until(lambda: "n3 is not running" in page.text("health-findings"), "it names the node")
         page.press("local-n2-kill")
         page.until(lambda: page.attribute("health", "data-level") == "error", "no quorum is left")
         assert (page.attribute("connection", "data-state"), page.text("connection")) == ("outage", "2 of 3 down")

@@ -7,18 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.browser.browser import Page, open_browser
+from tests.browser.browser import REPLACE_STATUS, Page, open_browser
 from tests.support.clusters.narrow_cluster import NarrowCluster
 from tests.support.processes.cluster import MakeCluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.needs("chromium", "chromedriver")]
-
-REPLACE_STATUS = """
-const [fetched, status] = [window.fetch, arguments[0]];
-window.fetch = (url, options) => String(url).endsWith("/cluster")
-  ? Promise.resolve(new Response(status, { headers: { "Content-Type": "application/json" } }))
-  : fetched(url, options);
-"""
 
 
 def test_a_backlog_and_an_unstable_pair_are_shown(make_cluster: MakeCluster, tmp_path: Path) -> None:

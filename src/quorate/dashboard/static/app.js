@@ -11,17 +11,19 @@ import { drawHealth, drawUnknownHealth } from "./health.js";
 import { drawHistory, setUpHistory } from "./history.js";
 import { drawIndexes } from "./indexes.js";
 import { drawLinks } from "./links.js";
-import { drawLocal, isLocal } from "./local.js";
+import { drawLocal, fetchCluster, isLocal } from "./local.js";
 import { drawMembers, drawTransfer, members, setUpMembership } from "./membership.js";
 import { unescaped } from "./names.js";
+import { drawNetwork } from "./network.js";
 import { drawNodes } from "./nodes.js";
 import { drawRegions } from "./regions.js";
 import { followRing, setUpRing } from "./ring.js";
 import { drawStaleness } from "./staleness.js";
 import { setUpTables } from "./tables.js";
 import { drawJobs, drawTasks } from "./tasks.js";
-import { drawBucketUsage, recentUsage } from "./usage.js";
+import { drawBucketUsage, recentUsage, withSizes } from "./usage.js";
 import { drawUsers, setUpLogout } from "./users.js";
+import { drawWalk, setUpWalk } from "./walk.js";
 
 const POLL_MS = 1000;
 const LATE_MS = 4000;
@@ -51,21 +53,20 @@ function showView() {
 }
 
 async function poll() {
-  const [cluster, transfers, usage] = await Promise.all([
-    get("/v1/cluster"),
-    get("/v1/cluster/transfers"),
-    recentUsage(),
-  ]);
+  const [cluster, transfers, usage] = await Promise.all([fetchCluster(), get("/v1/cluster/transfers"), recentUsage()]);
   if (settings?.ring.version !== cluster.ring_version) {
     const [ring, buckets] = await Promise.all([get("/v1/cluster/ring"), get("/v1/buckets?configured=true")]);
     settings = { ring, buckets };
   }
   byId("cluster-line").textContent = `cluster ${cluster.cluster_id.slice(0, 8)} · through ${cluster.seen_by}`;
   byId("cluster-line").title = cluster.cluster_id;
-  const { level } = drawHealth(cluster, transfers, settings.buckets, await isLocal(), usage);
-  drawBucketUsage(byId("top-buckets"), usage.slice(0, TOP_BUCKETS));
+  const { level } = drawHealth(cluster, transfers, settings.buckets, isLocal(), usage);
+  drawBucketUsage(byId("top-buckets"), withSizes(usage.slice(0, TOP_BUCKETS), route().view === "overview"));
   const down = cluster.members.filter((member) => member.report.state !== "up").length;
-  if (down) connection(level === "error" ? "outage" : "degraded", `${down} of ${cluster.members.length} down`);
+  const { faults } = cluster.network;
+  const state = faults.every(({ kind }) => kind === "stopped") ? "down" : "out of reach";
+  const trouble = down ? `${down} of ${cluster.members.length} ${state}` : faults.length && "network fault";
+  if (trouble) connection(level === "error" ? "outage" : "degraded", trouble);
   else connection(...(level === "error" ? ["outage", "needs attention"] : ["live", "live"]));
   followRing(settings.ring, cluster);
   drawJobs(cluster.members);
@@ -75,11 +76,13 @@ async function poll() {
   drawHealing(cluster.members);
   drawTransfer(transfers, cluster.members);
   const { view } = route();
-  if (view === "overview") await Promise.all([drawHistory(cluster), drawLocal(cluster.seen_by)]);
+  if (view === "overview")
+    await Promise.all([drawHistory(cluster), ...(isLocal() ? [drawWalk(cluster), drawLocal(cluster.seen_by)] : [])]);
   if (view === "activity") await drawActivity();
   if (view === "buckets") drawIndexes(cluster.ring_version);
   if (view === "users") await drawUsers(cluster.ring_version);
   if (view === "cluster") {
+    drawNetwork(cluster);
     drawTasks(cluster.members);
     drawStaleness(performance.now());
     drawMembers(await members(), cluster.partitions, transfers.plan, settings.buckets);
@@ -155,6 +158,7 @@ setUpLogout(() => {
 setUpMembership();
 setUpRing();
 setUpTables();
+setUpWalk(() => wake());
 byId("skip").addEventListener("click", (event) => {
   event.preventDefault(); // The address names the view.
   byId("main").focus();

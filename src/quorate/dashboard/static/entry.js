@@ -1,14 +1,17 @@
 // One key: its facts, its editor (`editors.js`), its TTL and its replicas.
 
-import { accessTo, entryPath, get, send, where } from "./api.js";
-import { badge, byId, clock, confirmed, counted, duration, fact, h, number, say, show, size, table } from "./dom.js";
+import { accessTo, entryPath, get, send, where, whereOnAllSides } from "./api.js";
+import { drawCopies, pauseAfter } from "./copies.js";
+import { badge, byId, confirmed, duration, fact, h, number, say, show, size } from "./dom.js";
 import { addForm, editorOf, stringForm, TYPES } from "./editors.js";
 import { groupsOf } from "./groups.js";
+import { isLocal } from "./local.js";
 import { escaped, isTable, linkTo, shown } from "./names.js";
 import { showPlace } from "./ring.js";
 
 const PAGE_ROWS = 100;
 const REQUESTS_MAX = 100; // For one page of a search.
+const RETRY_MS = 1000;
 let current = null; // {bucket, key, after, text, reverse}. Replies for another one are dropped.
 let onEdited = () => {};
 let busy = false;
@@ -26,7 +29,7 @@ export function closeEntry() {
 }
 
 export async function openEntry(bucket, key, view = {}) {
-  current = { after: null, text: "", reverse: false, ...view, bucket, key };
+  current = { after: null, text: "", reverse: false, ...view, bucket, key, timer: 0 };
   say(byId("entry-result"), "");
   if ((await load(current)) && byId("entry").getBoundingClientRect().top > innerHeight / 2)
     byId("entry").scrollIntoView();
@@ -37,7 +40,7 @@ async function load(own) {
     const [entry, { locked }] = await Promise.all([readPage(own), accessTo(own.bucket)]);
     if (own === current) {
       draw(own, entry, locked);
-      drawReplicas(own);
+      followReplicas(own);
     }
     return entry;
   } catch (error) {
@@ -45,6 +48,7 @@ async function load(own) {
       show(byId("entry"), h("h2", {}, shown(own.key)));
       byId("replicas-card").hidden = true;
       say(byId("entry-result"), error.message, true);
+      if (error.status >= 500) followReplicas(own); // They show why the read has failed.
     }
     return null;
   }
@@ -264,41 +268,24 @@ export function newEntry(inBucket) {
   (inBucket ? key : bucket).focus();
 }
 
-async function drawReplicas(own) {
-  const place = await where(own.bucket, own.key).catch(() => null);
-  if (own !== current) return;
-  byId("replicas-card").hidden = !place;
-  if (!place) return;
-  showPlace("replicas-ring", place);
-  const digests = new Set(
-    place.replicas.filter((replica) => replica.digest || replica.state === "absent").map((replica) => replica.digest),
-  );
-  byId("replicas-agreement").textContent =
-    digests.size > 1
-      ? "The replicas differ. A read or the next repair makes them equal."
-      : "All replicas that answered are equal.";
-  table(
-    byId("replicas"),
-    ["node", "state", "versions"],
-    place.replicas.map((replica) =>
-      h(
-        "tr",
-        { data: { state: replica.state } },
-        h("th", { scope: "row" }, replica.node),
-        h("td", { class: "state" }, replica.state),
-        h(
-          "td",
-          { title: `digest ${replica.digest ?? "–"}, clock ${JSON.stringify(replica.clock ?? {})}` },
-          [...(replica.siblings ?? []), ...(replica.cells ?? [])].map((one) =>
-            h(
-              "div",
-              { title: one.dot },
-              `${one.tombstone ? "tombstone" : one.count ? counted(one.count, "cell") : size(one.value_bytes)} `,
-              h("span", { class: "note" }, clock(one.unix_ms)),
-            ),
-          ),
-        ),
-      ),
-    ),
-  );
+/** Show the key's copies, and keep them current while they are visible. */
+async function followReplicas(own) {
+  clearTimeout(own.timer);
+  let pauseMs = RETRY_MS;
+  if (!document.hidden && byId("view-data")?.hidden === false) {
+    const place = await (isLocal() ? whereOnAllSides : where)(own.bucket, own.key).catch((error) => error);
+    if (own !== current) return;
+    if (place instanceof Error) {
+      say(byId("replicas-agreement"), `The replicas cannot be read: ${place.message}.`, true);
+      if (place.status >= 400 && place.status < 500) return; // Each refusal goes to the audit log.
+    } else {
+      byId("replicas-card").hidden = false;
+      showPlace("replicas-ring", place);
+      drawCopies("replicas", place);
+      say(byId("replicas-agreement"), place.summary);
+      pauseMs = pauseAfter(place);
+    }
+  }
+  clearTimeout(own.timer);
+  own.timer = setTimeout(() => own === current && followReplicas(own), pauseMs);
 }

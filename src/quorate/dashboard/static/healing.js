@@ -1,6 +1,6 @@
 // Hints by replica, and how far replicas have been compared.
 
-import { byId, duration, h, number, show, size, sum } from "./dom.js";
+import { byId, counted, duration, h, number, show, size, sum } from "./dom.js";
 import { byHost } from "./hosts.js";
 
 export function drawHealing(members) {
@@ -21,7 +21,9 @@ export function drawHealing(members) {
     byId("hints"),
     [...homes]
       .sort()
-      .map(([home, kept]) => bar(`for ${home}`, kept.hints, most, `${number(kept.hints)}, ${size(kept.bytes)}`)),
+      .map(([home, kept]) =>
+        bar(`for ${home}`, kept.hints, most, `${counted(kept.hints, "hint")}, ${size(kept.bytes)}`),
+      ),
   );
   const reports = members.filter((member) => member.report.anti_entropy);
   show(byId("healing"), hosts.map(compared));

@@ -11,6 +11,13 @@ const REGION_LATE_S = 30;
 const COMPARISON_LATE_S = 3600;
 const BACKLOG_SHOWN_MIN = 1000;
 const BACKUP_LATE_S = 26 * 3600;
+const LINK_FAULTS = {
+  partition: "the network is split",
+  "one-way": "a link works in only one direction",
+  cut: "a link is cut",
+  lossy: "the network loses packets",
+  rejected: "some nodes reject each other",
+};
 let drawn = "";
 
 const names = (members) => members.map((member) => member.name);
@@ -19,15 +26,17 @@ const names = (members) => members.map((member) => member.name);
 export const lastBackupS = ({ members }) => Math.max(...members.map((member) => member.report.last_backup_s ?? 0));
 
 /** `{level, title, text, findings}` from /v1/cluster, /v1/cluster/transfers and /v1/buckets. `isLocal` is true under `quorate up`. `usage` has the buckets of /v1/cluster/usage. */
-export function judge(cluster, transfers, { defaults, buckets }, isLocal, usage = []) {
+export function judge(cluster, transfers, { defaults }, isLocal, usage = []) {
   const { members } = cluster;
+  const { faults = [], sides = [] } = cluster.network ?? {};
   const down = members.filter((member) => member.report.state !== "up");
   // One host is the purpose of `quorate up`, so there it is a note and no warning.
   const isTrial = isLocal && new Set(members.map((member) => member.host)).size === 1;
   const warnings = (cluster.warnings ?? []).filter(({ refused }) => refused || !isTrial);
   const findings = [
+    ...ofNetwork(members, faults, sides),
     ...overloadFindings(members),
-    ...ofNodes(cluster, down),
+    ...byHost(members).flatMap((host) => ofHost(cluster, host)),
     ...recoveryFindings(cluster),
     ...ofCluster({ ...cluster, warnings }, transfers),
     ...usageFindings(usage),
@@ -45,35 +54,23 @@ export function judge(cluster, transfers, { defaults, buckets }, isLocal, usage 
       text: "The cluster has never had a good backup.",
       advice: "Schedule `quorate backup`.",
     });
-  const all = [{ bucket: null, properties: defaults }, ...buckets];
-  // Replicas are on different hosts where there are enough, so the workers of one host count once.
-  const hosts = (some) => new Set(some.map((member) => member.host || member.name)).size;
-  const failures = ({ n }) => (hosts(members) >= n ? hosts(down) : down.length);
-  const short = all.filter(
-    ({ properties }) =>
-      failures(properties) >= Math.min(properties.w, properties.n - Math.max(properties.r, properties.w) + 1),
-  );
-  const state = downText(members, down);
-  if (down.length && short.length) {
-    const which = short
-      .map(({ bucket }) => (bucket === null ? "buckets with the defaults" : (bucket.base64 ?? bucket)))
-      .join(", ");
+  const effects = sides[0]?.effects ?? [];
+  if (down.length || faults.length) {
+    const state = faultText(members, down, faults);
+    const fails = effects.some(({ kind }) => kind === "fails");
     return {
-      level: "error",
-      title: `Data may be out of reach: ${state}`,
-      text: `Requests can fail, or miss recent writes, in: ${which}. Bring the nodes back.`,
+      level: fails || findings.some((one) => one.level === "error") ? "error" : "warning",
+      title: fails
+        ? `Some requests can fail: ${state}`
+        : sides.length > 1 || effects.some(({ kind }) => kind === "stale")
+          ? state[0].toUpperCase() + state.slice(1)
+          : `Your data is available, but ${state}`,
+      text: sides.length > 1 ? "" : effectsText(effects),
       findings,
     };
   }
   if (findings.some((one) => one.level === "error"))
     return { level: "error", title: "The cluster needs you now", text: "", findings };
-  if (down.length)
-    return {
-      level: "warning",
-      title: `Your data is available, but ${state}`,
-      text: "Reads and writes continue. Some keys have fewer copies than usual until all nodes are back.",
-      findings,
-    };
   if (members.some(isOverloaded))
     return {
       level: "warning",
@@ -106,9 +103,19 @@ function sizeText(members) {
   return hosts < members.length ? `${members.length} workers on ${counted(hosts, "host")}` : counted(hosts, "node");
 }
 
+const effectsText = (effects) => effects.map(({ text }) => text).join(" ");
+
+/** The main fault, in a few words. Only a node that is known not to work is called down. */
+function faultText(members, down, faults) {
+  const ofLinks = faults.find(({ kind }) => kind in LINK_FAULTS);
+  if (ofLinks) return LINK_FAULTS[ofLinks.kind];
+  const isUnsure = faults.some(({ kind }) => kind === "silent");
+  return downText(members, down, isUnsure ? ["does not answer", "do not answer"] : ["is down", "are down"]);
+}
+
 /** Counts hosts if only whole ones are down, and otherwise workers. */
-function downText(members, down) {
-  const text = (count, all, noun) => `${count} of ${counted(all, noun)} ${count === 1 ? "is" : "are"} down`;
+function downText(members, down, [singular, plural]) {
+  const text = (count, all, noun) => `${count} of ${counted(all, noun)} ${count === 1 ? singular : plural}`;
   const hosts = byHost(members);
   if (hosts.length === members.length) return text(down.length, members.length, "node");
   const lost = hosts.filter(({ workers }) => workers.every((one) => down.includes(one)));
@@ -121,15 +128,10 @@ export const isTroubled = (cluster, member) =>
   isOverloaded(member) ||
   ofHost(cluster, { name: member.name, workers: [member] }).length > 0;
 
-function ofNodes(cluster, down) {
-  const found = byHost(cluster.members).flatMap((host) => ofHost(cluster, host));
-  const gone = down.filter((member) => member.report.state === "unreachable");
-  if (gone.length)
-    found.unshift({
-      level: "warning",
-      text: `${namesText(cluster.members, names(gone))} cannot be reached.`,
-      advice: "Restart the process, or check the network. Other nodes store hints, and deliver them automatically.",
-    });
+function ofNetwork(members, faults, sides) {
+  const found = faults.map(({ text, advice }) => ({ level: "warning", text, advice }));
+  for (const { nodes, effects } of sides.length > 1 ? sides : [])
+    found.push({ level: "info", text: `On ${namesText(members, nodes)}:`, advice: effectsText(effects) });
   return found;
 }
 
@@ -160,6 +162,7 @@ function ofNode(cluster, member, name) {
   const add = (level, text, advice = "") => found.push({ level, text, advice });
   const { report } = member;
   const opinion = cluster.members.find((one) => one.name === cluster.seen_by)?.report.peers?.[member.name];
+  const isExplained = cluster.network?.faults.some(({ nodes }) => nodes.includes(member.name));
   if (report.reason && report.state !== "unreachable")
     add(
       report.state === "fenced" ? "error" : "warning",
@@ -168,10 +171,10 @@ function ofNode(cluster, member, name) {
     );
   const unready = report.not_ready_because;
   // A bootstrap has its own finding, for the whole host.
-  if (unready && !report.reason?.includes(unready) && !unready.includes("partitions are being filled"))
+  if (unready && !isExplained && !report.reason?.includes(unready) && !unready.includes("partitions are being filled"))
     add("warning", `${name} is not ready: ${unready}.`);
   if (report.cannot_vote_because) add("warning", `${name} cannot vote: ${report.cannot_vote_because}.`);
-  if (report.state === "up" && opinion && opinion.state !== "up")
+  if (report.state === "up" && opinion && opinion.state !== "up" && !isExplained)
     add("info", `${cluster.seen_by} sees ${name} as ${opinion.state}: ${opinion.reason}.`);
   if (report.partial_transactions) add("error", `${name}: ${report.partial_transactions}.`);
   if (report.certificate_fault) add("warning", `TLS clients refuse ${name}: ${report.certificate_fault}.`);
@@ -196,15 +199,6 @@ function ofNode(cluster, member, name) {
     );
   if (report.disk_free_fraction < DISK_LOW && report.spreading_advice)
     add("warning", `Adding a host may not relieve ${name}.`, `Its disk is filling, and ${report.spreading_advice}.`);
-  const apart = cluster.members.filter(
-    (other) => other !== member && other.report.connected_to && report.connected_to?.includes(other.name) === false,
-  );
-  if (apart.length)
-    add(
-      "warning",
-      `${name} is not connected to ${namesText(cluster.members, names(apart))}.`,
-      "Check the network between them.",
-    );
   const pairs = (cluster.unstable_pairs ?? []).filter(({ nodes }) => nodes[0] === member.name);
   const unstable = pairs.map(({ nodes }) => nodes[1]);
   if (unstable.length)

@@ -10,28 +10,30 @@ const ACTIONS = {
   ended: ["start"],
   starting: ["kill"],
 };
+const STATES = { cut: "cut off", ended: "stopped" };
 const STOPS = ["pause", "kill"];
-let offered = null;
+let isOffered = false;
 let own = "";
 let drawn = "";
 
-/** Resolves to true if `quorate up` runs this cluster. */
-export async function isLocal() {
-  offered ??= await get("/v1/local").then(
-    ({ nodes }) => nodes.length > 0,
-    () => null,
-  );
-  return Boolean(offered);
+/** True once a poll has shown that `quorate up` runs this cluster. */
+export const isLocal = () => isOffered;
+
+/** Resolves to /v1/cluster. Under `quorate up`, it includes the reports of nodes that are cut off. */
+export async function fetchCluster() {
+  const cluster = await get(isOffered ? "/v1/local/cluster" : "/v1/cluster");
+  if (isOffered || !cluster.is_local) return cluster;
+  isOffered = true;
+  return fetchCluster();
 }
 
 /** `serving` names the node that serves this page. It cannot be stopped here, because the page could not start it again. */
 export async function drawLocal(serving) {
   own = serving;
-  if (offered) draw((await get("/v1/local")).nodes);
+  draw((await get("/v1/local")).nodes);
 }
 
 function draw(nodes) {
-  byId("local-card").hidden = !nodes.length;
   const now = JSON.stringify(nodes);
   if (now === drawn) return;
   drawn = now;
@@ -42,7 +44,7 @@ function draw(nodes) {
         "li",
         { id: `local-${name}`, data: { state } },
         h("span", { class: "name" }, name),
-        h("span", { class: "state" }, state),
+        h("span", { class: "state" }, STATES[state] ?? state),
         name === own && h("span", { class: "note" }, "serves this page"),
         (ACTIONS[state] || [])
           .filter((action) => name !== own || !STOPS.includes(action))

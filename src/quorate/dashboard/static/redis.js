@@ -3,6 +3,7 @@
 import { send } from "./api.js";
 import { bytesOf, nameOf } from "./names.js";
 
+const COMMANDS_PATH = "/v1/commands";
 const ESCAPES = { n: "\n", r: "\r", t: "\t", b: "\b", a: "\x07" };
 
 /** The arguments in a line, quoted as in redis-cli. Throws if a quote is not closed. */
@@ -27,8 +28,10 @@ function unquoted(text) {
 }
 
 /** Run commands on one connection: `{replies, truncated}`. A reply is a name (see names.js), null, an array, `{status}`, `{error}` or `{integer}`. */
-export async function run(...commands) {
-  const { resp, truncated } = await send("POST", "/v1/commands", { commands });
+export const run = (...commands) => runAt(COMMANDS_PATH, commands);
+
+async function runAt(path, commands) {
+  const { resp, truncated } = await send("POST", path, { commands });
   const bytes = bytesOf(resp);
   let at = 0;
   const read = () => {
@@ -50,11 +53,16 @@ export async function run(...commands) {
 }
 
 /** The reply to one command. Throws if it is an error. */
-export async function call(...command) {
+export const call = (...command) => callAt(COMMANDS_PATH, command);
+
+/** The same on another node of `quorate up`, even if it is cut off. */
+export const callOn = (node, ...command) => callAt(`/v1/local/${encodeURIComponent(node)}/commands`, command);
+
+async function callAt(path, command) {
   const {
     replies: [reply],
     truncated,
-  } = await run(command);
+  } = await runAt(path, [command]);
   if (truncated || reply?.error) throw new Error(reply?.error ?? "The reply is too long to show.");
   return reply;
 }

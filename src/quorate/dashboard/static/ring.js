@@ -42,10 +42,15 @@ export function followRing(newRing, cluster) {
   ]);
   if (now === drawn) return;
   drawn = now;
-  for (const [id, place] of places) showPlace(id, place);
+  for (const [id, place] of places) drawRing(id, place);
 }
 
 export function showPlace(id, place) {
+  const summary = (one) => JSON.stringify([one?.partition, one?.preference_list]);
+  if (!places.has(id) || summary(places.get(id)) !== summary(place)) drawRing(id, place);
+}
+
+function drawRing(id, place) {
   places.set(id, place);
   if (!ring) return;
   const all = sum(members.map((member) => member.tokens));
@@ -65,13 +70,21 @@ export function showPlace(id, place) {
       "svg",
       { viewBox: "0 0 340 340", role: "img", "aria-label": label },
       parts,
-      s("text", { x: CENTRE, y: CENTRE - 8, class: "large" }, number(place ? place.partition : ring.partitions)),
-      s("text", { x: CENTRE, y: CENTRE + 15, class: "small" }, place ? "its partition" : "partitions"),
+      s(
+        "text",
+        { x: CENTRE, y: CENTRE + (place ? 8 : -8), class: "large" },
+        number(place?.partition ?? ring.partitions),
+      ),
+      s("text", { x: CENTRE, y: CENTRE + (place ? -15 : 15), class: "small" }, place ? "partition" : "partitions"),
     ),
     [ring.owners, ...Object.values(ring.further ?? {})].map((owners) => strip(owners, first, Boolean(place))),
-    h("p", { class: "note" }, `Owners of the partitions from ${number(first)} on`),
+    h("p", { class: "note" }, place ? "Who owns this partition, and the next ones" : "Who owns the first partitions"),
   );
 }
+
+/** The class that gives a node the colour of its arc. */
+export const hueOf = (name) =>
+  `hue${hosts.findIndex(({ workers }) => workers.some((one) => one.name === name)) % HUES}`;
 
 function point(turn, radius) {
   const angle = 2 * Math.PI * turn - Math.PI / 2;

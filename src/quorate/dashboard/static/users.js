@@ -4,27 +4,28 @@ import { get, logOut } from "./api.js";
 import { byId, h, show, table } from "./dom.js";
 import { shown } from "./names.js";
 
-const DEFAULT_USER = { user: "default", admin: true, passwords: "configured" };
 let drawnVersion = null;
 
 export async function drawUsers(ringVersion) {
   if (ringVersion === drawnVersion) return;
-  const { users } = await get("/v1/users");
+  const [{ users }, caller] = await Promise.all([get("/v1/users"), get("/v1/whoami")]);
+  const own = caller.password_required ? "configured" : "none: every client has all rights";
   drawnVersion = ringVersion;
   const buckets = (patterns) => h("td", { class: "text mono" }, [...new Set(patterns)].map(shown).join(", ") || "–");
   table(
     byId("user-list"),
     ["user", "admin", "may write", "may read", "passwords"],
-    [DEFAULT_USER, ...users].map(({ user, admin, read, write, passwords, flush, monitor }) =>
-      h(
-        "tr",
-        {},
-        h("th", { scope: "row" }, user),
-        h("td", {}, admin ? "yes" : "no", monitor && ", but monitors", flush === false && ", and may not flush"),
-        buckets(admin ? ["*"] : write),
-        buckets(admin ? ["*"] : [...write, ...read]),
-        h("td", {}, passwords),
-      ),
+    [{ user: "default", admin: true, passwords: own }, ...users].map(
+      ({ user, admin, read, write, passwords, flush, monitor }) =>
+        h(
+          "tr",
+          {},
+          h("th", { scope: "row" }, user),
+          h("td", {}, admin ? "yes" : "no", monitor && ", but monitors", flush === false && ", and may not flush"),
+          buckets(admin ? ["*"] : write),
+          buckets(admin ? ["*"] : [...write, ...read]),
+          h("td", {}, passwords),
+        ),
     ),
   );
 }
