@@ -26,12 +26,15 @@ from redis.cluster import RedisCluster
 from tests.support.processes.cluster import ENVIRONMENT, EVENT_TIMEOUT_S, free_base_port
 from tests.support.processes.patience import PATIENT_CLIENTS, make_patient
 from tests.support.processes.settled import eventually
-from tests.support.project.documents import DOCS, ROOT, code_blocks
+from tests.support.project.documents import DOCS, ROOT, code_blocks, code_blocks_in
 from tests.support.project.programs import require_programs
 
 pytestmark = [pytest.mark.integration, pytest.mark.foreign]
 
-FOR_USERS = [page for part in ("start", "build", "recipes") for page in sorted((DOCS / part).iterdir())]
+HOW_IT_WORKS = DOCS / "start" / "how-it-works.md"
+FOR_USERS = [
+    page for part in ("start", "build", "recipes") for page in sorted((DOCS / part).iterdir()) if page != HOW_IT_WORKS
+]
 PAGES = [
     page for page in [ROOT / "README.md", *FOR_USERS] if {"console", "python", "sh"} & dict(code_blocks(page)).keys()
 ]
@@ -57,15 +60,21 @@ class QuorateUp(NamedTuple):
 
 @pytest.fixture(scope="module")
 def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[QuorateUp]:
+    with quorate_up(tmp_path_factory.mktemp("readme"), "--partitions", "16") as found:
+        yield found
+
+
+@contextmanager
+def quorate_up(folder: Path, *options: str) -> Iterator[QuorateUp]:
     """A cluster started as `make run` does: by a program in .venv that is not on the PATH."""
-    folder, base_port = tmp_path_factory.mktemp("readme"), free_base_port()
+    base_port = free_base_port()
     program = folder / ".venv" / "bin" / "quorate"
     program.parent.mkdir(parents=True)
     program.symlink_to(Path(sys.executable).with_name("quorate"))
     (folder / "examples").symlink_to(ROOT / "examples")
     with (folder / "up.log").open("wb") as log:
         process = subprocess.Popen(
-            [".venv/bin/quorate", "up", "--port", str(base_port), "--partitions", "16"],
+            [".venv/bin/quorate", "up", "--port", str(base_port), *options],
             stdout=subprocess.PIPE, stderr=log, text=True, cwd=folder, env={**ENVIRONMENT, "PATH": "/usr/bin:/bin"},
         )  # fmt: skip
     assert process.stdout is not None
@@ -119,6 +128,7 @@ def mask_variable_parts(text: str) -> list[str]:
     """The lines of `text` that are not blank, without the parts that differ from run to run."""
     for pattern, mask in MASKS:
         text = re.sub(pattern, mask, text)
+    text = re.sub("─+", "─", text)
     return [" ".join(line.split()) for line in text.splitlines() if line.strip()]
 
 
@@ -176,6 +186,16 @@ def test_the_examples_print_what_the_pages_show(running: QuorateUp, page: Path) 
             assert "print(" not in text, "show the output of this program"
         elif language == "sh":
             shell(running, f"set -e\n{text}")
+
+
+@pytest.mark.slow
+@pytest.mark.needs("jq")
+def test_the_story_of_how_it_works_runs_as_it_is_told(tmp_path: Path) -> None:
+    """It has a cluster of its own, and one shell for all transcripts."""
+    (start,) = code_blocks_in("shell", HOW_IT_WORKS)
+    with quorate_up(tmp_path, *start.split()[2:]) as running:
+        check_transcript(running, "".join(code_blocks_in("console", HOW_IT_WORKS)))
+        shell(running, "\n".join(["set -e", *code_blocks_in("sh", HOW_IT_WORKS)]))
 
 
 def test_the_commands_that_a_new_cluster_suggests_work(running: QuorateUp) -> None:

@@ -18,6 +18,7 @@ DEBIAN_PACKAGES: Final = {
     "chromedriver": "chromium-driver",
     "haproxy": "haproxy",
     "ip": "iproute2",
+    "jq": "jq",
     "nft": "nftables",
     "prometheus-redis-exporter": "prometheus-redis-exporter",
     "promtool": "prometheus",
