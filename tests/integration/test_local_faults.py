@@ -11,7 +11,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 
 def test_a_disk_is_wiped_only_if_other_nodes_have_its_data(tmp_path):
-    with UpProcess(tmp_path / "data", free_base_port()) as up:
+    with UpProcess(tmp_path / "data", free_base_port(), "--partitions", "1024") as up:
         node = ("--node", up.wait_for("ready")["nodes"]["n1"])
         (marker := tmp_path / "data" / "n3" / "marker").touch()
         calm = run_cli("status", *node).stdout

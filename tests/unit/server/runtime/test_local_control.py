@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import signal
+from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
 
 from quorate.api.http.problems import TYPE_PREFIX
-from quorate.cli.nodes.supervisor import FaultControl, state_of
+from quorate.cli.nodes.supervisor import FaultControl, NodeSpec, state_of
 from quorate.interface.local_control import ALLOWED_ACTIONS_BY_STATE, LocalNode, LocalNodes, LocalRefusal
 from quorate.server.runtime.supervision import PENDING_REQUESTS_MAX, TIMEOUT_MS, Supervision
 from tests.support.protocols.http_session import Session, run
@@ -113,7 +114,8 @@ class FakeProcess:
 
 
 class FakeChild:
-    def __init__(self, state: str = "running") -> None:
+    def __init__(self, state: str = "running", name: str = "n2") -> None:
+        self.spec = NodeSpec(name, [], Path("/nonexistent") / name)
         self.process: Any = FakeProcess(self)
         self.ready = state != "starting"
         self.ended = asyncio.Event()
@@ -126,10 +128,10 @@ class FakeChild:
 
 def request_action(state: str, action: str, name: str = "n2") -> tuple[dict[str, FakeChild], Any]:
     """Let n1 request `action` while n2 is in `state`. Returns the supervised processes and the supervisor's reply."""
-    children = {"n1": FakeChild(), "n2": FakeChild(state)}
+    children = {"n1": FakeChild(name="n1"), "n2": FakeChild(state)}
 
-    async def start(name: str) -> None:
-        children[name] = FakeChild("starting")
+    async def start(spec: NodeSpec) -> None:
+        children[spec.name] = FakeChild("starting")
 
     control = FaultControl(children, start, lambda text: None)
     asyncio.run(control.answer(children["n1"], {"id": 7, "node": name, "action": action}))
