@@ -193,7 +193,9 @@ class _Diagnosis:
 
     def _silent_faults(self, explained: set[str]) -> list[NetworkFault]:
         silent = [
-            one for one in self._absent if one not in (*self._stopped, *explained) and not self._is_lossy(one, one)
+            one
+            for one in self._absent
+            if one not in self._stopped and one not in explained and not self._is_lossy(one, one)
         ]
         if not silent:
             return []
