@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import json
+import os
+import subprocess
+import sys
 from contextlib import contextmanager
+from pathlib import Path
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
@@ -13,7 +17,7 @@ from quorate.cli.connections.link import Link
 from tests.browser.browser import DEADLINE_S, Page, open_browser
 from tests.browser.guided_walk import shown_copies, take_step
 from tests.integration.running_up import UpProcess
-from tests.support.processes.cluster import free_base_port, run_cli
+from tests.support.processes.cluster import ENVIRONMENT, free_base_port, run_cli
 from tests.support.processes.settled import eventually
 from tests.support.protocols.user_examples import basic_auth_header
 
@@ -117,6 +121,22 @@ def test_every_step_of_the_walk_shows_what_the_nodes_hold(driver, tmp_path, opti
         eventually("the added node has stopped", lambda: states(page) == dict.fromkeys(addresses, "running"))
         assert page["walk-start"].is_displayed() and run_cli("status", "--node", first).returncode == 0
         page.check_errors_and_requests(("status of 503", "status of 504"))
+
+
+@pytest.mark.needs("jq")
+def test_the_commands_that_the_walk_shows_do_the_same(driver, tmp_path):
+    with dashboard_of_up(driver, tmp_path, "--as-redis") as (page, addresses):
+        page.open()
+        script = []
+        while page.text("walk-next") != "Finish":
+            take_step(page)
+            script.append(page.text("walk-command").replace(" cart ", " again "))
+        driver.get("about:blank")
+        eventually("the added node has stopped", lambda: states(page).keys() == addresses.keys())
+        environment = {**ENVIRONMENT, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+        subprocess.run(["bash", "-ec", "\n".join(script)], env=environment, timeout=DEADLINE_S, check=True)
+        replicas = ask(addresses["n1"], "KV.WHERE", "guided-walk:again")["replicas"]
+        assert [[one["preview"] for one in copy["siblings"]] for copy in replicas] == [["milk, eggs, tea"]] * 3
 
 
 def test_leaving_the_walk_or_the_page_heals_the_network(driver, tmp_path):
