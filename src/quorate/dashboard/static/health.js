@@ -18,6 +18,8 @@ const LINK_FAULTS = {
   lossy: "the network loses packets",
   rejected: "some nodes reject each other",
 };
+// Such a node may still serve some requests, as one with a full disk serves reads.
+const UNWELL_NODES = "The network works, but too many nodes have problems of their own.";
 let drawn = "";
 
 const names = (members) => members.map((member) => member.name);
@@ -65,7 +67,7 @@ export function judge(cluster, transfers, { defaults }, isLocal, usage = []) {
         : sides.length > 1 || effects.some(({ kind }) => kind === "stale")
           ? state[0].toUpperCase() + state.slice(1)
           : `Your data is available, but ${state}`,
-      text: sides.length > 1 ? "" : effectsText(effects),
+      text: sides.length > 1 ? "" : fails && !faults.length ? UNWELL_NODES : effectsText(effects),
       findings,
     };
   }
