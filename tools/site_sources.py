@@ -59,7 +59,7 @@ def adapt_link(page: Path, folder: Path, link: re.Match[str]) -> str:
     if not file.is_file():
         sys.exit(f"{page.relative_to(ROOT)} links to {link[2]}, which is no file")
     name = file.relative_to(ROOT)
-    if file.suffix in (".png", ".svg"):
+    if file.suffix in (".gif", ".png", ".svg"):
         write_file(folder / name, file.read_bytes())
         return link[0]
     head = f"---\nsearch:\n  exclude: true\n---\n# `{name}`\n\n````{file.suffix[1:]}\n"
