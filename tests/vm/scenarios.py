@@ -144,7 +144,7 @@ def restore_to_new_cluster(cluster: Cluster) -> None:
     cluster.on_each("systemctl stop quorate; rm -r /var/lib/quorate")
     cluster.on_each("systemctl start quorate")
     cluster.wait_until_healthy()
-    cluster.operate(block("restore", "--node h1:7401").replace("/backups", "/restore"))
+    cluster.operate(block("restore", "--node h1:7400").replace("/backups", "/restore"))
 
 
 def check_no_crash(cluster: Cluster) -> None:
