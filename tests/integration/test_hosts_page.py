@@ -45,6 +45,7 @@ class Hosts:
     def command(self, host: int, line: str) -> list[str]:
         """Return the command that runs `line` of the page on h<host>."""
         line = line.replace("--workers auto", "--workers 1")  # The four hosts share this machine's cores.
+        line = line.replace(":7400", ":7401")  # A single node that runs `--attached` opens no shared port.
         words = line.replace("/var/lib/quorate", str(self._path / f"h{host}")).split()
         assert words[0] == "quorate"
         inside = [
