@@ -14,7 +14,9 @@ import pytest
 from redis import Redis, RedisCluster
 
 from tests.integration.redis_servers import store_every_type
+from tests.support.processes.certificates import Authority
 from tests.support.processes.cluster import EVENT_TIMEOUT_S, clusters
+from tests.support.processes.free_ports import free_ports
 from tests.support.processes.patience import retry_until_success
 from tests.support.processes.settled import eventually
 
@@ -253,3 +255,60 @@ def test_a_redis_cluster_is_followed_unless_it_moves_slots(start_redis, importer
         assert code != 0 and "resharding" in result
     else:
         assert code == 0 and contents(connect(importer.port)) == contents(first) | contents(second)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("program", VERSIONS)
+def test_a_redis_that_requires_tls_is_followed_across_a_lost_connection(start_redis, importer, tmp_path, program):
+    authority, certificate, (tls_port,) = Authority(tmp_path / "ca.pem"), tmp_path / "redis.pem", free_ports(1)
+    authority.issue(certificate, "127.0.0.1")
+    files = ["--tls-cert-file", certificate, "--tls-key-file", certificate, "--tls-ca-cert-file", authority.path]
+    redis, port = start_redis("--tls-port", str(tls_port), *map(str, files), program=program)
+    redis.mset({"a": 1, "b": 2})
+    importer.start(f"rediss://127.0.0.1:{tls_port}", "--redis-ca", authority.path, "--redis-certificate", certificate)
+    redis.mset({f"{'long' * 50}{number}": number for number in range(2_000)} | {"last": 1})  # Many TLS records.
+    eventually("the changes arrive", lambda: connect(importer.port).dbsize() == redis.dbsize())
+    redis.pipeline().client_kill_filter(_type="normal").delete("a").execute()
+    assert importer.finish()[0] == 0, importer.log
+    assert contents(connect(importer.port)) == contents(connect(port))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("program", VERSIONS)
+@pytest.mark.parametrize("event", ["nothing", "a full resync", "a lost primary"])
+def test_a_replica_is_followed_only_while_it_has_its_primary(start_redis, importer, program, event):
+    options = ("--repl-ping-replica-period", "1", "--repl-diskless-sync-delay", "0")
+    primary, port = start_redis(*options, program=program)
+    replica, replica_port = start_redis("--replicaof", "127.0.0.1", str(port), program=program)
+    primary.mset({"a": 1, "b": 2})
+    eventually("the replica has the keys", lambda: replica.info()["master_link_status"] == "up" and replica.dbsize())
+    importer.start(f"redis://127.0.0.1:{replica_port}")
+    primary.pipeline().delete("a").rpush("list", 1).set("brief", 1, px=50).execute()
+    eventually("the changes arrive", lambda: connect(importer.port).exists("list"))
+    if event == "a full resync":
+        primary, port = start_redis(*options, program=program)
+        primary.mset({"b": "other", "c": 3})
+        replica.replicaof("127.0.0.1", port)
+        eventually("the replica has the new keys", lambda: primary.execute_command("WAIT", 1, 100))
+    primary.set("last", 1)
+    if event == "a lost primary":
+        primary.shutdown(nosave=True)
+    code, result = importer.finish()
+    if event == "nothing" or code == 0:
+        assert code == 0 and event != "a lost primary"
+        assert contents(connect(importer.port), [b"brief"]) == contents(primary, [b"brief"])
+    else:
+        assert "replica" in result
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("program", VERSIONS)
+def test_an_eviction_fails_the_move(start_redis, importer, program):
+    redis, port = start_redis("--maxmemory", "20mb", "--maxmemory-policy", "allkeys-lru", program=program)
+    redis.mset({"a": 1, "b": 2})
+    importer.start(f"redis://127.0.0.1:{port}")
+    for number in range(60):
+        redis.set(f"large:{number}", bytes(500_000))
+    assert redis.info("stats")["evicted_keys"]
+    code, log = importer.wait()
+    assert code == 1 and "evict" in log
