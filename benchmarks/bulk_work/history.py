@@ -97,9 +97,9 @@ def archive_now(cluster: InstalledCluster) -> None:
     second = int(time.time() - 0.1)
     for address in cluster.addresses:
         with Link(address) as link:
-            link.document("KV.BACKUP", "HISTORY", "SHIP")
+            link.document("KV.BACKUP", "SHIP")
     with Link(cluster.addresses[0]) as link:
-        while (history := link.document("KV.BACKUP", "HISTORY")["history"]) and history["latest_s"] < second:
+        while (history := link.document("KV.BACKUP", "WINDOW")["history"]) and history["latest_s"] < second:
             time.sleep(0.1)
 
 

@@ -31,9 +31,9 @@ def command(cluster: Cluster, *words: str | bytes | int):
         return link.command(*words)
 
 
-def history_of(cluster: Cluster, action: str = "SHIP"):
+def history_of(cluster: Cluster):
     with Link(cluster.address()) as link:
-        return link.document("KV.BACKUP", "HISTORY", action)["history"]
+        return link.document("KV.BACKUP", "SHIP")["history"]
 
 
 def await_second(cluster: Cluster, second: int) -> None:

@@ -40,6 +40,14 @@ def test_contended_transactions_survive_failovers(seed: int) -> None:
     assert outcome.faults["failover"]
 
 
+@pytest.mark.parametrize("seed", tiers(range(1, 6), extended=1))
+def test_each_second_that_a_history_covers_is_a_state_of_the_clients_record(seed: int) -> None:
+    faults = ("kill", "power", "wipe", "pause", "partition", "clock jump", "membership")
+    outcome = run(seed, SimOptions(workload="transactions", seconds=10, features=("history",), faults=faults))
+    assert outcome.violations == []
+    assert outcome.operations["seconds restored"]
+
+
 @pytest.mark.slow
 def test_without_faults_every_request_has_a_known_outcome() -> None:
     outcome = run(1, SimOptions(workload="transactions", seconds=5, faults=(), regions=1))

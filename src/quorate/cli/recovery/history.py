@@ -52,7 +52,7 @@ _GAPS_SHOWN: Final = 20
 def fetch_history(cluster: Cluster) -> Document | None:
     """Return the cluster's `HistoryReport`, or None if it keeps no history."""
     try:
-        history: Document | None = cluster.document("KV.BACKUP", "HISTORY")["history"]
+        history: Document | None = cluster.document("KV.BACKUP", "WINDOW")["history"]
     except Forbidden:
         raise
     except CallerError:  # The node runs Quorate 0.15, or keeps its data in memory.
@@ -115,7 +115,7 @@ def await_second(cluster: Cluster, second: int, limit_s: float) -> Document:
 
     def ship(member: Document) -> Document:
         with suppress(QuorateError), cluster.at(member).link(_REPLY_TIMEOUT_S) as link:
-            return link.document("KV.BACKUP", "HISTORY", "SHIP")["history"] or {}
+            return link.document("KV.BACKUP", "SHIP")["history"] or {}
         return {}
 
     with ThreadPoolExecutor(_NODES_IN_FLIGHT) as pool:

@@ -44,7 +44,7 @@ class TransactionSimulation(Phases[Load]):
         # No backups with blackouts: a backup may hold writes that a later blackout destroys.
         self._backs_up = self._has_feature(BACKUP) and not self._has_blackouts
         self._backups: list[BackupRun] = []
-        rng = self.cluster.streams.stream("history")
+        rng = self.cluster.streams.stream("keeps a history")
         is_wanted = HISTORY in options.features or (not options.features and rng.chance(HISTORY_SHARE))
         can_keep = self.cluster.level >= LEVEL_0_16 and not self._has_blackouts and not options.leaks
         self._history = HistoryRun(self.cluster, self.load, rng) if is_wanted and can_keep else None

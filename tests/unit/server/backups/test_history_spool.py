@@ -22,7 +22,7 @@ from quorate.replica.history.rows import MARK_KEY, STANDING_KEY, Mark
 from quorate.server.backups.encryption import BackupKey
 from quorate.server.backups.history.archive import open_history, prune_history, read_segments
 from quorate.server.backups.history.moments import read_steps
-from quorate.server.backups.history.spool import Spool, held_files, spooled_segments, trim
+from quorate.server.backups.history.spool import Spool, held_files, remove_read_logs, spooled_segments, trim
 from quorate.storage.documents import add_checksum
 from tests.unit.server.backups.backup_nodes import make_metadata
 
@@ -100,6 +100,7 @@ def test_each_second_replays_to_the_store_at_its_mark(store):
         if second % 2 == 0:
             store.cut()
     assert {second: store.replayed(second) for second in expected} == expected
+    assert remove_read_logs(store.spool, store.database, HISTORY) < 100, "only the last write is unread"
     assert len(archived_logs(store.database)) <= 1, "logs that were read are removed"
 
 

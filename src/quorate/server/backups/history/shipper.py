@@ -51,7 +51,7 @@ NICENESS: Final = 5
 _RETRY_S: Final = 5.0
 _MARK_DELAY_S: Final = 0.2
 """The time after a full second by which the node has written its mark."""
-_FILE_PATTERN: Final = re.compile(r"/history/\S*[^\s:]")
+_FILE_PATTERN: Final = re.compile(r"/history/[^/\s]+/[0-9a-f-]+\.(segment|description)")
 _GAP_PROBLEM: Final = "its changes have a gap, or no backup to start from. Run `quorate backup` with this destination"
 
 

@@ -28,7 +28,7 @@ from quorate.metadata.history import HistorySetting
 from quorate.node.node import Node
 from quorate.server.backups.history import shipper
 from quorate.server.backups.history.shipper import REREAD, SHIP, Order, Report
-from quorate.server.backups.history.spool import held_files, trim
+from quorate.server.backups.history.spool import SEGMENT_BYTES_MAX, held_files, remove_read_logs, trim
 from quorate.server.directory.data_directory import DataDirectory, Identity, workers_on_host
 
 CHECK_INTERVAL_MS: Final = 2_000
@@ -170,7 +170,9 @@ class Shipping:
         elif self._node.ports.clock.monotonic_ms() - self._reported_ms > 1000 * OVERDUE_S and not self._history.problem:
             self._set_problem("its shipper is slow or hangs. Check the destination")
         with contextlib.suppress(OSError):  # The node's own check reports a disk that fails.
-            self._on_trimmed(*await in_thread(partial(self._trim, self._node.disk_watch.writable_bytes)))
+            self._on_trimmed(
+                *await in_thread(partial(self._trim, self._setting.id, self._node.disk_watch.writable_bytes))
+            )
         return CHECK_INTERVAL_MS
 
     def _remove_leftovers(self) -> None:
@@ -180,20 +182,23 @@ class Shipping:
         if self._setting is None:
             shutil.rmtree(self._spool, ignore_errors=True)
 
-    def _trim(self, writable_bytes: int | None) -> tuple[int, int, bool]:
-        """Enforce the bound. Return the number of removed files, the bytes that are left, and whether any are logs."""
+    def _trim(self, history: int, writable_bytes: int | None) -> tuple[int, int, bool]:
+        """Enforce the bound. Return the number of dropped files, the bytes that are left, and whether a cut is due."""
+        unread_bytes = remove_read_logs(self._spool, self._database, history)
         segments, logs = held_files(self._spool, self._database)
         bytes_max = int(shutil.disk_usage(self._database).total * HISTORY_SPOOL_FRACTION_MAX) // max(1, self._workers)
         if writable_bytes is not None:  # Leave clients at least half of the remaining room.
             bytes_max = min(bytes_max, (sum(segments.values()) + sum(logs.values()) + writable_bytes) // 2)
-        return trim(segments, logs, bytes_max), sum(segments.values()) + sum(logs.values()), bool(logs)
+        # RocksDB finishes many logs together. Unless most have been read by then, they could exceed the bound.
+        is_due = unread_bytes > min(SEGMENT_BYTES_MAX, bytes_max // 4)
+        return trim(segments, logs, bytes_max), sum(segments.values()) + sum(logs.values()), is_due
 
-    def _on_trimmed(self, removed: int, held_bytes: int, has_logs: bool) -> None:
+    def _on_trimmed(self, removed: int, held_bytes: int, is_cut_due: bool) -> None:
         self._history.spooled_bytes = held_bytes
         if removed:
             self._node.count("history_files_dropped")
             if not self._is_dropping:
                 log.error("the history's spool is full, so changes are dropped. They leave a gap until the next backup")
         self._is_dropping = bool(removed) or (self._is_dropping and bool(self._history.problem))
-        if has_logs:
+        if is_cut_due:
             self.ship()

@@ -48,6 +48,25 @@ class _Checkpoint(msgspec.Struct, frozen=True):
     progress: Progress = Progress()
 
 
+def _read_checkpoint(spool: Path, history: int) -> _Checkpoint | None:
+    with contextlib.suppress(FileNotFoundError):
+        if body := strip_checksum((spool / _CHECKPOINT_NAME).read_bytes()):
+            saved = msgspec.msgpack.decode(body, type=_Checkpoint)
+            return saved if saved.history == history else None
+    return None
+
+
+def remove_read_logs(spool: Path, database: Path, history: int) -> int:
+    """Remove the finished logs before the saved position. Return the bytes of all logs after that position."""
+    saved = _read_checkpoint(spool, history)
+    _, first_log, offset, _ = (saved and saved.position) or LogPosition("", 0, 0, 0)
+    for file in archived_logs(database):
+        if int(file.stem) < first_log:
+            file.unlink(missing_ok=True)
+    logs = _sizes([*database.glob("[0-9]*.log"), *archived_logs(database)])
+    return sum(size_bytes for file, size_bytes in logs.items() if int(file.stem) >= first_log) - offset
+
+
 def spooled_segments(spool: Path) -> list[Path]:
     """Return the segments that wait for their upload, the oldest first."""
     return sorted(spool.glob(f"*{SEGMENT_SUFFIX}"))
@@ -70,17 +89,14 @@ class Spool:
         return self._saved.position is not None and self._saved.progress.previous is None
 
     def _load_checkpoint(self, history: int) -> _Checkpoint:
-        with contextlib.suppress(FileNotFoundError):
-            if body := strip_checksum((self._path / _CHECKPOINT_NAME).read_bytes()):
-                saved = msgspec.msgpack.decode(body, type=_Checkpoint)
-                if saved.history == history:
-                    return saved
+        if (saved := _read_checkpoint(self._path, history)) is not None:
+            return saved
         for segment in spooled_segments(self._path):  # These were meant for another destination.
             segment.unlink(missing_ok=True)
         return _Checkpoint(history)
 
     def cut(self) -> Iterator[None]:
-        """Turn the logs up to their latest mark into segments, and yield after each. Then remove the finished logs."""
+        """Turn the logs up to their latest mark into segments, and yield after each."""
         writer: SegmentWriter | None = None
         first = last = None
         end = self._reached = self._saved
@@ -138,14 +154,11 @@ class Spool:
         self._save(end)
 
     def _save(self, checkpoint: _Checkpoint) -> None:
-        """Save the position, and remove the logs before it, and the descriptions of uploaded segments."""
+        """Save the position, and remove the descriptions of uploaded segments."""
         if checkpoint.position is None or checkpoint == self._saved:
             return
         replace_file(self._path / _CHECKPOINT_NAME, add_checksum(msgspec.msgpack.encode(checkpoint)))
         self._saved = checkpoint
-        for file in archived_logs(self._database):
-            if int(file.stem) < checkpoint.position.log:
-                file.unlink(missing_ok=True)
         needed = {parsed[2] for one in spooled_segments(self._path) if (parsed := parse_segment_name(one.name))}
         for file in self._path.glob(f"*{DESCRIPTION_SUFFIX}"):
             if file.name not in needed:
@@ -166,22 +179,22 @@ def _add_batch(changes: NetChanges, reader: LogReader, encoded: bytes) -> Second
 
 def held_files(spool: Path, database: Path) -> tuple[dict[Path, int], dict[Path, int]]:
     """Return the sizes of the spooled segments and of the finished logs, the oldest first."""
+    return _sizes(spooled_segments(spool)), _sizes(archived_logs(database))
 
-    def sizes(files: list[Path]) -> dict[Path, int]:
-        found = {}
-        for file in files:
-            with contextlib.suppress(FileNotFoundError):  # The shipper has just removed it.
-                found[file] = file.stat().st_size
-        return found
 
-    return sizes(spooled_segments(spool)), sizes(archived_logs(database))
+def _sizes(files: list[Path]) -> dict[Path, int]:
+    found = {}
+    for file in files:
+        with contextlib.suppress(FileNotFoundError):  # Another process has just moved or removed it.
+            found[file] = file.stat().st_size
+    return found
 
 
 def trim(segments: dict[Path, int], logs: dict[Path, int], bytes_max: int) -> int:
     """Remove files, from the disk and from these dicts, until they fit in `bytes_max`. Returns their number.
 
     The newest segments go first, because only those before a gap are of use. The oldest logs go first, because the
-    shipper may have read them already.
+    next backup needs only the newest.
     """
     removed, segment_bytes, log_bytes = 0, sum(segments.values()), sum(logs.values())
     while segment_bytes + log_bytes > max(0, bytes_max):

@@ -48,7 +48,7 @@ _BACKUP_USAGE: Final = "KV.BACKUP takes START folder id [FULL], STATUS, DONE id,
 
 def kv_backup(connection: Requester, arguments: list[bytes]) -> None:
     """KV.BACKUP START folder id [FULL] [REGION] [KEY wrapped] | PUBLICKEY | STATUS | DONE id | PAUSE stage | PRUNE
-    folder keep [id] | ENCRYPTED folder | HISTORY [SHIP | OFF | ON folder [key-id wrapped]]"""
+    folder keep [id] | ENCRYPTED folder | WINDOW | SHIP | HISTORY OFF | HISTORY ON folder [key-id wrapped]"""
     backups = _require_backups(connection)
     match [arguments[1].upper(), *arguments[2:]]:
         case [b"STATUS"]:
@@ -60,6 +60,8 @@ def kv_backup(connection: Requester, arguments: list[bytes]) -> None:
             _start_backup(connection, _parse_folder_path(folder), _parse_backup_id(name), options)
         case [b"ENCRYPTED", folder]:
             backups.check_encrypted(_parse_folder_path(folder), connection.pending_reply().tell)
+        case [b"WINDOW" | b"SHIP" as word]:
+            backups.show_history(word == b"SHIP", connection.pending_reply().tell)
         case [b"HISTORY", *words]:
             _history(connection, words)
         case [b"DONE", name]:
@@ -97,8 +99,6 @@ def _parse_digits(word: bytes) -> bytes:
 def _history(connection: Requester, words: list[bytes]) -> None:
     backups = _require_backups(connection)
     match [*[word.upper() for word in words[:1]], *words[1:]]:
-        case [] | [b"SHIP"]:
-            backups.show_history(bool(words), connection.pending_reply().tell)
         case [b"OFF"]:
             backups.stop_history(connection.pending_reply().tell)
         case [b"ON", folder]:
@@ -107,7 +107,7 @@ def _history(connection: Requester, words: list[bytes]) -> None:
             key = (_parse_digits(key_id).hex(), _parse_digits(wrapped))
             backups.start_history(_parse_folder_path(folder), *key, connection.pending_reply().tell)
         case _:
-            raise CallerError("KV.BACKUP HISTORY takes SHIP, OFF, or ON folder. Use `quorate backup --history`")
+            raise CallerError("KV.BACKUP HISTORY takes OFF, or ON folder. Use `quorate backup --history`")
 
 
 def kv_restore(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -251,7 +251,7 @@ COMMANDS = [
         "Write this node's part of a backup, and show its progress",
         ADMIN,
         group="kv",
-        need=by_subcommand({b"STATUS": Need.ADMIN, b"PUBLICKEY": Need.ADMIN}, Need.ACTION),
+        need=by_subcommand(dict.fromkeys((b"STATUS", b"PUBLICKEY", b"WINDOW", b"SHIP"), Need.ADMIN), Need.ACTION),
     ),
     Command(
         "kv.restore",
