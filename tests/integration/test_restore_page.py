@@ -60,7 +60,7 @@ def test_every_remedy_on_the_page_works(make_cluster, tmp_path):
 
     for title in ("You lost the cluster", "You lost some disks"):
         new = make_cluster(1, patient=True)
-        page.replacements["h1:7401"] = new.address()
+        page.replacements["h1:7400"] = new.address()
         page.follow(title, new)
         with Link(new.address()) as link:
             assert link.command("MGET", *KEYS) == GOOD
