@@ -80,15 +80,16 @@ def take_all(page: Page, folder: Path | None) -> None:
     page.fill("locate-bucket", "carts")
     page.fill("locate-key", "alice")
     page.click("locate-go")
-    page.until(lambda: count_chart_points(page) >= 12, "there is a history")
     if folder:
+        page.until(lambda: count_chart_points(page) >= 12, "there is a history")
         take_screenshot(page, folder / "healthy.png", 1600, 1500)
     page.click("local-n3-kill")
-    page.until(lambda: count_chart_points(page) >= 18, "the history shows the fault")
-    take_screenshot(page, IMAGES_FOLDER / "dashboard-overview.png", 1440, 1240)
+    points = count_chart_points(page)
+    page.until(lambda: count_chart_points(page) >= points + 2, "the figures show the fault")
+    take_screenshot(page, IMAGES_FOLDER / "dashboard-overview.png", 1280, 636)
     page.open_key("carts", "alice")
     page.until(lambda: page.all("#replicas-ring svg") and page.all("#keys a") and page.all(".picks a"), "all is shown")
-    take_screenshot(page, IMAGES_FOLDER / "dashboard-inspect.png", 1440, 1010, "dark")
+    take_screenshot(page, IMAGES_FOLDER / "dashboard-inspect.png", 1440, 1080, "dark")
     for view in SCREENSHOT_VIEWS if folder else ():
         page.open(view)
         for line in TYPED_COMMANDS if view == "commands" else ():
