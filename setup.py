@@ -37,7 +37,9 @@ C_FLAGS = ["-O1", "-g0", "-w", "-fno-plt", "-fno-semantic-interposition", "-fvis
 last three flags make the calls of that API, and those between the modules, direct."""
 GCC_FLAGS = [
     "-ftrack-macro-expansion=0",
+    "-fira-region=one",
     "-fno-cprop-registers",
+    "-fno-dce",
     "-fno-dse",
     "-fno-forward-propagate",
     "-fno-if-conversion",
@@ -45,18 +47,30 @@ GCC_FLAGS = [
     "-fno-inline-functions-called-once",
     "-fno-ipa-modref",
     "-fno-ipa-pure-const",
+    "-fno-ipa-reference",
     "-fno-move-loop-invariants",
     "-fno-shrink-wrap",
+    "-fno-split-wide-types",
+    "-fno-ssa-backprop",
+    "-fno-ssa-phiopt",
     "-fno-thread-jumps",
     "-fno-tree-bit-ccp",
+    "-fno-tree-ccp",
+    "-fno-tree-ch",
+    "-fno-tree-copy-prop",
+    "-fno-tree-cselim",
     "-fno-tree-dominator-opts",
     "-fno-tree-dse",
     "-fno-tree-fre",
     "-fno-tree-loop-optimize",
+    "-fno-tree-phiprop",
     "-fno-tree-pta",
+    "-fno-tree-reassoc",
     "-fno-tree-sink",
+    "-fno-tree-slsr",
+    "-fno-tree-sra",
 ]
-"""For the generated code, if the compiler knows them. The passes take a quarter of gcc's time, and gain little."""
+"""For the generated code, if the compiler knows them. The passes take a third of gcc's time, and gain little."""
 RUNTIME_FLAGS = ["-O2"]
 """For mypyc's runtime, which is small, and which all generated code calls."""
 JOBS = min(usable_cores(), 16)

@@ -24,7 +24,7 @@ GENERATED = "__native_"
 """How the names of mypyc's C files begin."""
 GLOBAL_READ = re.compile(rb"(_globals;\n.* = CPyStatics\[.*\n.* = )CPyDict_GetItem")
 """The three lines in which mypyc looks up a global name."""
-UNIT_BYTES = 1_000_000
+UNIT_BYTES = 2_000_000
 """How much generated C is compiled in one piece. Larger pieces need more memory, and keep fewer cores busy."""
 MYPY_SETTINGS = """
 [mypy]

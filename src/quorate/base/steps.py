@@ -26,6 +26,7 @@ class Wait(Generic[T]):
     def __init__(self, start: Callable[[Callable[[T], None]], None]) -> None:
         self.start = start
 
+    @classmethod
     def __class_getitem__(cls, item: object) -> type:
         """Return the class itself, instead of the usual generic alias. That alias would make `Wait[T](…)` ten times as
         slow as `Wait(…)`."""

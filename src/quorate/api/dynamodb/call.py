@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
+from dataclasses import replace
 from typing import Any, Final, NamedTuple
-
-from msgspec.structs import replace
 
 from quorate.api.dynamodb.shapes import Shape
 from quorate.data.rights import Need

@@ -14,10 +14,9 @@ from quorate.api.dynamodb.clauses import PLACEHOLDER_PARAMETERS, PROJECTION_PARA
 from quorate.api.dynamodb.shapes import Shape, one_of, structure, validation_error
 from quorate.data.session import Session
 from quorate.data.tables import completions, writes
-from quorate.data.tables.errors import TableError, invalid, invalid_parameter
+from quorate.data.tables.errors import TableError, WrongOperandType, invalid, invalid_parameter
 from quorate.data.tables.expressions.evaluation import evaluate_in_steps, project, project_flat
 from quorate.data.tables.expressions.syntax import Constant
-from quorate.data.tables.expressions.updates import WrongOperandType
 from quorate.data.tables.limits import LONG_JSON_BYTES
 from quorate.data.tables.storage import ITEM_DECODER, decoded, encode, json_bytes, load, wait_to_decode
 from quorate.data.tables.table import check_size

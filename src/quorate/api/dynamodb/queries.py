@@ -218,6 +218,8 @@ async def filter_and_project(
     """Filter and project the items of a page, and add their capacity to `meter`."""
     consistent = request.get("ConsistentRead", False)
     meter.read(table, page.size, consistent, index)
+    if index is None and clauses.condition is None and not clauses.projection:
+        return page.items
     # If a local index does not project a requested attribute, the query fetches it from the table.
     fetches = index is not None and index.local and (request.get("Select") == "ALL_ATTRIBUTES" or clauses.projection)
     items: list[Item] = []

@@ -28,18 +28,20 @@ _ENTRY_BYTES: Final = 500
 """The memory of a cache entry, without its reply."""
 _DECODED_FACTOR: Final = 8
 """A decoded reply takes about this many times the memory of its JSON."""
-_WRITE_OPERATION_SUFFIXES: Final = (
-    ".CreateTable",
-    ".UpdateTable",
-    ".DeleteTable",
-    ".PutItem",
-    ".UpdateItem",
-    ".DeleteItem",
-    ".BatchWriteItem",
-    ".TransactWriteItems",
-    ".ExecuteStatement",
-    ".BatchExecuteStatement",
-    ".ExecuteTransaction",
+_WRITE_OPERATIONS: Final = frozenset(
+    (
+        "CreateTable",
+        "UpdateTable",
+        "DeleteTable",
+        "PutItem",
+        "UpdateItem",
+        "DeleteItem",
+        "BatchWriteItem",
+        "TransactWriteItems",
+        "ExecuteStatement",
+        "BatchExecuteStatement",
+        "ExecuteTransaction",
+    )
 )
 _TEMPORARY_ERRORS: Final = ("ThrottlingException", "ServiceUnavailable")
 _ID_BYTES: Final = 8
@@ -80,17 +82,23 @@ class RetryDeduplicator:
         self._finished_requests: OrderedDict[bytes, _LatestAttempt] = OrderedDict()
         self._bytes = 0
 
-    async def run_once(
+    def run_once(
         self, user: str, headers: Mapping[str, str], body: bytes, run: Callable[[Attempt | None], Operation[Reply]]
-    ) -> Reply:
+    ) -> Operation[Reply]:
         """Return the reply of an earlier attempt at this request, or else call `run`, which must not raise."""
         target = headers["X-Amz-Target"]
+        if target.rpartition(".")[2] not in _WRITE_OPERATIONS:
+            return run(None)
         invocation = headers.get("amz-sdk-invocation-id") or headers.get("aws-sdk-invocation-id")
-        if not invocation or not target.endswith(_WRITE_OPERATION_SUFFIXES):
-            return await run(None)
+        if not invocation:
+            return run(None)
         key = xxh3_128_digest(ascii((user, target, invocation)).encode() + xxh3_128_digest(body))
+        return self._write_once(key, target, _attempt_number(headers), run)
+
+    async def _write_once(
+        self, key: bytes, target: str, number: int | None, run: Callable[[Attempt | None], Operation[Reply]]
+    ) -> Reply:
         earlier = self._running_requests.get(key) or self._finished_requests.get(key)
-        number = _attempt_number(headers)
         attempts_seen = 0 if earlier is None else earlier.number
         entry = _LatestAttempt(attempts_seen + 1 if number is None else number)
         attempt = Attempt(key[:_ID_BYTES].hex(), is_retry=entry.number > 1, is_numbered=number is not None)

@@ -6,13 +6,11 @@ As in DynamoDB, unknown members are ignored, null means absent, and one error li
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from dataclasses import dataclass, replace
 from itertools import islice
-from types import MappingProxyType
 from typing import Any, Final, Literal
 
 import msgspec
-from msgspec.structs import replace
 
 from quorate.data.tables.errors import TableError, invalid
 from quorate.data.tables.limits import REQUEST_ELEMENTS_MAX
@@ -29,7 +27,8 @@ ARNS: Final = "ARNs"
 names to the ARNs that the request used for them."""
 
 
-class Shape(msgspec.Struct, frozen=True):
+@dataclass(frozen=True)
+class Shape:
     """The JSON type of a request parameter, and the constraints on its value."""
 
     kind: type
@@ -43,7 +42,7 @@ class Shape(msgspec.Struct, frozen=True):
     name_check: Literal["all", "first", "utf-16"] = "all"
     """How an invalid name is reported: with every rule that it breaks, only the first, or its length in UTF-16."""
     may_be_arn: bool = False
-    members: Mapping[str, Shape] | None = None
+    members: dict[str, Shape] | None = None
     """The shape of each member, if this is a structure."""
     required: tuple[str, ...] = ()
     element: Shape | None = None
@@ -52,13 +51,16 @@ class Shape(msgspec.Struct, frozen=True):
     """The structure's type name, which error messages show when they quote its value."""
 
 
-class _Errors(list[str]):
-    """The violated constraints that were found in one request."""
+class _Findings:
+    """What the validation of one request has found so far."""
 
-    arns: Mapping[str, str] = MappingProxyType({})
-    """The ARNs that have been replaced so far, by table name."""
-    elements = 0
-    """The number of elements in the lists and maps that have been validated so far."""
+    def __init__(self) -> None:
+        self.errors: list[str] = []
+        """The violated constraints."""
+        self.arns: dict[str, str] = {}
+        """The ARNs that have been replaced, by table name."""
+        self.elements = 0
+        """The number of elements in the lists and maps."""
 
 
 def structure(*required: str, **members: Shape) -> Shape:
@@ -94,14 +96,15 @@ def map_of(element: Shape) -> Shape:
 def validate_shape(shape: Shape, given: Any) -> dict[str, Any]:
     """Validate a request, or raise `TableError`. Return it without null and unknown members, and with table names in
     place of ARNs."""
-    errors = _Errors()
-    request: dict[str, Any] = _check_value(shape, given, "", errors)
+    findings = _Findings()
+    request: dict[str, Any] = _check_value(shape, given, "", findings)
+    errors = findings.errors
     if errors and given.get("TableName") == "" and None not in request.values():
         raise validation_error(next((error for error in errors if " at 'tableName' " in error), errors[0]))
     if errors:
         raise validation_error(*errors[:_ERRORS_MAX])
-    if errors.arns and "ReturnConsumedCapacity" in request:
-        request[ARNS] = errors.arns
+    if findings.arns and "ReturnConsumedCapacity" in request:
+        request[ARNS] = findings.arns
     return request
 
 
@@ -158,7 +161,8 @@ def _lower_first_letter(name: str) -> str:
     return name[0].lower() + name[1:]
 
 
-def _check_value(shape: Shape, value: Any, place: str, errors: _Errors) -> Any:
+def _check_value(shape: Shape, value: Any, place: str, findings: _Findings) -> Any:
+    errors = findings.errors
     if value is None:
         errors.append(violation_text(None, place, "not be null"))
         return None
@@ -167,33 +171,35 @@ def _check_value(shape: Shape, value: Any, place: str, errors: _Errors) -> Any:
             raise wrong_json_type(value, shape.kind)
         value = int(value)
     if shape.members is not None:
-        return _validate_members(shape, value, place and f"{place}.", errors)
+        return _validate_members(shape, value, place and f"{place}.", findings)
     if shape.may_be_arn and (arn := TABLE_ARN.fullmatch(value)):
-        value, errors.arns = arn[1], {**errors.arns, arn[1]: value}
+        findings.arns[arn[1]] = value
+        value = arn[1]
     if len(errors) < _ERRORS_MAX:
         for rule in _broken_rules(shape, value):
             errors.append(violation_text(quote_value(value, shape), place, rule))
     element = shape.element
     if element is None or len(errors) >= _ERRORS_MAX:
         return value
-    errors.elements += len(value)
-    if errors.elements > REQUEST_ELEMENTS_MAX:
+    findings.elements += len(value)
+    if findings.elements > REQUEST_ELEMENTS_MAX:
         raise too_many_elements_error()
     if shape.kind is list:
-        return [_check_value(element, one, f"{place}.{at}.member", errors) for at, one in enumerate(value, start=1)]
+        return [_check_value(element, one, f"{place}.{at}.member", findings) for at, one in enumerate(value, start=1)]
     return {
-        key: _check_value(element, one, f"{place}.{key[:_QUOTED_CHARACTERS_MAX]}.member", errors)
+        key: _check_value(element, one, f"{place}.{key[:_QUOTED_CHARACTERS_MAX]}.member", findings)
         for key, one in value.items()
     }
 
 
-def _validate_members(shape: Shape, given: dict[str, Any], prefix: str, errors: _Errors) -> dict[str, Any]:
+def _validate_members(shape: Shape, given: dict[str, Any], prefix: str, findings: _Findings) -> dict[str, Any]:
     found = {}
     for name, member in (shape.members or {}).items():
         value = given.get(name)
         if value is not None or name in shape.required:
-            is_fine = type(value) is member.kind and _passes_fast_check(member, value)
-            found[name] = value if is_fine else _check_value(member, value, prefix + _lower_first_letter(name), errors)
+            if type(value) is not member.kind or not _passes_fast_check(member, value):
+                value = _check_value(member, value, prefix + _lower_first_letter(name), findings)
+            found[name] = value
     return found
 
 

@@ -8,7 +8,9 @@ import re
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from functools import lru_cache
-from typing import Final, NamedTuple
+from typing import Final
+
+import msgspec
 
 from quorate.data.tables.errors import TableError
 
@@ -16,8 +18,10 @@ ALGORITHM: Final = "AWS4-HMAC-SHA256"
 CLOCK_SKEW_MS_MAX: Final = 15 * 60_000
 _AUTHORIZATION_PATTERN: Final = re.compile(
     ALGORITHM + r" +Credential=([^/,]*)/([0-9]{8}/([^/,]{0,64})/[^/,]*/aws4_request) *, *"
-    r"SignedHeaders=([^, ]+) *, *Signature=([^, ]+) *"
+    r"SignedHeaders=([^, ]+) *, *"
 )
+"""The header up to `Signature=`."""
+_CACHED_PREFIX_CHARACTERS_MAX: Final = 512
 _VALID_REGION_PATTERN: Final = re.compile(r"[A-Za-z0-9_.-]+")
 _HEADERS_TO_SIGN: Final = ("host", "x-amz-target")
 _MISMATCH_MESSAGE: Final = (
@@ -26,7 +30,7 @@ _MISMATCH_MESSAGE: Final = (
 )
 
 
-class Signature(NamedTuple):
+class Signature(msgspec.Struct, frozen=True, gc=False):
     """The fields of an `Authorization` header with AWS Signature Version 4."""
 
     key_id: str
@@ -41,14 +45,24 @@ def parse_signature(authorization: str) -> Signature:
     """Parse the `Authorization` header, without verifying it. Raises `TableError`."""
     if not authorization:
         raise TableError("MissingAuthenticationTokenException", "Request is missing Authentication Token")
-    match = _AUTHORIZATION_PATTERN.fullmatch(authorization) if authorization.isascii() else None
-    if match is None:
+    prefix, _, digest = authorization.rstrip(" ").rpartition("Signature=")
+    # A client sends the same prefix all day.
+    fields = (_parse_cached_prefix if len(prefix) <= _CACHED_PREFIX_CHARACTERS_MAX else _parse_prefix)(prefix)
+    if fields is None or not digest or " " in digest or "," in digest or not authorization.isascii():
         needed = "'Credential', 'SignedHeaders' and 'Signature' parameters"
         raise TableError("IncompleteSignatureException", f"Authorization header requires {ALGORITHM} with {needed}.")
-    key_id, scope, region, signed_headers, digest = match.groups()
-    return Signature(
-        key_id, scope, region if _VALID_REGION_PATTERN.fullmatch(region) else "us-east-1", signed_headers, digest
-    )
+    return Signature(*fields, digest)
+
+
+def _parse_prefix(prefix: str) -> tuple[str, str, str, str] | None:
+    match = _AUTHORIZATION_PATTERN.fullmatch(prefix)
+    if match is None:
+        return None
+    key_id, scope, region, signed_headers = match.groups()
+    return key_id, scope, region if _VALID_REGION_PATTERN.fullmatch(region) else "us-east-1", signed_headers
+
+
+_parse_cached_prefix: Final = lru_cache(maxsize=256)(_parse_prefix)
 
 
 def verify(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import uuid
 from functools import partial
 from typing import Final
@@ -237,7 +238,7 @@ def _empty_list_operation(member: str, **parameters: Shape) -> Operation:
     return Operation(run, structure(**parameters))
 
 
-_TABLE_NAME_SHAPE: Final = replace(TABLE_NAME, name_check="utf-16")
+_TABLE_NAME_SHAPE: Final = dataclasses.replace(TABLE_NAME, name_check="utf-16")
 _ATTRIBUTE_NAME_SHAPE: Final = Shape(str, 1, 255)
 _INT64_SHAPE: Final = Shape(int, high=2**63 - 1)
 _KEY_ELEMENT: Final = named(

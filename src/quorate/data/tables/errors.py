@@ -27,6 +27,13 @@ class TableError(CallerError):
         return self
 
 
+class WrongOperandType(TableError):
+    """An update has applied an operator to a stored value of another type."""
+
+    def __init__(self) -> None:
+        super().__init__("ValidationException", "An operand in the update expression has an incorrect data type")
+
+
 class KeyMismatch(TableError):
     """A key is missing, or has the wrong type. A transaction reports this among its cancellation reasons."""
 

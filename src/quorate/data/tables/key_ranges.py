@@ -7,11 +7,13 @@ from typing import Final, NamedTuple
 
 from quorate.data.tables.errors import invalid, invalid_parameter
 from quorate.data.tables.expressions.syntax import Call, Constant, Node, Path
-from quorate.data.tables.table import SORT_SEPARATOR, Index, KeySchema, Table, check_key_value
+from quorate.data.tables.primary_keys import SORT_SEPARATOR
+from quorate.data.tables.table import Index, KeySchema, Table, check_key_value
 from quorate.data.tables.values import Value, comparable_bytes
 from quorate.values.indexes.item_keys import PART_END, escape_part
 
 _MIRRORED_OPERATORS: Final = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
+_KEY_OPERATORS: Final = (*_MIRRORED_OPERATORS, "BETWEEN", "begins_with")
 _INVALID_CONDITION_ERROR: Final = "Invalid condition in KeyConditionExpression: "
 UNSUPPORTED_CONDITION_ERROR: Final = "Query key condition not supported"
 
@@ -66,7 +68,7 @@ def parse_key_condition(call: Call) -> tuple[str, KeyCondition]:
     """Return the attribute that a comparison restricts, and the restriction. Raises `TableError` if `call` is not a
     valid key condition."""
     operator, operands = call.name, call.operands
-    if operator not in (*_MIRRORED_OPERATORS, "BETWEEN", "begins_with"):
+    if operator not in _KEY_OPERATORS:
         raise invalid(f"Invalid operator used in KeyConditionExpression: {operator}")
     if any(isinstance(operand, Call) for operand in operands):
         raise invalid("KeyConditionExpressions cannot contain nested operations")

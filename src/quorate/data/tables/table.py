@@ -14,7 +14,7 @@ The bucket holds the whole table, so a backup or export of the bucket restores i
 
 from __future__ import annotations
 
-from functools import cached_property
+from functools import cached_property, lru_cache
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -23,10 +23,10 @@ from xxhash import xxh3_64_hexdigest, xxh3_128_hexdigest
 from quorate.base.limits import BUCKET_NAME_BYTES_MAX
 from quorate.data.tables import limits
 from quorate.data.tables.errors import INVALID_PARAMETER, IndexMismatch, KeyMismatch, invalid, invalid_parameter
+from quorate.data.tables.primary_keys import SHORT_KEY_CHARACTERS, collection_prefix, has_short_key, stored_key
 from quorate.data.tables.values import ITEM_TOO_LARGE, Item, Value, item_size, kind_of, value_size
 from quorate.metadata.table_names import BUCKET_PREFIX, ITEM_PREFIX
 from quorate.metadata.table_names import DESCRIPTION_KEY as DESCRIPTION_KEY  # noqa: PLC0414 - part of a table's layout
-from quorate.values.indexes.item_keys import sortable_bytes
 from quorate.values.intent_types import KeyName
 
 CREATING_UNTIL_SETTING: Final = "CreatingUntilMs"
@@ -38,14 +38,12 @@ ENCRYPTION_SETTING: Final = "SSEDescription"
 RECOVERY_SETTING: Final = "PointInTimeRecovery"
 """A table has these two settings while it reports the options as enabled (`api.dynamodb.echoed_options`)."""
 JSON_TYPE: Final = "application/json"
-SORT_SEPARATOR: Final = b"/"
 KEY_MISMATCH_ERROR: Final = "The provided key element does not match the schema"
 _NOT_VALID_PREFIX: Final = "One or more parameter values are not valid. "
 _NAME_HASH_LENGTH: Final = 20
-_SHORT_KEY_CHARACTERS: Final = limits.SORT_KEY_BYTES_MAX // 4
-"""A string of up to this many characters fits into any key, even at four bytes per character."""
 
 
+@lru_cache(maxsize=256)
 def bucket_of(name: str) -> bytes:
     """The name of a table's bucket. If it would be too long, it is truncated, and ends with `~` and a hash."""
     bucket = BUCKET_PREFIX + name.encode()
@@ -151,16 +149,11 @@ class Table(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
 
     def collection_prefix(self, partition_key: bytes) -> bytes:
         """The common prefix of the stored keys of all items with this partition key."""
-        tag = xxh3_64_hexdigest(partition_key)[:4].encode()
-        return b"%b{%b}%b%b" % (self.item_prefix, tag, len(partition_key).to_bytes(2, "big"), partition_key)
+        return collection_prefix(self.item_prefix, partition_key)
 
     def key_of(self, item: Item) -> KeyName:
         """The bucket and key under which an item is stored. `item` needs only valid key attributes."""
-        name, kind = self.key_schema[0]
-        key = self.collection_prefix(sortable_bytes(kind, item[name][kind])) + SORT_SEPARATOR
-        for name, kind in self.schema.sort:
-            key += sortable_bytes(kind, item[name][kind])
-        return self.bucket, key
+        return self.bucket, stored_key(self.item_prefix, self.key_schema, item)
 
     def key_attributes(self, item: Item, index: Index | None = None) -> Item:
         attributes = self.schema.attributes + (index.schema.attributes if index else ())
@@ -185,12 +178,16 @@ class Table(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
     # The following checks raise `TableError`.
 
     def check_key(self, key: Item) -> None:
+        if has_short_key(key, self.key_schema) and len(key) == len(self.key_schema):
+            return
         for name, kind in self.key_schema:
             if kind not in key.get(name, ()) or len(key) != len(self.key_schema):
                 raise KeyMismatch(KEY_MISMATCH_ERROR)
         self._check_key_values(key)
 
     def check_item(self, item: Item) -> None:
+        if has_short_key(item, self.key_schema) and not self.indexes:
+            return
         for name, kind in self.key_schema:
             if name not in item:
                 raise KeyMismatch(f"{INVALID_PARAMETER}Missing the key {name} in the item")
@@ -211,7 +208,7 @@ class Table(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
     def _check_key_values(self, item: Item) -> None:
         for attribute in self.key_schema:
             value = item[attribute.name]
-            if not 0 < len(value[attribute.kind]) <= _SHORT_KEY_CHARACTERS:
+            if not 0 < len(value[attribute.kind]) <= SHORT_KEY_CHARACTERS:
                 check_key_value(attribute, value, attribute in self.schema.partition)
 
 
@@ -219,7 +216,7 @@ def _has_valid_index_key(item: Item, attribute: Attribute, schema: KeySchema) ->
     """True if the item has a valid value for this key of an index. An item written before the index was created may
     have an invalid value."""
     text = item.get(attribute.name, {}).get(attribute.kind, "")
-    if len(text) <= _SHORT_KEY_CHARACTERS:
+    if len(text) <= SHORT_KEY_CHARACTERS:
         return bool(text)
     most = limits.PARTITION_KEY_BYTES_MAX if attribute in schema.partition else limits.SORT_KEY_BYTES_MAX
     return value_size(item[attribute.name]) <= most

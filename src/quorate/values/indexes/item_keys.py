@@ -29,7 +29,8 @@ def sortable_bytes(kind: str, text: str) -> bytes:
     digits = text.replace(".", "").lstrip("-").strip("0").encode()
     if not digits:
         return b"\x02"
-    exponent = Decimal(text).adjusted() - EXPONENT_MIN
+    is_whole = text.isascii() and text.isdigit() and text[0] != "0"
+    exponent = (len(text) - 1 if is_whole else Decimal(text).adjusted()) - EXPONENT_MIN
     if text[0] == "-":
         return bytes([1, 255 - exponent]) + digits.translate(_COMPLEMENT) + b"~"
     return bytes([3, exponent]) + digits

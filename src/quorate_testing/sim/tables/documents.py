@@ -16,7 +16,7 @@ from quorate_testing.sim.base.history import FAILED, OK, Outcome
 from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.tables.ledger import key_of, key_schema
 from quorate_testing.sim.tables.sdk import Document, Link, Sdk
-from quorate_testing.sim.transactions.dialogue import Answer, Table
+from quorate_testing.sim.transactions.dialogue import Table
 
 NAME: Final = "documents"
 KEYS: Final = [f"{'de'[number % 2]}/document{number}" for number in range(8)]
@@ -54,36 +54,44 @@ class Documents:
         return answer.ok or answer.value == "ResourceInUseException"
 
     async def take_turn(self, rng: SeededRng) -> None:
-        key, mark = key_of(rng.choice(KEYS)), f"m{next(self._table.numbers)}"
-        answer = await rng.choice((self._append, self._edit_if_unchanged, self._edit_if_unchanged))(rng, key, mark)
-        self._outcomes[mark] = answer.outcome
-        if answer.ok:
-            await self._check_query_finds(rng, key, mark)
+        key = key_of(rng.choice(KEYS))
+        item = await (self._append(rng, key) if rng.chance(0.4) else self._get(rng, key))
+        # Edit again immediately, so that a node whose copy lacks the previous edit may get the next one.
+        for _ in range(rng.below(3)):
+            if item is not None:
+                item = await self._edit_if_unchanged(rng, key, item)
+        if item:
+            await self._check_query_finds(rng, key, _marks_in([item])[-1])
 
-    async def _append(self, rng: SeededRng, key: Document, mark: str) -> Answer:
+    async def _append(self, rng: SeededRng, key: Document) -> Document | None:
+        """Return the edited item, or None if the edit has failed."""
+        mark = f"m{next(self._table.numbers)}"
         values = {":none": {"L": []}, ":marks": {"L": [{"S": mark}]}, ":one": {"N": "1"}}
         request = {"TableName": NAME, "Key": key, "UpdateExpression": _APPEND, "ExpressionAttributeValues": values}
-        return await self._sdk.call(rng, "UpdateItem", request)
+        answer = await self._sdk.call(rng, "UpdateItem", request)
+        self._outcomes[mark] = answer.outcome
+        return await self._get(rng, key) if answer.ok else None
 
-    async def _edit_if_unchanged(self, rng: SeededRng, key: Document, mark: str) -> Answer:
-        old = await self._get(rng, key)
-        if old is None:
-            return Answer(FAILED)
+    async def _edit_if_unchanged(self, rng: SeededRng, key: Document, old: Document) -> Document | None:
+        """Return the edited item, or None if the edit has failed."""
+        mark = f"m{next(self._table.numbers)}"
         marks = {"L": [{"S": one} for one in (*_marks_in([old]), mark)]}
         version = {"N": str(_version_of(old) + 1)}
         values: Document = {":old": {"N": str(_version_of(old))}}
         condition = "version = :old" if old else "version = :old OR attribute_not_exists(pk)"
+        new = key | {"marks": marks, "version": version}
         request: Document
         if rng.chance(0.5):
-            operation, request = "PutItem", {"Item": key | {"marks": marks, "version": version}}
+            operation, request = "PutItem", {"Item": new}
         else:
             operation, request = "UpdateItem", {"Key": key, "UpdateExpression": "SET marks = :marks, version = :new"}
             values |= {":marks": marks, ":new": version}
         request |= {"TableName": NAME, "ConditionExpression": condition, "ExpressionAttributeValues": values}
         answer = await self._sdk.call(rng, operation, request, expected=_CONDITION_FAILED)
+        self._outcomes[mark] = answer.outcome
         if answer.value == _CONDITION_FAILED and await self._get(rng, key) == old:
             self._table.report_violation("reply", f"the condition of {mark} failed, although the item is still {old}")
-        return answer
+        return new if answer.ok else None
 
     async def _get(self, rng: SeededRng, key: Document) -> Document | None:
         """Return the item, {} if it is absent, or None if the read has failed."""

@@ -48,6 +48,7 @@ def test_incremental_validation_gives_the_same_result_as_validation_in_one_pass(
 
 
 @pytest.mark.parametrize("slice_bytes", [1, 2, 3, 7])
+@pytest.mark.sources
 def test_the_json_size_estimate_ignores_punctuation_inside_strings(monkeypatch, slice_bytes):
     monkeypatch.setattr(storage, "_SLICE_BYTES", slice_bytes)
     text = json.dumps(['\\",{[', "\\", '\\\\"', ",,", {"a": 1}]).encode()
@@ -64,6 +65,7 @@ def test_a_batch_that_is_decoded_in_parts_is_stored_whole(shared, monkeypatch):
     assert shared.ask("BatchGetItem", RequestItems={TABLE: {"Keys": keys}})["Responses"][TABLE] == puts
 
 
+@pytest.mark.sources
 def test_an_oversized_item_is_refused_as_soon_as_it_exceeds_the_size_limit(shared, monkeypatch):
     monkeypatch.setattr(limits, "ITEM_BYTES_MAX", 1_000)
     oversized = item(pk="k") | {"a": {"L": [*LONG_NUMBER_LIST["L"], {"N": "this is never looked at"}]}}
@@ -78,6 +80,7 @@ def test_a_request_may_contain_only_a_limited_number_of_values(shared):
 
 
 @pytest.mark.parametrize("operation", ["BatchGetItem", "TransactGetItems"])
+@pytest.mark.sources
 def test_other_requests_run_while_large_items_are_processed(shared, monkeypatch, operation):
     keys, events, decode = [item(pk=f"large{number}") for number in range(3)], [], items.decoded
     for key in keys:
@@ -94,6 +97,7 @@ def test_other_requests_run_while_large_items_are_processed(shared, monkeypatch,
     assert events[:-1] == ["item", "other", "item", "other", "item"]
 
 
+@pytest.mark.sources
 def test_a_scan_page_ends_when_its_decoded_items_take_too_much_memory(monkeypatch):
     monkeypatch.setattr(limits, "PAGE_DECODED_BYTES_MAX", MIB)
     cluster = TableCluster(1)

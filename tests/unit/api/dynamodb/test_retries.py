@@ -141,6 +141,7 @@ def test_retrying_a_completed_write_at_another_node_changes_nothing(expression: 
     assert (client.ask("x", 2), cluster.items()) == (200, once)
 
 
+@pytest.mark.sources
 def test_a_retry_is_refused_if_its_completion_record_may_be_lost(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -274,6 +274,7 @@ def test_the_expiry_task_reads_only_expired_items(cluster: TableCluster, monkeyp
     assert not cluster.nodes[1].view.metadata.indexes
 
 
+@pytest.mark.sources
 def test_a_large_table_does_not_delay_the_expiry_in_a_small_one(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster, read = TableCluster(1), []
     for name, count in (("large", 12), ("small", 0)):
@@ -310,6 +311,7 @@ def test_a_node_that_was_stalled_finds_a_table_that_was_created_meanwhile(operat
     assert cluster.ask(operation, node=3).get("TableNames", [TABLE]) == [TABLE]
 
 
+@pytest.mark.sources
 def test_all_nodes_share_the_expiry_of_a_table(cluster: TableCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     cluster.create()
     expire_now(cluster, TABLE)

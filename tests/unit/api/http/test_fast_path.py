@@ -27,7 +27,8 @@ def encode_request(body: str = "[1]", more: str = "", host: str = "localhost") -
 async def read_response(reader: asyncio.StreamReader) -> tuple[dict[bytes, bytes], Any]:
     line, *fields = (await reader.readuntil(b"\r\n\r\n")).lower().splitlines()[:-1]
     head = {b"": line} | {name: value for name, _, value in (field.partition(b": ") for field in fields)}
-    return head, json.loads(await reader.readexactly(int(head[b"content-length"])))
+    document = json.loads(await reader.readexactly(int(head[b"content-length"])))
+    return head, document.get("echo", document)
 
 
 @pytest.fixture
@@ -39,7 +40,7 @@ def held(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     async def respond(call: Any, target: str, body: bytes) -> service.Reply:
         if body == b"[0]":
             await steps.Wait[None](waiting.append)
-        return service.Reply(200, json.loads(body))
+        return service.Reply(200, {"echo": json.loads(body)})
 
     monkeypatch.setattr(service, "respond", respond)
     return waiting

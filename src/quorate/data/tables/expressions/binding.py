@@ -36,6 +36,7 @@ _PREDICATES: Final = {
 """The functions that are conditions, each with its number of operands."""
 _CONDITION_FUNCTIONS: Final = {**_PREDICATES, "size": 1}
 _UPDATE_FUNCTIONS: Final = {"if_not_exists": 2, "list_append": 2}
+_OPERATORS: Final = (*syntax.OPERATORS, "+", "-")
 _FUNCTIONS_ON_PATHS: Final = ("attribute_exists", "attribute_not_exists", "if_not_exists")
 _NEED_DISTINCT_OPERANDS: Final = (*syntax.COMPARATORS, "begins_with", "contains")
 """The operators and functions whose two operands must not be the same path."""
@@ -137,7 +138,7 @@ class Bindings:
 
     def _bind_call(self, node: Call, functions: Mapping[str, int]) -> Call:
         name, count = node.name, len(node.operands)
-        if name not in functions and name not in (*syntax.OPERATORS, "+", "-"):
+        if name not in functions and name not in _OPERATORS:
             if name in _CONDITION_FUNCTIONS or name in _UPDATE_FUNCTIONS:
                 place = "a condition" if name in _UPDATE_FUNCTIONS else "an update"
                 raise BadExpression(f"The function is not allowed in {place} expression; function: {name}")

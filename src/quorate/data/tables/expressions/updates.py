@@ -7,7 +7,7 @@ from copy import copy
 from typing import Any, Final
 
 from quorate.data.tables import numbers
-from quorate.data.tables.errors import TableError, invalid
+from quorate.data.tables.errors import WrongOperandType, invalid
 from quorate.data.tables.expressions.evaluation import find
 from quorate.data.tables.expressions.syntax import Action, Call, Constant, Node, Path
 from quorate.data.tables.limits import ITEM_BYTES_MAX, NESTING_MAX
@@ -15,13 +15,6 @@ from quorate.data.tables.values import TOO_DEEP_ERROR, Item, Value, depth_of, ki
 
 UPDATE_TOO_LARGE_ERROR: Final = "Item size to update has exceeded the maximum allowed size"
 _BAD_PATH_ERROR: Final = "The document path provided in the update expression is invalid for update"
-
-
-class WrongOperandType(TableError):
-    """An update has applied an operator to a stored value of another type."""
-
-    def __init__(self) -> None:
-        super().__init__("ValidationException", "An operand in the update expression has an incorrect data type")
 
 
 def apply_actions(item: Item, actions: Sequence[Action]) -> Item:

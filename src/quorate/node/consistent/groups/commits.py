@@ -225,6 +225,8 @@ class GroupCommit:
                 outcomes.append(result.outcomes[0] if result.outcomes else None)
             if self._fills_step(write, len(put.changes)):
                 await self._pause(0)
+        if self.takes_steps and outcomes.count(None) == len(outcomes):
+            outcomes.clear()  # The primary's completion record would store one for each key of a large MSET.
         return PutResult(EMPTY_CONTEXT, 0, tuple(outcomes))
 
     # --- steps ---
