@@ -215,6 +215,20 @@ def test_messages_flow_in_both_directions_and_a_handler_may_reply_immediately(ne
     )
 
 
+def test_the_latest_preface_precedes_the_next_messages_once_on_each_connection(network: Network) -> None:
+    sender = start_and_connect(network, 1, 2)[1]
+    for number in (1, 2):
+        sender.set_preface(make_write_reply(number))
+    network.start(3)
+    network.run_until(lambda: sender.connected(3))
+    assert messages_received_by(network, 2) == []
+    for member in (2, 3):
+        for count in (2, 3):
+            assert sender.send(member, make_write_reply(9))
+            network.run_until(lambda: len(messages_received_by(network, member)) == count)  # noqa: B023
+        assert [message.id for _, message in messages_received_by(network, member)] == [2, 9, 9]
+
+
 def test_a_handler_may_send_from_its_connection_callback(network: Network) -> None:
     first = network.start(1)
     network.handlers[1].on_connect = lambda member: first.send(member, make_write_reply(5)) and None

@@ -156,7 +156,11 @@ def stop_history_command(cluster: Cluster, as_json: bool) -> None:
     history, latest_s = fetch_history(cluster), None
     if history is not None:
         latest_s = await_second(cluster, int(time.time()) + 1, RECENT_WAIT_S)["latest_s"]
-    turn_off(cluster)
+    try:
+        turn_off(cluster)  # Even without a history, because the node may have an old ring.
+    except CallerError as error:
+        if code_of(error) is not ReplyCode.BACKUP_USAGE:  # Quorate 0.15 keeps none.
+            raise
     message = "The cluster keeps no history."
     if history is not None:
         message = f"Stopped the history in {history['destination']}."

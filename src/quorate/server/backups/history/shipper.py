@@ -87,6 +87,7 @@ class Shipper:
         self._spans: list[Span] | None = None
         self._archived_s = 0
         self._problems: dict[str, str] = {}
+        self._started_s = time.monotonic()
         self._reporting = threading.Lock()
 
     def keep_cutting(self) -> None:
@@ -160,7 +161,9 @@ class Shipper:
         with self._reporting:
             spans = self._spans
             is_behind = spans is not None and max((one.last_s for one in spans), default=0) < self._archived_s
-            gap = _GAP_PROBLEM if is_behind or self._spool.is_broken else ""
+            # A history is turned on just before its first backup.
+            awaits_base = not spans and time.monotonic() - self._started_s < SEGMENT_S
+            gap = _GAP_PROBLEM if (is_behind or self._spool.is_broken) and not awaits_base else ""
             problem = next(filter(None, list(self._problems.values())), gap)
             report = Report(b"" if spans is None else msgspec.msgpack.encode(spans), self._archived_s, problem)
             sys.stdout.buffer.write(msgspec.json.encode(report) + b"\n")
