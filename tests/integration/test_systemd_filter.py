@@ -77,3 +77,12 @@ def test_a_killed_worker_serves_again_within_15_s_under_the_filter(killing_unit,
         with host.redis(2) as client:
             assert [int(client.get(f"key{number}")) for number in range(20)] == list(range(20))
         assert time.monotonic() - killed_s < 15
+
+
+@pytest.mark.slow
+def test_a_history_is_shipped_under_the_filter(killing_unit, tmp_path):
+    plan = plan_on_free_ports(tmp_path / "cluster", nodes=1, partitions=16)
+    with closing(Cluster(plan, True, lambda member, command: confined(killing_unit, *command))) as cluster:
+        cluster.start()
+        assert cluster.document("backup", str(tmp_path / "backups"), "--history")["history"]["works"]
+        assert cluster.node(1).terminate() == 0 and "shipper has ended" not in cluster.logs()
