@@ -189,3 +189,9 @@ def test_a_transaction_adds_keys_and_updates_a_ttl_as_a_bucket_does(db, keep_ttl
     bucket.update(outside, lambda old: old + 1, keep_ttl=keep_ttl)
     db.transaction(lambda tx: tx.bucket("types-none").update(inside, lambda old: old + 1, keep_ttl=keep_ttl))
     assert [(bucket.get(key).value, bucket.ttl(key) > 0) for key in (outside, inside)] == [(2, keep_ttl)] * 2
+
+
+def test_a_field_that_spells_a_number_beyond_floats_is_read_as_text(db, shared_cluster):
+    with redis.Redis.from_url(f"redis://{shared_cluster.address(1)}") as client:
+        client.hset("ids:commit", mapping={"id": "12e999", "negative": "-1E400", "large": "1e+20"})
+    assert db.bucket("ids").map("commit").all() == {"id": "12e999", "negative": "-1E400", "large": 1e20}

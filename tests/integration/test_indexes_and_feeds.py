@@ -166,3 +166,16 @@ def test_a_doubtful_numeric_range_is_refused_or_warned_of_over_http_and_on_the_c
     assert b"--type number" in doubtful.stderr
     assert b"--type number" in cluster.cli("index", "create", "users", "age").stderr
     assert b"warning" not in cluster.cli("index", "create", "users", "age", "--type", "text").stderr
+
+
+def test_creating_an_index_that_finds_no_key_warns(shared_cluster: Cluster, caplog: pytest.LogCaptureFixture) -> None:
+    with quorate.connect(shared_cluster.addresses, timeout_ms=30_000) as client:
+        goods = client.bucket("goods")
+        goods.index("name").create()
+        goods.put("tea", {"name": "Tea", "tags": ["sale"]})
+        goods.index("name").create()
+        assert not caplog.messages
+        goods.index("tags").create()
+        assert len(caplog.messages) == 1
+    assert b"warning" in shared_cluster.cli("index", "create", "goods", "nmae").stderr
+    assert b"warning" not in shared_cluster.cli("index", "create", "goods", "name").stderr

@@ -201,7 +201,7 @@ class Bucket(Generic[Written, Read]):
         """Store `value` under `key`, and return the context that covers it.
 
         By default, the value replaces whatever the key holds. With the `context` of an earlier get or put, it replaces
-        only the values seen then. With an empty `context`, it is added as a sibling.
+        only the values seen then. With an empty `context`, it is added as a sibling, if the bucket keeps siblings.
 
         `w` is the number of replicas that must store it, and `ttl` the time until it expires, with 0 for never. Both
         default to the bucket's properties. With `strict`, fallback nodes do not count towards `w`.

@@ -310,7 +310,8 @@ def _decode_field(codec: Codec | None, data: bytes) -> Any:
         return codec.decode(data, "")
     text = key_text(data)
     found = _try_parse_json(text)
-    return text if found is _NOT_JSON else found
+    # A hexadecimal id, such as 12e999, can spell a number that no float can hold.
+    return text if found is _NOT_JSON or found in (inf, -inf) else found
 
 
 def _encode_member(name: object) -> bytes:
@@ -334,7 +335,7 @@ def _pairs_to_dict(convert: Callable[[bytes], Any], reply: list[bytes]) -> dict[
 
 def _check_amount(amount: Number) -> Number:
     if isinstance(amount, bool) or not isinstance(amount, int | float) or isnan(amount):
-        raise CallerError(f"the amount must be a number; got {amount!r}")
+        raise CallerError(f"an amount or score must be an int or a float; got {amount!r}")
     return amount
 
 

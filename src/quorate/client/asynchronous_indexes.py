@@ -22,7 +22,7 @@ from quorate.base.errors import CallerError, Forbidden, PeerError, QuorateError,
 from quorate.base.numbers import number_of
 from quorate.client.calls import Calls, document, execute_cluster_wide
 from quorate.client.fields.model_fields import ABSENT, value_at
-from quorate.client.number_fields import NUMBER_SAMPLE, holds_numbers, numbers_warning
+from quorate.client.number_fields import NUMBER_SAMPLE, holds_numbers, nothing_indexed_warning, numbers_warning
 from quorate.client.options import NotGiven
 from quorate.client.typed import TypedCodec, index_type_of, typed_codec_in
 from quorate.client.values import Codec, Got, got_of_reply
@@ -81,7 +81,8 @@ class Index:
         the index gets the stored name. A field that is not always stored, such as a computed one, is refused.
 
         Waits up to `wait` seconds until the existing keys are indexed, and returns the `status` at that time. It does
-        not wait while too many nodes are down for queries. It logs a warning if an index without a `type` has numbers.
+        not wait while too many nodes are down for queries. It logs a warning if an index without a `type` has numbers,
+        or none of the bucket's keys.
         """
         ends = monotonic() + (wait.total_seconds() if isinstance(wait, timedelta) else wait)
         field = self._name if field is None else field
@@ -104,15 +105,22 @@ class Index:
             ):  # Unlike a listing, a repeated creation reports what the reachable nodes have built.
                 return await self._declare(field, status["type"])
         if type is _TYPE_DEFAULT and status["type"] == "text" and status["state"] == "ready":
-            await self._warn_if_field_holds_numbers(status["field"])
+            await self._warn_unless_field_holds_text(status["field"])
         return status
 
-    async def _warn_if_field_holds_numbers(self, field: str) -> None:
+    async def _warn_unless_field_holds_text(self, field: str) -> None:
         command = read_command("KV.QUERY", self._bucket, _encode_query_value(self._name), *NUMBER_SAMPLE)
         command.expects = list
         with suppress(QuorateError):  # The index has been created.
             if holds_numbers(await self._calls.execute(command, self._bucket, None), field):
                 _log.warning("%s", numbers_warning(self._name, 'type="number"', 'type="text"'))
+            elif await self._finds_no_key():
+                _log.warning("%s", nothing_indexed_warning(self._name, field))
+
+    async def _finds_no_key(self) -> bool:
+        """True if the bucket has keys, and the index has none of them."""
+        keys, _ = page_of_reply(await self._calls.execute(keys_command(self._bucket, "", 1, ""), self._bucket, None))
+        return bool(keys) and await self.page(limit=1) == ([], "")
 
     async def _find_stored_name(self, typed: TypedCodec, path: str) -> str:
         """Return the spelling of the field `path` that this index has already, or else the bucket's values have."""
@@ -189,7 +197,8 @@ class Index:
     ) -> AsyncIterator[tuple[str, Got]]:
         """The keys whose field equals `value`, or is in `start` <= field < `stop`, with what they hold.
 
-        They are ordered by the field, then by key. At most `limit` keys, which are read page by page.
+        They are ordered by the field, then by key. `start` is the lower bound, also with `reverse`. At most `limit`
+        keys, which are read page by page.
         With `partial`, too few replicas are no error: keys may then be missing or outdated, and `incomplete` is set.
         `local` works as in `Bucket.get`.
 

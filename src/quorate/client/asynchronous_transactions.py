@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
+from functools import wraps
 from time import monotonic
-from types import UnionType
+from types import CoroutineType, UnionType
 from typing import Any, Generic, TypeVar, overload
 from uuid import uuid4
 
@@ -13,6 +14,7 @@ from quorate.base.keyspace import slot_of_name, split_name
 from quorate.base.limits import ISOLATED_KEYS_MAX
 from quorate.client.calls import Calls
 from quorate.client.indexed_writes import codec_for_write
+from quorate.client.likely_mistakes import RUNNING_TRANSACTION
 from quorate.client.policy.pauses import TransactionTime
 from quorate.client.type_variables import Read, Written
 from quorate.client.typed import codec_of, encode_update
@@ -37,6 +39,8 @@ class Transaction:
         self._replies_by_key: Replies = {}
         self._clauses_by_key: dict[bytes, tuple[bytes, ...]] = {}
         """The KV.TRANSACT clause of each key's last write, by the key's name."""
+        self._writes_called: list[Any] = []
+        """The coroutine of each call that writes. One that has not finished still has its frame."""
         self._is_open = True
 
     @overload
@@ -63,7 +67,7 @@ class Transaction:
         merge: Callable[[Any, Any], Any] | None = None,
     ) -> TransactionBucket:
         """A `conflicts=none` bucket, as this transaction sees it. The arguments are those of `Client.bucket`."""
-        return TransactionBucket(self, commands.bucket_of(name), codec_of(codec, type, merge))
+        return _WatchedBucket(self, commands.bucket_of(name), codec_of(codec, type, merge))
 
     def __repr__(self) -> str:
         return f"<Transaction: {len(self._replies_by_key)} keys read, {len(self._clauses_by_key)} written>"
@@ -71,6 +75,22 @@ class Transaction:
     def _check_open(self) -> None:
         if not self._is_open:
             raise CallerError("this transaction has ended; use it only inside its function")
+
+    async def _run_function(self, function: Function[T]) -> T:
+        """Run `function`. Raises `CallerError` if a missing `await` would leave out some of its writes."""
+        token = RUNNING_TRANSACTION.set(self)
+        try:
+            result = await function(self)
+        finally:
+            RUNNING_TRANSACTION.reset(token)
+        if any(write.cr_frame is not None for write in self._writes_called):
+            raise CallerError("nothing was written, because the function did not await one of the transaction's writes")
+        if isinstance(result, CoroutineType) and not (self._replies_by_key or self._clauses_by_key):
+            raise CallerError(
+                f"nothing was written, because {result.__qualname__}() is a coroutine that has not run. Use a client "
+                "from quorate.aio, and await it in the transaction's function"
+            )
+        return result
 
     async def _commit(self) -> Replies | None:
         """Try to commit. Return None on success, or the keys' current values after a conflict."""
@@ -189,6 +209,25 @@ class TransactionBucket(Generic[Written, Read]):
         self._transaction._clauses_by_key[name] = (b"DEL", name)
 
 
+def _watched(write: Callable[..., Any]) -> Any:
+    @wraps(write)
+    def call(self: TransactionBucket, /, *arguments: Any, **options: Any) -> Any:
+        coroutine = write(self, *arguments, **options)
+        self._transaction._writes_called.append(coroutine)
+        return coroutine
+
+    return call
+
+
+class _WatchedBucket(TransactionBucket):
+    """Records each write when it is called. A coroutine function cannot, because it runs only when it is awaited."""
+
+    put = _watched(TransactionBucket.put)
+    add = _watched(TransactionBucket.add)
+    update = _watched(TransactionBucket.update)
+    delete = _watched(TransactionBucket.delete)
+
+
 def _encode_ttl(ttl: Seconds | commands.Expiry | None) -> bytes:
     if isinstance(ttl, commands.Expiry):
         return b"@%d" % ttl.unix_ms
@@ -205,7 +244,7 @@ async def run_transaction(calls: Calls, function: Function[T], timeout_ms: float
     while True:
         transaction = Transaction(calls, time, snapshot or {})
         try:
-            result = await function(transaction)
+            result = await transaction._run_function(function)
         except Unavailable:
             transaction._is_open = False
             raise

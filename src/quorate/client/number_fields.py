@@ -1,4 +1,4 @@
-"""Notices that an index without a type was created on numbers, for the Python client and the command line."""
+"""Notices that an index without a type was created on numbers or on nothing, for Python and the command line."""
 
 from __future__ import annotations
 
@@ -27,6 +27,13 @@ def holds_numbers(reply: list[Any], field: str) -> bool:
                 elif type(value_at(document, tuple(field.split(".")))) in (int, float):
                     return True
     return False
+
+
+def nothing_indexed_warning(index: str, field: str) -> str:
+    return (
+        f"index '{index}' finds none of the bucket's keys, because none has text or a number in {field!r}. Check the "
+        "field's name. Lists and objects are not indexed"
+    )
 
 
 def numbers_warning(index: str, as_number: str, as_text: str) -> str:

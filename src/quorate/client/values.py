@@ -16,6 +16,7 @@ from typing import Any, Final, Generic, NoReturn, Protocol, cast
 
 from quorate.base.errors import CallerError, ConditionNotMet, PeerError, SiblingsError, WrongType
 from quorate.base.limits import CONTENT_TYPE_BYTES_MAX
+from quorate.client.likely_mistakes import warn_if_copy_has_changed
 from quorate.client.type_variables import Read
 
 BYTES_TYPE: Final = "application/octet-stream"
@@ -186,7 +187,7 @@ class Sibling:
 class Got(Generic[Read]):
     """The result of a get. It is falsy if the key is absent. Pass its `context` to the put that replaces the value."""
 
-    __slots__ = ("_codec", "_key", "_rows", "context")
+    __slots__ = ("_codec", "_key", "_latest_copy", "_rows", "context")
 
     def __init__(self, context: str, rows: list[list[Any]], codec: Codec | None = None, key: object = None) -> None:
         self.context = context
@@ -194,6 +195,7 @@ class Got(Generic[Read]):
         self._rows = rows
         self._codec = codec
         self._key = key
+        self._latest_copy: object = None
 
     def __reduce__(self) -> tuple[Any, ...]:
         return Got, (self.context, self._rows, self._codec, self._key)
@@ -221,12 +223,16 @@ class Got(Generic[Read]):
 
     @property
     def value(self) -> Read:
-        """The key's value, or None if it is absent.
+        """The key's value, or None if it is absent. Each use decodes a new copy: to change one, keep it in a variable.
 
         Siblings are combined with the bucket's `merge` function, and raise `SiblingsError` if it has none. A value that
         does not fit the bucket's type raises `WrongType`.
         """
-        return cast(Read, self._decode_single_value())
+        value = self._decode_single_value()
+        if self._latest_copy is not None:
+            warn_if_copy_has_changed(self._latest_copy, value, self._decode_single_value)
+        self._latest_copy = value
+        return cast(Read, value)
 
     def _decode_single_value(self) -> Any:
         if not self._rows:

@@ -20,7 +20,7 @@ from quorate.cli.connections.running_jobs import fetch_jobs
 from quorate.cli.output.jobs import job_bar, slowest_progress
 from quorate.cli.output.json_values import entry_fields, json_line, key_line
 from quorate.cli.output.tables import show_document, show_line, show_message, show_table
-from quorate.client.number_fields import NUMBER_SAMPLE, holds_numbers, numbers_warning
+from quorate.client.number_fields import NUMBER_SAMPLE, holds_numbers, nothing_indexed_warning, numbers_warning
 from quorate.interface.index_queries import build_subject
 
 POLL_INTERVAL_S = 0.2
@@ -71,14 +71,22 @@ def create_command(
         if not no_wait:
             document = _wait_until_built(link, stored, name, document)
             if click.get_current_context().get_parameter_source("kind") is ParameterSource.DEFAULT:
-                _warn_if_field_holds_numbers(link, stored, _find_index(document, name))
+                _warn_unless_field_holds_text(link, stored, _find_index(document, name))
     show_document(document, as_json, _print_indexes)
 
 
-def _warn_if_field_holds_numbers(link: Link, bucket: bytes, index: dict[str, Any]) -> None:
+def _warn_unless_field_holds_text(link: Link, bucket: bytes, index: dict[str, Any]) -> None:
     with suppress(QuorateError):  # The index has been created.
         if holds_numbers(link.command("KV.QUERY", bucket, index["name"], *NUMBER_SAMPLE), index["field"]):
             show_message(f"warning: {numbers_warning(index['name'], '--type number', '--type text')}", err=True)
+        elif _finds_no_key(link, bucket, index["name"]):
+            show_message(f"warning: {nothing_indexed_warning(index['name'], index['field'])}", err=True)
+
+
+def _finds_no_key(link: Link, bucket: bytes, name: str) -> bool:
+    """True if the bucket has keys, and the index has none of them."""
+    has_keys = link.command("KV.KEYS", bucket, "LIMIT", "1")[1]
+    return bool(has_keys) and not any(link.command("KV.QUERY", bucket, name, "LIMIT", "1")[:2])
 
 
 def _wait_until_built(link: Link, bucket: bytes, name: str, document: dict[str, Any]) -> dict[str, Any]:

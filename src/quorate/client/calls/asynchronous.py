@@ -28,6 +28,7 @@ from quorate.client.connections.handshake import Handshake
 from quorate.client.connections.opening import open_connection
 from quorate.client.connections.streams import CLOSED, LONG_ITERATION_MS, StreamNode, Traffic, now_ms
 from quorate.client.isolation import ISOLATION
+from quorate.client.likely_mistakes import warn_if_in_transaction
 from quorate.client.policy.housekeeping import HousekeepingSchedule, learn_ring
 from quorate.client.policy.pauses import Pauses
 from quorate.client.policy.retries import Operation, RetryBudget
@@ -441,6 +442,8 @@ class AsyncCalls:
             session = self._session_of_running_loop()
         if ISOLATION.holders:
             ISOLATION.check(session.router.ring)
+        if command.safety is not Safety.READ:
+            warn_if_in_transaction()
         return session.execute(command, bucket, total_ms)
 
     def apart(self) -> AsyncCalls:

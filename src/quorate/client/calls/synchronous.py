@@ -30,13 +30,14 @@ from quorate.client.calls.pipelines import Call, run_round
 from quorate.client.connections.handshake import Handshake
 from quorate.client.connections.sockets import SocketNode, now_ms
 from quorate.client.isolation import ISOLATION
+from quorate.client.likely_mistakes import warn_if_in_transaction
 from quorate.client.policy.housekeeping import HousekeepingSchedule, learn_ring
 from quorate.client.policy.pauses import Pauses
 from quorate.client.policy.retries import Operation, RetryBudget
 from quorate.client.policy.routing import Router
 from quorate.client.read_collections import ReadCollections
 from quorate.client.wire import commands
-from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply
+from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply, Safety
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -259,6 +260,8 @@ class SyncCalls:
             raise CallerError("the client is closed; connect again")
         if ISOLATION.holders:
             ISOLATION.check(session.router.ring)
+        if command.safety is not Safety.READ:
+            warn_if_in_transaction()
         session.budget.calls += 1
         now = now_ms()
         operation = Operation(session.router, session.budget, command, bucket, total_ms, now)
@@ -284,6 +287,8 @@ class SyncCalls:
             return [CallerError("the client is closed; connect again") for _ in batch]
         if ISOLATION.holders:
             ISOLATION.check(session.router.ring)
+        if batch and batch[0].safety is not Safety.READ:
+            warn_if_in_transaction()
         session.budget.calls += len(batch)
         now = now_ms()
         left = calls = [

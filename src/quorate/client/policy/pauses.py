@@ -176,8 +176,8 @@ class TransactionTime:
         pause_ms = self._pauses.next_ms(now_ms)
         if not pause_ms:
             raise ConditionNotMet(
-                "the transaction was not done: other clients changed its keys before each commit. Repeat it, or allow "
-                "more time with timeout_ms"
+                "the transaction was not done: its keys changed before each commit. Repeat it, or allow more time with "
+                "timeout_ms. Check that its function writes them only through tx.bucket(name)"
             )
         if not writes or self._conflict_count % 2:
             return 0.0

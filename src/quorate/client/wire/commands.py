@@ -414,5 +414,8 @@ def seconds_of(ttl: object) -> bytes:
     if not isinstance(ttl, int):
         ttl = whole_seconds(ttl)
     if not isinstance(ttl, int) or not 0 <= ttl <= TTL_S_MAX:
-        raise CallerError(f"ttl must be a whole number of seconds from 0 (never expire) to {TTL_S_MAX}; got {ttl!r}")
+        raise CallerError(
+            f"ttl must be a whole number of seconds from 0 (never expire) to {TTL_S_MAX}, as an int or a timedelta; "
+            f"got {ttl!r}"
+        )
     return b"%d" % ttl

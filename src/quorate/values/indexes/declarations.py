@@ -97,8 +97,12 @@ def changed(table: Mapping[bytes, tuple[Index, ...]], change: IndexChange, versi
         index.check()
         # The ring version alone would not make the id unique: after `quorate force`, two rings can share a version.
         number = xxh3_64_intdigest(msgspec.msgpack.encode((version, bucket, index)))
-        if not kept.setdefault(index.name, replace(index, id=number)).is_like(index):
-            raise CallerError(f"index '{index.name}' exists with another field or type. Drop it first")
+        existing = kept.setdefault(index.name, replace(index, id=number))
+        if not existing.is_like(index):
+            described = f": it is a {existing.type} index on {existing.field!r}" if existing.field else ""
+            raise CallerError(
+                f"index '{index.name}' exists with another field or type{described}. Give the same, or drop it first"
+            )
     if len(kept) > INDEXES_MAX:
         raise CallerError(f"a bucket can have at most {INDEXES_MAX} indexes, including its change feed. Drop one first")
     found = {name: indexes for name, indexes in {**table, bucket: tuple(kept.values())}.items() if indexes}

@@ -1,0 +1,60 @@
+"""Warns of calls that are valid, and that lose or repeat a change in most programs that make them.
+
+Refusing them would break the few programs that mean them. So would the `warnings` module, where warnings are errors.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from contextvars import ContextVar
+from typing import Final, Protocol
+
+_log: Final = logging.getLogger(__name__)
+
+_PLACES_MAX: Final = 1_000
+_warned_places: Final[set[tuple[str, int]]] = set()
+
+
+class _Transaction(Protocol):
+    _is_open: bool
+
+
+RUNNING_TRANSACTION: Final[ContextVar[_Transaction | None]] = ContextVar("quorate_transaction", default=None)
+"""The transaction whose function runs in this thread or task, or has started this task."""
+
+
+def warn_if_in_transaction() -> None:
+    """Warn if a transaction's function makes the write that is about to be sent. A transaction's own writes are not
+    sent until the function has ended."""
+    transaction = RUNNING_TRANSACTION.get()
+    if transaction is not None and transaction._is_open:
+        _warn_once(
+            "this write is not part of the transaction whose function makes it. It takes effect even if the "
+            "transaction fails, and again each time the function runs. Write through tx.bucket(name), or after the "
+            "transaction"
+        )
+
+
+def warn_if_copy_has_changed(earlier: object, fresh: object, decode: Callable[[], object]) -> None:
+    """Warn if the program has changed the `earlier` copy of a `Got.value`, and now reads a `fresh` one."""
+    with suppress(Exception):  # Some values, such as NumPy's arrays, cannot be compared.
+        # Decode a third copy, because NaN and a class without `__eq__` differ even from an unchanged one.
+        if earlier != fresh and fresh == decode():
+            _warn_once(
+                "each use of .value decodes a new copy, which lacks the changes made to the previous one. Keep the "
+                "copy in a variable: value = got.value"
+            )
+
+
+def _warn_once(message: str) -> None:
+    """Log `message` with the application's line that has called the client, once for each line."""
+    frame = sys._getframe()
+    while frame.f_back is not None and frame.f_globals.get("__name__", "").startswith("quorate."):
+        frame = frame.f_back
+    place = frame.f_code.co_filename, frame.f_lineno
+    if place not in _warned_places and len(_warned_places) < _PLACES_MAX:
+        _warned_places.add(place)
+        _log.warning("%s:%d: %s", *place, message)
