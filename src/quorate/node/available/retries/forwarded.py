@@ -17,7 +17,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.base.admission.limit import CLIENT
+from quorate.base.admission.limit import CLIENT, EXPIRED
 from quorate.base.failure import Failure
 from quorate.base.limits import BYTES_PER_MS_MIN
 from quorate.dynamo.parts import Parts
@@ -40,6 +40,8 @@ SILENCE_MS: Final = 150
 """A live target answers a probe within this time, even while it waits for its own replicas."""
 _LAST_BYTES_MS: Final = 30
 """Allows for messages that the target had sent before the write reached it."""
+_SLOW_TARGET_LIMIT_MS: Final = 2_000
+"""A repeat's lookup gets a quarter of its time limit, which must cover a round trip on a slow link."""
 _REPEATS_MAX: Final = 5
 """On a busy key, a repeat may lose a race and end as unknown. The next one then finds that it was stored."""
 
@@ -107,7 +109,8 @@ class RepeatAfterSilence(RepeatById):
             return
         self._repeats += 1
         node.ports.count("forwards_repeated")
-        if not node.peers.has_stopped(target):  # The repeat, and later requests, must choose another replica.
+        # The repeat, and later requests, must choose another replica, unless the target has answered after all.
+        if self._first_result != EXPIRED and not node.peers.has_stopped(target):
             node.peers.detector.suspect(target, node.ports.clock.monotonic_ms(), "it has stopped responding")
         first = _as_plain_put(self._request)
         request = replace(first, operation=first.forward_id, repeated=True, age_ms=int(self._limit.waited_ms()))
@@ -129,8 +132,18 @@ class RepeatAfterSilence(RepeatById):
             return
         if result.kind == "unknown":
             self._repeat_in_doubt = result
-            if self._limit.left_ms() > 0:
-                self._repeat(target)
+        if self._first_result == EXPIRED and self._limit.extend(self._node.pressure, _SLOW_TARGET_LIMIT_MS):
+            # The target was only slow, and has dropped the write because of the repeat. Let the suspicions pass.
+            self._is_repeating = True
+            self._node.ports.scheduler.call_later(SILENCE_MS, partial(self._repeat_or_answer, target))
+        elif result.kind == "unknown" and self._limit.left_ms() > 0:
+            self._repeat_or_answer(target)
+        elif self._first_result is not None:
+            self._answer(self._first_result)
+
+    def _repeat_or_answer(self, target: int) -> None:
+        self._is_repeating = False
+        self._repeat(target)
         if self._first_result is not None and not self._is_repeating:
             self._answer(self._first_result)
 
