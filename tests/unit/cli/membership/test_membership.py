@@ -346,7 +346,7 @@ def test_the_members_command_lists_members_and_joining_nodes(
 ) -> None:
     assert run_command(cluster, "members") == 0
     out = capfd.readouterr().out
-    assert [line.split()[0] for line in out.splitlines() if "stays" in line] == ["n1", "n2", "n3"]
+    assert [line.split()[0] for line in out.splitlines() if " up " in line] == ["n1", "n2", "n3"]
     assert "waiting for `quorate join NODE`:" in out
     assert any(line.split()[:4] == ["n9", "h9", "z9", "2"] for line in out.splitlines())
     assert "1 members have left;" in out
