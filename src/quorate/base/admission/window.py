@@ -14,7 +14,8 @@ WINDOW_INITIAL: Final = 256
 EFFICIENT_WINDOW: Final = 128
 """A smaller window makes poor batches. It is used only if this one would hold too much work."""
 WINDOW_MIN: Final = 32
-_WINDOW_MIN_AT_PEAK: Final = 2
+_WINDOW_MIN_AT_PEAK: Final = 8
+"""A fault can begin a peak too. The few requests that wait for it must not fill the window."""
 _WORK_MS: Final = 100.0
 _WORK_BESIDE_LIGHT_SHARE_MS: Final = 10.0
 _WORK_PART_OF_TIMEOUT: Final = 0.25

@@ -223,7 +223,7 @@ def test_the_command_of_a_client_that_has_reset_its_connection_counts_until_it_e
     assert queue.in_flight == 0 and len(queue.seats()) == 1
 
 
-@pytest.mark.parametrize("per_s", [50, 220, 3_000])
+@pytest.mark.parametrize("per_s", [220, 3_000])
 def test_the_window_holds_a_quarter_of_a_short_timeout(per_s):
     window = 256
     for _ in range(10):
