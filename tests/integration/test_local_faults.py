@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
+from quorate.node.admin.reports.links import UNSTABLE_LOSSES_MIN
 from tests.integration.running_up import UpProcess
 from tests.support.processes.cluster import free_base_port, run_cli
 
@@ -21,6 +24,14 @@ def test_a_disk_is_wiped_only_if_other_nodes_have_its_data(tmp_path):
             refused = run_cli("local", "wipe", "n3", *node)
             assert refused.returncode != 0 and b"could lose data" in refused.stderr and marker.exists()
             assert run_cli(*after.split(), *node).returncode == 0
+
+
+def test_deliberate_cuts_leave_no_warning_about_the_network(tmp_path):
+    with UpProcess(tmp_path / "data", free_base_port()) as up:
+        node = ("--node", up.wait_for("ready")["nodes"]["n1"])
+        for action in ("cut", "heal") * UNSTABLE_LOSSES_MIN:
+            assert run_cli("local", action, "n3", *node).returncode == 0
+        assert json.loads(run_cli("status", "--json", *node).stdout)["unstable_pairs"] == []
 
 
 def test_an_added_node_is_resumed_until_it_has_left(tmp_path):

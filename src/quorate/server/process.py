@@ -294,7 +294,10 @@ class NodeProcess:
         if self.supervised:
             name = self._standing.identity.name
             emit = self._events.emit
-            self._supervision = Supervision(name, emit, self._scheduler, transport.cut_off, transport.cut_from)
+            on_healed = node.router.cross_region.links.forget_lost_connections
+            self._supervision = Supervision(
+                name, emit, self._scheduler, transport.cut_off, transport.cut_from, on_healed
+            )
         self._check_store(node)
         self._follow_feature_level(node, transport)
         node.on_refused = lambda reason: self._on_refused(node, reason)

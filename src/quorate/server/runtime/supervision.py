@@ -51,6 +51,8 @@ class Supervision:
     """Cuts all of the node's peer connections if called with True, and restores them with False."""
     cut_from: Callable[[Sequence[int]], None] = lambda members: None
     """Cuts the node's connections to the given members."""
+    on_healed: Callable[[], None] = lambda: None
+    """Called when a cut ends."""
     _last_request_id: int = 0
     _pending_by_id: dict[int, tuple[Reply, Cancellable]] = field(default_factory=dict)
 
@@ -77,6 +79,8 @@ class Supervision:
         if said.do in ("cut", "heal"):
             log.warning("cut off from all peers" if said.do == "cut" else "no longer cut off")
             self.cut_off(said.do == "cut")
+        if said.do == "heal":
+            self.on_healed()
         if said.do == "partition":
             self.cut_from(said.members)
         answer = said.answer or said.refusal

@@ -92,6 +92,10 @@ class Links(BulkSender):
             if member in self._view.names and times[-1] > since_ms
         }
 
+    def forget_lost_connections(self) -> None:
+        """Call this after a deliberate cut, which is no sign of an unstable network."""
+        self._losses_ms.clear()
+
     def on_disconnected(self, member: int) -> None:
         self._losses_ms.setdefault(member, deque(maxlen=_LOSSES_KEPT)).append(self._ports.clock.monotonic_ms())
         for link in self.by_destination.values():
