@@ -143,13 +143,27 @@ def test_leaving_the_walk_or_the_page_heals_the_network(driver, tmp_path):
     with dashboard_of_up(driver, tmp_path) as (page, addresses):
         page.resize(360, 800, "dark")
         page.open()
-        for leave in (lambda: page.click("walk-leave"), lambda: driver.get("about:blank")):
+        for leave in (lambda: page.click("walk-leave"), driver.refresh, lambda: driver.get("about:blank")):
             for _ in range(4):
                 take_step(page)
             assert "cut" in states(page).values()
             assert driver.execute_script("return document.documentElement.scrollWidth") <= 360
             leave()
             eventually("no node is cut off", lambda: states(page) == dict.fromkeys(addresses, "running"))
+
+
+def test_leaving_while_a_node_is_added_finishes_its_join_and_shows_how_to_remove_it(driver, tmp_path):
+    with dashboard_of_up(driver, tmp_path) as (page, addresses):
+        page.open()
+        for _ in range(7):
+            take_step(page)
+        page.click("walk-next")
+        page.until(lambda: "n4" in states(page), "the node is starting")
+        page.click("walk-leave")
+        page.until(lambda: page.texts("#walk-left code"), "n4 is a member")
+        page.until(lambda: page.attribute("health", "data-level") == "good", "its join has ended")
+        assert run_cli(*page.texts("#walk-left code")[0].split()[1:]).returncode == 0
+        page.until(lambda: not page.text("walk-left"), "n4 has left")
 
 
 def test_a_keys_view_is_live_shows_text_as_text_and_respects_rights(driver, tmp_path):

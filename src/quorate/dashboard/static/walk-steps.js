@@ -75,7 +75,7 @@ const store = {
   },
   explain: ({ place, near }) => ({
     title: `${place.replicas.length} nodes hold the cart`,
-    text: `The key hashes to one slice of the ring, partition ${place.partition}, which ${list(place.preference_list)} store as its replicas. The dot \`@${dotOf(place.replicas[0], FIRST)}\` names the first write through ${near}, and each copy's clock lists the writes that it includes.`,
+    text: `The key hashes to one slice of the ring, partition ${place.partition}, and ${list(place.preference_list)} are its replicas: each stores a copy. The label \`@${dotOf(place.replicas[0], FIRST)}\`, called a dot, means the first write through ${near}, and a copy's clock counts the writes that it includes from each node.`,
   }),
   commands: (walk) => [
     ...(walk.settings.length ? [command(walk, `bucket set ${BUCKET} ${walk.settings.join(" ")}`)] : []),
@@ -93,7 +93,7 @@ const cut = {
   },
   explain: ({ far }) => ({
     title: "The network is split",
-    text: `${far} still runs and serves its clients, but it cannot reach the other nodes. Neither side can tell whether the other has crashed, so both carry on.`,
+    text: `${far} still runs, but it cannot reach the other nodes, and neither side can tell whether the other has crashed. A write normally waits for two nodes, so ${far} now accepts only writes that wait for one.`,
   }),
   commands: (walk) => [command(walk, `local cut ${walk.far}`)],
 };
@@ -116,7 +116,7 @@ const writeNear = {
     const fallback = holders.find((name) => !copyOn(place, name));
     return {
       title: `A hint waits for ${far}`,
-      text: `The write succeeded, although it could not reach ${far}. ${fallback ? `${fallback} stands in as a fallback, and` : holders[0]} keeps a hint: a copy of the write, to be handed to ${far} when it is back.`,
+      text: `A shopper who had seen the milk (\`$SEEN\`) added eggs, and the write succeeded without ${far}. ${fallback ? `${fallback} stands in as a fallback, and` : holders[0]} keeps a hint: a copy of the write, to be handed to ${far} when it is back.`,
     };
   },
   commands: (walk) => [
@@ -133,7 +133,7 @@ const writeFar = {
   },
   explain: ({ far }) => ({
     title: "The two sides disagree",
-    text: `A second shopper, who saw only the milk, added tea on ${far}, and asked for just one copy (\`--w 1\`) instead of the usual two. Each side now lacks the other's write, and keeps hints for it.`,
+    text: `A second shopper, who had also seen only the milk, added tea on ${far}, and waited for that node alone (\`--w 1\`). Each side now lacks the other's write, and keeps hints for it.`,
   }),
   commands: (walk) => [command(walk, `put ${BUCKET} ${walk.key} '${FAR}' --context $SEEN --w 1`, walk.far)],
 };
@@ -149,7 +149,7 @@ const heal = {
   },
   explain: ({ clocks }) => ({
     title: "Both carts survive, as siblings",
-    text: `The nodes delivered their hints as soon as they could, which is called hinted handoff. The clocks \`${clocks[0]}\` and \`${clocks[1]}\` each had a write that the other lacked, so neither cart may replace the other, and the replicas keep both.`,
+    text: `The nodes delivered their hints as soon as they could, which is called hinted handoff. The clocks \`${clocks[0]}\` and \`${clocks[1]}\` each had a write that the other lacked, so neither cart may replace the other: the replicas keep both, as siblings, until the application merges them.`,
   }),
   commands: (walk) => [command(walk, `local heal ${walk.far}`)],
 };
@@ -175,7 +175,7 @@ const merge = {
 const wipe = {
   name: "Lose a disk",
   topic: "disk",
-  label: ({ far }) => `Erase the disk of ${far}`,
+  label: ({ far }) => `Optional: erase the disk of ${far}`,
   async run(walk, until) {
     await until(isSettled);
     await act(walk.far, "wipe");
@@ -203,7 +203,7 @@ const join = {
   },
   explain: (walk) => ({
     title: `${walk.added} has joined the ring`,
-    text: `${walk.added} took over ${walk.plan ? `${walk.plan.partitions_moved} of the ${walk.cluster().partitions} partitions` : "its share of the partitions"}, and copied their data while the cluster kept serving. The cart ${copyOn(walk.place, walk.added) ? `now has a replica on ${walk.added}` : "stayed where it was, as most data does"}.`,
+    text: `${walk.added} took over ${walk.plan ? `${walk.plan.partitions_moved} of the ${walk.cluster().partitions} partitions` : "its share of the partitions"}, and copied their data while the cluster kept serving. The cart ${copyOn(walk.place, walk.added) ? `now has a replica on ${walk.added}` : "stayed where it was, as most data does"}, and the nodes without a replica are its fallbacks, which can keep hints.`,
   }),
   commands: (walk) => [command(walk, `local add ${walk.added}`), command(walk, `join ${walk.added} --yes`)],
 };
@@ -218,8 +218,8 @@ const depart = {
     await until(async (place) => !(await isMember()) && (await isIdle()) && isEverywhere(place, MERGED));
   },
   explain: ({ added }) => ({
-    title: "The cluster is as you found it",
-    text: `${added} handed its partitions back, and stopped. The Data view shows the copies of any key of your own in the same way.`,
+    title: `${added} has left the ring`,
+    text: `${added} handed its partitions back and stopped, so only the bucket \`${BUCKET}\` remains of this walk. The Data view shows the copies of any key of your own in the same way.`,
   }),
   commands: (walk) => [command(walk, `leave ${walk.added} --yes`)],
 };
@@ -254,6 +254,12 @@ export const stepsFor = ({ members }) => [
   ...[store, cut, writeNear, writeFar, heal, merge],
   ...(byHost(members).length >= 3 ? [wipe, join, depart] : []),
 ];
+
+/** A sentence about the added node, if it outlasts the walk. */
+export const leftBehind = (walk) =>
+  walk.cluster().members.some(({ name }) => name === walk.added)
+    ? `${walk.added} stays in the cluster. To remove it, run \`${depart.commands(walk)[0]}\`.`
+    : "";
 
 /** Undo the only fault that does not end automatically. This also works while the page is being closed. */
 export function endFaults(walk) {

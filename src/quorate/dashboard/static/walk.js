@@ -5,7 +5,7 @@ import { drawCopies } from "./copies.js";
 import { byId, h, prose, say, show } from "./dom.js";
 import { linkTo } from "./names.js";
 import { showPlace } from "./ring.js";
-import { BUCKET, endFaults, stepsFor } from "./walk-steps.js";
+import { BUCKET, endFaults, leftBehind, stepsFor } from "./walk-steps.js";
 
 const POLL_MS = 300;
 const STEP_TIMEOUT_MS = 120000;
@@ -13,6 +13,7 @@ const NODES_SHOWN_MAX = 5;
 let refresh = () => {};
 let cluster = null;
 let walk = null; // {steps, done, key, place, running}, and what the steps note for each other.
+let walkThatAdded = null; // The last walk that added a node.
 
 /** `onStep` is called when a step has changed the cluster. */
 export function setUpWalk(onStep) {
@@ -43,6 +44,9 @@ export async function drawWalk(newCluster) {
         : "";
   byId("walk-start").disabled = Boolean(obstacle);
   byId("walk-obstacle").textContent = obstacle;
+  const left = walkThatAdded ? leftBehind(walkThatAdded) : "";
+  // Drawing it again would end the user's selection of its command.
+  if (byId("walk-left").textContent !== left.replaceAll("`", "")) show(byId("walk-left"), left && prose(left));
   if (!walk) showPlace("walk-ring", null);
   else if (walk.key && !walk.running) await look(walk).catch(() => {}); // The next poll tries again.
 }
@@ -85,16 +89,18 @@ async function advance(own) {
 /** Keep showing the cart until `holds(place)` is true. Requests may fail while nodes come and go. */
 async function until(own, holds) {
   const deadlineMs = performance.now() + STEP_TIMEOUT_MS;
-  for (;;) {
+  // Leaving ends a step, unless it changes members: the new node would keep waiting for its join.
+  const isWanted = () => own === walk || own.steps[own.done].topic === "members";
+  while (isWanted() && performance.now() < deadlineMs) {
     try {
       if (own.key) await look(own);
-      if (await holds(own.place)) return;
+      if ((await holds(own.place)) && isWanted()) return;
     } catch (error) {
       if (error.status === undefined) throw error;
     }
-    if (own !== walk || performance.now() > deadlineMs) throw new Error("the nodes did not reach the expected state");
     await new Promise((resolve) => setTimeout(resolve, POLL_MS));
   }
+  throw new Error("the nodes did not reach the expected state");
 }
 
 function drawStep({ title, text }, commands) {
@@ -129,6 +135,7 @@ function drawControls() {
 function leave() {
   if (!walk) return;
   endFaults(walk);
+  if (walk.added) walkThatAdded = walk;
   walk = null;
   byId("walk").dataset.phase = "idle";
   showPlace("walk-ring", null);
