@@ -194,6 +194,18 @@ def search_keys(page: Page, text: str, *expected: str) -> None:
     page.until_listed(lambda: page.texts("#keys a") == list(expected) and page.text("keys-note"), f"{text} is found")
 
 
+def test_the_key_list_has_no_gaps_or_is_marked_as_incomplete(page: Page, client: Any) -> None:
+    names = [f"k{number:03}" for number in range(550)]
+    client.mset({f"many:{name}": "1" for name in names})
+    page.open("data/many")
+    page.until(lambda: page.text("keys-note"), "the first page is listed")
+    assert page["keys-sample"].is_displayed()
+    page.until_listed(lambda: page.texts("#keys a") == names, "all keys are listed")
+    page.until(lambda: not page["keys-sample"].is_displayed(), "the list is complete")
+    page.fill("search-prefix", "k1" + Keys.ENTER)
+    page.until(lambda: page.texts("#keys a") == names[100:200], "a hundred keys need no further click")
+
+
 def test_keys_are_found_by_pattern_and_by_their_redis_names(page: Page, client: Any) -> None:
     client.mset(dict.fromkeys(("pets:rex", "pets:tom", "pets:trex", "vets:rex", ":1:rex"), "1"))
     page.open("data/pets")
@@ -318,6 +330,9 @@ def test_a_read_only_user_gets_no_edit_controls_and_cannot_run_write_commands(
         assert enter_command(page, "GET carts:alice") == '"milk"'
         for line in ("DEL carts:alice", "GET payroll:boss", "KV.STATUS"):
             assert enter_command(page, line).startswith("NOPERM")
+        page.open("data/payroll")
+        page.until(lambda: "payroll" in page.text("keys-note"), "the listing is refused")
+        assert not page["keys-more"].is_displayed()
     finally:
         page.set_headers({})
 

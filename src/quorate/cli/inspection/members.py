@@ -83,8 +83,8 @@ def _print_members(document: dict[str, Any], all_workers: bool) -> None:
     if spares := [one for one in document["candidates"] if one.get("spare")]:
         hosts = ", ".join(host for host, _ in by_host(spares, lambda one: (one["name"], one["host"])))
         show_line(f"spares for `quorate auto-replace`, which need no join: {hosts}")
-    if document["departed"]:
-        click.echo(f"{len(document['departed'])} members have left; --json lists their ids")
+    if departed := len(document["departed"]):
+        click.echo(f"members that have left: {departed}; --json lists their ids")
 
 
 def _state_cell(nodes: list[dict[str, Any]]) -> Text:

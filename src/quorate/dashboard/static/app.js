@@ -85,7 +85,7 @@ async function poll() {
     drawNetwork(cluster);
     drawTasks(cluster.members);
     drawStaleness(performance.now());
-    drawMembers(await members(), cluster.partitions, transfers.plan, settings.buckets);
+    drawMembers(await members(), cluster, transfers.plan, settings.buckets);
   }
 }
 

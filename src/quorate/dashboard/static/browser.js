@@ -6,8 +6,12 @@ import { closeEntry, newEntry, openEntry, watchEdits } from "./entry.js";
 import { ALL, escaped, isTable, kindOf, linkTo, same, shown, TABLE_PREFIX, TABLES_BUCKET } from "./names.js";
 import { openTable } from "./tables.js";
 
-const PAGE_KEYS = 50;
-const EXAMINED_MAX = 1000; // By one request. The number grows while a pattern leaves pages short.
+// Keys arrive in the order of partitions, so only a complete list has no gaps. A page is large enough for many buckets.
+const PAGE_KEYS = 500;
+const PAGE_BYTES = 4 * 2 ** 20; // The nodes read each listed value.
+const FIRST_REQUEST_KEYS = 50;
+const PATIENCE_MS = 1000; // A pattern that takes longer gets a page of `FIRST_REQUEST_KEYS` or more.
+const EXAMINED_MAX = 1000; // By one request. The number doubles until the page is full.
 const REQUESTS_MAX = 40; // For one page: the node may answer with empty ones.
 const BUCKET_PAGES = 50; // Loaded without a click.
 const KEYS_MAX = 2000;
@@ -71,7 +75,7 @@ async function loadBuckets(cursor = "", pagesLeft = BUCKET_PAGES) {
         ? "Counting …"
         : buckets.length
           ? `Counts are estimates${page.incomplete ? ", and some replicas did not answer" : ""}.`
-          : "There are no keys yet.",
+          : "There are no keys to show.",
     );
     if (!cursor && page.buckets.some((one) => isTable(one.bucket))) await loadTables();
   } catch (error) {
@@ -146,29 +150,35 @@ function beginSearch() {
 
 async function continueSearch(own) {
   if (own.running) return;
-  if (own.entries.length >= KEYS_MAX) own.entries = [];
-  const wanted = own.entries.length + PAGE_KEYS;
+  if (own.entries.length >= KEYS_MAX) {
+    own.entries = [];
+    own.hasDropped = true;
+  }
+  let [keysLeft, bytesLeft] = [PAGE_KEYS, PAGE_BYTES];
+  const isFiltered = bucket === ALL || isPattern(own.text);
+  const beganMs = performance.now();
   own.running = true;
   drawKeys();
   try {
     for (
       let count = 0;
-      count < REQUESTS_MAX && own === search && own.cursor !== null && own.entries.length < wanted;
+      count < REQUESTS_MAX && own === search && own.cursor !== null && keysLeft > 0 && bytesLeft > 0;
       count += 1
     ) {
-      const limit =
-        bucket === ALL || isPattern(own.text)
-          ? Math.min(EXAMINED_MAX, PAGE_KEYS * 2 ** count)
-          : wanted - own.entries.length;
+      const limit = Math.min(FIRST_REQUEST_KEYS * 2 ** count, isFiltered ? EXAMINED_MAX : keysLeft);
       const page = await get(`${searchPath(own.text)}&limit=${limit}${own.cursor && `&cursor=${escaped(own.cursor)}`}`);
-      own.entries.push(...page.entries.filter((entry) => !isTable(entry.bucket) && entry.bucket !== TABLES_BUCKET));
+      const found = page.entries.filter((entry) => !isTable(entry.bucket) && entry.bucket !== TABLES_BUCKET);
+      own.entries.push(...found);
       own.cursor = page.cursor;
+      keysLeft -= found.length;
+      bytesLeft -= sum(found.map((entry) => entry.size_bytes));
+      if (isFiltered && PAGE_KEYS - keysLeft >= FIRST_REQUEST_KEYS && performance.now() - beganMs > PATIENCE_MS) break;
     }
-    own.error = "";
+    own.error = null;
   } catch (error) {
-    own.error = error.message;
+    own.error = error;
   }
-  own.entries.sort(byName); // Pages arrive in the order of partitions.
+  own.entries.sort(byName);
   own.running = false;
   if (own === search) drawKeys();
 }
@@ -180,24 +190,26 @@ function searchPath(text) {
 }
 
 function drawKeys() {
-  const { entries, cursor, running, error } = search;
+  const { entries, cursor, running, error, hasDropped } = search;
+  const isComplete = cursor === null && !hasDropped;
   byId("keys-title").textContent = bucket === undefined ? "Keys" : bucket === ALL ? "All buckets" : shown(bucket);
   byId("keys-everywhere").hidden = bucket === ALL || !search.text || entries.length > 0 || cursor !== null;
   table(
     byId("keys"),
     [bucket === ALL ? "Redis name" : "key", "type", "size", "expires in"],
     entries.map(row),
-    running ? "Searching …" : cursor === null ? "No keys found." : "No keys found so far.",
+    running
+      ? "Searching …"
+      : error
+        ? "The keys cannot be listed."
+        : cursor === null
+          ? `No ${hasDropped ? "further " : ""}keys found.`
+          : "No keys found so far.",
   );
-  byId("keys-more").hidden = cursor === null || Boolean(running);
-  say(
-    byId("keys-note"),
-    error ||
-      (running
-        ? ""
-        : `${counted(entries.length, "key")}${cursor === null ? "" : " so far. More may lie between them."}`),
-    Boolean(error),
-  );
+  byId("keys-sample").hidden = isComplete || !entries.length;
+  byId("keys-more").hidden = cursor === null || Boolean(running) || error?.status === 403;
+  const amount = `${counted(entries.length, "key")}${isComplete ? "" : " shown"}`;
+  say(byId("keys-note"), error?.message ?? (running ? "" : amount), Boolean(error));
 }
 
 function row(entry) {

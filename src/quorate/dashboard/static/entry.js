@@ -125,7 +125,7 @@ function draw(own, entry, locked) {
             "dl",
             { class: "facts" },
             fact("Type", badge(entry.type), "entry-type"),
-            fact("Size", size(entry.size_bytes)),
+            fact("Size, with the key", size(entry.size_bytes)),
             entry.type !== "string" && fact(TYPES[entry.type].counts, number(entry.count), "entry-count"),
             fact("Expires", entry.ttl_ms === null ? "never" : `in ${duration(entry.ttl_ms / 1000)}`, "entry-ttl"),
             fact("Redis name", h("span", { class: "mono" }, shown(entry.redis_name)), "entry-name"),

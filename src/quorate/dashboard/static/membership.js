@@ -93,11 +93,14 @@ function flowsByHost({ members = [], flows = [] }) {
 }
 
 /** Draw members and candidates, unless nothing has changed: what somebody has typed or focused stays. */
-export function drawMembers({ members, candidates }, partitions, plan, { defaults, buckets }) {
+export function drawMembers({ members, candidates }, cluster, plan, { defaults, buckets }) {
+  const { partitions } = cluster;
+  const running = cluster.members.filter(({ report }) => report.state === "up").map(({ name }) => name);
   const n = Math.max(defaults.n, ...buckets.map(({ properties }) => properties.n));
   const now = JSON.stringify([
     plan,
     n,
+    running,
     members.map((member) => [member.name, member.state, member.side, member.weight, member.owns, member.reason]),
     candidates.map((candidate) => candidate.name),
   ]);
@@ -126,11 +129,12 @@ export function drawMembers({ members, candidates }, partitions, plan, { default
     const [first] = workers;
     const distinct = (field) => [...new Set(workers.map((one) => one[field]))].filter(Boolean);
     const state = hostState(distinct("state"));
+    const label = state === "down" && workers.every((one) => running.includes(one.name)) ? "unreachable" : state;
     return h(
       "tr",
       { id: `member-${name}`, data: { state } },
       heading,
-      h("td", { class: "state" }, [state, ...distinct("side").filter((side) => side !== "stays")].join(", ")),
+      h("td", { class: "state" }, [label, ...distinct("side").filter((side) => side !== "stays")].join(", ")),
       h("td", { class: "text" }, distinct("reason").join("; ") || "–"),
       regionCell(first, regions),
       h("td", {}, first.host || "–"),

@@ -18,6 +18,7 @@ let askedMs = -Infinity;
 let latest = [];
 let estimatedMs = -Infinity;
 let estimates = [];
+let hasAllEstimates = false;
 
 /** The buckets of /v1/cluster/usage, a few seconds old at most. */
 export async function recentUsage() {
@@ -39,13 +40,20 @@ export function withSizes(buckets, mayAsk) {
     get("/v1/buckets?dead=true").then(
       (page) => {
         estimates = page.buckets;
+        hasAllEstimates = !page.cursor;
       },
       () => {}, // The next attempt may succeed.
     );
   }
   const estimateOf = (one) => lacksSize(one) && estimates.find(({ bucket }) => same(bucket, one.bucket));
   const shownApart = (field) => sum(buckets.map((one) => estimateOf(one)?.[field] ?? 0));
-  return buckets.map((one) => {
+  // Without other buckets, that row would show only what was written since the last estimate.
+  const areAllShown =
+    hasAllEstimates &&
+    buckets.some(estimateOf) &&
+    estimates.every(({ bucket }) => buckets.some((one) => same(one.bucket, bucket)));
+  const rows = areAllShown ? buckets.filter((one) => one.bucket !== OTHERS) : buckets;
+  return rows.map((one) => {
     const estimate = estimateOf(one);
     if (estimate) return { ...one, live_bytes: estimate.bytes ?? null, dead_bytes: estimate.dead_bytes ?? null };
     if (one.bucket !== OTHERS || one.live_bytes === null) return one;

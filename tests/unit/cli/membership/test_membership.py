@@ -349,7 +349,7 @@ def test_the_members_command_lists_members_and_joining_nodes(
     assert [line.split()[0] for line in out.splitlines() if " up " in line] == ["n1", "n2", "n3"]
     assert "waiting for `quorate join NODE`:" in out
     assert any(line.split()[:4] == ["n9", "h9", "z9", "2"] for line in out.splitlines())
-    assert "1 members have left;" in out
+    assert "members that have left: 1;" in out
     assert run_command(cluster, "members", "--json") == 0
     assert len(json.loads(capfd.readouterr().out)["members"]) == 3
 
