@@ -153,7 +153,7 @@ def test_leaving_the_walk_or_the_page_heals_the_network(driver, tmp_path):
 
 
 def test_leaving_while_a_node_is_added_finishes_its_join_and_shows_how_to_remove_it(driver, tmp_path):
-    with dashboard_of_up(driver, tmp_path) as (page, addresses):
+    with dashboard_of_up(driver, tmp_path) as (page, _):
         page.open()
         for _ in range(7):
             take_step(page)
