@@ -14,10 +14,11 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from functools import partial
 from itertools import compress
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import click
 
@@ -173,7 +174,7 @@ def create_command(
         key = read_keys(key_file)[-1]
         if isinstance(folder, Path):
             warn_if_key_is_in(folder, key_file)
-    began, backup_id = time.monotonic(), time.strftime(ID_FORMAT, time.gmtime())
+    began = time.monotonic()
     path = str(folder.absolute() if isinstance(folder, Path) else folder)
     members = everyone = routed_members(cluster)
     if region is not None:
@@ -181,19 +182,13 @@ def create_command(
         if not members:
             raise CallerError(f"no node is in region '{region}'. `quorate members` lists them")
     options = [*(["FULL"] if full else []), *(["REGION"] if region is not None else [])]
-    silent: set[str] = set()
     if key is None and isinstance(folder, Path) and (holders := _holders_of_encrypted_backups(members, cluster, path)):
         reason = f"{path} has encrypted backups on {holders[0]}. Add --key-file, or choose another folder"
-        parts = {member["name"]: {"state": "failed", "reason": reason} for member in members}
-        has_history = False
+        refused = {member["name"]: {"state": "failed", "reason": reason} for member in members}
+        written = _Written(_new_id(), began, refused, set())
     else:
-        copied = threading.Event()
-        with (
-            history.kept_for_backup(cluster, path, key, begins_history) as outcome,
-            transactions_paused(everyone, cluster, copied) as silent,
-        ):
-            parts = _write_parts(members, cluster, ["START", path, backup_id, *options], key, silent, copied)
-            has_history, outcome.has_part = outcome.is_on, any(part["state"] == "done" for part in parts.values())
+        written = _BackupWriter(cluster, everyone, members, path, key).write(options, begins_history)
+    backup_id, parts, silent = written.id, written.parts, written.silent
     document = {
         "id": backup_id,
         "folder": path,
@@ -209,17 +204,72 @@ def create_command(
                     [one for one in everyone if one["name"] not in silent],
                 )
             )
-    if has_history and document["covered"]:
+    if written.has_history and document["covered"]:
         document["history"] = history.confirm_history(cluster, path)
     if keep is not None and document["covered"]:
         done = [member for member in members if parts[member["name"]]["state"] == "done"]
         document |= _prune_old_backups(done, cluster, path, keep, backup_id)
     show_document(document, as_json, _print_backup_result)
-    # Take at least a second: backup ids are times in whole seconds, and the next backup needs a different id.
-    while time.monotonic() - began < 1:
-        sleep_poll_interval()
+    written.outlast_id()
     has_failed = document.get("keep_errors") or ("history" in document and not document["history"]["works"])
     return NOT_PRUNED if has_failed else _exit_code(document["complete"], document["covered"])
+
+
+class _Written(NamedTuple):
+    id: str
+    began: float
+    parts: dict[str, dict[str, Any]]
+    silent: set[str]
+    """The nodes that did not answer."""
+    has_history: bool = False
+    """True if the cluster keeps its history in the same destination."""
+
+    def outlast_id(self) -> None:
+        """Take at least a second: backup ids are times in whole seconds, and the next backup needs a different id."""
+        while time.monotonic() - self.began < 1:
+            sleep_poll_interval()
+
+
+@dataclass
+class _BackupWriter:
+    """Has `members` write a backup to `path`, while `everyone` pauses transactions."""
+
+    cluster: Cluster
+    everyone: list[dict[str, Any]]
+    members: list[dict[str, Any]]
+    path: str
+    key: BackupKey | None
+
+    def write(self, options: list[str], begins_history: bool) -> _Written:
+        elsewhere = history.other_destination(self.cluster, self.path)
+        if elsewhere and not begins_history:
+            show_message(
+                f"The history stays in {elsewhere}. Keep backing up there, or move it with --history.", err=True
+            )
+        elif elsewhere:
+            # A history that works must not end for a destination that does not. So try that with a plain backup,
+            # whose files the second one shares.
+            trial = self._write_plain(options)
+            if not _summarise_parts(trial.parts, None)["covered"]:
+                show_message(f"The history stays in {elsewhere}.", err=True)
+                return trial
+            trial.outlast_id()
+            options = []
+        with history.kept_for_backup(self.cluster, self.path, self.key, begins_history) as outcome:
+            written = self._write_plain(options)
+            outcome.has_part = any(part["state"] == "done" for part in written.parts.values())
+        return written._replace(has_history=outcome.is_on)
+
+    def _write_plain(self, options: list[str]) -> _Written:
+        backup_id, began, copied = _new_id(), time.monotonic(), threading.Event()
+        start = ["START", self.path, backup_id, *options]
+        with transactions_paused(self.everyone, self.cluster, copied) as silent:
+            parts = _write_parts(self.members, self.cluster, start, self.key, silent, copied)
+        return _Written(backup_id, began, parts, silent)
+
+
+def _new_id() -> str:
+    return time.strftime(ID_FORMAT, time.gmtime())
 
 
 def _holders_of_encrypted_backups(members: list[dict[str, Any]], cluster: Cluster, path: str) -> list[str]:
