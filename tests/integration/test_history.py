@@ -60,7 +60,8 @@ def test_a_second_is_restored_from_an_encrypted_history_that_shows_no_data_or_se
 
     restore = ["restore", str(backups), "--bucket", "carts", "--as", "old", "--to"]
     assert b"encrypted with key" in cluster.cli(*restore, str(second)).stderr
-    cluster.output(*restore, utc_text(second), *key)
+    assert f"keys of the state of {utc_text(second)}".encode() in cluster.output(*restore, utc_text(second), *key)
+    assert b"in the future" in cluster.cli(*restore, str(second + 3_600), *key).stderr
     names = [f"old:{name}" for name in ("before-the-backup", "alice", "bob", "late")]
     assert command(cluster, "MGET", *names) == [b"0", b"the-first-value", b"2", None]
     refused = cluster.cli(*restore, str(second - 3_600), *key)
@@ -116,7 +117,8 @@ def test_verify_finds_damage_keep_prunes_and_stop_ends_the_history(make_cluster,
     segment.write_bytes(content)
     verified = run_cli("backup", "verify", str(backups))
     assert verified.returncode == 1 and segment.name.encode() in verified.stdout
-    assert cluster.cli("restore", str(backups), "--to", "latest", "--replace", "--yes").returncode == 1
+    refused = cluster.cli("restore", str(backups), "--to", str(old_s), "--replace", "--yes")
+    assert refused.returncode == 1 and segment.name.encode() in refused.stderr and b"--id" not in refused.stderr
 
     next_second()
     assert cluster.document("backup", str(backups), "--keep", "1")["history"]["works"], "it stays on"
@@ -129,6 +131,64 @@ def test_verify_finds_damage_keep_prunes_and_stop_ends_the_history(make_cluster,
     assert cluster.cli("restore", str(backups), "--to", str(old_s), "--replace", "--yes").returncode
     cluster.output("restore", str(backups), "--to", "latest", "--replace", "--yes")
     assert command(cluster, "GET", "k") == b"2"
+
+
+@pytest.mark.slow
+def test_verify_names_a_missing_segment_and_restore_the_second_before_it(make_cluster, tmp_path):
+    cluster, backups = make_cluster(1, patient=True), tmp_path / "backups"
+    cluster.output("backup", str(backups), "--history")
+    for _ in range(2):
+        await_second(cluster, next_second())
+    *_, segment, _ = sorted(backups.glob("history/n1/*.segment"))
+    after_s, last_s = map(int, segment.name.split("-")[:2])
+    segment.write_bytes(b"")
+    refused = cluster.cli("restore", str(backups), "--to", str(last_s), "--replace", "--yes")
+    assert f"--to {utc_text(after_s)}".encode() in refused.stderr
+    segment.unlink()
+    verified = run_cli("backup", "verify", str(backups))
+    assert verified.returncode == 1 and f"to {utc_text(last_s)} are missing".encode() in verified.stdout
+
+
+@pytest.mark.slow
+def test_a_history_moves_only_to_a_destination_that_works(make_cluster, tmp_path):
+    cluster, old, new = make_cluster(1, patient=True), tmp_path / "old", tmp_path / "new"
+    cluster.output("backup", str(old), "--history")
+    assert str(old).encode() in cluster.cli("backup", str(tmp_path / "once")).stderr
+    new.symlink_to(tmp_path / "unmounted" / "backups")
+    assert cluster.cli("backup", str(new), "--history").returncode == 1
+    assert history_of(cluster)["destination"] == str(old)
+    command(cluster, "SET", "carts:alice", "1")
+    before_s = next_second()
+
+    new.unlink()
+    assert cluster.document("backup", str(new), "--history", "--keep", "1")["history"]["works"]
+    command(cluster, "SET", "carts:alice", "2")
+    for place, to, value in ((old, str(before_s), b"1"), (new, "latest", b"2")):
+        cluster.output("restore", str(place), "--to", to, "--bucket", "carts", "--as", place.name)
+        assert command(cluster, "GET", f"{place.name}:alice") == value
+
+
+@pytest.mark.slow
+def test_the_copy_of_a_table_keeps_expired_items_only_if_it_is_read_only_as_advised(make_cluster, tmp_path):
+    cluster, backups = make_cluster(1, patient=True), str(tmp_path / "backups")
+    tables, table = BOTO_SESSION.client("dynamodb", **connection_options(cluster, 1)), {"TableName": "orders"}
+    key = {"KeySchema": [{"AttributeName": "id", "KeyType": "HASH"}], "BillingMode": "PAY_PER_REQUEST"}
+    tables.create_table(**table, **key, AttributeDefinitions=[{"AttributeName": "id", "AttributeType": "S"}])
+    restore = ["restore", backups, "--bucket", "dynamodb.orders", "--as"]
+    cluster.output("backup", backups)
+    assert b"TTL" not in cluster.cli(*restore, "dynamodb.kept", "--dry-run").stderr
+    tables.update_time_to_live(**table, TimeToLiveSpecification={"Enabled": True, "AttributeName": "ends"})
+    item = {"id": {"S": "1"}, "ends": {"N": str(int(time.time()) + 8)}}
+    tables.put_item(**table, Item=item)
+    cluster.output("backup", backups)
+
+    warning = cluster.cli(*restore, "dynamodb.kept", "--dry-run").stderr.decode()
+    cluster.output(*warning.split("`")[1].split()[1:])
+    assert b"TTL" not in cluster.cli(*restore, "dynamodb.kept", "--replace", "--yes").stderr
+    eventually("the item has expired", lambda: not tables.scan(**table)["Items"])
+    assert b"TTL" in cluster.cli(*restore, "dynamodb.copy").stderr
+    eventually("the copy has deleted it", lambda: not tables.scan(TableName="copy")["Items"])
+    assert tables.scan(TableName="kept")["Items"] == [item]
 
 
 @pytest.mark.slow

@@ -20,7 +20,7 @@ def history_lines(status: ClusterDocument) -> list[str]:
         return []
     where = f"history in {printable(history.destination.encode())}"
     if not (latest_s := _latest_second(status)):
-        return [f"{where}: no second can be restored yet"]
+        return [f"{where}: the nodes know no second that can be restored"]
     age = duration_text(max(0.0, time.time() - latest_s))
     return [f"{where}: can restore up to {utc_text(latest_s)}, {age} ago"]
 

@@ -51,6 +51,7 @@ from quorate.cli.recovery.restored_properties import (
     set_after_swap,
 )
 from quorate.cli.recovery.restored_settings import restore_settings
+from quorate.cli.recovery.table_copies import warn_if_copy_expires
 from quorate.cli.recovery.write_hold import HELD_BUCKETS_MAX, buckets_to_hold, fetch_conflict_modes, writes_held
 from quorate.dynamo.ring.buckets import BucketSettings
 from quorate.server.backups.parts import Backup
@@ -93,6 +94,8 @@ class BucketRestore:
         if self.replace:
             self._restore_properties(only_checks=True)
         warn_about_limits(self.cluster, [self.new_name] if self.new_name else self.backup.buckets)
+        if self.new_name:
+            warn_if_copy_expires(self.backup, self.buckets[0], self.new_name, self.cluster)
         with self.cluster.link() as link:
             losses = list(self._describe_losses(link))
         warn_and_confirm(losses, self.yes or self.dry_run, self.as_json)
@@ -105,7 +108,7 @@ class BucketRestore:
             for one in sorted(self.backup.buckets)
         ]
         plan = {"id": self.backup.id, "dry_run": True, "buckets": loaded, "warnings": losses}
-        show_document(plan, self.as_json, _print_plan)
+        show_document(plan, self.as_json, partial(_print_plan, self.backup.title))
 
     def _restore(self) -> None:
         backup = self.backup
@@ -144,7 +147,7 @@ class BucketRestore:
                 click.echo(printable(f"users not restored: {skipped}. --users adds them"), err=True)
         result = {"id": backup.id, **loader.document(), "users": added, "has_users": bool(present_users)}
         result["seconds"] = round(time.monotonic() - began, 1)
-        show_document(result, self.as_json, partial(_print_restore_result, self._is_whole))
+        show_document(result, self.as_json, partial(_print_restore_result, backup.title, self._is_whole))
         if not self.incomplete:
             loader.check_sizes("so they are missing")
 
@@ -296,10 +299,10 @@ class BucketRestore:
 
 def _describe_replacement(backup: Backup, bucket: bytes) -> str:
     if keys := backup.keys_by_bucket.get(bucket):
-        return f"It will have only the {keys_text(keys)} of backup {backup.id}"
+        return f"It will have only the {keys_text(keys)} of {backup.title}"
     if len(backup.buckets) >= BUCKETS_LISTED_MAX:
-        return f"Those of backup {backup.id}, if any, replace them"
-    return f"It will be EMPTY, because backup {backup.id} has none"
+        return f"Those of {backup.title}, if any, replace them"
+    return f"It will be EMPTY, because {backup.title} has none"
 
 
 def _losses_in_cluster(backup: Backup, link: Link) -> Iterator[str]:
@@ -319,15 +322,15 @@ def _losses_in_cluster(backup: Backup, link: Link) -> Iterator[str]:
         yield "this replaces ALL buckets. To replace only some, name them with --bucket"
 
 
-def _print_plan(document: dict[str, Any]) -> None:
+def _print_plan(title: str, document: dict[str, Any]) -> None:
     for one in document["buckets"]:
         effect = f"would be left out: {one['left_out']}" if one["left_out"] else f"would load {keys_text(one['keys'])}"
         click.echo(f"{one['bucket']}: {effect}")
-    click.echo(f"dry run with backup {document['id']}: nothing was changed")
+    click.echo(f"dry run with {title}: nothing was changed")
 
 
-def _print_restore_result(is_whole: bool, document: dict[str, Any]) -> None:
-    show_message(f"restored {document['keys']} keys of backup {document['id']} in {document['seconds']} s")
+def _print_restore_result(title: str, is_whole: bool, document: dict[str, Any]) -> None:
+    show_message(f"restored {document['keys']} keys of {title} in {document['seconds']} s")
     if document["deleted_since"]:
         show_message(f"{document['deleted_since']} keys were deleted after the backup, and stay deleted")
     if document["written_since"]:

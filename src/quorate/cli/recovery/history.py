@@ -23,10 +23,10 @@ from quorate.cli.exit_codes import NotFound
 from quorate.cli.import_export.s3 import temporary_folder
 from quorate.cli.output.jobs import local_job
 from quorate.cli.output.tables import show_document, show_message
-from quorate.cli.recovery.time_window import parse_second
+from quorate.cli.recovery.time_window import parse_second, second_zone_notice
 from quorate.cli.recovery.verification import open_archive, read_selected_records, termination_as_interrupt
 from quorate.interface.backups.backups import HISTORY_KEY_CONTEXT
-from quorate.interface.backups.history import utc_text
+from quorate.interface.backups.history import NodeHistory, utc_text
 from quorate.server.backups.encryption import BackupKey
 from quorate.server.backups.history.archive import open_history
 from quorate.server.backups.object_store import ObjectStore
@@ -58,6 +58,12 @@ def fetch_history(cluster: Cluster) -> Document | None:
     except CallerError:  # The node runs Quorate 0.15, or keeps its data in memory.
         return None
     return history
+
+
+def other_destination(cluster: Cluster, destination: str) -> str:
+    """Return where the cluster keeps its history, if that is not `destination`. Otherwise return ""."""
+    history = fetch_history(cluster)
+    return "" if history is None or history["destination"] == destination else str(history["destination"])
 
 
 @dataclass
@@ -187,6 +193,8 @@ def verified_moment(
     from quorate.server.backups.history.moments import Moment
 
     wanted = None if to == "latest" else parse_second(to, time.time())
+    if wanted is not None and (notice := second_zone_notice(to, wanted)):
+        show_message(notice, err=True)
     _fetch_recent_changes(place, cluster, wanted)
     catalog = read_catalog(place)
     if catalog is None:
@@ -197,9 +205,10 @@ def verified_moment(
         raise NotFound(f"the history in {place} covers no second. Leave out --to, to restore the latest backup")
     with termination_as_interrupt(), temporary_folder() as folder:
         moment = Moment(catalog, second, keys, folder)
-        if not any(first_s <= second <= last_s for first_s, last_s in covered) and not (is_lax and moment.segments):
+        if not _includes(covered, second) and not (is_lax and moment.segments):
+            why = ", which is in the future" if second > time.time() else ""
             raise NotFound(
-                f"the history in {place} does not cover {utc_text(second)}. {_nearest_text(covered, second)}"
+                f"the history in {place} does not cover {utc_text(second)}{why}. {_nearest_text(covered, second)}"
             )
         if keys and not all(one.description.key_id for one in moment.segments):
             show_message("warning: this history is not encrypted, so the key cannot show who wrote it", err=True)
@@ -208,6 +217,14 @@ def verified_moment(
             counts = iter(range(len(moment.segments)))
             backup = moment.build(lambda: show(next(counts), len(moment.segments)))
         backup.problems = {node: text.replace(f"{folder}/", "") for node, text in backup.problems.items()}
+        if backup.problems and not is_lax and not _includes(intact := catalog.covered(), second):
+            for node, problem in backup.problems.items():
+                show_message(f"{node}: {problem}", err=True)
+            remedy = ". --incomplete loads what is there" if backup.readable else ""
+            raise CallerError(
+                f"the history is damaged, so {utc_text(second)} may lack acknowledged writes{remedy}. "
+                + _nearest_text(intact, second)
+            )
         read_selected_records(backup, selection)
         yield backup
 
@@ -219,6 +236,10 @@ def _fetch_recent_changes(place: Path | ObjectStore, cluster: Cluster, wanted: i
     destination = str(place.absolute() if isinstance(place, Path) else place)
     if history and history["destination"] == destination and (history["latest_s"] or 0) < second <= now_s + 1:
         await_second(cluster, second, RECENT_WAIT_S)
+
+
+def _includes(covered: list[tuple[int, int]], second: int) -> bool:
+    return any(first_s <= second <= last_s for first_s, last_s in covered)
 
 
 def _nearest_text(covered: list[tuple[int, int]], second: int) -> str:
@@ -236,10 +257,26 @@ def verify_history(place: Path | ObjectStore, backup: Backup, keys: Sequence[Bac
         return None
     listed = catalog.covered()
     marks = [part.history.first_s for part in backup.readable.values() if part.history is not msgspec.UNSET]
-    problems = _remove_damaged_segments(catalog, min(marks), keys) if marks else []
+    since_s = min(marks, default=None)
+    holes = [] if since_s is None else _holes_since(catalog, since_s)
+    problems = [] if since_s is None else _remove_damaged_segments(catalog, since_s, keys)
     covered = catalog.covered() if problems else listed
     listed_s, covered_s = (sum(last_s - first_s + 1 for first_s, last_s in one) for one in (listed, covered))
-    return {**describe_window(covered), "problems": problems, "lost_seconds": listed_s - covered_s}
+    missing = set[int]()
+    for folder, first_s, last_s in holes:
+        problems.append(f"{folder}: the changes from {utc_text(first_s)} to {utc_text(last_s)} are missing")
+        missing.update(second for second in range(first_s, last_s + 1) if not _includes(listed, second))
+    lost_s = listed_s - covered_s + len(missing)
+    return {**describe_window(covered), "problems": problems, "lost_seconds": lost_s, "read_since_s": since_s}
+
+
+def _holes_since(catalog: Catalog, since_s: int) -> list[tuple[str, int, int]]:
+    return [
+        (folder, first_s, last_s)
+        for folder, found in catalog.segments.items()
+        for first_s, last_s in NodeHistory(found, ()).holes()
+        if last_s >= since_s
+    ]
 
 
 def _remove_damaged_segments(catalog: Catalog, since_s: int, keys: Sequence[BackupKey]) -> list[str]:
@@ -282,3 +319,5 @@ def print_window(window: Document) -> None:
         click.echo(f"  {len(gaps) - _GAPS_SHOWN:,} earlier gaps, which --json lists")
     for gap in gaps[-_GAPS_SHOWN:]:
         click.echo(f"  gap from {utc_text(gap['first_s'])} to {utc_text(gap['last_s'])}")
+    if (since_s := window.get("read_since_s")) and window["earliest_s"] < since_s:
+        click.echo(f"The changes before {utc_text(since_s)} were not read. To check them, verify an earlier backup.")

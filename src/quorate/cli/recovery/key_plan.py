@@ -74,7 +74,7 @@ class KeyPlan:
 
     def add_records(self, link: Link, bucket: bytes, records: Iterable[StoredRecord]) -> None:
         """Plan to restore each of `records` that has a value."""
-        for key, exists, written in fetch_times(link, bucket, (key for key, _ in _live_keys(records, b""))):
+        for key, exists, written in fetch_times(link, bucket, (key for key, _ in live_keys(records, b""))):
             self._add(bucket, key, "overwrite" if exists else "recreate", written)
 
     def add_window(
@@ -90,7 +90,7 @@ class KeyPlan:
 
         def unlisted_keys() -> Iterator[tuple[bytes, int]]:
             query = "SELECT time, expiry FROM plan WHERE bucket = ? AND key = ?"
-            for key, old in _live_keys(records, prefix):
+            for key, old in live_keys(records, prefix):
                 listed = self._database.execute(query, [bucket, key]).fetchone()
                 if listed is None:
                     yield key, old.context.time
@@ -122,7 +122,7 @@ def _is_wanted(key: bytes, prefix: bytes) -> bool:
     return key.startswith(prefix) and not key.startswith(BATCH_KEY_PREFIX)
 
 
-def _live_keys(records: Iterable[StoredRecord], prefix: bytes) -> Iterator[tuple[bytes, GetResult]]:
+def live_keys(records: Iterable[StoredRecord], prefix: bytes) -> Iterator[tuple[bytes, GetResult]]:
     for stored_key, body in records:
         key = split_storage_key(stored_key)[2]
         record = decode_record(body)

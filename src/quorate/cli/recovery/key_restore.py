@@ -91,9 +91,10 @@ class KeyRestore:
         plans = {source: self._plan_bucket(link, source) for source in sorted(self.backup.buckets - {TOKEN_BUCKET})}
         for bucket, key in self.keys:
             if not self._plan.action_of(self.new_name or bucket, key):
+                others_shown = "the history's window" if self.backup.moment else "the other backups"
                 raise NotFound(
-                    f"nothing was restored: backup {self.backup.id} has no key '{printable(key)}' in bucket "
-                    f"'{printable(bucket)}', or the key has expired. `quorate backup list` shows the other backups"
+                    f"nothing was restored: {self.backup.title} has no key '{printable(key)}' in bucket "
+                    f"'{printable(bucket)}', or the key has expired. `quorate backup list` shows {others_shown}"
                 )
         changed = [source for source, plan in plans.items() if any(plan[action] for action in _CHANGES)]
         warnings = [text for plan in plans.values() for text in self._describe(plan)]
@@ -101,7 +102,7 @@ class KeyRestore:
         warnings += [text for one in others.values() for text in one.warnings()]
         result: dict[str, Any] = {"id": self.backup.id, "buckets": list(plans.values())}
         if self.dry_run:
-            show_document(result | {"dry_run": True}, self.as_json, _print_plan)
+            show_document(result | {"dry_run": True}, self.as_json, partial(_print_plan, self.backup.title))
         warnings += self._check_transactions(link, changed)
         warn_and_confirm(warnings, self.yes or self.dry_run or not changed, self.as_json)
         if self.dry_run:
@@ -119,7 +120,7 @@ class KeyRestore:
         result["keys"] = self._outcomes["restored"]
         result |= {name: self._outcomes[name] for name in ("deleted", *_REASONS_BY_OUTCOME)}
         result["seconds"] = round(time.monotonic() - began, 1)
-        show_document(result, self.as_json, _print_result)
+        show_document(result, self.as_json, partial(_print_result, self.backup.title))
         if left := self._outcomes["missing"] + sum(plan["undated"] for plan in plans.values()):
             raise CallerError(f"{left} keys were not restored: see the warnings")
 
@@ -163,9 +164,9 @@ class KeyRestore:
         when = f" last written {self.window}" if self.window else ""
         if count := plan["overwrite"]:
             also = ", or with another TTL," if self.with_ttls else ""
-            yield f"{subject} {keys_text(count)}{when}{also} will lose all writes since backup {self.backup.id}"
+            yield f"{subject} {keys_text(count)}{when}{also} will lose all writes since {self.backup.title}"
         if count := plan["delete"]:
-            yield f"{subject} {keys_text(count)}{when} will be deleted, being absent from backup {self.backup.id}"
+            yield f"{subject} {keys_text(count)}{when} will be deleted, being absent from {self.backup.title}"
         if count := plan["in_backup"]:
             yield f"{subject} {keys_text(count)}{when} will not change, because the backup has the same write"
         if count := plan["other_ttl"]:
@@ -263,16 +264,16 @@ def _staged_epoch(link: Link, bucket: bytes) -> Iterator[int]:
             link.document("KV.SWAP", "CANCEL", bucket, staged, write=True)
 
 
-def _print_plan(document: dict[str, Any]) -> None:
+def _print_plan(title: str, document: dict[str, Any]) -> None:
     for plan in document["buckets"]:
         for action, names in plan["examples"].items():
             shown = ", ".join(names + ["…"] * (plan[action] > len(names)))
             click.echo(f"{plan['bucket']}: would {action} {keys_text(plan[action])}{shown and ': '}{shown}")
-    click.echo(f"dry run with backup {document['id']}: nothing was changed")
+    click.echo(f"dry run with {title}: nothing was changed")
 
 
-def _print_result(document: dict[str, Any]) -> None:
-    click.echo(f"restored {document['keys']} keys of backup {document['id']} in {document['seconds']} s")
+def _print_result(title: str, document: dict[str, Any]) -> None:
+    click.echo(f"restored {document['keys']} keys of {title} in {document['seconds']} s")
     if document["deleted"]:
         click.echo(f"deleted {document['deleted']} keys that the backup lacks")
     if document["written_since"]:

@@ -213,13 +213,20 @@ def _check_backup(place: Path | ObjectStore, backup: Backup, incomplete: bool) -
         how = "using what is readable in" if name in backup.readable else "without"
         show_message(f"{how} the part of {name}: {backup.problems.get(name, 'it is missing')}", err=True)
     if not backup.readable:
-        raise CallerError(f"backup {backup.id} has no usable part. {other_backup_advice(place, backup.id)}")
+        raise CallerError(f"{backup.title} has no usable part. {_other_source_advice(place, backup)}")
     uncovered, partitions = backup.uncovered()
     if uncovered and not incomplete:
+        remedy = "Load" if backup.moment else f"Add the missing parts to backup {backup.id}, or load"
         raise CallerError(
-            f"acknowledged writes may be missing in {uncovered} of {partitions} partitions. Add the missing parts "
-            f"to backup {backup.id}, or load what is there with --incomplete. {other_backup_advice(place, backup.id)}"
+            f"acknowledged writes may be missing in {uncovered} of {partitions} partitions. {remedy} what is there "
+            f"with --incomplete. {_other_source_advice(place, backup)}"
         )
+
+
+def _other_source_advice(place: Path | ObjectStore, backup: Backup) -> str:
+    if backup.moment:
+        return "Or choose another second, or a backup: `quorate backup list` shows them"
+    return other_backup_advice(place, backup.id)
 
 
 def _check_buckets(backup: Backup, selection: Selection, new_name: bytes, cluster: Cluster) -> None:
@@ -228,7 +235,7 @@ def _check_buckets(backup: Backup, selection: Selection, new_name: bytes, cluste
         raise CallerError(f"--bucket must select fewer than {BUCKETS_LISTED_MAX} buckets. Restore them in parts")
     for pattern in selection.patterns:
         if not buckets_matching(pattern, backup.buckets):
-            raise NotFound(f"backup {backup.id} has no keys in bucket {pattern.decode(errors='replace')}")
+            raise NotFound(f"{backup.title} has no keys in bucket {pattern.decode(errors='replace')}")
     if new_name and len(backup.buckets) > 1:
         raise CallerError(f"--as renames one bucket, but --bucket matches {format_bucket_list(sorted(backup.buckets))}")
     if selection.has_wildcards:

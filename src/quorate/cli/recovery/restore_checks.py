@@ -132,11 +132,11 @@ def check_tombstones_are_kept(
     outlived = _outlived_graces_s(backup, state, now_s)
     may_skip = DEFAULTS not in outlived and not backup.buckets <= outlived.keys()
     if is_own and _has_forgotten_buckets(backup, state):
-        risk = f"the cluster has forgotten deleted buckets since backup {backup.id}, so their keys may return"
+        risk = f"the cluster has forgotten deleted buckets since {backup.title}, so their keys may return"
         may_skip = False
     elif outlived:
         grace_s = max(outlived.values())
-        risk = f"backup {backup.id} is older than `grace` ({grace_s} s), so keys that were deleted since may return"
+        risk = f"{backup.title} is older than `grace` ({grace_s} s), so keys that were deleted since may return"
     else:
         return set()
     if not (is_own or (any(one.get("collected_ms", 0) > 1000 * _began_s(backup) for one in states) and has_keys())):
@@ -308,6 +308,6 @@ def check_feature_level(backup: Backup, status: dict[str, Any]) -> None:
         )
     if level < backup.feature_level:
         raise CallerError(
-            f"backup {backup.id} needs feature level {backup.feature_level}, and the cluster has "
+            f"{backup.title} needs feature level {backup.feature_level}, and the cluster has "
             f"level {level}. Upgrade all nodes, then run `quorate level raise`"
         )

@@ -12,6 +12,7 @@ import click
 
 from quorate.cli.common.options import duration_in_seconds
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
+from quorate.interface.backups.history import utc_text
 
 _UNIX_SECONDS: Final = re.compile(r"[0-9]{10}(\.[0-9]+)?")
 _YEAR_9999_S: Final = 253_370_764_800
@@ -58,10 +59,19 @@ def zone_notice(texts: tuple[str, str], window: TimeWindow) -> str:
     assumed = [time_ms for text, time_ms in zip(texts, window, strict=True) if _lacks_zone(text)]
     if not assumed:
         return ""
-    local = datetime.fromtimestamp(assumed[0] // 1000, UTC).astimezone()
     start, end = (f"{datetime.fromtimestamp(one // 1000, UTC):%Y-%m-%dT%H:%M:%SZ}" for one in window)
+    return _assumed_zone_text(assumed[0] // 1000, f"the window is {start} to {end}")
+
+
+def second_zone_notice(text: str, second: int) -> str:
+    """The same for the time of `restore --to`."""
+    return _assumed_zone_text(second, f"the time is {utc_text(second)}") if _lacks_zone(text) else ""
+
+
+def _assumed_zone_text(second: int, meaning: str) -> str:
+    local = datetime.fromtimestamp(second, UTC).astimezone()
     advice = ". The nodes log in UTC: for such a time, append Z" if local.utcoffset() else ""
-    return f"assuming this machine's time zone, {local:%Z (%z)}: the window is {start} to {end}{advice}"
+    return f"assuming this machine's time zone, {local:%Z (%z)}: {meaning}{advice}"
 
 
 def _lacks_zone(text: str) -> bool:

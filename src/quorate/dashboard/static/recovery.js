@@ -12,7 +12,7 @@ const ageS = (cluster) => Math.max(0, Date.now() / 1000 - latestS(cluster));
 export function recoveryNote(cluster) {
   const [history] = histories(cluster);
   if (!history) return "";
-  if (!latestS(cluster)) return `The history in ${history.destination} cannot restore any second yet.`;
+  if (!latestS(cluster)) return `The nodes know no second that the history in ${history.destination} can restore.`;
   const time = new Date(1000 * latestS(cluster)).toISOString().replace(".000", "");
   return `The history in ${history.destination} can restore up to ${time}, ${duration(ageS(cluster))} ago.`;
 }

@@ -144,6 +144,11 @@ class NodeHistory:
                 return Route(None, segments)
         return None
 
+    def holes(self) -> list[tuple[int, int]]:
+        """Return the first and last second of each range that is missing within a run, so the node was not down."""
+        pairs = (pair for stretches in self._stretches.values() for pair in pairwise(stretches))
+        return [(before[-1].last_s + 1, after[0].after_s) for before, after in pairs]
+
     def spans(self) -> list[Span]:
         """Return the seconds that this node can restore, the earliest first."""
         spans: list[Span] = []

@@ -185,6 +185,12 @@ class Backup(msgspec.Struct):
     """Why a file could not be downloaded or decrypted, by the names of its node and of the file."""
     key: BackupKey | None = None
     """The key of an encrypted backup, once it has decrypted the descriptions of the parts."""
+    moment: str = ""
+    """If it was rebuilt from a history, its second. Then no destination has a backup with its `id`."""
+
+    @property
+    def title(self) -> str:
+        return f"the state of {self.moment}" if self.moment else f"backup {self.id}"
 
     @property
     def key_id(self) -> str | None:

@@ -389,7 +389,7 @@ def _count_records(backup: Backup, reader: BackupReader, on_progress: Callable[[
         try:
             record = decode_record(body)
         except msgspec.DecodeError as error:
-            raise DamagedRecord(f"backup {backup.id} has an unreadable record under {key!r}: {error}") from error
+            raise DamagedRecord(f"{backup.title} has an unreadable record under {key!r}: {error}") from error
         backup.records += 1
         if len(body) > RESTORE_RECORD_BYTES_MAX and len(backup.too_large) < _KEYS_LISTED_MAX:
             backup.too_large.append(bucket + b":" + name)

@@ -7,7 +7,7 @@ import time
 import click
 import pytest
 
-from quorate.cli.recovery.time_window import parse_window, zone_notice
+from quorate.cli.recovery.time_window import parse_second, parse_window, second_zone_notice, zone_notice
 
 NOW_S = 1_800_000_000
 
@@ -37,6 +37,12 @@ def test_an_assumed_zone_is_named_with_the_window_in_utc(in_tokyo):
     times = ("2026-12-23T14:05", "now")
     notice = zone_notice(times, parse_window(*times, 2e9))
     assert "+0900" in notice and "2026-12-23T05:05:00Z" in notice
+
+
+@pytest.mark.parametrize("text", ["2026-12-23T14:05", "2026-12-23T05:05Z", "1798002300", "90m", "now"])
+def test_a_zone_is_named_for_a_second_only_if_it_was_assumed(in_tokyo, text):
+    notice = second_zone_notice(text, parse_second(text, 2e9))
+    assert "+0900" in notice and "2026-12-23T05:05:00Z" in notice if text.endswith("14:05") else not notice
 
 
 def test_a_time_from_the_logs_takes_its_date_from_utc(in_tokyo):

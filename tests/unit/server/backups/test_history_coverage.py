@@ -67,6 +67,11 @@ def test_a_route_crosses_a_restart_but_no_lost_segment():
     assert seconds(NodeHistory([segment(100, 160), *restarted], [Base(1, 100, 102)])) == [(103, 160)]
 
 
+def test_a_lost_segment_is_a_hole_but_a_restart_or_a_repeated_segment_is_none():
+    restarted = [segment(190, 190, 2, Position(1, 171)), segment(190, 220, 2), segment(280, 340, 2)]
+    assert NodeHistory([segment(100, 160), segment(150, 171), *restarted], []).holes() == [(221, 280)]
+
+
 def test_a_new_store_needs_no_base_and_the_latest_base_is_used():
     segments = [
         segment(10, 10, 1, EMPTY_STORE),

@@ -31,6 +31,7 @@ from quorate.interface.backups.history import (
     Span,
     covered_seconds,
     intervals,
+    utc_text,
 )
 from quorate.replica.history.net_changes import Step
 from quorate.replica.history.roll_forward import add_records, read_tails, replay, unapplied_records
@@ -121,7 +122,8 @@ def read_steps(
 
 
 class Moment:
-    """Builds the backup of one `second` in the empty `folder`."""
+    """Builds the backup of one `second` in the empty `folder`. It removes the damaged segments and bases that it meets
+    from `catalog`, which then tells what else is covered."""
 
     def __init__(self, catalog: Catalog, second: int, keys: Sequence[BackupKey], folder: Path) -> None:
         self._catalog = catalog
@@ -129,7 +131,7 @@ class Moment:
         self._keys = keys
         self._routes = list(catalog.routes(second))
         self.segments = [segment for _, _, route in self._routes for segment in route.segments]
-        self._backup = Backup(time.strftime(ID_FORMAT, time.gmtime(second)), folder, {}, {})
+        self._backup = Backup(time.strftime(ID_FORMAT, time.gmtime(second)), folder, {}, {}, moment=utc_text(second))
 
     def build(self, on_segment: Callable[[], None]) -> Backup:
         """Raises `CallerError` for a missing key, and `StorageError` if the temporary folder fails."""
@@ -155,7 +157,11 @@ class Moment:
 
     def _steps_of(self, folder: str, on_segment: Callable[[], None], segment: Segment) -> Generator[Step]:
         on_segment()
-        return read_steps(self._catalog.files, folder, self._keys, self._backup.path, segment)
+        try:
+            yield from read_steps(self._catalog.files, folder, self._keys, self._backup.path, segment)
+        except DamagedRecord:
+            self._catalog.segments[folder].remove(segment)
+            raise
 
     def _copy_base(self, route: Route, node: str) -> None:
         """Put the store with which `route` begins into the moment's folder. Raises `DamagedRecord`."""
@@ -175,6 +181,7 @@ class Moment:
         verify(base)
         if not base.parts:
             shutil.rmtree(target, ignore_errors=True)
+            del self._catalog.bases[route.base]
             raise DamagedRecord(f"in backup {base.id}, {base.problems[part.node]}")
         if is_in_place:
             with raise_os_errors_as(CallerError, f"cannot write to {self._backup.path.parent}"):
@@ -191,7 +198,7 @@ class Moment:
             cluster_id=metadata.ring.cluster_id,
             node=node,
             number=span.standing.number,
-            at=time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(self._second)),
+            at=self._backup.moment,
             software=__version__,
             members=[member.name for member in metadata.ring.members],
             metadata=ring.metadata.hex(),
