@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import time
 from pathlib import Path
@@ -11,6 +12,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from quorate.cli.connections.link import Link
+from quorate.interface.backups.backups import ID_FORMAT
 from quorate.interface.backups.history import utc_text
 from tests.support.processes.boto_clients import BOTO_SESSION, connection_options
 from tests.support.processes.cluster import Cluster, run_cli
@@ -153,14 +155,16 @@ def test_verify_names_a_missing_segment_and_restore_the_second_before_it(make_cl
 def test_a_history_moves_only_to_a_destination_that_works(make_cluster, tmp_path):
     cluster, old, new = make_cluster(1, patient=True), tmp_path / "old", tmp_path / "new"
     cluster.output("backup", str(old), "--history")
-    assert str(old).encode() in cluster.cli("backup", str(tmp_path / "once")).stderr
-    new.symlink_to(tmp_path / "unmounted" / "backups")
+    new.mkdir()  # The node may write here, but files are in the way of its part.
+    for ahead_s in range(120):
+        (new / time.strftime(ID_FORMAT, time.gmtime(time.time() + ahead_s))).touch()
     assert cluster.cli("backup", str(new), "--history").returncode == 1
     assert history_of(cluster)["destination"] == str(old)
+    assert str(old).encode() in cluster.cli("backup", str(tmp_path / "once")).stderr
     command(cluster, "SET", "carts:alice", "1")
     before_s = next_second()
 
-    new.unlink()
+    shutil.rmtree(new)
     assert cluster.document("backup", str(new), "--history", "--keep", "1")["history"]["works"]
     command(cluster, "SET", "carts:alice", "2")
     for place, to, value in ((old, str(before_s), b"1"), (new, "latest", b"2")):
