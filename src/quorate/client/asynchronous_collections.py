@@ -335,7 +335,7 @@ def _pairs_to_dict(convert: Callable[[bytes], Any], reply: list[bytes]) -> dict[
 
 def _check_amount(amount: Number) -> Number:
     if isinstance(amount, bool) or not isinstance(amount, int | float) or isnan(amount):
-        raise CallerError(f"an amount or score must be an int or a float; got {amount!r}")
+        raise CallerError(f"an amount or score must be a number, as an int or a float; got {amount!r}")
     return amount
 
 

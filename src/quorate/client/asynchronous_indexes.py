@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import functools
 import json
-import logging
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import suppress
@@ -22,6 +21,7 @@ from quorate.base.errors import CallerError, Forbidden, PeerError, QuorateError,
 from quorate.base.numbers import number_of
 from quorate.client.calls import Calls, document, execute_cluster_wide
 from quorate.client.fields.model_fields import ABSENT, value_at
+from quorate.client.likely_mistakes import warn
 from quorate.client.number_fields import NUMBER_SAMPLE, holds_numbers, nothing_indexed_warning, numbers_warning
 from quorate.client.options import NotGiven
 from quorate.client.typed import TypedCodec, index_type_of, typed_codec_in
@@ -38,8 +38,6 @@ from quorate.client.wire.commands import (
 )
 from quorate.client.wire.protocol import Command
 from quorate.interface.feeds import POLL_MS, DuplicateFilter
-
-_log: Final = logging.getLogger(__name__)
 
 T = TypeVar("T")
 Page = tuple[list[T], str]
@@ -113,9 +111,9 @@ class Index:
         command.expects = list
         with suppress(QuorateError):  # The index has been created.
             if holds_numbers(await self._calls.execute(command, self._bucket, None), field):
-                _log.warning("%s", numbers_warning(self._name, 'type="number"', 'type="text"'))
+                warn(numbers_warning(self._name, 'type="number"', 'type="text"'))
             elif await self._finds_no_key():
-                _log.warning("%s", nothing_indexed_warning(self._name, field))
+                warn(nothing_indexed_warning(self._name, field))
 
     async def _finds_no_key(self) -> bool:
         """True if the bucket has keys, and the index has none of them."""
@@ -243,7 +241,7 @@ class Index:
             try:
                 *reply, warning = await ask(option, b"WARN")
                 if warning:
-                    _log.warning("%s", warning.decode(errors="replace"))
+                    warn(warning.decode(errors="replace"))
             except CallerError as error:  # Nodes before 0.16.0 lack the option, and always compare text.
                 if "unknown option" not in str(error):
                     raise

@@ -5,14 +5,11 @@ Refusing them would break the few programs that mean them. So would the `warning
 
 from __future__ import annotations
 
-import logging
 import sys
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from typing import Final, Protocol
-
-_log: Final = logging.getLogger(__name__)
 
 _PLACES_MAX: Final = 1_000
 _warned_places: Final[set[tuple[str, int]]] = set()
@@ -57,4 +54,10 @@ def _warn_once(message: str) -> None:
     place = frame.f_code.co_filename, frame.f_lineno
     if place not in _warned_places and len(_warned_places) < _PLACES_MAX:
         _warned_places.add(place)
-        _log.warning("%s:%d: %s", *place, message)
+        warn(f"{place[0]}:{place[1]}: {message}")
+
+
+def warn(message: str) -> None:
+    import logging  # noqa: PLC0415 (a short program should not wait for this import)
+
+    logging.getLogger("quorate.client").warning("%s", message)
