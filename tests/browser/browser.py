@@ -15,6 +15,7 @@ from selenium.common.exceptions import (
     ElementNotInteractableException,
     NoSuchElementException,
     StaleElementReferenceException,
+    TimeoutException,
 )
 from selenium.webdriver.chrome.service import Service
 from selenium.webdriver.common.by import By
@@ -60,7 +61,11 @@ class Page:
         for kind in ("browser", "performance"):
             self.driver.get_log(kind)
         self.driver.get(f"{self.origin}/ui/#{view}")
-        self.until(lambda: self.attribute("connection", "data-state") in _ANSWERED_STATES, "the node has answered")
+        try:
+            self.until(lambda: self.attribute("connection", "data-state") in _ANSWERED_STATES, "the node has answered")
+        except TimeoutException as error:
+            error.add_note(f"The page shows {self.text('connection')!r}, and logs {self.driver.get_log('browser')}")
+            raise
 
     def set_headers(self, headers: dict[str, str]) -> None:
         """Close the page, and add these headers to later requests. An open page would poll with the wrong credentials,
