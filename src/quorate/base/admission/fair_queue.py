@@ -208,7 +208,7 @@ class FairQueue:
             if self.is_peak:
                 seat.allowance = PIPELINE_COMMANDS_MAX
             else:
-                seat.allowance = self.window if self._heap or self._timeout_ms < inf else _UNLIMITED
+                seat.allowance = self.window if self._heap or self.has_timeouts() else _UNLIMITED
         elif self.is_peak and has_begun:
             seat.allowance = min(seat.allowance, PIPELINE_COMMANDS_MAX)
         else:
@@ -265,6 +265,10 @@ class FairQueue:
     def is_full(self) -> bool:
         """True while clients must wait."""
         return bool(self._heap)
+
+    def has_timeouts(self) -> bool:
+        """True during a peak, and while as many requests miss their deadlines."""
+        return self._timeout_ms < inf
 
     def seats(self) -> list[Seat]:
         return list(self._seats)
@@ -344,7 +348,7 @@ class FairQueue:
     # The periodic work of a busy node.
 
     def _tick(self) -> None:
-        if not (self._was_busy or self._timeout_ms < inf or self._heap or self.in_flight > self.sizes.least):
+        if not (self._was_busy or self.has_timeouts() or self._heap or self.in_flight > self.sizes.least):
             self._is_ticking = False
             self._heaviest_usage = 0.0
             self.window = self.sizes.initial
@@ -403,7 +407,7 @@ class FairQueue:
             crowd.weight = max(1, len(usages) - 1)
 
     def _resize_window(self, now_ms: float) -> None:
-        has_timeouts = self._timeout_ms < inf
+        has_timeouts = self.has_timeouts()
         per_ms = self._ended / max(_TICK_MS, now_ms - self._ticked_ms)
         # A small window of costly requests starts them in bursts, so one tick says little about the rate.
         self._per_ms += (_RATE_WEIGHT_AT_PEAK if has_timeouts else 1.0) * (per_ms - self._per_ms)
