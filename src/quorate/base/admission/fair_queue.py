@@ -91,7 +91,7 @@ class FairQueue:
         self.is_peak = False
         self._missed_deadlines = Departures()
         """The requests that were refused for their deadlines. They size the window, but need no crowd."""
-        self._timeout_ms = inf
+        self.timeout_ms = inf
         """How long clients wait while they give up or miss their deadlines. Otherwise it is infinite."""
         self._impatient_users: dict[str, None] = {}
         """The users whose clients have given up since the node became busy. Only they have a crowd."""
@@ -208,7 +208,7 @@ class FairQueue:
             if self.is_peak:
                 seat.allowance = PIPELINE_COMMANDS_MAX
             else:
-                seat.allowance = self.window if self._heap or self.has_timeouts() else _UNLIMITED
+                seat.allowance = self.window if self._heap or self.timeout_ms < inf else _UNLIMITED
         elif self.is_peak and has_begun:
             seat.allowance = min(seat.allowance, PIPELINE_COMMANDS_MAX)
         else:
@@ -265,10 +265,6 @@ class FairQueue:
     def is_full(self) -> bool:
         """True while clients must wait."""
         return bool(self._heap)
-
-    def has_timeouts(self) -> bool:
-        """True during a peak, and while as many requests miss their deadlines."""
-        return self._timeout_ms < inf
 
     def seats(self) -> list[Seat]:
         return list(self._seats)
@@ -348,7 +344,7 @@ class FairQueue:
     # The periodic work of a busy node.
 
     def _tick(self) -> None:
-        if not (self._was_busy or self.has_timeouts() or self._heap or self.in_flight > self.sizes.least):
+        if not (self._was_busy or self.timeout_ms < inf or self._heap or self.in_flight > self.sizes.least):
             self._is_ticking = False
             self._heaviest_usage = 0.0
             self.window = self.sizes.initial
@@ -362,9 +358,9 @@ class FairQueue:
         self._ticks += 1
         now_ms = self._clock.monotonic_ms()
         self.is_peak = self.departures.tick(now_ms, self._turns)
-        self._timeout_ms = self.departures.typical_wait_ms if self.is_peak else inf
+        self.timeout_ms = self.departures.typical_wait_ms if self.is_peak else inf
         if self._missed_deadlines.tick(now_ms, self._turns):
-            self._timeout_ms = min(self._timeout_ms, self._missed_deadlines.typical_wait_ms)
+            self.timeout_ms = min(self.timeout_ms, self._missed_deadlines.typical_wait_ms)
         self._decay_usage(now_ms)
         self._resize_window(now_ms)
         self._ticked_ms = now_ms
@@ -407,13 +403,13 @@ class FairQueue:
             crowd.weight = max(1, len(usages) - 1)
 
     def _resize_window(self, now_ms: float) -> None:
-        has_timeouts = self.has_timeouts()
+        has_timeouts = self.timeout_ms < inf
         per_ms = self._ended / max(_TICK_MS, now_ms - self._ticked_ms)
         # A small window of costly requests starts them in bursts, so one tick says little about the rate.
         self._per_ms += (_RATE_WEIGHT_AT_PEAK if has_timeouts else 1.0) * (per_ms - self._per_ms)
         has_light_share = now_ms < self._light_until_ms
         window = next_window(
-            self.window, self._per_ms, self._timeout_ms, self._capacity.network_ms(), has_light_share, self.sizes
+            self.window, self._per_ms, self.timeout_ms, self._capacity.network_ms(), has_light_share, self.sizes
         )
         if self._prompt_turns > self._slow_turns:  # A fault delays only some requests. A smaller window would not help.
             window = max(window, self.window if has_timeouts else min(self.window, self.sizes.efficient))
@@ -424,7 +420,7 @@ class FairQueue:
         now_ms = self._clock.monotonic_ms()
         if not seat.in_flight:
             seat.began_ms = now_ms
-        elif now_ms - seat.began_ms > tolerated_delay_ms(self._timeout_ms):
+        elif now_ms - seat.began_ms > tolerated_delay_ms(self.timeout_ms):
             self._slow_turns += 1
         else:
             self._prompt_turns += 1

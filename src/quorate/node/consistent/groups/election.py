@@ -63,7 +63,7 @@ class Election:
         """Note a message from the leader. New entries alone do not count as progress, because a leader that receives no
         acknowledgements still sends them. The first after an idle time does, because none was due until then."""
         now_ms = self._ports.clock.monotonic_ms()
-        self._silence_ms_min = SILENCE_AT_PEAK_MS if self._load.queue.has_timeouts() else LEADER_SILENCE_MS
+        self._silence_ms_min = SILENCE_AT_PEAK_MS if self._load.queue.timeout_ms < inf else LEADER_SILENCE_MS
         if age_ms < LEADER_SILENCE_MS or age_ms < self._silence_ms():
             self._last_prompt_message_ms = now_ms
         was_idle = self._is_idle
@@ -75,7 +75,7 @@ class Election:
     def _silence_ms(self) -> float:
         """How long the leader may be silent before it counts as stopped. Under load, the limit grows with the time that
         the leader's replies take."""
-        least_ms = self._silence_ms_min if self._load.queue.has_timeouts() else LEADER_SILENCE_MS
+        least_ms = self._silence_ms_min if self._load.queue.timeout_ms < inf else LEADER_SILENCE_MS
         if self._load.in_flight < BUSY_IN_FLIGHT_MIN and not self._load.queue.is_full():
             return least_ms
         detector, leader = self._peers.detector, self._tail.promised.proposer
@@ -134,7 +134,7 @@ class Election:
         tail, wait_ms = self._tail, self._backoff_factor * RETAKE_LEAD_AFTER_MS
         if self._ports.clock.monotonic_ms() - term_ms <= wait_ms or self.has_stalled_within(wait_ms):
             return False
-        is_overloaded = self._load.queue.has_timeouts() or self._silence_ms() > LEADER_SILENCE_MS
+        is_overloaded = self._load.queue.timeout_ms < inf or self._silence_ms() > LEADER_SILENCE_MS
         return (
             not is_overloaded and is_same_term(tail.last, tail.promised) and all(map(self._peers.usable, tail.voters))
         )
