@@ -79,6 +79,7 @@ def test_deleting_a_bucket_frees_a_disk_that_another_file_has_filled(on_small_di
             link.command("SET", f"logs:{number}", os.urandom(VALUE_BYTES))
     cluster.node(1).terminate()
     cluster.restart(1)
+    eventually("the finished logs are removed", lambda: not list(tmp_path.rglob("archive/*.log")))
     disk = shutil.disk_usage(tmp_path)
     with (tmp_path / "other").open("wb") as other:
         os.posix_fallocate(other.fileno(), 0, disk.free - int(0.018 * disk.total))

@@ -69,7 +69,7 @@ def test_a_second_is_restored_from_an_encrypted_history_that_shows_no_data_or_se
     refused = cluster.cli(*restore, str(second - 3_600), *key)
     assert refused.returncode and b"The nearest that it covers: --to 20" in b" ".join(refused.stderr.split())
     await_second(cluster, second)  # The node learns of an upload from its shipper, after `restore` can see it.
-    assert b"can restore up to" in cluster.output("status")
+    assert b"can restore up to" in b" ".join(cluster.output("status").split())
     stored = b"".join(file.read_bytes() for file in (backups / "history").rglob("*") if file.is_file())
     assert not [one for one in (b"first-value", b"carts", cluster.plan.cluster.secret.encode()) if one in stored]
     assert cluster.cli("backup", str(backups), "--history").returncode == 1, "the key was forgotten"

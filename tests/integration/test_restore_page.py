@@ -10,12 +10,14 @@ import time
 import pytest
 
 from quorate.cli.connections.link import Link
+from tests.support.processes.boto_clients import BOTO_SESSION, connection_options
 from tests.support.processes.cluster import run_cli
 from tests.support.project.documents import DOCS
 
 pytestmark = pytest.mark.integration
 
 KEYS = ("carts:alice", "carts:bob", "stock:milk")
+ORDER = {"id": {"S": "1"}}
 GOOD = [b"good"] * len(KEYS)
 
 
@@ -40,6 +42,14 @@ def test_every_remedy_on_the_page_works(make_cluster, tmp_path):
     cluster = make_cluster(3, patient=True)
     page = Page()
     folder = str(tmp_path / "backups")
+    tables = BOTO_SESSION.client("dynamodb", **connection_options(cluster))
+    tables.create_table(
+        TableName="orders",
+        KeySchema=[{"AttributeName": "id", "KeyType": "HASH"}],
+        AttributeDefinitions=[{"AttributeName": "id", "AttributeType": "S"}],
+        BillingMode="PAY_PER_REQUEST",
+    )
+    tables.put_item(TableName="orders", Item=ORDER)
     with Link(cluster.address()) as link:
         for key in KEYS:
             link.command("SET", key, "good")
@@ -56,7 +66,9 @@ def test_every_remedy_on_the_page_works(make_cluster, tmp_path):
             page.follow(title, cluster)
             assert link.command("MGET", *KEYS, "carts:new", "payments:1") == [*GOOD, None, b"paid"], title
         link.command("DEL", "carts:alice")
-        assert page.follow("Recover old values", cluster) == b"good"
+        page.follow("Recover old values", cluster)
+        assert link.command("GET", "carts-before:alice") == b"good"
+        assert tables.scan(TableName="orders-before")["Items"] == [ORDER]
 
     for title in ("You lost the cluster", "You lost some disks"):
         new = make_cluster(1, patient=True)
