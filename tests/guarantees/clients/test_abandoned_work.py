@@ -91,7 +91,8 @@ def test_a_long_command_stops_and_stores_nothing(monkeypatch, defaults):
 @pytest.mark.extended
 def test_a_transaction_or_script_stops_as_a_whole(monkeypatch):
     node = BusyNode(monkeypatch)
-    catching = "redis.call('SET', 'to', 1) redis.pcall('SUNION', 'one', 'two') redis.call('PUBLISH', 'news', 1)"
+    unions = "for _ = 1, 50 do redis.pcall('SUNION', 'one', 'two') end"  # One could end within a script's first step.
+    catching = f"redis.call('SET', 'to', 1) {unions} redis.call('PUBLISH', 'news', 1)"
     listener = node.start("SUBSCRIBE news")
     for commands in (
         ["MULTI", "SET to 1", "SUNION one two", "SET other 1", "PUBLISH news 1", "EXEC"],
