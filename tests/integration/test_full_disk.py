@@ -80,10 +80,16 @@ def test_deleting_a_bucket_frees_a_disk_that_another_file_has_filled(on_small_di
     cluster.node(1).terminate()
     cluster.restart(1)
     eventually("the finished logs are removed", lambda: not list(tmp_path.rglob("archive/*.log")))
-    disk = shutil.disk_usage(tmp_path)
-    with (tmp_path / "other").open("wb") as other:
-        os.posix_fallocate(other.fileno(), 0, disk.free - int(0.018 * disk.total))
-    eventually("the node is read-only", lambda: "not accepting writes" in cluster.node(1).log())
+
+    def fill_and_check():
+        """A node that lacks space compacts its store, so the other file must also take what that frees."""
+        disk = shutil.disk_usage(tmp_path)
+        if (surplus := disk.free - int(0.018 * disk.total)) > 0:
+            with (tmp_path / "other").open("ab") as other:
+                os.posix_fallocate(other.fileno(), other.tell(), surplus)
+        return "not accepting writes" in cluster.node(1).log()
+
+    eventually("the node is read-only", fill_and_check)
     cluster.output("bucket", "delete", "logs", "--yes")
     eventually("the space is free", lambda: shutil.disk_usage(tmp_path).free > 250_000_000)
     with Link(cluster.address()) as link:
