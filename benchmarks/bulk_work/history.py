@@ -27,7 +27,7 @@ import msgspec
 from redis import Redis
 
 from benchmarks.shared.installed_cluster import InstalledCluster, installed_cluster
-from benchmarks.shared.local_nodes import say_table
+from benchmarks.shared.local_nodes import children_of, say_table
 from quorate.adapters.storage.history.replay import SegmentWriter
 from quorate.base.keyspace import storage_key
 from quorate.cli.connections.link import Link
@@ -101,10 +101,6 @@ def archive_now(cluster: InstalledCluster) -> None:
     with Link(cluster.addresses[0]) as link:
         while (history := link.document("KV.BACKUP", "WINDOW")["history"]) and history["latest_s"] < second:
             time.sleep(0.1)
-
-
-def children_of(pid: int) -> list[int]:
-    return [int(child) for file in Path(f"/proc/{pid}/task").glob("*/children") for child in file.read_text().split()]
 
 
 def cpu_s(pid: int) -> float:

@@ -1,6 +1,6 @@
 """Run steady applications for an hour, and check that disk, memory, metadata and processor time level off.
 
-    python -m benchmarks.large_data.soak [--workers N] [--rate N] [--plot soak.png] [--json soak.jsonl]
+    python -m benchmarks.large_data.soak [--workers N] [--rate N] [--history] [--peak] [--plot soak.png]
     python -m benchmarks.large_data.soak --cache siblings|lww|none [--value-bytes N]
 
 Both start real nodes as `quorate up --as-redis` does, with a new cluster's defaults. The last host is killed after a
@@ -10,6 +10,12 @@ the run goes on.
 The first runs a cache, a rate limiter, sessions, a Celery queue, and tests that flush a database and create tables.
 Each average may be at most 10% higher in the last quarter than in the third. Tombstones accumulate for the first 20
 minutes, so much shorter runs fail. Leave the machine idle: on busy cores, the same work takes more processor time.
+
+`--history` keeps a history in a folder, with a backup in each quarter and `--keep 2`. The shippers then count as
+part of their nodes, and a dry run must restore the last second.
+
+`--peak` needs Go. After a quarter of the run, clients that time out offer three times the capacity for half a minute,
+as in `goodput.py`. They increment counters, which must be right afterwards.
 
 The second writes 2 MB a second to a bucket of the given kind. Each node must stay below 1 GB.
 
@@ -28,10 +34,12 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from benchmarks.large_data import soak_workloads as applications
+from benchmarks.large_data.soak_events import Events
 from benchmarks.large_data.soak_probes import measure_node
 from benchmarks.large_data.soak_report import NODE_CURVES, Sample, judge, plot
 from benchmarks.large_data.soak_workloads import Workload
@@ -40,8 +48,6 @@ from benchmarks.shared.local_nodes import QUORATE_COMMAND, Nodes, running_cluste
 RATE_DEFAULT = 50
 CACHE_BYTES_PER_S = 2_000_000
 PIPELINES_PER_S = 2
-OUTAGE_BEGINS = 1 / 20
-OUTAGE_ENDS = OUTAGE_BEGINS + 1 / 12
 
 
 def parse_options() -> argparse.Namespace:
@@ -51,6 +57,8 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--cache", choices=("siblings", "lww", "none"), help="run only a cache, in this kind of bucket")
     parser.add_argument("--nodes", type=int, default=3, choices=(1, 2, 3), help="number of hosts; 3 has the outage")
     parser.add_argument("--workers", type=int, default=1, help="workers of each host")
+    parser.add_argument("--history", action="store_true", help="keep a history, and take four more backups")
+    parser.add_argument("--peak", action="store_true", help="overload the nodes once")
     parser.add_argument("--ttl", type=int, default=60, help="TTL of each cached value, in seconds")
     parser.add_argument("--value-bytes", type=int, default=2_000, help="size of each cached value")
     parser.add_argument("--window", type=float, default=10, help="seconds between samples")
@@ -63,7 +71,10 @@ def parse_options() -> argparse.Namespace:
 
 def main() -> None:
     options = parse_options()
-    samples = list(map(json.loads, options.judge.read_text().splitlines())) if options.judge else run_soak(options)
+    if options.judge:
+        samples, have_events_succeeded = list(map(json.loads, options.judge.read_text().splitlines())), True
+    else:
+        samples, have_events_succeeded = run_soak(options)
     errors: Counter[str] = sum((Counter(one["errors"]) for one in samples), Counter())
     say(f"{errors.total():,} errors")
     for text, count in errors.most_common(10):
@@ -71,10 +82,11 @@ def main() -> None:
     has_passed = judge(samples)
     if options.plot and samples:
         plot(samples, options.plot)
-    sys.exit(0 if has_passed else 1)
+    sys.exit(0 if has_passed and have_events_succeeded else 1)
 
 
-def run_soak(options: argparse.Namespace) -> list[Sample]:
+def run_soak(options: argparse.Namespace) -> tuple[list[Sample], bool]:
+    """Return the samples, and whether the run has ended with all of its events successful."""
     samples = []
     with suppress(KeyboardInterrupt), ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="quorate-soak-")))
@@ -82,16 +94,25 @@ def run_soak(options: argparse.Namespace) -> list[Sample]:
         data = options.data or folder / "data"
         nodes = stack.enter_context(running_cluster(data, options.nodes, as_redis=True, workers=options.workers))
         workloads = prepare_cache(nodes, options) if options.cache else prepare_applications(nodes, options, stack)
+        windows = round(60 * options.minutes / options.window)
+        events = Events(nodes, windows, folder, stack.enter_context(ThreadPoolExecutor()))
+        events.add_outage([member.number for member in nodes.members[2 * options.workers :]])
+        if options.history:
+            events.add_history()
+        if options.peak:
+            events.add_peak()
         for workload in workloads:
             workload.start()
             stack.callback(workload.join, applications.TIMEOUT_S)
         for workload in workloads:
             stack.callback(workload.stopping.set)
-        for sample in take_samples(nodes, workloads, options):
+        for window, sample in enumerate(take_samples(nodes, workloads, windows, options.window), 1):
             samples.append(sample)
             lines.write(json.dumps(sample) + "\n")
             say(describe(sample))
-    return samples
+            events.begin_due(window)
+        return samples, events.have_succeeded()
+    return samples, False
 
 
 def cache_workload(address: str, rate_per_s: float, options: argparse.Namespace) -> Workload:
@@ -123,21 +144,14 @@ def prepare_applications(nodes: Nodes, options: argparse.Namespace, stack: ExitS
     ]
 
 
-def take_samples(nodes: Nodes, workloads: list[Workload], options: argparse.Namespace) -> Iterator[Sample]:
-    """Yield a sample after each window. Between samples, begin and end the outage."""
-    windows = round(60 * options.minutes / options.window)
-    sampler = Sampler(nodes, workloads, options.window)
+def take_samples(nodes: Nodes, workloads: list[Workload], windows: int, window_s: float) -> Iterator[Sample]:
+    """Yield a sample after each window."""
+    sampler = Sampler(nodes, workloads, window_s)
     sampler.take(0)
-    third_host = [member.number for member in nodes.members[2 * options.workers :]]
     began_s = time.monotonic()
     for window in range(1, windows + 1):
-        time.sleep(max(0, began_s + window * options.window - time.monotonic()))
+        time.sleep(max(0, began_s + window * window_s - time.monotonic()))
         yield sampler.take(time.monotonic() - began_s)
-        if window == math.ceil(OUTAGE_BEGINS * windows):
-            nodes.kill(*third_host)
-        if window == math.ceil(OUTAGE_ENDS * windows):
-            for number in third_host:
-                nodes.node(number).start()
 
 
 class Sampler:

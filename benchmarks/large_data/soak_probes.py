@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
-from benchmarks.shared.local_nodes import Nodes, cpu_s
+from benchmarks.shared.local_nodes import Nodes, children_of, cpu_s
 from quorate.base.limits import KIB
 
 
@@ -15,11 +15,12 @@ def measure_node(nodes: Nodes, number: int) -> dict[str, float] | None:
         return None
     path = nodes.plan.data_path(nodes.members[number - 1])
     try:
+        pids = [nodes.pid(number), *children_of(nodes.pid(number))]  # A node with a history has a shipper.
         return {
             "disk_mb": round(disk_bytes(path) / 1e6, 1),
-            "memory_mb": round(resident_bytes(nodes.pid(number)) / 1e6, 1),
+            "memory_mb": round(sum(map(resident_bytes, pids)) / 1e6, 1),
             "metadata_kb": (path / "cluster.json").stat().st_size / 1e3,  # It holds the newest ring.
-            "cpu_s": cpu_s(nodes.pid(number)),
+            "cpu_s": sum(map(cpu_s, pids)),
         }
     except (OSError, StopIteration):
         return None
