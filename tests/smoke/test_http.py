@@ -76,7 +76,7 @@ def test_the_headers_of_a_hash_of_counters_fit_a_proxy_and_still_work(shared_clu
         pipeline.execute()
     send = partial(send_http_request, shared_cluster, 1, path=f"/v1/buckets/counted-{conflicts}/keys/today")
     headers = send("GET").headers
-    assert 1_000 < sum(len(f"{name}: {value}\r\n") for name, value in headers.items()) < 4_000
+    assert sum(len(f"{name}: {value}\r\n") for name, value in headers.items()) < 4_000
     assert send("GET", If_None_Match=headers["etag"]).status == 304
     seen = {"If_Match": headers["etag"]} if conflicts == "none" else {"Quorate_Context": headers["quorate-context"]}
     assert [send("DELETE", **seen).status, send("GET").status] == [204, 404]
@@ -91,3 +91,14 @@ def test_a_post_creates_one_key_for_each_operation(shared_cluster: Cluster) -> N
     paths = [post(1), post(1), post(1, Quorate_Operation="a"), post(1, Quorate_Operation="b")]
     assert len(set(paths)) == 4 and post(2, Quorate_Operation="a") == paths[2]
     assert [send_http_request(shared_cluster, 1, "GET", path).body for path in paths] == [b"tea"] * 4
+
+
+def test_the_context_of_a_hash_of_many_counters_deletes_only_what_it_saw(shared_cluster: Cluster) -> None:
+    path = "/v1/buckets/counted-siblings/keys/yesterday"
+    with redis.Redis(port=shared_cluster.port(1), socket_timeout=EVENT_TIMEOUT_S) as resp:
+        for number in range(95):
+            resp.hincrby("counted-siblings:yesterday", f"page{number}")
+        context = send_http_request(shared_cluster, 1, "GET", path).headers["quorate-context"]
+        resp.hincrby("counted-siblings:yesterday", "page0", 5)
+        assert send_http_request(shared_cluster, 2, "DELETE", path, Quorate_Context=context).status == 204
+        assert resp.hgetall("counted-siblings:yesterday") == {b"page0": b"5"}

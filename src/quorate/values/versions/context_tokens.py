@@ -3,7 +3,7 @@
 A token is base64url, without padding, of: version (1 byte) ‖ msgpack of the context ‖ xxh32 of both. The checksum
 detects truncated tokens, and is not a signature. The empty context is the empty token. A get of an absent key still
 returns a token that is not empty. Some HTTP clients drop empty headers, and the put would then have no context, and
-replace everything.
+replace everything. In version 2, the msgpack is compressed with zlib, so that many counter totals fit into a header.
 
 Invariants:
 - Every token that is encoded can be decoded, and its length is checked before decoding.
@@ -15,6 +15,7 @@ Rejected: keeping contexts on the node, because every node must accept every con
 
 from __future__ import annotations
 
+import zlib
 from binascii import a2b_base64, b2a_base64
 from collections.abc import Sequence
 from typing import Any, Final
@@ -33,6 +34,7 @@ from quorate.values.versions.old_numbers import is_format_1, renumbered_context
 from quorate.values.versions.retention import SHORT_LIST_MAX
 
 _TOKEN_VERSION: Final = b"\x01"
+_COMPRESSED_VERSION: Final = b"\x02"
 _CHECKSUM_BYTES: Final = 4
 _CLOCK_ENTRIES_WITH_OPERATIONS_MAX: Final = 300
 """With more clock entries than this, a token may have no room for `Context.operations`."""
@@ -51,6 +53,17 @@ def encode_context(context: Context, wanted_bytes_max: int = CONTEXT_TOKEN_BYTES
     return context_token(context, wanted_bytes_max).decode("ascii")
 
 
+def encode_compressed_context(context: Context, wanted_bytes_max: int) -> str:
+    """Like `encode_context`, but compress the token before leaving out totals. Only nodes from 0.16 can decode that.
+
+    Equal contexts may have different tokens on hosts with different versions of zlib.
+    """
+    token = context_token(context)
+    if len(token) > wanted_bytes_max:
+        token = _token_of(_COMPRESSED_VERSION + zlib.compress(_payload_of(token)[1:]))
+    return token.decode("ascii") if len(token) <= wanted_bytes_max else encode_context(context, wanted_bytes_max)
+
+
 def context_token(context: Context, wanted_bytes_max: int = CONTEXT_TOKEN_BYTES_MAX) -> bytes:
     """Encode `context` in at most `CONTEXT_TOKEN_BYTES_MAX` bytes. Equal contexts have equal tokens.
 
@@ -67,9 +80,11 @@ def context_token(context: Context, wanted_bytes_max: int = CONTEXT_TOKEN_BYTES_
     shown = context.shown
     if shown is not None and len(clock) + len(shown) > CONTEXT_ENTRIES_MAX:
         context = replace(context, shown=shown[: CONTEXT_ENTRIES_MAX - len(clock)])
-    payload = _TOKEN_VERSION + (
-        _pack_with_latest_totals(context, wanted_bytes_max) if context.marks else _pack_context(context, ())
-    )
+    packed = _pack_with_latest_totals(context, wanted_bytes_max) if context.marks else _pack_context(context, ())
+    return _token_of(_TOKEN_VERSION + packed)
+
+
+def _token_of(payload: bytes) -> bytes:
     packed: bytes = payload + _checksum(payload)
     return _base64(packed)[: (4 * len(packed) + 2) // 3].translate(_TO_BASE64URL)  # The slice drops the padding.
 
@@ -83,6 +98,17 @@ def decode_context(token: str | bytes) -> Context:
             f"malformed context: it has {len(token)} bytes, and the limit is {CONTEXT_TOKEN_BYTES_MAX}; "
             f"{_BAD_CONTEXT_ADVICE}"
         )
+    payload = _payload_of(token)
+    packed = payload[1:] if payload[:1] == _TOKEN_VERSION else _decompress(payload)
+    try:
+        context = _decode(packed)
+    except (ValueError, RecursionError):  # Invalid UTF-8 raises `ValueError`, and too much nesting `RecursionError`.
+        raise CallerError(f"malformed context: it does not hold a clock and a time; {_BAD_CONTEXT_ADVICE}") from None
+    _check_context(context)
+    return renumbered_context(context) if is_format_1(packed) else context
+
+
+def _payload_of(token: str | bytes) -> bytes:
     try:
         text = token.encode("ascii") if isinstance(token, str) else token
         packed = a2b_base64(text.translate(_FROM_BASE64URL) + b"=" * (-len(text) % 4), strict_mode=True)
@@ -91,14 +117,17 @@ def decode_context(token: str | bytes) -> Context:
     payload = packed[:-_CHECKSUM_BYTES]
     if _checksum(payload) != packed[-_CHECKSUM_BYTES:]:
         raise CallerError(f"malformed context: it was cut short or changed; {_BAD_CONTEXT_ADVICE}")
-    if payload[:1] != _TOKEN_VERSION:
+    return payload
+
+
+def _decompress(payload: bytes) -> bytes:
+    """Return at most as much as an uncompressed token can hold. The rest is cut off, so decoding then fails."""
+    if payload[:1] != _COMPRESSED_VERSION:
         raise CallerError(f"malformed context: unknown format version; {_BAD_CONTEXT_ADVICE}")
     try:
-        context = _decode(payload[1:])
-    except (ValueError, RecursionError):  # Invalid UTF-8 raises `ValueError`, and too much nesting `RecursionError`.
-        raise CallerError(f"malformed context: it does not hold a clock and a time; {_BAD_CONTEXT_ADVICE}") from None
-    _check_context(context)
-    return renumbered_context(context) if is_format_1(payload[1:]) else context
+        return zlib.decompressobj().decompress(payload[1:], CONTEXT_TOKEN_BYTES_MAX * 3 // 4)
+    except zlib.error:
+        raise CallerError(f"malformed context: it cannot be decompressed; {_BAD_CONTEXT_ADVICE}") from None
 
 
 def _pack_context(context: Any, resets: Sequence[ObservedReset]) -> bytes:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import string
+import zlib
 from binascii import b2a_base64
 
 import msgspec
@@ -146,7 +147,7 @@ def test_the_size_of_a_token_is_checked_before_anything_else() -> None:
 
 def test_a_token_of_another_version_is_refused_with_its_version() -> None:
     with pytest.raises(CallerError, match="version"):
-        decode_context(forge_token(b"\x02" + msgspec.msgpack.encode([{ACTOR_A: 1}, 5])))
+        decode_context(forge_token(b"\x03" + msgspec.msgpack.encode([{ACTOR_A: 1}, 5])))
 
 
 @pytest.mark.parametrize(
@@ -172,3 +173,14 @@ def test_a_token_of_another_version_is_refused_with_its_version() -> None:
 def test_a_well_formed_token_with_impossible_content_is_refused(document: object, reason: str) -> None:
     with pytest.raises(CallerError, match=reason):
         decode_context(forged_context(document))
+
+
+@pytest.mark.parametrize(
+    "body",
+    [b"no zlib", zlib.compress(msgspec.msgpack.encode([{ACTOR_A: 1}, 5, 0, [1] * 1_000_000]))],
+    ids=["damaged", "huge"],
+)
+def test_a_compressed_token_is_refused_if_it_is_damaged_or_holds_more_than_a_plain_one(body):
+    assert decode_context(forge_token(b"\x02" + zlib.compress(msgspec.msgpack.encode([{ACTOR_A: 1}, 5])))).time == 5
+    with pytest.raises(CallerError, match="malformed context"):
+        decode_context(forge_token(b"\x02" + body))

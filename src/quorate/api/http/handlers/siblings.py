@@ -25,11 +25,12 @@ from quorate.api.http.call import JSON_TYPE, Call, Response, ShortResponse
 from quorate.api.http.documents import SiblingDocument, SiblingsDocument
 from quorate.api.http.preconditions import is_unchanged, parse_byte_range
 from quorate.api.http.problems import Problem
+from quorate.base.feature_level import LEVEL_0_16
 from quorate.base.limits import HTTP_PIECE_BYTES
 from quorate.data.typed.typed_values import siblings_of
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import Context, Sibling
-from quorate.values.versions.context_tokens import encode_context
+from quorate.values.versions.context_tokens import encode_compressed_context, encode_context
 
 MULTIPART_TYPE: Final = "multipart/mixed"
 CONTENT_TYPE_DEFAULT: Final = "application/octet-stream"
@@ -44,9 +45,12 @@ VALUE_SECURITY_HEADERS: Final = {
 
 
 def header_token(call: Call, context: Context) -> str:
-    """Encode a context for a response's headers. In a `conflicts=none` bucket, they have it twice: also as ETag."""
-    is_halved = bool(context.marks) and call.supports_conditions  # Only the totals of counters can be left out.
-    return encode_context(context, _HEADER_TOKENS_BYTES_MAX // (2 if is_halved else 1))
+    """Encode a context for a response's headers. Only the totals of counters can make it too long for a proxy."""
+    if not context.marks or call.store.level() < LEVEL_0_16:
+        return encode_context(context)
+    if call.supports_conditions:  # It is also the ETag, which all hosts must agree on. A condition needs no totals.
+        return encode_context(context, _HEADER_TOKENS_BYTES_MAX // 2)
+    return encode_compressed_context(context, _HEADER_TOKENS_BYTES_MAX)
 
 
 async def respond_to_get(call: Call, result: GetResult) -> Response:
