@@ -64,7 +64,7 @@ def bucket_command() -> None:
     """List, configure, load and delete buckets.
 
     You do not have to create a bucket. Properties that you have not set follow the cluster's defaults: n=1 r=1 w=1 on
-    one host, n=2 r=2 w=2 on two, and n=3 r=2 w=2 on three or more.
+    one host, n=2 r=2 w=2 on two, and n=3 r=2 w=2 on three or more. Under `quorate up`, each node counts as a host.
     """
 
 

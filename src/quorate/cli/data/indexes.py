@@ -106,9 +106,8 @@ def _wait_until_built(link: Link, bucket: bytes, name: str, document: dict[str, 
             show(*(slowest_progress(jobs) if jobs else (index["progress"], f"building {name}")))
             time.sleep(POLL_INTERVAL_S)
             document = link.document("KV.INDEX", "LIST", bucket)
-            if document.get(
-                "stalled"
-            ):  # Unlike a listing, a repeated creation reports what the reachable nodes have built.
+            if document.get("stalled"):
+                # Unlike a listing, a repeated creation reports what the reachable nodes have built.
                 document = link.document("KV.INDEX", "CREATE", bucket, name, index["field"], index["type"], write=True)
         show(1.0, f"built {name}")
     return document
