@@ -7,6 +7,7 @@ import redis
 
 import quorate
 import quorate.aio
+from quorate.client import likely_mistakes
 from tests.support.processes.patience import PATIENT_TIMEOUT_MS
 
 pytestmark = [pytest.mark.integration, pytest.mark.extended]
@@ -146,7 +147,10 @@ def test_each_method_of_a_bucket_works_on_each_type_or_is_refused(db, store, whe
 
 
 @pytest.mark.parametrize("kind", ["map", "set", "sorted_set", "list"])
-def test_a_collection_that_was_read_is_put_back_only_with_a_content_type(db, store, shared_cluster, kind):
+def test_a_collection_that_was_read_is_put_back_with_its_content_type_or_a_warning(
+    db, store, caplog, monkeypatch, kind
+):
+    monkeypatch.setattr(likely_mistakes, "_warned_places", set())
     bucket, key = db.bucket("types-none"), f"put-back-{kind}"
     type_now = store("types-none", key, kind)
     stored_type, (sibling,) = type_now(), bucket.get(key).siblings
@@ -155,25 +159,24 @@ def test_a_collection_that_was_read_is_put_back_only_with_a_content_type(db, sto
         lambda: bucket.put_many({key: sibling.value}),
         lambda: db.transaction(lambda tx: tx.bucket("types-none").put(key, sibling.value)),
     ):
-        with pytest.raises(quorate.WrongType, match="content_type="):
-            put_back()
-    bucket.put(key, sibling.value, content_type=sibling.content_type)
-    assert (type_now(), bucket.get(key).value) == (stored_type, sibling.value)
-    bucket.delete(key)
-    bucket.put(key, sibling.value)
-    assert type_now() == b"string"
+        caplog.clear()
+        bucket.put(key, sibling.value, content_type=sibling.content_type)
+        assert (type_now(), bucket.get(key).value, caplog.text) == (stored_type, sibling.value, "")
+        put_back()
+        assert type_now() == b"string"
+        assert "content_type" in caplog.text
 
 
-def test_an_asyncio_client_refuses_to_put_back_a_changed_map(db, shared_cluster):
+def test_an_asyncio_client_warns_if_it_puts_back_a_changed_map(db, shared_cluster, caplog):
     async def change():
         async with quorate.aio.connect(shared_cluster.addresses, timeout_ms=PATIENT_TIMEOUT_MS) as client:
             bucket = client.bucket("types-siblings")
             await bucket.map("cart").put("milk", 1)
             await bucket.put("cart", await bucket.map("cart").all() | {"tea": 2})
 
-    with pytest.raises(quorate.WrongType):
-        asyncio.run(change())
-    assert db.bucket("types-siblings").map("cart").all() == {"milk": 1}
+    asyncio.run(change())
+    assert db.bucket("types-siblings").get("cart").value == {"milk": 1, "tea": 2}
+    assert "content_type" in caplog.text
 
 
 def test_the_command_line_warns_if_json_replaces_a_collection(store, shared_cluster):

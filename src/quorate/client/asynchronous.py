@@ -211,8 +211,8 @@ class Bucket(Generic[Written, Read]):
         is not met, nothing is stored, and `ConditionNotMet` is raised, whose `got` is the key's current content. Other
         buckets refuse conditions with a `CallerError`.
 
-        After this client has read the key as a map, set or other collection, a dictionary or list needs a
-        `content_type`. Otherwise `WrongType` is raised, because the key would become plain JSON.
+        Without a `content_type`, a dictionary or list replaces a map, set or other collection with plain JSON. If this
+        client has lately read the key as a collection, it logs a warning.
         """
         codec = codec or self._codec
         writer = None if codec is None else await codec_for_write(self._calls, self._name, codec, timeout_ms)
@@ -229,8 +229,8 @@ class Bucket(Generic[Written, Read]):
             strict,
             commands.condition_of(context, if_absent, if_present, if_context),
         )
-        if content_type is None and self._calls.read_collections.may_be_flattened(self._name, key, value, writer):
-            self._calls.read_collections.refuse_flattening(self._name, key, await self.get(key, timeout_ms=timeout_ms))
+        if content_type is None:
+            self._calls.read_collections.warn_if_flattened(self._name, key, value, writer)
         return await self._write(command, key, codec, timeout_ms)
 
     async def add(
@@ -327,10 +327,8 @@ class Bucket(Generic[Written, Read]):
                 )
             except CallerError as error:
                 raise CallerError(f"nothing was written, because of key {key!r:.100}: {error}") from None
-        known = self._calls.read_collections
-        if suspects := [key for key, value in values.items() if known.may_be_flattened(self._name, key, value, writer)]:
-            for key, got in (await self.get_many(suspects, timeout_ms=timeout_ms)).items():
-                known.refuse_flattening(self._name, key, got)
+        for key, value in values.items():
+            self._calls.read_collections.warn_if_flattened(self._name, key, value, writer)
         return await self._write_many(writes, timeout_ms)
 
     async def delete_many(

@@ -166,9 +166,8 @@ class TransactionBucket(Generic[Written, Read]):
         """Replace what the key holds. The arguments are those of `Bucket.put`."""
         name = commands.name_of(self._name, key)
         writer = await self._transaction._codec_for_write(self._name, codec or self._codec)
-        known = self._transaction._calls.read_collections
-        if content_type is None and known.may_be_flattened(self._name, key, value, writer):
-            known.refuse_flattening(self._name, key, await self.get(key))
+        if content_type is None:
+            self._transaction._calls.read_collections.warn_if_flattened(self._name, key, value, writer)
         self._transaction._check_open()
         data, content_type = encode_value(value, content_type, writer)
         self._transaction._clauses_by_key[name] = (b"PUT", name, data, content_type.encode(), _encode_ttl(ttl))

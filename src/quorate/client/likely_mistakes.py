@@ -46,6 +46,13 @@ def warn_if_copy_has_changed(earlier: object, fresh: object, decode: Callable[[]
             )
 
 
+def warn_of_replaced_collection() -> None:
+    _warn_once(
+        "this key was read as a map, set or other collection, and put replaces it with plain JSON. To keep its type, "
+        'pass the content_type that get has returned. If you mean JSON, pass content_type="application/json"'
+    )
+
+
 def _warn_once(message: str) -> None:
     """Log `message` with the application's line that has called the client, once for each line."""
     frame = sys._getframe()

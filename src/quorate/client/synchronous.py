@@ -245,8 +245,8 @@ class Bucket(Blocking[aio.Bucket], Generic[Written, Read]):
             strict,
             commands.condition_of(context, if_absent, if_present, if_context),
         )
-        if content_type is None and self._calls.read_collections.may_be_flattened(self._name, key, value, writer):
-            self._calls.read_collections.refuse_flattening(self._name, key, self.get(key, timeout_ms=timeout_ms))
+        if content_type is None:
+            self._calls.read_collections.warn_if_flattened(self._name, key, value, writer)
         return self._write(command, key, codec, timeout_ms)
 
     def _write(self, command: Command, key: Key, codec: Codec | None, timeout_ms: float | None) -> str:

@@ -207,6 +207,8 @@ class Got(Generic[Read]):
         """Return the number of siblings: 0 if the key is absent, and more than 1 after concurrent writes."""
         return len(self._rows)
 
+    __iter__ = None  # Otherwise `__getitem__` would make a Got look iterable.
+
     def __getitem__(self, name: NoReturn) -> object:
         # No argument has the type `NoReturn`, so type checkers still report the mistake.
         raise TypeError("a Got is not the stored value: use its .value, as in bucket.get(key).value[…]")
