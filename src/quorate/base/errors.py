@@ -80,6 +80,9 @@ class OutcomeUnknown(QuorateError):
         If the cluster cannot tell, the outcome stays unknown.
 
         Returns the new context, or raises what a put does. With the asynchronous client, await it.
+
+        A change of a TTL, or of the fields or members of a collection, has no operation id. So its retry is a new
+        write, which overrides any change of the same TTL, field or member since the first attempt.
         """
         if self.repeat is None:
             raise CallerError(

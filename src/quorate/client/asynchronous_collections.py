@@ -17,6 +17,7 @@ from typing import Any, Final, TypeVar
 from quorate.base.errors import CallerError, OutcomeUnknown, PeerError, QuorateError, WrongType
 from quorate.base.keyspace import slot_of_name
 from quorate.client.calls import Calls
+from quorate.client.likely_mistakes import warn_if_compared_with_contents, warn_of_tested_handle
 from quorate.client.values import Codec, Merging, encode_value
 from quorate.client.wire.commands import Key, Seconds, key_text, name_of, seconds_of
 from quorate.client.wire.protocol import Command, Safety, encode
@@ -41,8 +42,8 @@ class _TypedKey:
     """The base class of counters, maps, sets and sorted sets.
 
     Every call raises `CallerError` for wrong arguments or a key of another type, `Unavailable` if it was certainly not
-    done, and `OutcomeUnknown` if a change may have been done. That error's `retry()` repeats the change, unless it is
-    an increment, which might then count twice.
+    done, and `OutcomeUnknown` if a change may have been done. That error's `retry()` sends the change again as a new
+    write, unless it is an increment, which might then count twice.
     """
 
     def __init__(self, calls: Calls, bucket: bytes, key: Key, codec: Codec | None = None) -> None:
@@ -55,6 +56,16 @@ class _TypedKey:
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._key!r} in bucket {self._bucket.decode(errors='replace')!r}>"
+
+    def __bool__(self) -> bool:
+        warn_of_tested_handle()
+        return True
+
+    def __eq__(self, other: object) -> bool:
+        warn_if_compared_with_contents(other)
+        return NotImplemented
+
+    __hash__ = object.__hash__
 
     def _build_command(
         self, verb: str, *arguments: bytes, expects: type = int, also: type | None = None, safety: Safety = Safety.READ

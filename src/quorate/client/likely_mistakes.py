@@ -46,6 +46,15 @@ def warn_if_copy_has_changed(earlier: object, fresh: object, decode: Callable[[]
             )
 
 
+def warn_of_tested_handle() -> None:
+    _warn_once("this object only names a key, so it is always true. Test the result of its get() or size()")
+
+
+def warn_if_compared_with_contents(other: object) -> None:
+    if isinstance(other, int | float | dict | set | frozenset | list):
+        _warn_once("this object only names a key, so it equals no value. Compare the result of its get() or all()")
+
+
 def warn_of_replaced_collection() -> None:
     _warn_once(
         "this key was read as a map, set or other collection, and put replaces it with plain JSON. To keep its type, "

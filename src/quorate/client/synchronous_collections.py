@@ -12,9 +12,18 @@ from typing import Any, Final
 from quorate.client import asynchronous_collections as aio
 from quorate.client.blocking import Blocking, blocking
 from quorate.client.calls import Calls
+from quorate.client.likely_mistakes import warn_if_compared_with_contents
 from quorate.client.wire.commands import Key
 
 _ABSENT: Final = object()
+
+
+class _ComparedByIdentity:
+    def __eq__(self, other: object) -> bool:
+        warn_if_compared_with_contents(other)
+        return NotImplemented
+
+    __hash__ = object.__hash__
 
 
 class Lifetime(Blocking[aio.Lifetime]):
@@ -25,12 +34,15 @@ class Lifetime(Blocking[aio.Lifetime]):
     left = blocking(aio.Lifetime.left)
 
 
-class Counter(Blocking[aio.Counter]):
+class Counter(Blocking[aio.Counter], _ComparedByIdentity):
     get = blocking(aio.Counter.get)
     increment = blocking(aio.Counter.increment)
 
+    def __bool__(self) -> bool:
+        return bool(self._inner)
 
-class Map(Blocking[aio.Map]):
+
+class Map(Blocking[aio.Map], _ComparedByIdentity):
     get = blocking(aio.Map.get)
     put = blocking(aio.Map.put)
     update = blocking(aio.Map.update)
@@ -59,7 +71,7 @@ class Map(Blocking[aio.Map]):
         return iter(self.keys())
 
 
-class Set(Blocking[aio.Set]):
+class Set(Blocking[aio.Set], _ComparedByIdentity):
     add = blocking(aio.Set.add)
     remove = blocking(aio.Set.remove)
     contains = blocking(aio.Set.contains)
@@ -72,7 +84,7 @@ class Set(Blocking[aio.Set]):
         return iter(self.all())
 
 
-class SortedSet(Blocking[aio.SortedSet]):
+class SortedSet(Blocking[aio.SortedSet], _ComparedByIdentity):
     get = blocking(aio.SortedSet.get)
     put = blocking(aio.SortedSet.put)
     update = blocking(aio.SortedSet.update)

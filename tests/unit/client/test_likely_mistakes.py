@@ -118,3 +118,17 @@ def test_the_synchronous_client_refuses_a_transaction_that_is_a_coroutine(cluste
     with quorate.connect(cluster.seeds, timeout_ms=20_000) as db, pytest.raises(quorate.CallerError):
         db.transaction(lambda _: coroutine)
     coroutine.close()
+
+
+@pytest.mark.parametrize("kind", ["counter", "map", "set", "sorted_set"])
+def test_a_handle_that_is_taken_for_its_contents_is_logged(cluster, warnings, kind):
+    async def test_truth():
+        async with quorate.aio.connect(cluster.seeds, timeout_ms=20_000) as db:
+            return bool(getattr(db.bucket("shop"), kind)("empty"))
+
+    with quorate.connect(cluster.seeds, timeout_ms=20_000) as db:
+        handle = getattr(db.bucket("shop"), kind)("empty")
+        assert handle in {handle} and handle not in (None, "empty") and not warnings.messages
+        assert handle not in (0, {}, set())
+    assert len(warnings.messages) == 1
+    assert asyncio.run(test_truth()) and len(warnings.messages) == 2

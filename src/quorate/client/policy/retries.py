@@ -246,10 +246,9 @@ class Operation(Generic[NodeT]):
         if len(reasons) > _REASONS_SHOWN:
             trail += f"; and {len(reasons) - _REASONS_SHOWN} more"
         if self._command.may_be_done:
-            once = self._command.safety is Safety.ONCE
-            check = "check its effect" if self._command.slot == NO_SLOT else "read the key"
-            advice = f"{check} before you repeat it" if once else "call this error's retry() to repeat it safely"
-            return OutcomeUnknown(f"{verb} may or may not have been done; {advice}. {trail}")
+            return OutcomeUnknown(
+                f"{verb} may or may not have been done; {_advice_on_repeating(self._command)}. {trail}"
+            )
         if failure is not None and failure.kind in _ERRORS_BY_PERMANENT_FAILURE:
             return _ERRORS_BY_PERMANENT_FAILURE[failure.kind](failure.message)
         if failure is not None and failure.kind is FailureKind.DENIED and self._router.denied_everywhere():
@@ -258,3 +257,11 @@ class Operation(Generic[NodeT]):
             message = f"{verb} was not done: {trail}; retry in {failure.retry_after_ms} ms"
             return Overloaded(message, failure.retry_after_ms)
         return Unavailable(f"{verb} was not done within {self._timeout_ms:.0f} ms: {trail}")
+
+
+def _advice_on_repeating(command: Command) -> str:
+    if command.safety is Safety.ONCE:
+        return f"{'check its effect' if command.slot == NO_SLOT else 'read the key'} before you repeat it"
+    if command.safety is Safety.REPEATABLE:
+        return "this error's retry() sends it as a new write, which overrides what others have written there since"
+    return "call this error's retry() to repeat it safely"
