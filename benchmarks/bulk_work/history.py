@@ -27,7 +27,7 @@ import msgspec
 from redis import Redis
 
 from benchmarks.shared.installed_cluster import InstalledCluster, installed_cluster
-from benchmarks.shared.local_nodes import children_of, say_table
+from benchmarks.shared.local_nodes import say_table
 from quorate.adapters.storage.history.replay import SegmentWriter
 from quorate.base.keyspace import storage_key
 from quorate.cli.connections.link import Link
@@ -36,6 +36,7 @@ from quorate.interface.backups.loaded_rows import RowEncoder
 from quorate.replica.history.net_changes import Step
 from quorate.server.backups.history.archive import parse_segment_name, segment_name
 from quorate.storage.envelope import digest_of, pack
+from quorate_testing.processes import children_of
 
 PIPELINE = 32
 KEYS = 1_000_000

@@ -5,8 +5,9 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
-from benchmarks.shared.local_nodes import Nodes, children_of, cpu_s
+from benchmarks.shared.local_nodes import Nodes, cpu_s
 from quorate.base.limits import KIB
+from quorate_testing.processes import children_of
 
 
 def measure_node(nodes: Nodes, number: int) -> dict[str, float] | None:

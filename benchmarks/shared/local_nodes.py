@@ -140,7 +140,3 @@ def cpu_s(pid: int) -> float:
     except FileNotFoundError:
         raise SystemExit(f"process {pid} has ended under load") from None
     return (int(after_name[11]) + int(after_name[12])) / os.sysconf("SC_CLK_TCK")
-
-
-def children_of(pid: int) -> list[int]:
-    return [int(child) for file in Path(f"/proc/{pid}/task").glob("*/children") for child in file.read_text().split()]

@@ -6,6 +6,7 @@ import os
 import shutil
 import signal
 import time
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,7 @@ from botocore.exceptions import ClientError
 from quorate.cli.connections.link import Link
 from quorate.interface.backups.backups import ID_FORMAT
 from quorate.interface.backups.history import utc_text
+from quorate_testing.processes import children_of
 from tests.support.processes.boto_clients import BOTO_SESSION, connection_options
 from tests.support.processes.cluster import Cluster, run_cli
 from tests.support.processes.settled import eventually
@@ -43,10 +45,10 @@ def await_second(cluster: Cluster, second: int) -> None:
 
 
 def shipper_of(cluster: Cluster) -> int:
-    for task in Path(f"/proc/{cluster.node(1).pid}/task").iterdir():
-        for child in (task / "children").read_text().split():
+    for child in children_of(cluster.node(1).pid):
+        with suppress(FileNotFoundError, ProcessLookupError):  # A killed shipper can disappear at any time.
             if b"shipper" in Path(f"/proc/{child}/cmdline").read_bytes():
-                return int(child)
+                return child
     return 0
 
 
