@@ -31,7 +31,7 @@ acknowledged write. |
 | SIGHUP | Reloads the [configuration](configuration.md) and certificates. Stops the node if its terminal was closed. |
 """
 _DESCRIBED_ELSEWHERE: Final = {"bench": "../operate/capacity.md#measure-your-cluster", "sim": "../internals/testing.md"}
-_DESCRIBED_IN_FULL: Final = ("get", "status")
+_DESCRIBED_IN_FULL: Final = ("get", "status", "local")
 """The commands whose whole help is included. The others get only its first paragraph, as the manual explains them."""
 _SHARED_BY_MIN: Final = 3
 """An option that at least this many commands share is described only once."""
