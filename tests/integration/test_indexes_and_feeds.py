@@ -6,6 +6,7 @@ import asyncio
 import json
 from collections.abc import Generator
 from contextlib import closing
+from datetime import date
 from http.client import HTTPConnection
 from pathlib import Path
 from threading import Timer
@@ -179,3 +180,40 @@ def test_creating_an_index_that_finds_no_key_warns(shared_cluster: Cluster, capl
         assert len(caplog.messages) == 1
     assert b"warning" in shared_cluster.cli("index", "create", "goods", "nmae").stderr
     assert b"warning" not in shared_cluster.cli("index", "create", "goods", "name").stderr
+
+
+def test_a_query_warns_once_of_an_index_that_was_created_before_its_unsuitable_data(
+    shared_cluster: Cluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    with quorate.connect(shared_cluster.addresses, timeout_ms=30_000) as client:
+        wares = client.bucket("wares")
+        price, tags, coupon = (wares.index(name) for name in ("price", "tags", "coupon"))
+        for index in (price, tags, coupon):
+            index.create()
+            assert not list(index.query())
+        for cents in (9, 10):
+            wares.put(str(cents), {"price": cents, "tags": ["tea"]}, w=3)
+        assert not list(coupon.query("free")) and len(list(price.query(start=""))) == 2
+        assert not caplog.messages
+        for _ in range(4):
+            assert [key for key, _ in price.query(limit=1)] == ["10"] and not list(tags.query("tea"))
+        assert ["'price'" in caplog.messages[0], "'tags'" in caplog.messages[1], len(caplog.messages)] == [1, 1, 2]
+    cheapest = shared_cluster.cli("index", "query", "wares", "price", "--limit", "1")
+    assert (cheapest.returncode, cheapest.stdout) == (0, b"10\n") and b"--type number" in cheapest.stderr
+
+
+def test_the_cursors_and_bounds_of_listings_work_or_are_refused_clearly(shared_cluster: Cluster) -> None:
+    with quorate.connect(shared_cluster.addresses, timeout_ms=30_000) as client:
+        diary = client.bucket("diary")
+        diary.put_many({f"{{ann}}{day}": {"day": day} for day in range(6)}, w=3)
+        for reverse in (False, True):
+            page, cursor = diary.range_page("{ann}", limit=2, reverse=reverse, cursor=None)
+            back, _ = diary.range_page("{ann}", reverse=not reverse, cursor=cursor)
+            assert [key for key, _ in back] == [key for key, _ in reversed(page)]
+        with pytest.raises(TypeError, match="str or bytes, not date"):
+            diary.range_page("{ann}", date(2026, 1, 1))
+        days = diary.index("day")
+        days.create(type="number")
+        assert len(days.page(cursor=None)[0]) == len(diary.keys_page(cursor=None)[0]) == 6
+        with pytest.raises(quorate.CallerError, match="leave out"):
+            days.page(stop=float("inf"))

@@ -18,8 +18,8 @@ _INTRODUCTION: Final = """\
 These are the names in `quorate`. `quorate.aio` has the same functions and classes for asyncio: await their calls, and
 iterate with `async for`. For examples, see [Python](../build/python.md).
 
-`Key` is `str` or `bytes`, and `Seconds` is a number or a `timedelta`. In a `TypedBucket[Cart]`, `Written` is `Cart`,
-and `Read` is `Cart | None`."""
+`Key` is `str` or `bytes`, and `Seconds` is an `int`, or a `timedelta`, which is rounded up to whole seconds. In a
+`TypedBucket[Cart]`, `Written` is `Cart`, and `Read` is `Cart | None`."""
 
 
 def page() -> str:

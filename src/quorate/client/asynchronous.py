@@ -29,6 +29,7 @@ from quorate.client.asynchronous_transactions import Function, run_transaction
 from quorate.client.calls import Calls, document, execute_cluster_wide
 from quorate.client.calls.batches import read_all, write_all
 from quorate.client.indexed_writes import codec_for_write
+from quorate.client.likely_mistakes import note_read_if_in_transaction
 from quorate.client.options import SEEDS_DEFAULT, connection_options, traced
 from quorate.client.policy.pauses import CONTENDED_REQUEST_MS, UpdateTime
 from quorate.client.type_variables import Read, Written
@@ -166,7 +167,7 @@ class Bucket(Generic[Written, Read]):
 
     Every call raises `CallerError` for wrong arguments, and `Unavailable` or `Overloaded` if it was certainly not done.
     A write raises `OutcomeUnknown` if it may have been done, and that error's `retry()` repeats it safely. `timeout_ms`
-    limits a call with all its retries. A TTL is a number of seconds, or a `timedelta`.
+    limits a call with all its retries. A TTL is a whole number of seconds, or a `timedelta`.
     """
 
     __slots__ = ("_calls", "_codec", "_name")
@@ -279,6 +280,7 @@ class Bucket(Generic[Written, Read]):
         command = commands.get_command(self._name, key, r, local)
         got = got_of_reply(await self._calls.execute(command, self._name, timeout_ms), codec or self._codec, key)
         self._calls.read_collections.note(self._name, key, got)
+        note_read_if_in_transaction(self._calls, self._name, key)
         return got
 
     async def get_many(
@@ -299,6 +301,8 @@ class Bucket(Generic[Written, Read]):
         replies = await read_all(self._calls, list(reads.values()), self._name, timeout_ms)
         found = {key: got_of_reply(reply, codec or self._codec, key) for key, reply in zip(reads, replies, strict=True)}
         self._calls.read_collections.note_all(self._name, found.items())
+        for key in found:
+            note_read_if_in_transaction(self._calls, self._name, key)
         return found
 
     async def put_many(
@@ -410,7 +414,7 @@ class Bucket(Generic[Written, Read]):
 
         `change` receives None if the key is absent. Siblings are first combined with `merge(a, b)`, by default the
         bucket's, and raise `SiblingsError` if there is none. After `OutcomeUnknown`, call its `retry()`, because
-        another `update` might apply the change twice.
+        another `update` might apply the change twice. `retry()` returns the context, as `put` does, not the value.
 
         As in `put`, the key gets `ttl` or the bucket's, in place of its own. With `keep_ttl`, an existing key keeps its
         expiry, and `ttl` applies only to a new key.
@@ -612,7 +616,10 @@ class Bucket(Generic[Written, Read]):
         *,
         local: bool = False,
     ) -> tuple[list[tuple[str, Got[Read]]], str]:
-        """Return one page of a `range`, and the cursor of the next page. An empty cursor marks the last page."""
+        """Return one page of a `range`, and the cursor of the next page. An empty cursor marks the last page.
+
+        A cursor is a position between two keys, so in the opposite direction it leads back over its own page.
+        """
         command = commands.range_command(
             self._name, prefix, start, stop, commands.page_size(limit), reverse, cursor, local
         )

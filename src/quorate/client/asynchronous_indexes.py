@@ -21,6 +21,7 @@ from quorate.base.errors import CallerError, Forbidden, PeerError, QuorateError,
 from quorate.base.numbers import number_of
 from quorate.client.calls import Calls, document, execute_cluster_wide
 from quorate.client.fields.model_fields import ABSENT, value_at
+from quorate.client.index_checks import Check
 from quorate.client.likely_mistakes import warn
 from quorate.client.number_fields import NUMBER_SAMPLE, holds_numbers, nothing_indexed_warning, numbers_warning
 from quorate.client.options import NotGiven
@@ -50,6 +51,7 @@ _CALLS_BY_ACTION: Final = {"CREATE": "Index.create()", "DROP": "Index.drop()", "
 """What errors call each change of an index or feed."""
 _POLL_S: Final = 0.1
 _SAMPLE_KEYS: Final = 100
+_LIST_SAMPLE_KEYS: Final = 10
 _LONG_POLL_MS: Final = 2_000
 _CHANGES_PER_PAGE: Final = 500
 
@@ -112,13 +114,28 @@ class Index:
         with suppress(QuorateError):  # The index has been created.
             if holds_numbers(await self._calls.execute(command, self._bucket, None), field):
                 warn(numbers_warning(self._name, 'type="number"', 'type="text"'))
-            elif await self._finds_no_key():
+            elif await self._keys_unless_any_is_indexed(1):
                 warn(nothing_indexed_warning(self._name, field))
 
-    async def _finds_no_key(self) -> bool:
-        """True if the bucket has keys, and the index has none of them."""
-        keys, _ = page_of_reply(await self._calls.execute(keys_command(self._bucket, "", 1, ""), self._bucket, None))
-        return bool(keys) and await self.page(limit=1) == ([], "")
+    async def _keys_unless_any_is_indexed(self, limit: int) -> list[str]:
+        """Return up to `limit` of the bucket's keys if the index is empty, and otherwise none."""
+        first = listing_command("KV.QUERY", [self._bucket, _encode_query_value(self._name)], 1, "")
+        if any(page_of_reply(await self._calls.execute(first, self._bucket, None))):
+            return []
+        command = keys_command(self._bucket, "", limit, "")
+        return page_of_reply(await self._calls.execute(command, self._bucket, None))[0]
+
+    async def _warn_if_field_holds_lists(self) -> None:
+        """Explain an empty result. An empty index alone is no mistake, because its field may be optional."""
+        check: Check = self._bucket, self._name, "lists"
+        if not self._calls.index_checks.count_occasion(check):
+            return
+        with suppress(QuorateError):  # The query has been answered.
+            if keys := await self._keys_unless_any_is_indexed(_LIST_SAMPLE_KEYS):
+                field, documents = (await self.status())["field"], await self._read_documents(keys)
+                if any(isinstance(value_at(one, tuple(field.split("."))), list | dict) for one in documents):
+                    self._calls.index_checks.end(check)
+                    warn(nothing_indexed_warning(self._name, field))
 
     async def _find_stored_name(self, typed: TypedCodec, path: str) -> str:
         """Return the spelling of the field `path` that this index has already, or else the bucket's values have."""
@@ -154,7 +171,10 @@ class Index:
             command = keys_command(self._bucket, "", limit, cursor)
             return page_of_reply(await execute_cluster_wide(self._calls, command, self._bucket))
 
-        reads = [get_command(self._bucket, key, None) async for key in paged(read_page, _SAMPLE_KEYS)]
+        return await self._read_documents([key async for key in paged(read_page, _SAMPLE_KEYS)])
+
+    async def _read_documents(self, keys: list[str]) -> list[Any]:
+        reads = [get_command(self._bucket, key, None) for key in keys]
         documents = []
         for reply in await self._calls.execute_many(reads, self._bucket, None):
             if isinstance(reply, Unavailable):
@@ -202,7 +222,8 @@ class Index:
 
         `query()` returns all indexed keys. `query(None)` raises `CallerError`, because nulls are not indexed. A
         `datetime` needs a time index, and counts as UTC if it has no time zone. A range of numbers raises
-        `CallerError` if a text index would answer it wrongly.
+        `CallerError` if a text index would answer it wrongly. A warning is logged if `query()` finds that a text index
+        misorders numbers, or if a query finds nothing because the field holds lists or objects.
         """
         return paged(
             functools.partial(self.page, value, start=start, stop=stop, reverse=reverse, partial=partial, local=local),
@@ -237,17 +258,25 @@ class Index:
             return execute_cluster_wide(self._calls, command, self._bucket)
 
         reply = None
-        if option := _meaning_of([bound for bound in (value, start, stop) if bound is not None and bound is not ...]):
+        bounds = [bound for bound in (value, start, stop) if bound is not None and bound is not ...]
+        order: Check = self._bucket, self._name, "order"
+        checks_order = not bounds and not cursor and self._calls.index_checks.count_occasion(order)
+        if (option := _meaning_of(bounds)) or checks_order:
             try:
-                *reply, warning = await ask(option, b"WARN")
+                *reply, warning = await (ask(option, b"WARN") if option else ask(b"WARN"))
                 if warning:
                     warn(warning.decode(errors="replace"))
+                    if checks_order:
+                        self._calls.index_checks.end(order)
             except CallerError as error:  # Nodes before 0.16.0 lack the option, and always compare text.
                 if "unknown option" not in str(error):
                     raise
         reply = reply or await ask()
-        if reply[1:2] == [[]] and not cursor and isinstance(value, bytes) and not _BASE64.fullmatch(value):
-            await self._refuse_base64_field()
+        if reply[1:2] == [[]] and not cursor:
+            if isinstance(value, bytes) and not _BASE64.fullmatch(value):
+                await self._refuse_base64_field()
+            if not (partial or local):  # Those must not wait for unreachable replicas.
+                await self._warn_if_field_holds_lists()
         self.incomplete = reply[2:3] == [1] or (self.incomplete and bool(cursor))
         try:
             after, entries, *_ = reply

@@ -14,7 +14,7 @@ from quorate.base.keyspace import slot_of_name, split_name
 from quorate.base.limits import ISOLATED_KEYS_MAX
 from quorate.client.calls import Calls
 from quorate.client.indexed_writes import codec_for_write
-from quorate.client.likely_mistakes import RUNNING_TRANSACTION
+from quorate.client.likely_mistakes import RUNNING_TRANSACTION, warn_of_outside_read
 from quorate.client.policy.pauses import TransactionTime
 from quorate.client.type_variables import Read, Written
 from quorate.client.typed import codec_of, encode_update
@@ -41,6 +41,8 @@ class Transaction:
         """The KV.TRANSACT clause of each key's last write, by the key's name."""
         self._writes_called: list[Any] = []
         """The coroutine of each call that writes. One that has not finished still has its frame."""
+        self._outside_reads: set[bytes] = set()
+        """The names of the keys that the function has read through `Client.bucket`."""
         self._is_open = True
 
     @overload
@@ -75,6 +77,15 @@ class Transaction:
     def _check_open(self) -> None:
         if not self._is_open:
             raise CallerError("this transaction has ended; use it only inside its function")
+
+    def _note_outside_read(self, calls: object, bucket: bytes, key: object) -> None:
+        # Another client may be connected to another cluster, where the name means another key.
+        if calls is self._calls and len(self._outside_reads) < ISOLATED_KEYS_MAX:
+            self._outside_reads.add(commands.name_of(bucket, key))
+
+    def _warn_if_read_only_outside(self, name: bytes) -> None:
+        if name in self._outside_reads and name not in self._replies_by_key:
+            warn_of_outside_read()
 
     async def _run_function(self, function: Function[T]) -> T:
         """Run `function`. Raises `CallerError` if a missing `await` would leave out some of its writes."""
@@ -170,6 +181,7 @@ class TransactionBucket(Generic[Written, Read]):
             self._transaction._calls.read_collections.warn_if_flattened(self._name, key, value, writer)
         self._transaction._check_open()
         data, content_type = encode_value(value, content_type, writer)
+        self._transaction._warn_if_read_only_outside(name)
         self._transaction._clauses_by_key[name] = (b"PUT", name, data, content_type.encode(), _encode_ttl(ttl))
 
     async def add(self, value: Written, *, ttl: Seconds | None = None, content_type: str | None = None) -> str:
@@ -205,6 +217,7 @@ class TransactionBucket(Generic[Written, Read]):
         """Delete what the key holds, of whatever type."""
         name = commands.name_of(self._name, key)
         self._transaction._check_open()
+        self._transaction._warn_if_read_only_outside(name)
         self._transaction._clauses_by_key[name] = (b"DEL", name)
 
 

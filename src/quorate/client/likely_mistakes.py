@@ -18,6 +18,8 @@ _warned_places: Final[set[tuple[str, int]]] = set()
 class _Transaction(Protocol):
     _is_open: bool
 
+    def _note_outside_read(self, calls: object, bucket: bytes, key: object) -> None: ...
+
 
 RUNNING_TRANSACTION: Final[ContextVar[_Transaction | None]] = ContextVar("quorate_transaction", default=None)
 """The transaction whose function runs in this thread or task, or has started this task."""
@@ -33,6 +35,20 @@ def warn_if_in_transaction() -> None:
             "transaction fails, and again each time the function runs. Write through tx.bucket(name), or after the "
             "transaction"
         )
+
+
+def note_read_if_in_transaction(calls: object, bucket: bytes, key: object) -> None:
+    """Let the running transaction, if any, remember that its function has read `key` without it."""
+    transaction = RUNNING_TRANSACTION.get()
+    if transaction is not None and transaction._is_open:
+        transaction._note_outside_read(calls, bucket, key)
+
+
+def warn_of_outside_read() -> None:
+    _warn_once(
+        "this key was read outside the transaction that now writes it, so the write can overwrite another client's "
+        "change. Read it through tx.bucket(name)"
+    )
 
 
 def warn_if_copy_has_changed(earlier: object, fresh: object, decode: Callable[[], object]) -> None:

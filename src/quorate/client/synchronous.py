@@ -20,6 +20,7 @@ from quorate.client import asynchronous_transactions as transactions
 from quorate.client.blocking import Blocking, blocking, finish, iterating
 from quorate.client.calls.synchronous import SyncCalls
 from quorate.client.indexed_writes import codec_for_write
+from quorate.client.likely_mistakes import note_read_if_in_transaction
 from quorate.client.options import SEEDS_DEFAULT, connection_options, traced
 from quorate.client.synchronous_collections import Counter, Map, Set, SortedSet
 from quorate.client.synchronous_collections import Lifetime as Lifetime  # noqa: PLC0414 - releases have had it here
@@ -211,6 +212,7 @@ class Bucket(Blocking[aio.Bucket], Generic[Written, Read]):
         command = commands.get_command(self._name, key, r, local)
         got = got_of_reply(self._calls.run(command, self._name, timeout_ms), codec or self._codec, key)
         self._calls.read_collections.note(self._name, key, got)
+        note_read_if_in_transaction(self._calls, self._name, key)
         return got
 
     def put(

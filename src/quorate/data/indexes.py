@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import accumulate
 from typing import Final, NamedTuple
@@ -39,6 +40,8 @@ FOREIGN_CURSOR_ERROR: Final = (
     "the cursor is not from this query, or the bucket or its index was replaced. Start again without a cursor"
 )
 _CURSOR_TAG_BYTES: Final = 8
+_ORDER_LISTINGS_MAX: Final = 3
+"""The most listings with which a query without bounds looks for a misordered number."""
 FIRST_BATCH_KEYS: Final = 8
 """How many keys the first batch reads. Later batches are sized by the largest value seen so far."""
 
@@ -64,7 +67,7 @@ class Query(NamedTuple):
     numbers: bool = False
     """True if they are meant as numbers, and so are the digits in hashes, whose fields have no type."""
     warns: bool = False
-    """True to get a warning if the page would be wrong with `numbers`."""
+    """True to get a warning if the page would be wrong with `numbers`, or has no bounds and misorders numbers."""
 
 
 async def query(session: Session, node: Store, request: Query) -> KeysPage:
@@ -92,8 +95,13 @@ async def query(session: Session, node: Store, request: Query) -> KeysPage:
                 await check(numbers._replace(hashes_hold_text=False), 1)
             except CallerError as error:
                 warning = str(error)
+            except Failed:
+                pass  # The page is complete without a warning.
     cursor = b"" if rest is None else tag + (rest.end if span.reverse else rest.begin)
     values = [await value_to_send(session, (bucket, hit.key), hit.result) for hit in hits if request.values]
+    is_unbounded = request.value is None and request.start is None and request.stop is None
+    if request.warns and is_unbounded and index.type == "text" and not (request.text or request.cursor):
+        warning = await _find_misordered_number(session, node, index, request, span, hits, rest is not None)
     keys = [hit.key for hit in hits]
     return KeysPage(keys, urlsafe_b64encode(cursor).decode().rstrip("="), values, incomplete, warning)
 
@@ -145,20 +153,45 @@ async def _check_numbers(
 ) -> tuple[list[Hit], str]:
     """Return a page of a text index in numeric order, and a warning if the index is too large to check. Raises
     `CallerError` if the query misplaces a number."""
+    hits = _in_numeric_order(numbers, hits, span.reverse, is_whole=not (has_more or request.cursor))
+    is_text = hits and not any(numbers.is_number(hit.term, hit.result.siblings) for hit in hits)
+    needs_search = not request.cursor and not is_text
+    if needs_search and not await _number_search(session, node, request, span, numbers).run(has_more, listings_max):
+        return hits, numbers.warning_of_large_index()
+    return hits, ""
 
+
+async def _find_misordered_number(
+    session: Session, node: Store, index: Index, request: Query, span: IndexRange, hits: list[Hit], has_more: bool
+) -> str:
+    """Return a warning if the first page of a whole text index, or a short search, has JSON numbers out of order.
+
+    The query is not refused, because its caller may want all keys in any order.
+    """
+    numbers = NumericRange(index, None, None, has_one_length=False, hashes_hold_text=True)
+    try:
+        _in_numeric_order(numbers, hits, span.reverse, is_whole=False)
+        if has_more and any(
+            number_in(hit.term) is not None and numbers.is_number(hit.term, hit.result.siblings) for hit in hits
+        ):
+            with suppress(Failed):  # The page is complete without a warning.
+                await _number_search(session, node, request, span, numbers).run(True, _ORDER_LISTINGS_MAX)
+    except CallerError:
+        return numbers.warning_of_order()
+    return ""
+
+
+def _number_search(
+    session: Session, node: Store, request: Query, span: IndexRange, numbers: NumericRange
+) -> NumberSearch:
     async def read_first(part: IndexRange) -> Sequence[Sibling] | None:
         walk = IndexWalk(session, node, request.bucket, numbers.declared, part, is_partial=request.partial)
         found, _ = await _collect_page(session, walk, 1, False)
         return found[0].result.siblings if found else None
 
-    hits = _in_numeric_order(numbers, hits, span.reverse, is_whole=not (has_more or request.cursor))
-    is_text = hits and not any(numbers.is_number(hit.term, hit.result.siblings) for hit in hits)
-    if not request.cursor and not is_text:
-        is_local = session.local_reader is not None
-        entries = EntriesRequest(request.bucket, numbers.declared.id, span, 1, partial=request.partial, local=is_local)
-        if not await NumberSearch(session, node, entries, numbers, read_first).run(has_more, listings_max):
-            return hits, numbers.warning_of_large_index()
-    return hits, ""
+    is_local = session.local_reader is not None
+    entries = EntriesRequest(request.bucket, numbers.declared.id, span, 1, partial=request.partial, local=is_local)
+    return NumberSearch(session, node, entries, numbers, read_first)
 
 
 def _in_numeric_order(numbers: NumericRange, hits: list[Hit], reverse: bool, is_whole: bool) -> list[Hit]:
@@ -220,7 +253,10 @@ def _encode_bound(index: Index, text: bytes | None) -> bytes:
     if term is None:
         needed = "a time such as 2026-03-01T09:30:00Z" if index.type == "time" else "a number"
         shown = text[:32].decode(errors="replace")
-        raise CallerError(f"index '{index.name}' is a {index.type} index, so it needs {needed}; got '{shown}'")
+        error = f"index '{index.name}' is a {index.type} index, so it needs {needed}; got '{shown}'"
+        if text.lower().lstrip(b"+-") in (b"inf", b"infinity"):
+            error += ". Infinity is not allowed: for an open range, leave out that bound"
+        raise CallerError(error)
     return term
 
 

@@ -65,6 +65,24 @@ def test_a_text_index_answers_a_numeric_range_rightly_or_names_the_remedy(kind, 
     check(indexed(values, kind), bounds + " NUMBERS" * (kind == "hash"), expected)
 
 
+@pytest.mark.every_case
+@pytest.mark.parametrize(
+    ("values", "kind", "warns"),
+    [
+        ([5, 9, 10, 25, 100], "json", True),
+        ([1990, 2001, 2020], "json", False),
+        (["9", "10"], "json", False),
+        ([9, 10], "hash", False),
+    ],
+)
+def test_a_query_without_bounds_warns_only_of_numbers_that_it_misorders(values, kind, warns):
+    client = indexed(values, kind)
+    for paging in ([], ["LIMIT", "1"], ["LIMIT", "1", "REV"]):
+        *page, warning = client.call("KV.QUERY", "b", "n", *paging, "WARN")
+        assert (page, bool(warning)) == (client.call("KV.QUERY", "b", "n", *paging), warns)
+    assert client.call("KV.QUERY", "b", "n", "TEXT", "WARN")[2] == b""
+
+
 def test_digits_that_may_be_text_are_compared_as_text():
     check(indexed(["9", "10", "100"], "json"), "FROM 1 TO 2", ["10", "100"])
     check(indexed([9, 10, 100], "json"), "FROM 1 TO 2 TEXT", [10, 100])

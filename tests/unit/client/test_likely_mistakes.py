@@ -59,12 +59,52 @@ def test_an_unchanged_value_can_be_read_repeatedly(warnings, decode):
 def test_a_write_that_bypasses_its_transaction_is_logged(cluster, warnings, write):
     with quorate.connect(cluster.seeds, timeout_ms=20_000) as db:
         stock = db.bucket("stock")
-        db.transaction(lambda tx: tx.bucket("stock").put("tea", stock.get("tea").value))
+        db.transaction(lambda tx: tx.bucket("stock").put("tea", stock.get("milk").value))
         write(stock)
         assert not warnings.messages
         db.transaction(lambda _: write(stock))
     (message,) = warnings.messages
     assert message.startswith(__file__)
+
+
+@pytest.mark.parametrize("read", [lambda stock: stock.get("tea"), lambda stock: stock.get_many([b"tea"])])
+@pytest.mark.parametrize("write", [lambda stock: stock.put("tea", 1), lambda stock: stock.delete("tea")])
+def test_a_write_of_a_key_that_was_read_only_outside_its_transaction_is_logged(cluster, warnings, read, write):
+    with quorate.connect(cluster.seeds, timeout_ms=20_000) as db, quorate.connect(cluster.seeds, None, 20_000) as other:
+        stock = db.bucket("stock")
+        read(stock)
+        db.transaction(lambda tx: write(tx.bucket("stock")))
+        db.transaction(lambda tx: (read(stock), write(tx.bucket("orders"))))
+        db.transaction(lambda tx: (read(stock), tx.bucket("stock").get("tea"), write(tx.bucket("stock"))))
+        db.transaction(lambda tx: (write(tx.bucket("stock")), read(stock)))
+        db.transaction(lambda tx: (read(other.bucket("stock")), write(tx.bucket("stock"))))
+        assert not warnings.messages
+        db.transaction(lambda tx: (read(stock), write(tx.bucket("stock"))))
+    (message,) = warnings.messages
+    assert message.startswith(__file__)
+
+
+def test_an_asyncio_write_of_a_key_that_was_read_outside_its_transaction_is_logged(cluster, warnings):
+    async def buy(db, tx):
+        await asyncio.gather(db.bucket("stock").get("tea"))
+        await tx.bucket("stock").put("tea", 0)
+
+    run_transaction(cluster, buy)
+    (message,) = warnings.messages
+    assert message.startswith(__file__)
+
+
+def test_few_queries_check_their_index_and_an_older_node_answers_them_all(cluster):
+    empty = b"*2\r\n$0\r\n\r\n*0\r\n"
+    cluster.nodes[0].script = lambda arguments: (
+        b"-ERR unknown option 'WARN'\r\n"
+        if b"WARN" in arguments
+        else {b"KV.QUERY": empty, b"KV.KEYS": empty}.get(arguments[0])
+    )
+    with quorate.connect(cluster.seeds, timeout_ms=20_000) as db:
+        for _ in range(20):
+            assert db.bucket("goods").index("price").page() == ([], "")
+    assert sum(b"WARN" in sent for sent in cluster.sent(b"KV.QUERY")) == len(cluster.sent(b"KV.KEYS")) == 5
 
 
 def test_an_asyncio_write_is_logged_only_while_its_transaction_runs(cluster, warnings):

@@ -11,8 +11,6 @@ import click
 from click.core import ParameterSource
 
 from quorate.base.errors import CallerError, QuorateError, Unavailable
-from quorate.base.limits import LIST_PAGE_KEYS_MAX
-from quorate.base.numbers import number_of
 from quorate.cli.common.options import bucket_bytes, partial_option, warn_of_partial_result, write_bytes
 from quorate.cli.connections.bucket_names import warn_if_unknown
 from quorate.cli.connections.link import Cluster, Link, node_options
@@ -188,25 +186,14 @@ def query_command(
     flags = {"REV": reverse, "VALUES": as_json, "PARTIAL": partial, "TEXT": as_text}
     command += [option for option, given in flags.items() if given]
     with cluster.link() as link:
-        for entries, _ in link.pages(command, limit):
+        for entries, _ in link.pages(command, limit, warns=value is None and not as_text):
             write_bytes(
                 b"".join([json_line(entry_fields(*entry)) if as_json else key_line(entry) for entry in entries])
             )
         if link.incomplete:
             warn_of_partial_result()
-        if not as_text and any(
-            bound is not None and number_of(bound.encode(errors="replace")) is not None for bound in (start, stop)
-        ):
-            _warn_if_wrong_as_numbers(link, command, limit)
-
-
-def _warn_if_wrong_as_numbers(link: Link, query: list[bytes | str], limit: int | None) -> None:
-    """The digits in hashes have been compared as text, which is right for postcodes, but not for prices. Or the index
-    is too large to check."""
-    size = min(limit or LIST_PAGE_KEYS_MAX, LIST_PAGE_KEYS_MAX)
-    with suppress(QuorateError):  # Nodes before 0.16.0 lack the option.
-        if warning := link.command(*query, "LIMIT", size, "WARN")[-1]:
-            show_message(f"warning: {warning.decode(errors='replace')}", err=True)
+        if link.warning:
+            show_message(f"warning: {link.warning}", err=True)
 
 
 def _find_index(document: dict[str, Any], name: str) -> dict[str, Any]:

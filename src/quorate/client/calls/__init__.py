@@ -11,6 +11,7 @@ from typing import Any, Protocol
 import msgspec
 
 from quorate.base.errors import PeerError
+from quorate.client.index_checks import IndexChecks
 from quorate.client.read_collections import ReadCollections
 from quorate.client.wire.protocol import Command, Reply, Safety
 
@@ -25,6 +26,7 @@ class Calls(Protocol):
     indexed_fields: dict[bytes, tuple[float, list[str]]]
     """The cache of `indexed_writes`: for each bucket, when its indexed fields were fetched, and those fields."""
     read_collections: ReadCollections
+    index_checks: IndexChecks
 
     def execute(self, command: Command, bucket: bytes, timeout_ms: float | None) -> Awaitable[Reply]:
         """Run `command` on the best node, with retries, and return its reply.

@@ -27,6 +27,7 @@ from quorate.base.limits import (
 from quorate.client.connections.handshake import Handshake
 from quorate.client.connections.opening import open_connection
 from quorate.client.connections.streams import CLOSED, LONG_ITERATION_MS, StreamNode, Traffic, now_ms
+from quorate.client.index_checks import IndexChecks
 from quorate.client.isolation import ISOLATION
 from quorate.client.likely_mistakes import warn_if_in_transaction
 from quorate.client.policy.housekeeping import HousekeepingSchedule, learn_ring
@@ -389,6 +390,7 @@ class AsyncCalls:
         self.timeout_ms = timeout_ms
         self.indexed_fields: dict[bytes, tuple[float, list[str]]] = {}
         self.read_collections = ReadCollections()
+        self.index_checks = IndexChecks()
         self._seeds = seeds
         self._password = password
         self._tls = tls

@@ -29,6 +29,7 @@ from quorate.base.limits import LOGIN_PATIENCE_MS, PROBE_TIMEOUT_MS, TLS_PATIENC
 from quorate.client.calls.pipelines import Call, run_round
 from quorate.client.connections.handshake import Handshake
 from quorate.client.connections.sockets import SocketNode, now_ms
+from quorate.client.index_checks import IndexChecks
 from quorate.client.isolation import ISOLATION
 from quorate.client.likely_mistakes import warn_if_in_transaction
 from quorate.client.policy.housekeeping import HousekeepingSchedule, learn_ring
@@ -213,6 +214,7 @@ class SyncCalls:
         self.timeout_ms = timeout_ms
         self.indexed_fields: dict[bytes, tuple[float, list[str]]] = {}
         self.read_collections = ReadCollections()
+        self.index_checks = IndexChecks()
         self._seeds = seeds
         self._password = password
         self._tls = tls

@@ -199,12 +199,19 @@ def condition_of(context: object, if_absent: bool, if_present: bool, if_context:
     return b"PRESENT" if if_present else None
 
 
-def keys_command(bucket: bytes, prefix: Key, limit: int, cursor: str, local: object = False) -> Command:
+def keys_command(bucket: bytes, prefix: object, limit: int, cursor: object, local: object = False) -> Command:
     return listing_command("KV.KEYS", [bucket, *_encode_range_bound(b"PREFIX", prefix)], limit, cursor, local=local)
 
 
 def range_command(
-    bucket: bytes, prefix: Key, start: Key, stop: Key, limit: int, reverse: bool, cursor: str, local: object = False
+    bucket: bytes,
+    prefix: object,
+    start: object,
+    stop: object,
+    limit: int,
+    reverse: bool,
+    cursor: object,
+    local: object = False,
 ) -> Command:
     """Read keys that share a tag. Raises `CallerError` if `prefix` has none."""
     begin = _encode_key_part(prefix)
@@ -218,17 +225,22 @@ def range_command(
     return listing_command("KV.RANGE", [canonical_name(bucket, begin), *options], limit, cursor, slot, local)
 
 
-def _encode_key_part(text: Key) -> bytes:
-    """Convert a prefix or a bound of a key range to bytes."""
-    return text.encode("utf-8", "surrogateescape") if isinstance(text, str) else text
+def _encode_key_part(text: object) -> bytes:
+    """Convert a prefix, a bound of a key range or a cursor to bytes."""
+    if isinstance(text, str):
+        return text.encode("utf-8", "surrogateescape")
+    if isinstance(text, bytes | bytearray | memoryview):
+        return bytes(text)
+    # Not a `CallerError`, because programs written for earlier releases catch this one.
+    raise TypeError(f"a prefix, start, stop or cursor must be str or bytes, not {type(text).__name__}")
 
 
-def _encode_range_bound(name: bytes, text: Key) -> list[bytes]:
+def _encode_range_bound(name: bytes, text: object) -> list[bytes]:
     return [name, _encode_key_part(text)] if text else []
 
 
 def listing_command(
-    verb: str, arguments: list[bytes], limit: int, cursor: str, slot: int = NO_SLOT, local: object = False
+    verb: str, arguments: list[bytes], limit: int, cursor: object, slot: int = NO_SLOT, local: object = False
 ) -> Command:
     """Build a command that reads one page. Each attempt appends its TIMEOUT."""
     if local:

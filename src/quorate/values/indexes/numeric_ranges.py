@@ -47,6 +47,13 @@ class NumericRange(NamedTuple):
             f"index '{self.declared.name}' is a text index, so it would {verb} the number {number}. {_REMEDY}"
         )
 
+    def warning_of_order(self) -> str:
+        return (
+            f"index '{self.declared.name}' is a text index, so its numbers are out of order: 10 comes before 9. Drop "
+            'it, and create it with type="number", or --type number. If this order is right, pass start="" in Python, '
+            "or use --text or TEXT"
+        )
+
     def warning_of_large_index(self) -> str:
         """Such a query is not refused, because it is usually right, as for timestamps."""
         return (

@@ -84,7 +84,7 @@ async def query_index(call: Call) -> web.StreamResponse:
         options.get("values", False),
         options.get("partial", False),
         options.get("text", False),
-        warns=True,
+        warns="from" in options or "to" in options,  # Without bounds, each request would pay for a search.
     )
     page = await call.perform(partial(indexes.query, node=call.store, request=request))
     entries = entries_of(page, request.values)

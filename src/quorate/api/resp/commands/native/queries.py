@@ -13,7 +13,8 @@ KV.FEED ON|OFF bucket
     -> the bucket's indexes, as JSON
 
 The page options are LIMIT n, CURSOR c and TIMEOUT ms. With PARTIAL, the reply ends with one more element: 1 if too few
-replicas have answered. With WARN, it ends with yet another: a warning about a range of numbers, or an empty string.
+replicas have answered. With WARN, it ends with yet another: a warning about numbers in a text index, or an empty
+string.
 """
 
 from __future__ import annotations
