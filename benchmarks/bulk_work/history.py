@@ -25,6 +25,7 @@ from pathlib import Path
 
 import msgspec
 from redis import Redis
+from tests.support.processes.children import children_of
 
 from benchmarks.shared.installed_cluster import InstalledCluster, installed_cluster
 from benchmarks.shared.local_nodes import say_table
@@ -36,7 +37,6 @@ from quorate.interface.backups.loaded_rows import RowEncoder
 from quorate.replica.history.net_changes import Step
 from quorate.server.backups.history.archive import parse_segment_name, segment_name
 from quorate.storage.envelope import digest_of, pack
-from quorate_testing.processes import children_of
 
 PIPELINE = 32
 KEYS = 1_000_000

@@ -5,9 +5,10 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
+from tests.support.processes.children import children_of
+
 from benchmarks.shared.local_nodes import Nodes, cpu_s
 from quorate.base.limits import KIB
-from quorate_testing.processes import children_of
 
 
 def measure_node(nodes: Nodes, number: int) -> dict[str, float] | None:

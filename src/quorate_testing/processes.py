@@ -14,7 +14,6 @@ import subprocess
 import threading
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence, Set
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, BinaryIO, Final, Protocol
 
@@ -283,12 +282,3 @@ def _is_free(port: int) -> bool:
 def _pipe() -> tuple[BinaryIO, BinaryIO]:
     reading, writing = os.pipe()
     return os.fdopen(reading, "rb"), os.fdopen(writing, "wb")
-
-
-def children_of(pid: int) -> list[int]:
-    """Return the processes that any thread of `pid` has started. This needs Linux."""
-    children: list[int] = []
-    for thread in Path(f"/proc/{pid}/task").iterdir():
-        with suppress(FileNotFoundError, ProcessLookupError):  # The thread has ended.
-            children += map(int, (thread / "children").read_text().split())
-    return children

@@ -15,8 +15,8 @@ from botocore.exceptions import ClientError
 from quorate.cli.connections.link import Link
 from quorate.interface.backups.backups import ID_FORMAT
 from quorate.interface.backups.history import utc_text
-from quorate_testing.processes import children_of
 from tests.support.processes.boto_clients import BOTO_SESSION, connection_options
+from tests.support.processes.children import children_of
 from tests.support.processes.cluster import Cluster, run_cli
 from tests.support.processes.settled import eventually
 
