@@ -17,7 +17,11 @@ from typing import Any, Final, TypeVar
 from quorate.base.errors import CallerError, OutcomeUnknown, PeerError, QuorateError, WrongType
 from quorate.base.keyspace import slot_of_name
 from quorate.client.calls import Calls
-from quorate.client.likely_mistakes import warn_if_compared_with_contents, warn_of_tested_handle
+from quorate.client.likely_mistakes import (
+    note_read_if_in_transaction,
+    warn_if_compared_with_contents,
+    warn_of_tested_handle,
+)
 from quorate.client.values import Codec, Merging, encode_value
 from quorate.client.wire.commands import Key, Seconds, key_text, name_of, seconds_of
 from quorate.client.wire.protocol import Command, Safety, encode
@@ -75,6 +79,8 @@ class _TypedKey:
 
     async def _run_command(self, command: Command, convert: Callable[[Any], T], timeout_ms: float | None = None) -> T:
         """Run `command`, and return `convert(reply)`. Raises `PeerError` if the conversion fails."""
+        if command.safety is Safety.READ:
+            note_read_if_in_transaction(self._calls, self._bucket, self._key)
         try:
             reply = await self._calls.execute(command, self._bucket, timeout_ms)
         except OutcomeUnknown as error:

@@ -84,9 +84,12 @@ def test_a_write_of_a_key_that_was_read_only_outside_its_transaction_is_logged(c
     assert message.startswith(__file__)
 
 
-def test_an_asyncio_write_of_a_key_that_was_read_outside_its_transaction_is_logged(cluster, warnings):
+@pytest.mark.parametrize("read", [lambda stock: stock.get("tea"), lambda stock: stock.counter("tea").get()])
+def test_an_asyncio_write_of_a_key_that_was_read_outside_its_transaction_is_logged(cluster, warnings, read):
+    cluster.nodes[0].script = lambda arguments: {b"KV.TRANSACT": b"+OK\r\n", b"GET": b"$1\r\n1\r\n"}.get(arguments[0])
+
     async def buy(db, tx):
-        await asyncio.gather(db.bucket("stock").get("tea"))
+        await asyncio.gather(read(db.bucket("stock")))
         await tx.bucket("stock").put("tea", 0)
 
     run_transaction(cluster, buy)
