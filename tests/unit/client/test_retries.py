@@ -120,7 +120,8 @@ def test_the_error_for_an_unknown_outcome_tells_the_caller_what_to_do_next() -> 
     calls: Any = SimpleNamespace(execute=execute)
     finish(Set(calls, b"b", "k").add("x"))
     finish(Counter(calls, b"b", "k").increment(1))
-    for command, words in zip(sent, (r"retry\(\) to repeat it", "read the key before you repeat it"), strict=True):
+    advice = (r"retry\(\) sends it as a new write", "read the key before you repeat it")
+    for command, words in zip(sent, advice, strict=True):
         _, operation = start_operation(command)
         node, attempt_ms = next_attempt(operation)
         with pytest.raises(OutcomeUnknown, match=words):
