@@ -72,6 +72,8 @@ class EncryptedBackup(StoredFeature):
             assert db.get("secret:key") == b"hidden"
 
     def check_changes(self, nodes):
+        stopped = [node for node in range(1, max(nodes.running)) if node not in nodes.running]
+        nodes.start(CURRENT, *stopped)  # A restore needs all nodes.
         nodes.run(CURRENT, "restore", *self._backup, "--bucket", "secret", "--as", "decrypted")
         with nodes.redis(1) as db:
             assert db.get("decrypted:key") == b"hidden"
