@@ -92,6 +92,7 @@ def test_a_history_outlasts_its_destination_its_shipper_and_its_node(make_cluste
     killed = shipper_of(cluster)
     os.kill(killed, signal.SIGKILL)
     eventually("the shipper is restarted", lambda: shipper_of(cluster) not in (0, killed))
+    next_second()  # A kill at the turn of a second could cost that second's mark too.
     cluster.kill(1)
     down_s = next_second()
     (tmp_path / "unmounted").rename(backups)
