@@ -11,6 +11,9 @@ members of a host count as one.
 A bootstrapping member counts as missing, because it has lost its hints too. So does a member that is receiving hints: a
 hint may arrive after the receiver is backed up, and be deleted from the sender before the sender is backed up.
 
+While dead members are replaced, their successors bootstrap, but have lost nothing. They count as present if nobody else
+is missing. Even if one has lost its disk since it joined, the backup then has all that the cluster can still have.
+
 Each region acknowledges writes on its own, so these rules apply to each region. While partitions move, they apply to
 the old replicas, which receive every write until the move ends.
 """
@@ -88,7 +91,7 @@ def _uncovered_in_region(
     replicated: dict[Quorum, None] = {}
     for quorum, is_strict in replication.quorums:
         near = members[region_of(ring, placements.of(0, quorum.scheme).sides[0][0])]
-        incomplete = [number for number in near if number in receiving or copies.get(number, everything)]
+        incomplete = _incomplete_members(ring, near, copies, receiving)
         if is_strict or len(near) <= quorum.before.n:
             replicated[quorum] = None
         elif _most_copies_held_by(incomplete, near, quorum, replication) >= _guaranteed_copies(quorum.before):
@@ -106,6 +109,20 @@ def _uncovered_in_region(
         return True
 
     return [not covered(partition) for partition in everything]
+
+
+def _incomplete_members(
+    ring: StagedRing, near: list[int], copies: Mapping[int, Collection[int]], receiving: Collection[int]
+) -> list[int]:
+    """Return the members in `near` that may have acknowledged a write which their copy lacks."""
+    incomplete = [number for number in near if number in receiving or number not in copies or copies[number]]
+    if ring.transition is None:
+        return incomplete
+    old = {member.number for member in ring.transition.before.members}
+    without_successors = [
+        number for number in incomplete if number in old or number in receiving or number not in copies
+    ]
+    return without_successors if set(without_successors) <= set(ring.stopped) else incomplete
 
 
 def _most_copies_held_by(members: list[int], near: list[int], quorum: Quorum, replication: Replication) -> int:

@@ -24,7 +24,7 @@ from quorate.interface.backups.history import (
 )
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.placement.create import create_ring
-from quorate.metadata.plans.plan import plan_join, start
+from quorate.metadata.plans.plan import plan_join, plan_replace, start
 from quorate.replica.history.net_changes import Step
 from quorate.replica.history.roll_forward import replay
 from tests.support.clusters.small_cluster import member
@@ -130,4 +130,25 @@ def test_one_host_may_be_missing_while_another_joins(old_workers, stage, missing
     ring = replace(ring, transition=replace(ring.transition, stage=stage))
     replication = replication_of(ClusterMetadata(ring, BucketTable(3)).at_level(FEATURE_LEVEL_MAX))
     spans = [span(one.number, 1, 1, replication=replication) for one in ring.members if one.number not in missing]
+    assert bool(covered_seconds(spans)) == is_covered
+
+
+@pytest.mark.parametrize(
+    ("is_stopped", "missing", "bootstrapping", "is_covered"),
+    [
+        (True, {5, 6}, {7, 8}, True),
+        (True, {5, 6, 7}, {8}, False),
+        (True, {5, 6}, {1, 7, 8}, False),
+        (False, {5, 6}, {7, 8}, False),
+    ],
+)
+def test_the_successor_of_a_dead_host_counts_while_it_bootstraps(is_stopped, missing, bootstrapping, is_covered):
+    ring = staged(create_ring("c" * 32, workers(*range(1, 7)), 64))
+    ring = start(ring, plan_replace(ring, [5, 6], workers(7, 8), [Quorum(3, 2, 2)], is_stopped), staged=True)
+    ring = replace(ring, transition=replace(ring.transition, stage=Stage.READ_OLD))
+    replication = replication_of(ClusterMetadata(ring, BucketTable(3)).at_level(FEATURE_LEVEL_MAX))
+    spans = [
+        span(number, 1, 1, replication=replication, unfilled=list(range(64)) if number in bootstrapping else [])
+        for number in {one.number for one in ring.members} - missing
+    ]
     assert bool(covered_seconds(spans)) == is_covered
