@@ -27,7 +27,7 @@ from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.clusters.redis_cluster import RedisCluster
 from tests.support.clusters.small_cluster import SmallCluster, messages_of, no_messages
 from tests.support.clusters.stalls import freeze
-from tests.support.protocols.cluster_client import call, session_of
+from tests.support.protocols.cluster_client import call, server_of, session_of
 from tests.support.scenarios import collecting
 from tests.support.scenarios.bucket_commands import delete_buckets
 
@@ -248,6 +248,18 @@ def a_forwarded_put_is_lost_when_its_sender_stalls():
     freeze(cluster, cluster.fallback)
     cluster.heal()
     assert client.reply() == 1
+
+
+@event
+def a_node_rejoins_after_a_long_stall():
+    cluster = RedisCluster()
+    cluster.talking = set(cluster.nodes)
+    cluster.world.run(200)
+    pressure = server_of(cluster, 1).store.pressure
+    freeze(cluster, 1)
+    assert pressure.is_rejoining()
+    cluster.heal()
+    cluster.run_until(lambda: not pressure.is_rejoining())
 
 
 @event

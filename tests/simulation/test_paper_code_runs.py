@@ -30,6 +30,7 @@ NOT_IN_THE_SERVER = {
         _greater_sibling""",
     "the server's links have flow control": "BulkSender.ask BulkSender.reply BulkSender.block_bytes",
     "only clients call it": "default_properties",
+    "it runs before any node, on import": "Verdict.__init__",
 }
 
 STRINGS_AND_HASHES = ("string", "hash", "siblings", "none", "expire", "range", "context", "race", "conversion")
