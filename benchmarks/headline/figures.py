@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 REDIS = "Redis"
+RATIO_SHOWN_MAX = 50
+"""A higher ratio comes from a store that has answered only a handful of requests, so its digits mean nothing."""
 
 
 class Figure(NamedTuple):
@@ -52,7 +54,10 @@ def format_table(figures: Sequence[Figure], baseline_version: str) -> str:
 
 def _format_with_ratio(figure: Figure, value: float | None) -> str:
     ratio = figure.ratio_to(value)
-    return _format(value) if ratio is None else f"{_format(value)} ({ratio:.2f})"
+    if ratio is None:
+        return _format(value)
+    shown = f"over {RATIO_SHOWN_MAX}" if ratio > RATIO_SHOWN_MAX else f"{ratio:.2f}"
+    return f"{_format(value)} ({shown})"
 
 
 def _format(value: float | None) -> str:

@@ -69,10 +69,12 @@ def test_a_ratio_is_above_one_where_quorate_does_better():
     figures = [
         Figure("rate", 2_000, 1_000, {"Redis": 8_000, "etcd": 0}),
         Figure("p99", 4, 8, {"Redis": 1, "etcd": None}, is_latency=True),
+        Figure("goodput", 0.8, 0.2, {"Redis": 0.8, "etcd": 0.001}),
     ]
     assert format_table(figures, "0.15.0").splitlines()[2:] == [
         "| rate | 2,000 | 1,000 (2.00) | 8,000 (0.25) | etcd 0.00 |",
         "| p99 | 4.00 | 8.00 (2.00) | 1.00 (0.25) | etcd overloaded |",
+        "| goodput | 0.80 | 0.20 (4.00) | 0.80 (1.00) | etcd 0.00 (over 50) |",
     ]
 
 
