@@ -47,6 +47,8 @@ class Effort(NamedTuple):
     keys: int
     rates: tuple[int, ...]
     """The requests a second at which to measure the tails."""
+    tail_rounds: int
+    """Tails need more rounds than rates do, because one store's p99.9 varies threefold between its turns."""
     requests: int
     loads: tuple[float, ...]
     jobs: int
@@ -56,8 +58,8 @@ class Effort(NamedTuple):
     """The most seconds of puts, and of gets, for which Cassandra warms up."""
 
 
-FULL: Final = Effort(3, 3, 20_000, (1_000, 4_000), 5_000, (0.5, 1, 2, 4, 10), 100, (1, 17), 900)
-SMOKE: Final = Effort(1, 0.2, 100, (100,), 20, (2,), 2, (1,), 0)
+FULL: Final = Effort(3, 3, 20_000, (1_000, 4_000), 6, 5_000, (0.5, 1, 2, 4, 10), 100, (1, 17), 900)
+SMOKE: Final = Effort(1, 0.2, 100, (100,), 1, 20, (2,), 2, (1,), 0)
 
 
 class Run(NamedTuple):
@@ -126,10 +128,10 @@ def _measure_throughput(run: Run, contenders: list[Contender], clusters: dict[st
 def _measure_tails(run: Run, contenders: list[Contender], clusters: dict[str, stores.Cluster]) -> Iterator[Figure]:
     effort = run.effort
     options = Namespace(
-        rounds=effort.rounds, seconds=effort.seconds, rates=",".join(map(str, effort.rates)),
+        rounds=effort.tail_rounds, seconds=effort.seconds, rates=",".join(map(str, effort.rates)),
         requests=effort.requests, keys=effort.keys, value_bytes=VALUE_BYTES,
     )  # fmt: skip
-    curves = latency.without_overload(latency.measure(contenders, clusters, options), effort.rounds)
+    curves = latency.without_overload(latency.measure(contenders, clusters, options), effort.tail_rounds)
     for kind in BUCKET_PREFIXES:
         for rate in effort.rates:
             for name in ("p99", "p99.9"):
