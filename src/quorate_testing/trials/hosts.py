@@ -116,10 +116,10 @@ class Host:
         shutil.rmtree(self._data)
 
     async def wait_ready(self) -> None:
-        """Wait until each worker passes its health check."""
+        """Wait until each worker passes its health check, and then the host, whose shared port opens a little later."""
         assert self._process is not None
         ends_s = time.monotonic() + RECOVERY_S
-        for port in range(7501, 7501 + self.workers):
+        for port in (*range(7501, 7501 + self.workers), 7500):
             while not await self._is_ready(port):
                 if self._process.poll() is not None or time.monotonic() > ends_s:
                     raise LaunchError(f"{self.name} did not become ready; see its log")
