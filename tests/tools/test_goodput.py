@@ -60,13 +60,16 @@ def test_a_fault_excuses_a_takeover_but_not_a_replaced_host():
 @pytest.mark.integration
 @pytest.mark.needs("go")
 @pytest.mark.skipif(sys.platform != "linux", reason="the benchmark pins processes to cores")
-def test_a_short_peak_is_measured_and_plotted_and_breaks_no_guarantee(tmp_path):
-    options = "--workload counters,http-get,python-put --load 2 --timeout-ms 500 --seconds 1 --recovery-max 1 --patient"
+# With more calls in flight, the generator in Python falls seconds behind its schedule, and then sends nothing.
+@pytest.mark.parametrize(("workloads", "connections"), [("counters,http-get", 10_000), ("python-put", 1_000)])
+def test_a_short_peak_is_measured_and_plotted_and_breaks_no_guarantee(tmp_path, workloads, connections):
+    options = f"--workload {workloads} --connections {connections}"
+    options += " --load 2 --timeout-ms 500 --seconds 1 --recovery-max 1 --patient"
     files = [f"--json={tmp_path}/points.json", f"--plot={tmp_path}/plot.png"]
     command = [sys.executable, "-m", "benchmarks.availability.goodput", *options.split(), *files]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode in (0, 3), done.stdout + done.stderr  # A busy machine may miss the aims.
     points = json.loads((tmp_path / "points.json").read_text())["points"]
-    assert len(points) == 3
+    assert [point["workload"] for point in points] == workloads.split(",")
     assert all(point["peak"]["sent_per_s"] and sum(point["answered_each_s"]) and point["patient"] for point in points)
     assert (tmp_path / "plot.png").stat().st_size
