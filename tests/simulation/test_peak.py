@@ -19,7 +19,7 @@ OPTIONS = SimOptions(workload="peak")
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("seed", tiers([2, 14, 6, 16, 5188], default=1))
+@pytest.mark.parametrize("seed", tiers([2, 14, 6, 28, 5188], default=1))
 def test_overload_breaks_no_guarantee(seed):
     outcome = run(seed, OPTIONS)
     assert [one for one in outcome.violations if one.check not in ("goodput", "recovery")] == []
