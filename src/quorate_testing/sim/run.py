@@ -51,7 +51,7 @@ from quorate_testing.sim.faults.days import GRACE_MARGIN_MS
 from quorate_testing.sim.faults.dead_hosts import CALM_WAIT_MS, DeadHosts
 from quorate_testing.sim.faults.membership import MembershipChanges
 from quorate_testing.sim.faults.schedule import Faults
-from quorate_testing.sim.leaks.check import check_leaks
+from quorate_testing.sim.leaks.check import check_leaks, start_redis_servers
 from quorate_testing.sim.leases.run import LeaseSimulation
 from quorate_testing.sim.limits.run import LimitSimulation
 from quorate_testing.sim.machine.pages import with_page_fanout
@@ -61,6 +61,7 @@ from quorate_testing.sim.mutants.registry import planted
 from quorate_testing.sim.observers.observer import Observer
 from quorate_testing.sim.one_fault.dead_hosts import SpareSimulation
 from quorate_testing.sim.one_fault.run import OneFaultSimulation
+from quorate_testing.sim.peak.front_ends import start_idle_servers
 from quorate_testing.sim.peak.run import PeakSimulation
 from quorate_testing.sim.storage.dispatcher import Keyspace
 from quorate_testing.sim.storage.verdict import RunChecker
@@ -116,7 +117,10 @@ def run(seed: int, options: SimOptions | None = None, transcript: Callable[[str]
 
 def with_leaks(outcome: Outcome, cluster: Cluster, options: SimOptions) -> Outcome:
     """Add the check for leaks to a run that has passed, if `options` ask for it."""
-    return replace(outcome, violations=check_leaks(cluster)) if options.leaks and outcome.ok else outcome
+    if not (options.leaks and outcome.ok):
+        return outcome
+    start_servers = start_idle_servers if options.workload == "peak" else start_redis_servers
+    return replace(outcome, violations=check_leaks(cluster, start_servers))
 
 
 def simulation_of(seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None) -> AnySimulation:

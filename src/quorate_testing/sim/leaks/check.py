@@ -42,8 +42,17 @@ REQUEST_ATTEMPTS: Final = 20
 REQUEST_LIMIT_MS: Final = 60_000
 
 
-def check_leaks(cluster: Cluster) -> list[Violation]:
-    """Empty a healthy cluster, and return a violation for each kind of row or table that does not shrink."""
+def start_redis_servers(cluster: Cluster) -> None:
+    for machine in cluster.machines.values():
+        assert machine.node is not None and machine.process is not None, "it has started"
+        machine.front_ends.append(RespServer(machine.node, machine.clock, machine.process))
+
+
+def check_leaks(cluster: Cluster, start_servers: Callable[[Cluster], None] = start_redis_servers) -> list[Violation]:
+    """Empty a healthy cluster, and return a violation for each kind of row or table that does not shrink.
+
+    `start_servers` gives the new cluster the front ends that the workload has used.
+    """
     cluster.rings.on_newest.clear()  # Some workloads write keys whenever the ring changes.
     _end_workload(cluster)
     for machine in cluster.machines.values():
@@ -53,7 +62,9 @@ def check_leaks(cluster: Cluster) -> list[Violation]:
         _remove_everything(cluster)
     except Stuck as stuck:
         return [Violation("heal", str(stuck))]
-    allowed = _largest_sizes(_new_cluster_like(cluster)) + Counter(allowances(cluster))
+    new_cluster = _new_cluster_like(cluster)
+    start_servers(new_cluster)
+    allowed = _largest_sizes(new_cluster) + Counter(allowances(cluster))
     _pass_day(cluster)
     sizes = _largest_sizes(cluster)
     for _ in range(DAYS_MAX - 1):
@@ -177,7 +188,4 @@ def _new_cluster_like(used: Cluster) -> Cluster:
     for number in cluster.machines:
         cluster.start(number)
     _run(cluster, AWAKE_MS)
-    for machine in cluster.machines.values():
-        assert machine.node is not None and machine.process is not None, "it has started"
-        machine.front_ends.append(RespServer(machine.node, machine.clock, machine.process))
     return cluster

@@ -13,6 +13,7 @@ from quorate.base.limits import CLIENT_CONNECTIONS_MAX, HTTP_CONNECTIONS_MAX
 from quorate.metadata.users import User, hash_generated_password
 from quorate.server.network.client_ports import LISTEN_BACKLOG
 from quorate_testing.sim.cluster.cluster import Cluster
+from quorate_testing.sim.machine.cores import VirtualCores
 from quorate_testing.sim.machine.event_loop import event_loop_of, run_in
 from quorate_testing.sim.peak import costs
 from quorate_testing.sim.peak.sockets import Host, Port
@@ -106,3 +107,8 @@ class FrontEnds:
         if number in self.servers:
             for port in self.servers.pop(number).ports.values():
                 port.reset_all()
+
+
+def start_idle_servers(cluster: Cluster) -> None:
+    """Give each node this workload's servers, for a cluster to which no client will connect."""
+    FrontEnds(cluster, costs.Meter(VirtualCores(callback_us=0)), as_redis=False, slowdown=1).open_ports()
