@@ -387,6 +387,8 @@ def test_a_store_with_a_damaged_marker_file_reports_possibly_lost_writes(
 ) -> None:
     name = newest_file_with(store, part)
     for what, content in damaged_variants(store[name], STORE_DAMAGED_OFFSETS_MAX):
+        if (content + bytes(folder)).startswith(store[name]):
+            continue  # The store's path follows a mark, so it mends a cut checksum that ended in a slash.
         _, report, _ = open_and_read(write_store_files(folder / "n1", {**store, name: content}))
         assert report is not None and report.may_have_lost_writes, what
 
