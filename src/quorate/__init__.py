@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from quorate.dynamo.ring.ring import Ring
     from quorate.local_cluster import LocalCluster, local
 
-__version__ = "0.16.0"
+__version__ = "0.17.0"
 
 __all__ = [
     "Bucket",

@@ -14,6 +14,7 @@ the highest.
     13   Quorate 0.14
     14   Quorate 0.15
     15   Quorate 0.16
+    16   Quorate 0.17
 
 A cluster below level 14 migrates when all its nodes are stopped and started (`server.cluster.upgrading`).
 
@@ -44,7 +45,9 @@ LEVEL_0_15: Final = 14
 that still run below it."""
 LEVEL_0_16: Final = 15
 """The feature level from which nodes may use the messages and formats of Quorate 0.16."""
-FEATURE_LEVEL_MAX: Final = 15
+LEVEL_0_17: Final = 16
+"""The feature level from which nodes may use the messages and formats of Quorate 0.17."""
+FEATURE_LEVEL_MAX: Final = 16
 
 UPGRADE_ADVICE: Final = (
     "Stop all nodes, then start them with Quorate 0.16 or later. Or upgrade them to 0.15 first, and run `quorate level "
