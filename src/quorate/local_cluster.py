@@ -385,6 +385,7 @@ def local(nodes: int | None = None, *, as_redis: bool = False, data: Folder | No
 
     It has one node by default. `as_redis` makes it act as one Redis server, like `quorate up --as-redis`. Its data is
     temporary, unless you name a folder in `data`: a later call with that folder resumes the cluster, on the same ports.
+    A temporary cluster has `durability=os`, so its writes do not wait for the disk.
 
     The cluster runs until `close()`, the end of a `with` block, or the end of this process, even by `kill -9`.
     Raises `CallerError` for invalid arguments, and `StartupError` if a node cannot start.

@@ -320,7 +320,7 @@ def test_a_bucket_with_fsync_durability_acknowledges_only_after_the_disk_sync() 
         ({"n": "5"}, "n=5 needs 5 nodes"),
         ({"n": "many"}, "n must be a whole number; got 'many'"),
         ({"conflicts": "dice"}, "conflicts must be siblings or lww or none; got 'dice'"),
-        ({"durability": ""}, "durability must be os or fsync; got ''"),
+        ({"durability": ""}, "durability must be fsync or os; got ''"),
     ],
 )
 def test_bad_bucket_properties_are_refused(changes: dict[str, str], words: str) -> None:

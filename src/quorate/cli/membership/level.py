@@ -3,7 +3,7 @@ upgrade."""
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 import click
 
@@ -12,7 +12,13 @@ from quorate.base.reply_codes import ReplyCode, code_of
 from quorate.cli.common.options import check_can_confirm, confirm, yes_option
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.output.hosts import names_by_host
-from quorate.cli.output.tables import names_text, show_document, show_line
+from quorate.cli.output.tables import names_text, show_document, show_line, show_message
+
+_EFFECTS: Final = {
+    "durability": "a write is acknowledged once it is on disk, so it survives a power failure",
+    "read_lease": "a leader confirms each read with a majority, so a stopped clock cannot make it stale",
+    "undo": "a flush or deletion can be undone for an hour, and keeps its disk space until then",
+}
 
 
 @click.group("level", epilog="\b\nExamples:\n  quorate level show\n  quorate level raise")
@@ -34,11 +40,15 @@ def raise_command(yes: bool, cluster: Cluster, as_json: bool) -> None:
     """Raise the feature level to the highest that all members support.
 
     Run it when all nodes are upgraded and up. Afterwards they use the formats of the new version, and cannot go back to
-    the old one. Safe to run repeatedly, under load.
+    the old one. If the new level changes the defaults of buckets, this prints the changes first. Safe to run
+    repeatedly, under load.
     """
     check_can_confirm(yes, as_json)
+    before = _send_level_command(cluster, "SHOW")
+    for line in _default_change_lines(before):
+        show_message(line, err=as_json)
     if not yes:
-        _print_majority_change(_send_level_command(cluster, "SHOW"))
+        _print_majority_change(before)
         confirm("Nodes cannot go back to an older version afterwards. Continue?")
     show_document(_send_level_command(cluster, "RAISE"), as_json, _print_levels)
 
@@ -64,6 +74,18 @@ def _print_levels(document: dict[str, Any]) -> None:
         hosts = names_by_host(names, list(document["supported"]))
         show_line(f"{names_text(hosts)}: {'no answer' if level is None else f'up to level {level}'}")
     _print_majority_change(document)
+    for line in _default_change_lines(document):
+        show_line(line)
+
+
+def _default_change_lines(document: dict[str, Any]) -> list[str]:
+    changes = document.get("defaults_after_raise")
+    if not changes:
+        return []
+    return [
+        "Raising the level changes these defaults. Buckets keep their own settings.",
+        *(f"  {name}={value}: {_EFFECTS.get(name, 'see the changelog')}" for name, value in changes.items()),
+    ]
 
 
 def _print_majority_change(document: dict[str, Any]) -> None:

@@ -273,6 +273,13 @@ def _create_cluster(path: Path, nodes: int, as_redis: bool, held: ExitStack) -> 
     raise StartupError(f"no ports near {BASE_PORTS.start} are free on {LOOPBACK}. Close other local clusters")
 
 
+def _without_syncs(plan: LocalCluster) -> LocalCluster:
+    """Give a new cluster `durability=os`. Temporary data need not survive a power failure, and syncs slow tests."""
+    cluster = msgspec.structs.replace(plan.cluster, durability="os")
+    write_cluster_file(plan.cluster_path, cluster)
+    return msgspec.structs.replace(plan, cluster=cluster)
+
+
 def _open_cluster(order: Order, held: ExitStack) -> LocalCluster:
     """Create the cluster that `order` describes, or resume the one in its folder. Closing `held` releases it."""
     path = Path(order.data or tempfile.mkdtemp(prefix="quorate-local-"))
@@ -282,7 +289,8 @@ def _open_cluster(order: Order, held: ExitStack) -> LocalCluster:
         raise CallerError(f"`data` must be a folder, but {path} or one of its parents is a file")
     known = read_cluster_file(path / "cluster.json")
     if known is None:
-        return _create_cluster(path, 1 if order.nodes is None else order.nodes, order.as_redis, held)
+        plan = _create_cluster(path, 1 if order.nodes is None else order.nodes, order.as_redis, held)
+        return plan if order.data else _without_syncs(plan)
     members = known.ring.members
     if order.nodes not in (None, len(members)) or (order.as_redis and not known.as_redis):
         has = f"nodes={len(members)}, as_redis={bool(known.as_redis)}"

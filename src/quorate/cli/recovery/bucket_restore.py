@@ -54,6 +54,7 @@ from quorate.cli.recovery.restored_settings import restore_settings
 from quorate.cli.recovery.table_copies import warn_if_copy_expires
 from quorate.cli.recovery.write_hold import HELD_BUCKETS_MAX, buckets_to_hold, fetch_conflict_modes, writes_held
 from quorate.dynamo.ring.buckets import BucketSettings
+from quorate.metadata.default_settings import buckets_to_restore
 from quorate.server.backups.parts import Backup
 from quorate.server.backups.reader import BUCKETS_LISTED_MAX, BackupReader
 
@@ -239,7 +240,7 @@ class BucketRestore:
         def keeps_keys(bucket: bytes) -> bool:
             return not (all(self._is_empty_by_source.values()) or self._is_empty(bucket))
 
-        table = self.backup.newest.cluster().buckets
+        table = buckets_to_restore(self.backup.newest.cluster())
         new = filter(self._is_empty, sorted(self.backup.buckets))
         later: dict[bytes, BucketSettings] = {}
         with ClusterLink(*self.cluster) as link:

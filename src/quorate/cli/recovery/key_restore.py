@@ -44,6 +44,7 @@ from quorate.cli.recovery.restored_properties import restore_properties
 from quorate.cli.recovery.time_window import TimeWindow
 from quorate.client.wire.protocol import Command, Safety, encode
 from quorate.dynamo.ring.buckets import read_only_message
+from quorate.metadata.default_settings import buckets_to_restore
 from quorate.metadata.table_names import BUCKET_PREFIX
 from quorate.server.backups.parts import Backup
 from quorate.server.backups.reader import BackupReader
@@ -204,7 +205,7 @@ class KeyRestore:
         bucket = self.new_name or source
         if bucket != source and not may_hold_keys(link, bucket):
             with ClusterLink(*self.cluster) as members:
-                restore_properties(self.backup.newest.cluster().buckets, source, bucket, True, members)
+                restore_properties(buckets_to_restore(self.backup.newest.cluster()), source, bucket, True, members)
         counts = self._plan.counts(bucket)
         with _staged_epoch(link, bucket) as staged, self._open_reader(source) as reader:
             loader = RecordLoader(self.backup, reader, lambda _: staged_route(bucket, staged))

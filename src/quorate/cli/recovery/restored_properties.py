@@ -6,6 +6,7 @@
 - `--replace` must not harm the current keys, which clients use until the swap, and again after a rollback.
 - A property that a bucket inherited is set explicitly if the target cluster has another default. `placement` is
   not: buckets that inherit it share their replicas, and setting it on each would separate them.
+- A backup from before feature level 16 may not set `durability` at all. Its buckets then follow the target's default.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ def restore_properties(
     reported and skipped. If the restore `replaces` the keys, it returns the settings for `set_after_swap`, and raises
     `CallerError` before any change if the current keys would be converted.
     """
-    defaults = link.ask_any_member("KV.DEFAULTS")
+    defaults = {"read_lease": False, **link.ask_any_member("KV.DEFAULTS")}  # The reply omits an unset `read_lease`.
     wanted = {DEFAULTS: table.defaults, **table.buckets}
     if source:
         wanted = {target: _effective_settings(table, source, defaults) if empty else table.settings(source)}
@@ -133,6 +134,8 @@ def _effective_settings(table: BucketTable, bucket: bytes, defaults: Mapping[str
     """Return the settings that give `bucket` its backed-up properties in a cluster with these `defaults`."""
     settings, had = table.settings(bucket), table.properties(bucket)
     names = [name for name in _GROUPS["behaviour"] if getattr(had, name) not in (UNSET, defaults.get(name))]
+    if table.defaults.durability is None:
+        names = [name for name in names if name != "durability"]
     # With `conflicts=none`, `strict` is implied and cannot be set.
     if had.serialised or defaults["conflicts"] == "none":
         names = [name for name in names if name != "strict"] + ["strict"] * (had.strict and not had.serialised)

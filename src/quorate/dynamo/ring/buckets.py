@@ -24,7 +24,7 @@ from quorate.base.plain_text import quote_operands
 from quorate.dynamo.ring.pins import NAMED_PINS, Pins
 
 Conflicts = Literal["siblings", "lww", "none"]
-Durability = Literal["os", "fsync"]
+Durability = Literal["fsync", "os"]
 PlacementMode = Literal["spread", "together"]
 WhenFull = Literal["refuse", "evict"]
 RestoreGroup = Literal["behaviour", "quorum", "regions", "placement", "space", "dynamodb"]
@@ -160,8 +160,9 @@ _DECLARED: Final = (
         "durability",
         "choice",
         label="Durability",
-        help="With `os`, a write survives a killed process. With `fsync`, it also survives a power failure.",
-        default="`os`",
+        help="With `fsync`, an acknowledged write survives a power failure. `os` is faster, and can lose the last "
+        "second of writes to one.",
+        default="`fsync`",
         restore_group="behaviour",
         choices=get_args(Durability),
     ),
@@ -237,8 +238,9 @@ _DECLARED: Final = (
         "read_lease",
         "flag",
         label="Read lease",
-        help="If `true`, a `conflicts=none` leader [reads alone](../internals/consensus.md).",
-        default="`true` only with `--as-redis`",
+        help="If `true`, a `conflicts=none` leader [reads alone](../internals/consensus.md). That is faster, but a "
+        "read can be stale if a host's clocks stop.",
+        default="`false`",
         restore_group="behaviour",
     ),
     Property(
@@ -288,7 +290,8 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     ttl: int = 0
     """The seconds until a value expires, unless the put has its own TTL. 0 means never."""
     durability: Durability = "os"
-    """With `os`, an acknowledged write survives a killed process. With `fsync`, it also survives a power cut."""
+    """With `os`, an acknowledged write survives a killed process. With `fsync`, it also survives a power cut. A ring
+    that sets neither means `os`, so clusters store `fsync` in their defaults (`metadata.default_settings`)."""
     strict: bool = False
     """True if only the N replicas count towards a quorum, and fallbacks do not."""
     every_region: bool | UnsetType = UNSET

@@ -2,7 +2,7 @@
 
 Every member must support the new level. Each is asked directly, because gossip may show a release that the member no
 longer runs. The level is then decided by Paxos, like any change of the ring. That fails if the membership has changed
-since the members were asked.
+since the members were asked. The same ring version brings the level's defaults (`metadata.default_settings`).
 """
 
 from __future__ import annotations
@@ -11,10 +11,11 @@ from typing import Any, Final
 
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
-from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN, LEVEL_0_17
 from quorate.base.members import Member
 from quorate.interface.store import Admin
 from quorate.metadata.contents import ClusterMetadata
+from quorate.metadata.default_settings import raised_to, safer_defaults
 from quorate.net.waits import run
 from quorate.node.admin.reports.inspection import status_reports
 from quorate.node.common.component import Component, Reply
@@ -64,7 +65,7 @@ class LevelChanges(Component):
                 raise CallerError(
                     "a membership or bucket change is in progress. Wait until `quorate transfers` shows no change"
                 )
-            return present.next_version().at_level(max(level, present.level))
+            return raised_to(present, level)
 
         return await self._decisions.apply(raised) or self._levels_document(supported)
 
@@ -76,7 +77,12 @@ class LevelChanges(Component):
         return {member.name: levels.get(member.number) for member in members}
 
     def _levels_document(self, supported: LevelsByMember) -> Admin:
-        return Admin({"feature_level": self._view.metadata.level, "supported": supported})
+        metadata = self._view.metadata
+        document: dict[str, Any] = {"feature_level": metadata.level, "supported": supported}
+        may_reach_0_17 = all(level is None or level >= LEVEL_0_17 for level in supported.values())
+        if may_reach_0_17 and (changes := safer_defaults(metadata)):
+            document["defaults_after_raise"] = changes
+        return Admin(document)
 
 
 def level_supported(report: dict[str, Any]) -> int:

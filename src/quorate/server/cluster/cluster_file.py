@@ -23,16 +23,15 @@ from pathlib import Path
 import msgspec
 
 from quorate.base.errors import CallerError, PeerError, StartupError
-from quorate.base.feature_level import FEATURE_LEVEL_MAX, FIRST_LEVEL, LEVEL_0_13, LEVEL_0_14, MIGRATING_LEVEL
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, FIRST_LEVEL, LEVEL_0_13, MIGRATING_LEVEL
 from quorate.base.limits import GRACE_AS_REDIS_MS, GRACE_DEFAULT_MS, PARTITIONS_DEFAULT
 from quorate.base.members import Member
 from quorate.compat.format_1.ring import converted_ring, founding_ring
 from quorate.compat.rings import first_ring, migrated_ring
 from quorate.dynamo.ring.buckets import (
-    NEW_CLUSTER_UNDO_S,
-    BucketSettings,
     BucketTable,
     Conflicts,
+    Durability,
     PlacementMode,
     copies_for,
 )
@@ -40,6 +39,7 @@ from quorate.dynamo.ring.pins import Pins
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.transition import side_of, staged
 from quorate.metadata.contents import ClusterMetadata, decode_ring_value, encode_metadata
+from quorate.metadata.default_settings import founding_presets
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.metadata.placement.create import create_ring
 from quorate.metadata.placement.pinning import with_first_pins
@@ -95,6 +95,8 @@ class ClusterFile(msgspec.Struct, frozen=True):
     """True if a new cluster presents itself as one Redis server."""
     pins: Pins | msgspec.UnsetType = msgspec.UNSET
     """Where a new cluster stores its buckets with `placement=together`."""
+    durability: Durability | msgspec.UnsetType = msgspec.UNSET
+    """The default `durability` in a new cluster's first ring, if it is not the usual one."""
 
     @property
     def cluster_id(self) -> str:
@@ -123,9 +125,14 @@ class ClusterFile(msgspec.Struct, frozen=True):
     def first_metadata(self) -> ClusterMetadata:
         # Make the unusual `grace` a property, so that `bucket show` reports it and backups carry it.
         grace = self.grace_s if self.as_redis and self.feature_level >= LEVEL_0_13 else None
-        defaults = BucketSettings(conflicts=self.conflicts or None, placement=self.placement or None, grace=grace)
-        if self.feature_level >= LEVEL_0_14:
-            defaults = msgspec.structs.replace(defaults, undo=NEW_CLUSTER_UNDO_S, read_lease=self.as_redis or None)
+        presets = founding_presets(self.feature_level, self.as_redis is True)
+        defaults = msgspec.structs.replace(
+            presets,
+            conflicts=self.conflicts or None,
+            placement=self.placement or None,
+            grace=grace,
+            durability=self.durability or presets.durability,
+        )
         buckets = BucketTable(copies_for(count_hosts(self.ring.members)), defaults, pins=self.pins)
         redis = RedisSettings(as_redis=True) if self.as_redis else msgspec.UNSET
         secret = ClusterSecret(self.secret, self.membership_key)

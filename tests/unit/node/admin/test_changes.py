@@ -66,7 +66,9 @@ def test_users_survive_all_other_metadata_changes(end: str) -> None:
     cluster.run_until(lambda: cluster.ring_now().transition is None, "the plan ends")
     cluster.call(lambda reply: cluster.nodes[1].admin.set_bucket(b"b", {"n": "2", "ttl": "9"}, reply))
     cluster.run_until(lambda: cluster.ring_now().transition is None, "the buckets have changed")
-    assert cluster.nodes[1].bucket_properties(b"b") == BucketProperties(2, 2, 2, ttl=9, read_lease=True, undo=3_600)
+    assert cluster.nodes[1].bucket_properties(b"b") == BucketProperties(
+        2, 2, 2, ttl=9, durability="fsync", read_lease=True, undo=3_600
+    )
     assert user_names(cluster, 1) == ["ops", "shop"]
 
 

@@ -69,7 +69,7 @@ def test_a_bucket_with_w_below_a_majority_is_filled_before_it_becomes_conflicts_
     cluster.come_back(third)
     configure_bucket(cluster, first, **changes)
     assert cluster.nodes[first].view.bucket(b"b").properties == BucketProperties(
-        conflicts="none", strict=True, read_lease=True, undo=3_600
+        conflicts="none", durability="fsync", strict=True, read_lease=True, undo=3_600
     )
     assert put(cluster, first, changes=(Change(ADD, COUNTER, 1),)).outcomes == (6,)
 

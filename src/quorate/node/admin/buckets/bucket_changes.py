@@ -20,18 +20,20 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+import msgspec
+
 from quorate.base.errors import CallerError, StorageError
 from quorate.base.failure import Code, Failure
-from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.keyspace import ALL_BUCKETS, check_bucket_name
 from quorate.base.limits import SCAN_PARTITIONS_MAX
 from quorate.dynamo.gossip.answers import answers, with_request_id
-from quorate.dynamo.ring.buckets import DEFAULTS, NEW_CLUSTER_UNDO_S, USE_DEFAULT, BucketProperties, BucketTable
+from quorate.dynamo.ring.buckets import DEFAULTS, USE_DEFAULT, BucketProperties, BucketTable
 from quorate.dynamo.ring.schemes import Quorum
 from quorate.interface.partial_transactions import is_affected_bucket_moving
 from quorate.interface.store import Admin
 from quorate.metadata.bucket_epochs import NO_BUCKET_EPOCHS
 from quorate.metadata.contents import ClusterMetadata
+from quorate.metadata.default_settings import presets_of
 from quorate.metadata.placement.regions import largest_region_size, regions_of
 from quorate.metadata.plans.succession import (
     begin_conflicts_switch,
@@ -426,8 +428,11 @@ def _changes_conflicts_mode(present: ClusterMetadata, table: BucketTable, bucket
 
 def _table_after(present: ClusterMetadata, bucket: bytes, changes: Mapping[str, str]) -> BucketTable:
     """The bucket table after `changes`. Raises `CallerError` if they are invalid for this cluster."""
-    if bucket == DEFAULTS and changes.get("undo") == USE_DEFAULT and (present.founding_level or 0) >= LEVEL_0_14:
-        changes = {**changes, "undo": str(NEW_CLUSTER_UNDO_S)}
+    if bucket == DEFAULTS:
+        presets = msgspec.to_builtins(presets_of(present))
+        changes = {
+            name: str(presets.get(name, text)) if text == USE_DEFAULT else text for name, text in changes.items()
+        }
     table = with_changes(present, bucket, changes)
     before, after = present.buckets.properties(bucket), table.properties(bucket)
     members = largest_region_size(present.ring.members)
