@@ -1,4 +1,4 @@
-"""Deletes all keys of a database, or of all databases, that the user may write. Read-only buckets are spared.
+"""Deletes all keys of a database, or of all databases, that the user may write, except in read-only buckets and tables.
 
 All `conflicts=none` buckets are emptied together, by one ring change (`metadata.bucket_epochs`). Listing the keys and
 then deleting them could remove half of a transaction that commits in between. Listing the buckets first has the same
@@ -30,13 +30,11 @@ from quorate.data.key_patterns import KeyPattern
 from quorate.data.keys import Key
 from quorate.data.listing import NamePages, list_writable_if_few
 from quorate.data.session import Failed, Session
-from quorate.data.tables import protection
 from quorate.data.types import generic
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.interface.notifications.protocol import TRACKS
 from quorate.interface.store import Admin, Store
 from quorate.metadata.bucket_epochs import Author, is_wildcard, names_matching, wildcard_name
-from quorate.metadata.table_names import BUCKET_PREFIX
 from quorate.metadata.undo import KeyCounts
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import CommitResult
@@ -93,8 +91,6 @@ class Flush:
         self._wildcards = [wildcard_name(right[:-1]) for right in among if right.endswith(b"*")]
 
     async def run(self) -> Flushed:
-        """Delete the keys. If a bucket holds a protected table, nothing is deleted."""
-        await protection.check_deletion(self._session, filter(self._should_flush, self._configured_buckets))
         deleted = await self._delete_keys()
         if self._cluster.quotas.full:  # The client's next write should find the room.
             await steps.Wait[None](self._cluster.quotas.refresh)
@@ -167,12 +163,8 @@ class Flush:
         """Try to delete the `conflicts=none` keys in one commit. Returns their number, or None if nothing was done."""
         session, store = self._session, self._session.database.store
         has_wildcards = any(map(is_wildcard, scope.buckets))
-        # Only a ring change invalidates cached table descriptions and client-side caches. So do not use a commit if
-        # either may exist.
-        has_tables = any(
-            bucket.startswith(BUCKET_PREFIX) and self._should_flush(bucket) for bucket in self._configured_buckets
-        )
-        if has_tables or store.notifications.interest & TRACKS:
+        # Only a ring change invalidates client-side caches. So do not use a commit if any may exist.
+        if store.notifications.interest & TRACKS:
             return None
         for _ in range(_COMMIT_ATTEMPTS if has_wildcards or len(scope.buckets) <= _LISTED_BUCKETS_MAX else 0):
             only = [] if has_wildcards else scope.buckets

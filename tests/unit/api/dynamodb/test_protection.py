@@ -5,13 +5,30 @@ from __future__ import annotations
 import hiredis
 import pytest
 
+from quorate.data.flush import COMMITTED_KEYS_MAX
 from tests.support.clusters.table_cluster import TableCluster, item
 from tests.unit.api.dynamodb.requests import BUCKET, call_redis
 
 
-@pytest.mark.sample(2)
-@pytest.mark.parametrize("words", [("KV.DROP", BUCKET), ("FLUSHALL",), ("FLUSHDB",)])
-def test_a_table_with_deletion_protection_is_not_deleted(cluster: TableCluster, words: tuple[str, ...]) -> None:
+@pytest.mark.sample(3)
+@pytest.mark.parametrize("command", ["FLUSHALL", "FLUSHDB"])
+@pytest.mark.parametrize("defaults", ["conflicts=none", "conflicts=siblings"])
+@pytest.mark.parametrize("keys", [2, COMMITTED_KEYS_MAX + 1])
+def test_a_flush_spares_tables(cluster: TableCluster, command: str, defaults: str, keys: int) -> None:
+    assert not isinstance(call_redis(cluster, "KV.DEFAULTS", defaults), hiredis.ReplyError)
+    cluster.until_steady()
+    cluster.create(DeletionProtectionEnabled=keys == 2)
+    cluster.ask("PutItem", Item=item(pk="a"))
+    for number in range(keys):
+        assert call_redis(cluster, "SET", f"cache:{number}", "page") == b"OK"
+    assert call_redis(cluster, command) == b"OK"
+    assert call_redis(cluster, "KEYS", "*") == []
+    cluster.ask("PutItem", Item=item(pk="b"))
+    assert sorted(one["pk"]["S"] for one in cluster.items()) == ["a", "b"]
+
+
+def test_a_table_with_deletion_protection_is_not_deleted(cluster: TableCluster) -> None:
+    words = ("KV.DROP", BUCKET)
     cluster.create(DeletionProtectionEnabled=True)
     cluster.ask("PutItem", Item=item(pk="a"))
     assert "deletion protection" in str(call_redis(cluster, *words))

@@ -5,7 +5,7 @@ get only the keys in each node's own slots, it can end its client name with `@sl
 all their connections.
 
 FLUSHDB deletes every bucket of the database that the user may write. Otherwise a cache with the key prefix `shop:`
-could not be flushed, because its keys are in the bucket `shop`.
+could not be flushed, because its keys are in the bucket `shop`. It spares DynamoDB's tables, which KEYS does not list.
 """
 
 from __future__ import annotations
@@ -102,7 +102,8 @@ async def flush(call: Call, arguments: list[bytes]) -> bytes:
         raise CallerError("syntax error; expected ASYNC or SYNC")
     user = call.account.name
     by = Author("FLUSHALL" if arguments[0].upper() == b"FLUSHALL" else "FLUSHDB", user, call.state.address)
-    pattern = KeyPattern(b"*", None if by.command == "FLUSHALL" else _selected_database(call))
+    database = None if by.command == "FLUSHALL" else _selected_database(call)
+    pattern = KeyPattern(b"*", database, call.server.store.gate.table_buckets())
     deleted = await call.outcome(Flush(call, call.server.store, pattern, by).run())
     result = deleted.message if isinstance(deleted, Failure) else f"ok: {deleted.keys} keys deleted"
     if not isinstance(deleted, Failure) and deleted.buckets:

@@ -30,6 +30,7 @@ from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.messages import StandingAsk
 from quorate.metadata.placement.regions import format_region
 from quorate.metadata.rollback_choice import undo_to_roll_back
+from quorate.metadata.table_names import table_buckets
 from quorate.metadata.undo import kept_versions
 from quorate.metadata.view import NodeView
 from quorate.net.waits import pause
@@ -105,8 +106,9 @@ class BucketEpochChanges(Component):
         def flushed(present: ClusterMetadata, version: int) -> BucketEpochs:
             _check_names([name for name in buckets if not is_wildcard(name)])
             functions = [FUNCTIONS_BUCKET] if FUNCTIONS_BUCKET in present.buckets.buckets else []
+            tables = table_buckets(present.buckets)  # `spared` lacks those that were created since the flush began.
             return present.bucket_epochs.flushed(
-                buckets, version, [*_read_only_buckets(present, buckets), *functions, *spared]
+                buckets, version, [*_read_only_buckets(present, buckets), *functions, *tables, *spared]
             )
 
         def unkept(undo: Undo, present: ClusterMetadata) -> ClusterMetadata:
