@@ -20,7 +20,7 @@ def create_app(db: quorate.Client) -> FastAPI:
 
     @app.put("/carts/{user}/{item}")
     def add(user: str, item: str) -> None:
-        carts.update(user, lambda cart: Cart({item, *(cart.items if cart else ())}))
+        carts.update(user, lambda cart: Cart({item, *(cart.items if cart else ())}), may_start_empty=True)
 
     @app.get("/carts/{user}")
     def show(user: str) -> list[str]:

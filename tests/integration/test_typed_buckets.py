@@ -4,6 +4,7 @@ import pickle
 import re
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
@@ -288,6 +289,53 @@ def test_update_can_keep_the_exact_expiry_and_persist_removes_it(with_each_clien
         assert await update(600) == 0
 
     with_each_client(scenario)
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww", "none"])
+def test_update_keeps_a_keys_own_ttl_and_restarts_the_buckets(with_each_client, conflicts):
+    async def scenario(db, name):
+        async def expiries():
+            return [got.siblings[0].expires_ms for got in (await bucket.get_many(ttls)).values()]
+
+        bucket, ttls = db.bucket(name), {"own": 600, "never": 0, "bucket": None}
+        await bucket.configure(conflicts=conflicts, ttl=5000)
+        for key, ttl in ttls.items():
+            await bucket.put(key, 1, ttl=ttl)
+        own, _, of_bucket = await expiries()
+        await bucket.configure(ttl=9000)
+        for key in ttls:
+            await bucket.update(key, lambda count: count + 1)
+        *kept, restarted = await expiries()
+        assert kept == [own, 0] and restarted > of_bucket
+        await bucket.update("own", lambda count: count + 1, ttl=0)
+        assert await bucket.ttl("own") == 0
+
+    with_each_client(scenario)
+
+
+@pytest.mark.parametrize("conflicts_first", [False, True])
+def test_a_transactions_update_keeps_a_keys_own_ttl_and_restarts_the_buckets(shared_node, conflicts_first):
+    name, ttls, runs = f"own-ttl-{conflicts_first}", {"own": 600, "never": 0, "bucket": None}, []
+
+    def add_two(tx):
+        runs.append(tx.bucket(name).get("other"))
+        for key in [*ttls, *ttls]:
+            tx.bucket(name).update(key, lambda count: count + 1)
+        if conflicts_first and len(runs) == 1:
+            with ThreadPoolExecutor(1) as pool:
+                pool.submit(bucket.put, "other", 1).result()
+
+    with quorate.connect(shared_node.address(1), timeout_ms=PATIENT_TIMEOUT_MS) as db:
+        bucket = db.bucket(name)
+        bucket.configure(conflicts="none", ttl=5000)
+        for key, ttl in ttls.items():
+            bucket.put(key, 1, ttl=ttl)
+        own, _, of_bucket = [got.siblings[0].expires_ms for got in bucket.get_many(ttls).values()]
+        bucket.configure(ttl=9000)
+        db.transaction(add_two)
+        *kept, restarted = [got.siblings[0].expires_ms for got in bucket.get_many(ttls).values()]
+        assert kept == [own, 0] and restarted > of_bucket
+        assert (bucket.get("own").value, len(runs)) == (3, 1 + conflicts_first)
 
 
 def test_a_transactions_update_keeps_unknown_fields_and_the_expiry(shared_node):

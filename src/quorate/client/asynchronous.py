@@ -409,6 +409,7 @@ class Bucket(Generic[Written, Read]):
         *,
         attempts: int = commands.UPDATE_ATTEMPTS_DEFAULT,
         keep_ttl: bool = False,
+        may_start_empty: bool = False,
     ) -> Written:
         """Read `key`, apply `change` to its value, write the result back, and return that result.
 
@@ -416,8 +417,8 @@ class Bucket(Generic[Written, Read]):
         bucket's, and raise `SiblingsError` if there is none. After `OutcomeUnknown`, call its `retry()`, because
         another `update` might apply the change twice. `retry()` returns the context, as `put` does, not the value.
 
-        As in `put`, the key gets `ttl` or the bucket's, in place of its own. With `keep_ttl`, an existing key keeps its
-        expiry, and `ttl` applies only to a new key.
+        Without `ttl`, a key keeps its own TTL, and a TTL that comes from the bucket starts again. With `keep_ttl`, an
+        existing key keeps its expiry in both cases, and `ttl` applies only to a new key.
 
         Stored fields that the bucket's type lacks are kept. `WrongType` is raised if siblings differ in such a field,
         or if `change` alters an item of a list that has one. It is also raised for a map, set or other collection.
@@ -428,21 +429,27 @@ class Bucket(Generic[Written, Read]):
 
         In other buckets, concurrent updates become siblings, which the next update merges. If the key has no room for
         another, an update with `merge` reads again, and calls `change` again. With last-write-wins, one of two
-        concurrent updates is lost. If too few replicas can be reached to read the key, an update with `merge` in a
-        `siblings` bucket starts from None when the read has timed out, and writes a sibling.
+        concurrent updates is lost.
+
+        If the key cannot be read, `Unavailable` is raised. With `may_start_empty`, an update in a `siblings` bucket
+        that is not strict then calls `change(None)`, and adds the result as a sibling. That needs a `merge` that loses
+        nothing of either value, such as the union of two carts.
 
         The retries within `timeout_ms` count as three `attempts`. If the update was certainly not done by then, each
         further attempt reads again, and has its own `timeout_ms`.
         """
         if merge is None and isinstance(self._codec, Merging):
             merge = self._codec.merge
+        if may_start_empty and merge is None:
+            raise CallerError("may_start_empty adds a sibling, so it needs merge=…, in this call or for the bucket")
+        attempt = partial(self._read_modify_write, key, change, merge, ttl, keep_ttl, may_start_empty, timeout_ms)
         for _ in range(commands.update_restarts(attempts)):
             try:
-                return await self._read_modify_write(key, change, merge, ttl, keep_ttl, timeout_ms)
+                return await attempt()
             except Unavailable as error:
                 if isinstance(error, Overloaded):
                     await self._calls.sleep(error.retry_after_ms / 1000)
-        return await self._read_modify_write(key, change, merge, ttl, keep_ttl, timeout_ms)
+        return await attempt()
 
     async def _read_modify_write(
         self,
@@ -451,20 +458,21 @@ class Bucket(Generic[Written, Read]):
         merge: Callable[[Any, Any], Any] | None,
         ttl: Seconds | None,
         keep_ttl: bool,
+        may_start_empty: bool,
         timeout_ms: float | None,
     ) -> Written:
         total_ms = self._calls.timeout_ms if timeout_ms is None else timeout_ms
         time = UpdateTime(monotonic() * 1000, commands.check_timeout(total_ms), timeout_ms is None)
         with time.on_key(commands.name_of(self._name, key)):
             while True:
-                command = commands.get_command(self._name, key, None)
+                command = commands.get_for_update_command(self._name, key)
                 try:
                     reply = await self._calls.execute(command, self._name, time.left_ms(monotonic() * 1000))
                     got = got_of_reply(reply, self._codec, key)
                 except Unavailable as error:
                     if time.failed_from_contention(monotonic() * 1000):
                         continue
-                    if merge is None or isinstance(error, Overloaded) or not await self._keeps_siblings():
+                    if not may_start_empty or isinstance(error, Overloaded) or not await self._keeps_siblings():
                         raise
                     got = Got("", [])
                     time.restart(monotonic() * 1000)
@@ -473,7 +481,7 @@ class Bucket(Generic[Written, Read]):
                 value = change(merged_value(got, merge))
                 try:
                     await self._write_update_result(
-                        key, value, got, commands.kept_ttl(got) if keep_ttl and got else ttl, time, merge
+                        key, value, got, commands.ttl_of_update(got, ttl, keep_ttl), time, merge
                     )
                     return value
                 except ConditionNotMet as error:

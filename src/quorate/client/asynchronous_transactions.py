@@ -161,7 +161,7 @@ class TransactionBucket(Generic[Written, Read]):
             return Got("", [[write[2], write[3], 0, 0]] if write[0] == b"PUT" else [], codec, key)
         reply = transaction._replies_by_key.get(name) or transaction._snapshot.get(name)
         if reply is None:
-            reply = await transaction._execute(commands.get_command(self._name, key, None), self._name)
+            reply = await transaction._execute(commands.get_for_update_command(self._name, key), self._name)
             transaction._check_open()
         # If the transaction reads a key twice concurrently, both reads return the reply that arrived first.
         return got_of_reply(transaction._replies_by_key.setdefault(name, reply), codec, key)
@@ -195,21 +195,25 @@ class TransactionBucket(Generic[Written, Read]):
     ) -> Written:
         """Apply `change` to the key's value, and write and return the result, as `Bucket.update` does.
 
-        Unlike `put`, this keeps the stored fields that the bucket's type lacks. It keeps the TTL only with `keep_ttl`.
+        Unlike `put`, this keeps the key's own TTL, and the stored fields that the bucket's type lacks.
         """
         name = commands.name_of(self._name, key)
         writer = await self._transaction._codec_for_write(self._name, self._codec)
         clauses = self._transaction._clauses_by_key
-        got = await self.get(key)
+        got = with_lifetimes = await self.get(key)
+        if got and ttl is None and not keep_ttl and name in self._transaction._snapshot:
+            # A snapshot does not show where an expiry comes from. If the key has changed since, the commit fails.
+            command = commands.get_for_update_command(self._name, key)
+            with_lifetimes = got_of_reply(await self._transaction._execute(command, self._name), None)
         if name in clauses:  # Another task of this transaction may have written the key during the read.
             got = await self.get(key)
         refuse_collection(got, key, in_transaction=True)
         value = change(got.value)
         data, content_type = encode_update(writer, value, got, key)
-        if keep_ttl and got:
-            expiry = clauses[name][-1] if name in clauses else _encode_ttl(commands.kept_ttl(got))
+        if name not in clauses:
+            expiry = _encode_ttl(commands.ttl_of_update(with_lifetimes, ttl, keep_ttl))
         else:
-            expiry = _encode_ttl(ttl)
+            expiry = clauses[name][-1] if got and (keep_ttl or ttl is None) else _encode_ttl(ttl)
         clauses[name] = (b"PUT", name, data, content_type.encode(), expiry)
         return value
 

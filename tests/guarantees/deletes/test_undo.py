@@ -517,5 +517,6 @@ def test_after_a_flush_tables_are_created_without_all_nodes_and_leave_the_ring_w
     cluster.create({"pk": "S", "c": "S"}, GlobalSecondaryIndexes=[index("by-c", "c")])
     cluster.come_back(3)
     cluster.ask("DeleteTable")
+    cluster.document("KV.SWAP", "PRUNE", f"dynamodb.{TABLE}")
     cluster.keep_up()
     cluster.run_until(lambda: f"dynamodb.{TABLE}".encode() not in cluster.nodes[1].buckets(), step_ms=500)

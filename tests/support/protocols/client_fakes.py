@@ -38,9 +38,10 @@ def encode_array(*items: bytes) -> bytes:
     return b"*%d\r\n%b" % (len(items), b"".join(items))
 
 
-def get_reply(context: str, *rows: tuple[bytes, str, int]) -> bytes:
+def get_reply(context: str, *rows: tuple[bytes, str, int], lifetimes: bool = False) -> bytes:
+    expiry = [b":0\r\n", b":1\r\n"] if lifetimes else [b":0\r\n"]
     encoded = [
-        encode_array(encode_bulk_string(value), encode_bulk_string(kind), b":%d\r\n" % time_ms, b":0\r\n")
+        encode_array(encode_bulk_string(value), encode_bulk_string(kind), b":%d\r\n" % time_ms, *expiry)
         for value, kind, time_ms in rows
     ]
     return encode_array(encode_bulk_string(context), encode_array(*encoded))
@@ -240,7 +241,7 @@ class FakeCluster:
 
     def _get(self, arguments: list[bytes]) -> bytes:
         rows = [self.values[arguments[1]]] if arguments[1] in self.values else []
-        return get_reply(f"c{self.context}", *rows)
+        return get_reply(f"c{self.context}", *rows, lifetimes=b"LIFETIMES" in arguments)
 
     def _put(self, arguments: list[bytes]) -> bytes:
         kind = parse_options(arguments, 3).get(b"TYPE", b"").decode()

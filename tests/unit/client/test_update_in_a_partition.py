@@ -1,11 +1,11 @@
-"""`update` with a `merge` function proceeds after a failed read, if its write can only add a sibling."""
+"""`update` proceeds after a failed read only with `may_start_empty`, and if its write can only add a sibling."""
 
 import asyncio
 import json
 
 import pytest
 
-from quorate.base.errors import Unavailable
+from quorate.base.errors import CallerError, QuorateError, Unavailable
 from tests.support.protocols.client_fakes import FakeCluster
 from tests.support.protocols.client_flavours import connected_client
 
@@ -14,7 +14,11 @@ UNAVAILABLE_READ_REPLY = b"-UNAVAILABLE 1 of 2 replicas answered the read\r\n"
 
 
 def update_with_failing_read(
-    flavour: str, properties: dict | None, merge, read_reply: bytes = UNAVAILABLE_READ_REPLY
+    flavour: str,
+    properties: dict | None,
+    merge,
+    read_reply: bytes = UNAVAILABLE_READ_REPLY,
+    may_start_empty: bool = True,
 ) -> tuple[object, list]:
     """The result of an update whose read fails, or its error, and the puts that it has sent."""
     document = json.dumps(properties).encode()
@@ -23,8 +27,10 @@ def update_with_failing_read(
     async def main(cluster: FakeCluster) -> object:
         async with connected_client(flavour, cluster.seeds, timeout_ms=500) as db:
             try:
-                return await db.bucket("carts").update("ann", lambda old: [*(old or ()), "eggs"], merge, timeout_ms=200)
-            except Unavailable as error:
+                return await db.bucket("carts").update(
+                    "ann", lambda old: [*(old or ()), "eggs"], merge, timeout_ms=200, may_start_empty=may_start_empty
+                )
+            except QuorateError as error:
                 return error
 
     with FakeCluster() as cluster:
@@ -40,11 +46,21 @@ def test_an_update_that_cannot_read_in_a_partition_writes_a_sibling(flavour: str
     assert put[put.index(b"CTX") + 1] == b""
 
 
+@pytest.mark.parametrize("flavour", ["sync", "async"])
+def test_an_update_does_not_start_empty_by_default(flavour: str) -> None:
+    result, puts = update_with_failing_read(flavour, SIBLINGS_PROPERTIES, list.__add__, may_start_empty=False)
+    assert isinstance(result, Unavailable) and not puts
+
+
+def test_an_update_that_may_start_empty_needs_a_merge_function() -> None:
+    result, puts = update_with_failing_read("async", SIBLINGS_PROPERTIES, None)
+    assert isinstance(result, CallerError) and not puts
+
+
 @pytest.mark.sample(2)
 @pytest.mark.parametrize(
     ("properties", "merge", "read_reply"),
     [
-        (SIBLINGS_PROPERTIES, None, UNAVAILABLE_READ_REPLY),
         (SIBLINGS_PROPERTIES, list.__add__, b"-OVERLOADED retry-after-ms=1000 too many requests\r\n"),
         (SIBLINGS_PROPERTIES | {"conflicts": "lww"}, list.__add__, UNAVAILABLE_READ_REPLY),
         (SIBLINGS_PROPERTIES | {"conflicts": "none"}, list.__add__, UNAVAILABLE_READ_REPLY),
@@ -52,7 +68,7 @@ def test_an_update_that_cannot_read_in_a_partition_writes_a_sibling(flavour: str
         (SIBLINGS_PROPERTIES | {"becomes": {"conflicts": "lww"}}, list.__add__, UNAVAILABLE_READ_REPLY),
         (None, list.__add__, UNAVAILABLE_READ_REPLY),
     ],
-    ids=["no merge", "overloaded", "lww", "none", "strict", "converting", "unknown bucket"],
+    ids=["overloaded", "lww", "none", "strict", "converting", "unknown bucket"],
 )
 def test_an_update_with_a_failed_read_writes_nothing_if_it_could_overwrite_data(
     properties: dict | None, merge, read_reply: bytes

@@ -52,6 +52,7 @@ _PUT_WITH_CONTEXT_TEMPLATE: Final = (
 _DELETE_TEMPLATE: Final = b"*%d\r\n$6\r\nKV.DEL\r\n$%d\r\n%b\r\n$2\r\nOP\r\n$19\r\n%d\r\n%b"
 _EMPTY_TIMEOUT_OPTION: Final = option(b"TIMEOUT", b"")
 _LOCAL_OPTION: Final = b"$5\r\nLOCAL\r\n"
+_LIFETIMES_OPTION: Final = b"$9\r\nLIFETIMES\r\n"
 _UNORDERED: Final = b"UNORDERED"
 """The option that lets a node run a connection's requests in any order. That is safe, because they come from
 independent calls."""
@@ -116,11 +117,25 @@ class Expiry:
         self.unix_ms = unix_ms
 
 
-def kept_ttl(got: Got) -> Expiry | int:
-    """Return the `ttl` with which a put keeps the expiry of an existing key, which is that of its last sibling to
-    expire."""
-    expiries = [sibling.expires_ms for sibling in got.siblings]
-    return 0 if 0 in expiries else Expiry(max(expiries))
+def get_for_update_command(bucket: bytes, key: object) -> Command:
+    """Build a KV.GET whose reply also shows whether each value follows the bucket's TTL."""
+    name = name_of(bucket, key)
+    head = _GET_TEMPLATE % (5, len(name), name, _LIFETIMES_OPTION)
+    return Command("KV.GET", head, list, Safety.READ, slot_of_name(name), True)
+
+
+def ttl_of_update(got: Got, ttl: Any, keep_ttl: object) -> Any:
+    """Return the `ttl` of the put that replaces `got`, which `get_for_update_command` has read.
+
+    A key lives as long as its last sibling. If that follows the bucket's TTL, the put restarts it, unless `keep_ttl`.
+    """
+    if not got or (ttl is not None and not keep_ttl):
+        return ttl
+    expiries = [row[3] for row in got._rows]
+    last_ms = 0 if 0 in expiries else max(expiries)
+    if not keep_ttl and all(row[4:5] == [1] for row in got._rows if row[3] == last_ms):
+        return None
+    return Expiry(last_ms) if last_ms else 0
 
 
 def put_command(
