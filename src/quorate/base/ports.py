@@ -266,6 +266,9 @@ class Engine(Protocol):
     def sync(self, done: Callable[[StorageError | None], None]) -> None:
         """Flush all earlier writes to the disk in the background, and then call `done` on the event loop."""
 
+    def write_count(self) -> int:
+        """Return a number that rises by one with each operation that is written, synced or not."""
+
     def data_bytes(self) -> int:
         """Return the approximate size of the stored records, for reports and plans."""
 

@@ -95,6 +95,7 @@ class RecordingEngine:
         self.pin = engine.pin
         self.get_many = engine.get_many
         self.sync = engine.sync
+        self.write_count = engine.write_count
         self.data_bytes = engine.data_bytes
         self.free_fraction = engine.free_fraction
 

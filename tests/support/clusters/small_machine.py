@@ -193,6 +193,9 @@ class DictEngine:
         else:
             self._ports.call_soon(lambda: done(self.failure))
 
+    def write_count(self) -> int:
+        return self._data.store.write_count()
+
     def data_bytes(self) -> int:
         return sum(len(key) + len(value) for (_, key), value in self.data.items())
 

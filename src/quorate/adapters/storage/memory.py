@@ -52,6 +52,7 @@ class MemoryEngine:
         self._scheduler = scheduler
         self._values: list[SortedDict] = [SortedDict() for _ in Space]
         self._open = True
+        self._write_count = 0
         self._report = FRESH_STORE_REPORT
         self.reads = NoDiskReads()
 
@@ -83,6 +84,7 @@ class MemoryEngine:
     def write(self, batch: Sequence[WriteOperation]) -> None:
         if not self._open:
             self._raise_closed()
+        self._write_count += len(batch)
         for space, key, value in batch:
             self._put_or_delete(space, key, value)
 
@@ -93,6 +95,9 @@ class MemoryEngine:
         if not self._open:
             self._raise_closed()
         self._scheduler.call_soon(lambda: done(None))
+
+    def write_count(self) -> int:
+        return self._write_count
 
     def data_bytes(self) -> int:
         return sum(len(key) + len(value) for key, value in self.scan(Space.DATA, b"", b"\xff" * 4))

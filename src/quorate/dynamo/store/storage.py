@@ -22,6 +22,7 @@ from quorate.dynamo.versions.values import Values
 from quorate.storage.cold_reads import ColdReads
 from quorate.storage.commit_queue import CommitQueue
 from quorate.storage.envelope import digest_of, pack
+from quorate.storage.periodic_sync import PeriodicSync
 from quorate.storage.record_cache import RecordCache
 
 
@@ -43,6 +44,7 @@ class Storage:
         options = ports.options
         self._view = view
         self.commits = CommitQueue(engine, ports.scheduler, on_failure)
+        self.periodic_sync = PeriodicSync(ports, self.commits)
         self.epochs = Epochs(member=ports.number, engine=engine, clock=clock, rng=ports.rng, on_failure=on_failure)
         self.cache = RecordCache(options.record_cache_bytes)
         self.cold_reads = ColdReads(ports, self.commits, self.cache)

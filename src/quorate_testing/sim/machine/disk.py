@@ -335,6 +335,7 @@ class SimEngine:
         self._process = process
         self._report = report
         self._closed = False
+        self._write_count = 0
         self.broken: StorageError | None = None
         """The error that made the engine refuse all writes and syncs."""
 
@@ -391,6 +392,7 @@ class SimEngine:
 
     def write(self, batch: Sequence[WriteOperation]) -> None:
         self._check_write()
+        self._write_count += len(batch)
         self.reads.on_write(batch)
         if any(key.startswith(PAGE_KEY_PREFIX) for _, key, _ in batch):
             for _, key, value in batch:
@@ -418,6 +420,9 @@ class SimEngine:
             done(self.broken)
 
         self._disk.sync(self._process, lambda: self.broken is not None, synced)
+
+    def write_count(self) -> int:
+        return self._write_count
 
     def data_bytes(self) -> int:
         return sum(len(key) + len(value) for key, value in self._disk.values[Space.DATA].items())

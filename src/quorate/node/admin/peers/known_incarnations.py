@@ -363,7 +363,9 @@ class Incarnations(Component):
         """Periodically check whether this process was suspended, and save the record of incarnations if that is due."""
         self._check_clocks()
         self._check_count += 1
-        self._save_if_changed(always=self._check_count % CHECKS_PER_SAVE == 0)
+        self._save_if_changed()
+        if self._check_count % CHECKS_PER_SAVE == 0:
+            self._storage.periodic_sync.exempt(self._save_incarnations)  # Only counts and durations have grown.
         return CHECK_INTERVAL_MS
 
     def _check_clocks(self) -> None:

@@ -51,9 +51,9 @@ def test_a_metadata_change_is_answered_even_if_its_first_disk_sync_is_late() -> 
     cluster.nodes[1].admin.set_bucket(b"b", {"ttl": "7"}, results.append)
     cluster.run_until(lambda: bool(engine.held_syncs), "the attempt is to be made durable")
     cluster.world.run(ATTEMPT_TIMEOUT_MS + 5)
-    (synced,) = engine.held_syncs
-    engine.held_syncs = None
-    synced(None)
+    held, engine.held_syncs = engine.held_syncs, None
+    for synced in held:
+        synced(None)
     longest_ms = ATTEMPTS_MAX * (ATTEMPT_TIMEOUT_MS + 2 * BACKOFF_MAX_MS)
     cluster.run_until(lambda: bool(results), "every attempt has a time limit, and so has the change", longest_ms)
     (result,) = results

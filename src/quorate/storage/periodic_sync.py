@@ -1,0 +1,45 @@
+"""Syncs the log every second while it has new writes, so a power cut loses at most about a second of unsynced writes.
+
+The engine counts its writes, so this covers those that bypass the commit queue, and adds no work to any write. An idle
+node syncs nothing. A write that was already synced causes one needless sync, which has no data to flush.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from quorate.base.node_ports import Ports
+from quorate.storage.commit_queue import CommitQueue
+
+SYNC_INTERVAL_MS: Final = 1000
+
+
+class PeriodicSync:
+    """Runs the background task `log-sync`."""
+
+    def __init__(self, ports: Ports, commits: CommitQueue) -> None:
+        self._engine = ports.engine
+        self._commits = commits
+        self._exempt_count = 0
+        self._synced_count = self._count_writes()
+        """The count of writes when the last successful sync began. An engine opens with its log synced."""
+        ports.tasks.add("log-sync", self._sync_new_writes, SYNC_INTERVAL_MS)
+
+    def exempt(self, write: Callable[[], None]) -> None:
+        """Call `write`, whose writes to the engine cause no sync. It is for notes that an idle node keeps rewriting,
+        and can afford to lose."""
+        before = self._engine.write_count()
+        write()
+        self._exempt_count += self._engine.write_count() - before
+
+    def _count_writes(self) -> int:
+        return self._engine.write_count() - self._exempt_count
+
+    async def _sync_new_writes(self) -> float | None:
+        count = self._count_writes()
+        if count != self._synced_count:
+            if not await self._commits.committed(synced=True):
+                return None  # The node stays in read-only mode until it restarts.
+            self._synced_count = count
+        return SYNC_INTERVAL_MS
