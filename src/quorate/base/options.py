@@ -52,9 +52,5 @@ class NodeOptions(msgspec.Struct, frozen=True):
     """The longest pause between two passes that verify all checksums."""
     accept_partial_transactions: bool = False
     """If True, a node removed by `quorate force` hands over all its keys, even those of half-applied transactions."""
-    sync_transactions: bool = True
-    """Whether multi-key transactions fsync each step, whatever the `durability` of their buckets."""
-    sync_commits: str = ""
-    """When a multi-key transaction that is one log entry is synced (`RegisterStore.syncs_commits_in`)."""
     collect_quiet_ms: int = limits.COLLECT_QUIET_MS
     """The wait between all replicas confirming a tombstone and its removal (`node.upkeep.tombstones.rules`)."""

@@ -59,7 +59,7 @@ class NodeStorage(Storage):
         self.stamps = load_stamps(engine, self.commits)
         self.completions = CompletionStore(ports, self.commits)
         self.lone_spans = LoneSpans(ports, view, self)
-        self.registers = RegisterStore(engine, self.commits, self.records, self.pages, self.recent, view, ports.options)
+        self.registers = RegisterStore(engine, self.commits, self.records, self.pages, self.recent, view)
         self.on_merged: Callable[[bytes], None] | None = None
         """Called with a key when a record from repair, a restore or another region has changed its value."""
         self.tails = TailStore(ports, view, self.commits, self.records, self.registers, self.cold_reads)

@@ -181,13 +181,6 @@ class NodeConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
     transfer_percent: int = TRANSFER_PERCENT_DEFAULT
     """Share of its time that a node with clients gives to joins, refills, restores and sending hints, from 5 to 100. A
     node without clients gives all of it."""
-    sync_transactions: bool = True
-    """Sync the steps of transactions that use several keys, so that a power failure leaves none of them in part. Turn
-    it off only if a majority of a key's replicas cannot lose power together. `durability=fsync` syncs in any case."""
-    sync_commits: Literal["", "always", "durability"] = ""
-    """Whether a transaction of several keys that commits in one round is synced before its reply: `always`, or as its
-    buckets' `durability` says. A power failure never leaves it in part. Default: `durability`, but `always` for
-    DynamoDB's tables and in clusters created before 0.13."""
     cache_bytes_max: int = 0
     """Limit of the caches, in bytes. If set, each worker has this much. Default: 1/24 of the memory, from 96 to 768
     MiB, divided among the workers (at least 24 MiB each)."""
@@ -212,6 +205,11 @@ def load_configuration(path: Path | None, flags: Mapping[str, Any]) -> NodeConfi
     for name in ("accept_partial_transactions", "restored"):
         if name in settings:
             raise StartupError(f"{name} cannot be set in {path}: remove it, and give it on the command line")
+    if removed := [name for name in ("sync_commits", "sync_transactions") if name in settings]:
+        raise StartupError(
+            f"remove {' and '.join(removed)} from {path}: since Quorate 0.17, the bucket property `durability` decides "
+            "which writes are synced. To sync all, run `quorate bucket set --defaults durability=fsync`"
+        )
     settings.update({name: value for name, value in flags.items() if value is not None})
     for name in ("join", "peers"):
         if isinstance(text := settings.get(name), str):

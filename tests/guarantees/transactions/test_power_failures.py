@@ -7,7 +7,6 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from quorate.base.keyspace import split_name
 from quorate.node.consistent.groups.leader import CHECKPOINT_INTERVAL_MS
@@ -27,12 +26,11 @@ from quorate_testing.sim.transactions.run import TransactionSimulation
 class TransferScenario:
     """A transfer between two keys that start at 0 and share no replica. Its coordinator stores neither key."""
 
-    def __init__(self, sync_transactions: bool = True) -> None:
+    def __init__(self) -> None:
         options = SimOptions(workload="transactions", faults=(), nodes=7, regions=1, durability="os")
         self.simulation = simulation = TransactionSimulation(1, options)
         self.cluster, self.table = simulation.cluster, simulation.load.table
         self.table.buckets = list(BUCKETS)  # The seed may have replaced "ledger" by a database.
-        self.cluster.options = replace(self.cluster.options, sync_transactions=sync_transactions)
         simulation.boot()
         self.primary_key, self.other_key = next(
             (one, other)
@@ -216,8 +214,7 @@ def test_single_key_writes_wait_for_no_disk_sync() -> None:
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("sync_transactions", [True, False])
-def test_the_sync_transactions_setting_can_turn_transaction_syncs_off(sync_transactions: bool) -> None:
-    story = TransferScenario(sync_transactions)
+def test_a_transaction_across_groups_waits_for_a_sync() -> None:
+    story = TransferScenario()
     story.stall_syncs()
-    assert story.succeeds(story.table.multi(story.transfer_commands)) != sync_transactions
+    assert not story.succeeds(story.table.multi(story.transfer_commands))

@@ -26,7 +26,7 @@ ALL_FEATURES: Final = {
     "users": [{"name": "shop", "secret": "shop", "write": ["carts"]}, {"name": "ann", "secret": "ann", "admin": True}],
     "backup": {"history": True, "url": "s3://backups/chart", "secret": "s3"},
     "podMonitor": {"secret": "prometheus"},
-    "settings": {"partitions": 16, "cache_bytes_max": 1 << 25, "sync_transactions": False, "http_hosts": ["a.example"]},
+    "settings": {"partitions": 16, "cache_bytes_max": 1 << 25, "transfer_percent": 50, "http_hosts": ["a.example"]},
     "extraArgs": ["--grace=3600"],
     "extraEnv": [{"name": "TMPDIR", "value": "/tmp"}],
     "extraVolumes": [{"name": "more", "emptyDir": {}}],

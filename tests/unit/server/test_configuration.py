@@ -36,6 +36,8 @@ def test_command_line_flags_override_the_config_file(tmp_path: Path) -> None:
     [
         ('nmae = "n4"', r"unknown configuration key 'nmae' \(did you mean 'name'\?\) in .*n.toml"),
         ("a = 1\nb = 2", "unknown configuration keys 'a', 'b'"),
+        ("sync_commits = 'always'", "remove sync_commits from .*n.toml.*durability=fsync"),
+        ("sync_transactions = true", "remove sync_transactions from "),
         ("weight = 'heavy'", "weight must be a whole number"),
         ("cache_bytes_max = '64MB'", "cache_bytes_max must be a number of bytes"),
         ("insecure = 'yes'", "insecure must be true or false"),

@@ -13,9 +13,9 @@ from typing import Any, Final
 import msgspec
 
 from quorate.base.errors import DamagedRecord
+from quorate.base.feature_level import LEVEL_0_17
 from quorate.base.keyspace import bucket_name
 from quorate.base.limits import KIB, MIB, REGISTER_OPERATIONS_MAX
-from quorate.base.options import NodeOptions
 from quorate.base.ports import Engine
 from quorate.dynamo.store.records import CommitCallback, RecordStore
 from quorate.dynamo.versions.actor import includes_own_writes
@@ -76,11 +76,7 @@ class RegisterStore:
         pages: PageStore,
         recent: RecentOperations,
         view: NodeView,
-        options: NodeOptions,
     ) -> None:
-        self.sync_commits = options.sync_commits
-        self.syncs_transactions = options.sync_transactions
-        """True if the steps of transactions are synced to disk (the setting `sync_transactions`)."""
         self._view = view
         self._commits = commits
         self._records = records
@@ -286,7 +282,7 @@ class RegisterStore:
 
         Any write can include a commit that this node has missed, and readers must not see a commit before it is synced.
         """
-        if pending is None or not self.syncs_transactions:
+        if pending is None:
             return False
         on_disk = None if key in self.syncing else pending_of(held.register)
         return not all(
@@ -297,16 +293,18 @@ class RegisterStore:
 
     def syncs_commits_in(self, bucket: bytes) -> bool:
         """True if a transaction of several keys that is one log entry is synced before its reply, even if `bucket` has
-        `durability=os`. Its atomicity needs no sync."""
-        if not self.syncs_transactions:
+        `durability=os`. Its atomicity needs no sync.
+
+        Earlier releases promised this for tables and in old clusters. The promise ends with the feature level that
+        makes `fsync` their default.
+        """
+        if self._view.level >= LEVEL_0_17:
             return False
-        if self.sync_commits:
-            return self.sync_commits == "always"
         return self._view.metadata.founding_level is msgspec.UNSET or is_dynamodb_bucket(bucket_name(bucket))
 
     def must_sync_copy(self, body: bytes) -> bool:
         """True if a copy from repair, transfer or restore needs a sync, because transactions have written its key."""
-        return self.syncs_transactions and (trace_in(body) != 0 or may_have_pending(body))
+        return trace_in(body) != 0 or may_have_pending(body)
 
     def _on_synced(self, write: tuple[bytes, CommitCallback, Any], durable: bool) -> None:
         key, callback, argument = write

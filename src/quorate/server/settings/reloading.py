@@ -30,8 +30,6 @@ RELOADABLE_SETTINGS: Final = (
     "log_level",
     "request_timeout_ms",
     "sentinel_name",
-    "sync_commits",
-    "sync_transactions",
     "tls_optional",
     "transaction_bytes_max",
     "transaction_keys_max",

@@ -1,7 +1,7 @@
 """Cuts the power of a majority of the nodes, or of all, while transactions are in progress.
 
 Each disk loses a different share of its unsynced writes. With `durability=os`, those include acknowledged writes of
-single keys, and in a new cluster whole transactions within one replica group. Only this workload can check that; the
+single keys, and normally whole transactions within one replica group. Only this workload can check that; the
 others use `faults/hosts.py`.
 """
 
@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
+from quorate.base.feature_level import LEVEL_0_17
 from quorate.base.keyspace import split_name
 from quorate_testing.sim.base.fault_kinds import BLACKOUT
 from quorate_testing.sim.faults.context import FaultInstance
@@ -55,7 +56,8 @@ class Blackouts:
         versions = cluster.rings.versions_in_use()
         rings = [ring for ring in cluster.rings.recent() if ring.metadata.ring.version in versions]
         groups = [{frozenset(ring.placement(key).read_replicas) for key in stored} for ring in rings]
-        return not cluster.syncs_commits and 1 in map(len, groups)
+        follows_durability = not cluster.syncs_commits or cluster.rings.newest.metadata.level >= LEVEL_0_17
+        return follows_durability and 1 in map(len, groups)
 
     def on_transaction(self) -> None:
         """Called just before a request on several keys reaches a node."""

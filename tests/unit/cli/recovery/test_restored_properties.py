@@ -9,13 +9,17 @@ import msgspec
 import pytest
 
 from quorate.base.errors import CallerError
+from quorate.base.feature_level import LEVEL_0_16
 from quorate.cli.connections import cluster_link
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster as Address
 from quorate.cli.recovery.restored_properties import restore_properties, set_after_swap
 from quorate.dynamo.ring.buckets import BucketSettings, BucketTable
+from quorate.metadata.default_settings import buckets_to_restore
+from quorate_testing.sim.base.founding import new_metadata
 from tests.unit.cli.scripted_cluster import encode_json_reply
 from tests.unit.cli.scripted_node import ScriptedNode
+from tests.unit.server.cluster_files import member
 
 TABLE = BucketTable(
     defaults=BucketSettings(strict=True),
@@ -132,13 +136,13 @@ def test_a_bucket_restored_under_another_name_gets_its_properties(cluster: Bucke
 
 
 DEFAULT_SETTINGS = [
-    BucketSettings(),
+    BucketSettings(durability="os"),
     BucketSettings(conflicts="none", durability="fsync"),
-    BucketSettings(conflicts="lww", ttl=5, strict=True),
+    BucketSettings(conflicts="lww", ttl=5, strict=True, durability="fsync"),
 ]
 
 
-@pytest.mark.parametrize("before", [*DEFAULT_SETTINGS, BucketSettings(n=2, r=1)])
+@pytest.mark.parametrize("before", [*DEFAULT_SETTINGS, BucketSettings(n=2, r=1, durability="os")])
 @pytest.mark.parametrize("here", DEFAULT_SETTINGS)
 def test_a_restored_bucket_keeps_the_properties_that_it_had_inherited(
     cluster: BucketTableNode, before: BucketSettings, here: BucketSettings
@@ -149,3 +153,26 @@ def test_a_restored_bucket_keeps_the_properties_that_it_had_inherited(
             cluster.table = BucketTable(defaults=here)
             restore_properties(table, source, source, empty, link, [b"b"])
             assert cluster.table.properties(b"b") == table.properties(b"b")
+
+
+@pytest.mark.parametrize(("source", "empty"), [(b"", True), (b"", False), (b"b", True), (b"b", False)])
+@pytest.mark.parametrize("as_redis", [False, True])
+def test_an_old_backup_brings_no_unsafe_default_back(
+    cluster: BucketTableNode, source: bytes, empty: bool, as_redis: bool
+) -> None:
+    old = new_metadata("c" * 32, (member(1),), 16, as_redis, LEVEL_0_16)
+    old = msgspec.structs.replace(old, buckets=old.buckets.changed(b"cache", {"durability": "os"}))
+    cluster.table = new_metadata("d" * 32, (member(1),), 16, as_redis).buckets
+    with ClusterLink(cluster.address, None) as link:
+        restore_properties(buckets_to_restore(old), source, source, empty, link, [b"b", b"cache"])
+    restored = cluster.table.properties(b"b")
+    assert restored.durability == "fsync" and not restored.read_lease
+    assert source or cluster.table.properties(b"cache").durability == "os"
+
+
+def test_a_lease_that_the_upgrade_turned_off_is_no_difference_to_report(
+    cluster: BucketTableNode, capfd: pytest.CaptureFixture[str]
+) -> None:
+    with ClusterLink(cluster.address, None) as link:
+        restore_properties(BucketTable(defaults=BucketSettings(read_lease=False)), b"", b"", False, link, [b"b"])
+    assert cluster.table == BucketTable() and capfd.readouterr() == ("", "")

@@ -5,7 +5,7 @@ Read `values.transactions.protocol` first, then `committer`. `recovery` finishes
 `values.transactions.traces`. Invariants:
 - One write of one key, the *primary*, decides a transaction, so any node can finish or abort it.
 - A transaction never waits for another while it holds *intents*, its pending writes in the other keys.
-- With `sync_transactions`, a step is synced before any step on another key relies on it.
+- A step is synced before any step on another key relies on it, also with `durability=os`.
 - Locks and timeouts only save work. Correctness rests on conditional writes.
 
 Rejected alternatives:
