@@ -53,7 +53,7 @@ type recorded struct {
 
 func main() {
 	log.SetFlags(0)
-	name := flag.String("store", "", "quorate, redis, redis-wait, cassandra or etcd")
+	name := flag.String("store", "", "quorate, quorate-unpipelined, redis, redis-wait, cassandra or etcd")
 	addresses := flag.String("addresses", "", "host:port of the nodes, separated by commas")
 	phase := flag.String("phase", "put", "fill (write each key once), put, get, or mixed (half of each)")
 	prefix := flag.String("prefix", "bench:", "start of all keys")
@@ -229,8 +229,8 @@ func report(phase string, results []recorded, took time.Duration, withLatencies 
 
 func connect(name string, addresses []string) (store, error) {
 	switch name {
-	case "quorate", "redis", "redis-wait":
-		return connectRedis(addresses, name == "redis-wait")
+	case "quorate", "quorate-unpipelined", "redis", "redis-wait":
+		return connectRedis(addresses, name != "quorate-unpipelined", name == "redis-wait")
 	case "cassandra":
 		return connectCassandra(addresses)
 	case "etcd":
@@ -239,10 +239,11 @@ func connect(name string, addresses []string) (store, error) {
 	return store{}, errors.New("no such store")
 }
 
-// connectRedis uses a client that sends the requests of all workers through few connections. With `wait`, each write
-// also waits for the replica, which takes a connection for each worker.
-func connectRedis(addresses []string, wait bool) (store, error) {
-	client, err := rueidis.NewClient(rueidis.ClientOption{InitAddress: addresses, DisableCache: true})
+// connectRedis uses a client that sends the requests of all workers through few connections, or without `pipelines`
+// each through its own. With `wait`, each write also waits for the replica, which takes a connection for each worker.
+func connectRedis(addresses []string, pipelines, wait bool) (store, error) {
+	options := rueidis.ClientOption{InitAddress: addresses, DisableCache: true, DisableAutoPipelining: !pipelines}
+	client, err := rueidis.NewClient(options)
 	if err != nil {
 		return store{}, err
 	}
