@@ -120,9 +120,7 @@ def back_up_by_timer(host: Host) -> None:
 
 def cut_power_under_load(cluster: Cluster) -> None:
     """Only the virtual machine loses unsynced data. With n=1 and no fallbacks, no other copy can hide that."""
-    cluster.operate(
-        block("hosts", "durability=fsync") + "quorate bucket set single n=1 r=1 w=1 strict=true durability=fsync"
-    )
+    cluster.operate("quorate bucket set single n=1 r=1 w=1 strict=true")
     cluster.wait_until_healthy()
     orders = Load(cluster.connect, "orders")
     single = Load(cluster.connect, "single")

@@ -233,7 +233,7 @@ def check_disk(path: Path) -> Finding:
     if free < FREE_DISK_WARNING_FRACTION:
         return Finding("disk", "warning", f"{text}. Keep {FREE_DISK_WARNING_FRACTION:.0%} free")
     if sync_ms > SYNC_WARNING_MS:
-        return Finding("disk", "warning", f"{text}. Each write with durability=fsync takes that long")
+        return Finding("disk", "warning", f"{text}. Each write waits for a sync, so use a faster disk")
     return Finding("disk", "ok", text)
 
 
