@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 
     from quorate import aio
     from quorate.base.errors import (
+        BatchError,
         BucketFull,
         CallerError,
         ConditionNotMet,
@@ -53,6 +54,7 @@ if TYPE_CHECKING:
 __version__ = "0.17.0"
 
 __all__ = [
+    "BatchError",
     "Bucket",
     "BucketFull",
     "CallerError",

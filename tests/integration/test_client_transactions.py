@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack
+from contextvars import Context
 from time import monotonic
 from typing import Any
 
@@ -77,7 +78,7 @@ def test_a_transaction_function_runs_again_if_it_has_read_inconsistent_values(db
         inside = tx.bucket("bank")
         left = inside.get("left").value
         if not seen:
-            db.transaction(lambda other: [other.bucket("bank").put(key, 2) for key in ("left", "right")])
+            Context().run(db.transaction, lambda other: [other.bucket("bank").put(key, 2) for key in ("left", "right")])
         seen.append((left, inside.get("right").value))
         if ending == "raises":
             assert seen[-1] == (2, 2)
@@ -93,7 +94,7 @@ def test_a_transaction_function_runs_again_if_it_has_read_inconsistent_values(db
 def test_a_transaction_that_always_conflicts_gives_up_and_writes_nothing(db: quorate.Client) -> None:
     def change(tx: quorate.Transaction) -> None:
         tx.bucket("bank").put("outrun", tx.bucket("bank").get("busy").value or 0)
-        db.bucket("bank").counter("busy").increment()
+        Context().run(db.bucket("bank").counter("busy").increment)  # An empty context is outside the transaction.
 
     with pytest.raises(ConditionNotMet):
         db.transaction(change, timeout_ms=2_000)

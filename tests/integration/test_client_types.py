@@ -1,13 +1,13 @@
 """Each method of the Python client does what it says on each stored type, or raises `WrongType` and changes nothing."""
 
 import asyncio
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
 
 import quorate
 import quorate.aio
-from quorate.client import likely_mistakes
 from tests.support.processes.patience import PATIENT_TIMEOUT_MS
 
 pytestmark = [pytest.mark.integration, pytest.mark.extended]
@@ -147,10 +147,7 @@ def test_each_method_of_a_bucket_works_on_each_type_or_is_refused(db, store, whe
 
 
 @pytest.mark.parametrize("kind", ["map", "set", "sorted_set", "list"])
-def test_a_collection_that_was_read_is_put_back_with_its_content_type_or_a_warning(
-    db, store, caplog, monkeypatch, kind
-):
-    monkeypatch.setattr(likely_mistakes, "_warned_places", set())
+def test_a_collection_that_was_read_is_put_back_only_with_a_content_type(db, store, kind):
     bucket, key = db.bucket("types-none"), f"put-back-{kind}"
     type_now = store("types-none", key, kind)
     stored_type, (sibling,) = type_now(), bucket.get(key).siblings
@@ -159,30 +156,56 @@ def test_a_collection_that_was_read_is_put_back_with_its_content_type_or_a_warni
         lambda: bucket.put_many({key: sibling.value}),
         lambda: db.transaction(lambda tx: tx.bucket("types-none").put(key, sibling.value)),
     ):
-        caplog.clear()
         bucket.put(key, sibling.value, content_type=sibling.content_type)
-        assert (type_now(), bucket.get(key).value, caplog.text) == (stored_type, sibling.value, "")
-        put_back()
-        assert type_now() == b"string"
-        assert "content_type" in caplog.text
+        with pytest.raises(quorate.WrongType, match="content_type"):
+            put_back()
+        assert (type_now(), bucket.get(key).value) == (stored_type, sibling.value)
+    bucket.delete(key)
+    bucket.put(key, sibling.value)
+    assert type_now() == b"string"
 
 
-def test_an_asyncio_client_warns_if_it_puts_back_a_changed_map(db, shared_cluster, caplog):
+def test_an_asyncio_client_replaces_a_map_with_json_only_if_asked_to(db, shared_cluster):
     async def change():
         async with quorate.aio.connect(shared_cluster.addresses, timeout_ms=PATIENT_TIMEOUT_MS) as client:
             bucket = client.bucket("types-siblings")
             await bucket.map("cart").put("milk", 1)
-            await bucket.put("cart", await bucket.map("cart").all() | {"tea": 2})
+            cart = await bucket.map("cart").all() | {"tea": 2}
+            with pytest.raises(quorate.WrongType):
+                await bucket.put("cart", cart)
+            await bucket.put("cart", cart, content_type="application/json")
 
     asyncio.run(change())
     assert db.bucket("types-siblings").get("cart").value == {"milk": 1, "tea": 2}
-    assert "content_type" in caplog.text
 
 
-def test_the_command_line_warns_if_json_replaces_a_collection(store, shared_cluster):
-    store("types-none", "piped", "map")
-    first, second = (shared_cluster.cli("put", "types-none", "piped", '{"m": "1"}') for _ in range(2))
-    assert b"--type application/vnd.quorate.hash+json" in first.stderr and not second.stderr
+def test_the_command_line_replaces_a_collection_with_json_only_if_asked_to(store, shared_cluster):
+    type_now, put = store("types-none", "piped", "map"), ("put", "types-none", "piped", '{"m": "1"}')
+    refused = shared_cluster.cli(*put)
+    assert refused.returncode and b"--type application/vnd.quorate.hash+json" in refused.stderr
+    assert type_now() == b"hash"
+    assert (shared_cluster.cli(*put, "--type", "json").returncode, type_now()) == (0, b"string")
+
+
+def test_a_field_stays_a_number_after_increments_by_fractions(db):
+    cart = db.bucket("types-siblings").map("fractions")
+    for amount in (0.00001, 0.1 * 3, 1000 / 3):
+        assert cart.increment("total", amount) == cart["total"]
+
+
+def test_a_transaction_runs_again_if_a_key_that_it_has_read_without_tx_changes(db):
+    bucket, seen = db.bucket("types-none"), []
+    bucket.map("prices").put("tea", 1)
+
+    def order(tx):
+        seen.append(bucket.map("prices")["tea"])
+        if len(seen) == 1:
+            with ThreadPoolExecutor(1) as pool:
+                pool.submit(bucket.map("prices").put, "tea", 2).result()
+        tx.bucket("types-none").put("paid", seen[-1])
+
+    db.transaction(order)
+    assert (seen, bucket.get("paid").value) == ([1, 2], 2)
 
 
 @pytest.mark.parametrize("keep_ttl", [False, True])

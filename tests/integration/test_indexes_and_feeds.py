@@ -142,7 +142,7 @@ def test_a_client_that_follows_an_idle_change_feed_uses_long_polls_rather_than_m
 
 
 @pytest.mark.extended
-def test_a_doubtful_numeric_range_is_refused_or_warned_of_over_http_and_on_the_command_line(
+def test_a_doubtful_numeric_range_is_refused_over_http_and_on_the_command_line(
     make_cluster: MakeCluster,
 ) -> None:
     cluster = make_cluster(1, patient=True)
@@ -152,21 +152,17 @@ def test_a_doubtful_numeric_range_is_refused_or_warned_of_over_http_and_on_the_c
             users.map(name).put("age", age)
         users.index("age").create()
     with closing(HTTPConnection(cluster.members[0].http_address, timeout=30)) as connection:
-        connection.request("GET", "/v1/buckets/users/indexes/age?from=5&to=30")
-        refused = connection.getresponse()
-        assert refused.status == 400 and b"--type number" in refused.read()
-    doubtful, meant = (
-        json.load(send_http_request(cluster, f"indexes/age?from=5{more}")) for more in ("", "&text=true")
-    )
-    assert "--type number" in doubtful.pop("warning") and doubtful == meant
+        for options in ("from=5&to=30", "from=5", "limit=1"):
+            connection.request("GET", f"/v1/buckets/users/indexes/age?{options}")
+            refused = connection.getresponse()
+            assert refused.status == 400 and b"--type number" in refused.read()
+    meant = json.load(send_http_request(cluster, "indexes/age?from=5&text=true"))
     assert [entry["key"] for entry in meant["entries"]] == ["ada"]
     query = ("index", "query", "users", "age", "--from", "5")
-    refused, doubtful, meant = (cluster.cli(*query, *more) for more in (["--to", "30"], [], ["--text"]))
+    refused, meant = cluster.cli(*query), cluster.cli(*query, "--text")
     assert refused.returncode and b"--type number" in refused.stderr
-    assert (doubtful.returncode, doubtful.stdout, meant.stdout, meant.stderr) == (0, b"ada\n", b"ada\n", b"")
-    assert b"--type number" in doubtful.stderr
-    assert b"--type number" in cluster.cli("index", "create", "users", "age").stderr
-    assert b"warning" not in cluster.cli("index", "create", "users", "age", "--type", "text").stderr
+    assert (meant.returncode, meant.stdout, meant.stderr) == (0, b"ada\n", b"")
+    assert json.loads(cluster.cli("index", "list", "users", "--json").stdout)["indexes"][0]["entries"] == 2
 
 
 def test_creating_an_index_that_finds_no_key_warns(shared_cluster: Cluster, caplog: pytest.LogCaptureFixture) -> None:
@@ -182,7 +178,7 @@ def test_creating_an_index_that_finds_no_key_warns(shared_cluster: Cluster, capl
     assert b"warning" not in shared_cluster.cli("index", "create", "goods", "name").stderr
 
 
-def test_a_query_warns_once_of_an_index_that_was_created_before_its_unsuitable_data(
+def test_a_query_reports_an_index_that_was_created_before_its_unsuitable_data(
     shared_cluster: Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     with quorate.connect(shared_cluster.addresses, timeout_ms=30_000) as client:
@@ -196,10 +192,12 @@ def test_a_query_warns_once_of_an_index_that_was_created_before_its_unsuitable_d
         assert not list(coupon.query("free")) and len(list(price.query(start=""))) == 2
         assert not caplog.messages
         for _ in range(4):
-            assert [key for key, _ in price.query(limit=1)] == ["10"] and not list(tags.query("tea"))
-        assert ["'price'" in caplog.messages[0], "'tags'" in caplog.messages[1], len(caplog.messages)] == [1, 1, 2]
+            assert not list(tags.query("tea"))
+        assert ["'tags'" in message for message in caplog.messages] == [True]
+        with pytest.raises(quorate.CallerError, match='type="number"'):
+            list(price.query(limit=1))
     cheapest = shared_cluster.cli("index", "query", "wares", "price", "--limit", "1")
-    assert (cheapest.returncode, cheapest.stdout) == (0, b"10\n") and b"--type number" in cheapest.stderr
+    assert cheapest.returncode and not cheapest.stdout and b"--type number" in cheapest.stderr
 
 
 def test_the_cursors_and_bounds_of_listings_work_or_are_refused_clearly(shared_cluster: Cluster) -> None:

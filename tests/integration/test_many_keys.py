@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from quorate import CallerError, ConditionNotMet, WrongType
+from quorate import BatchError, CallerError, ConditionNotMet, WrongType
 from quorate.base.limits import VALUE_BYTES_MAX_DEFAULT
 from tests.support.processes.cluster import PATIENT_TIMEOUT_MS
 from tests.support.processes.local_clusters import three_nodes
@@ -37,13 +37,14 @@ def test_each_key_of_a_batch_call_has_its_own_outcome(with_each_client):
         await bucket.configure(conflicts="none")
         seen = await bucket.put_many({"a": 1, "b": 1})
         await bucket.put("b", 2)
-        outcomes = await bucket.put_many(
-            {"a": 3, "b": 3, "c": bytes(VALUE_BYTES_MAX_DEFAULT + 1), "d": 3}, contexts=seen
-        )
+        with pytest.raises(BatchError) as raised:
+            await bucket.put_many({"a": 3, "b": 3, "c": bytes(VALUE_BYTES_MAX_DEFAULT + 1), "d": 3}, contexts=seen)
+        outcomes = raised.value.outcomes
         assert [type(outcome) for outcome in outcomes.values()] == [str, ConditionNotMet, CallerError, str]
         assert outcomes["b"].got.value == 2
-        outcomes = await bucket.delete_many(["a", "d"], contexts=seen)
-        assert [type(outcome) for outcome in outcomes.values()] == [ConditionNotMet, str]
+        with pytest.raises(BatchError) as raised:
+            await bucket.delete_many(["a", "d"], contexts=seen)
+        assert [type(outcome) for outcome in raised.value.outcomes.values()] == [ConditionNotMet, str]
         assert [got.value for got in (await bucket.get_many([*"abcd"])).values()] == [3, 2, None, None]
         with pytest.raises(WrongType, match="'b'"):
             _ = (await db.bucket(name, type=str).get_many(["b"]))["b"].value

@@ -166,10 +166,8 @@ def test_the_type_of_a_bound_says_whether_a_field_of_a_map_is_a_number(db: quora
     for code in (10115, 20095):
         bucket.map(str(code)).put("code", code)
     index = bucket.index("code")
-    index.create(type="text")
-    assert not caplog.text
     index.create()
-    assert 'type="number"' in caplog.text
+    assert not caplog.text
     bucket.map("text").put("code", "10117")
     assert [key for key, _ in index.query(start="1", stop="2")] == ["10115", "text"]
     assert [key for key, _ in index.query("10117")] == ["text"]

@@ -29,7 +29,7 @@ SYNTAX: Final = {
     "KV.QUERY": ("bucket index [EQ value] [FROM value] [TO value] [TEXT|NUMBERS] [REV] [VALUES] [LIMIT n] "
                  "[CURSOR cursor] [PARTIAL] [WARN] [LOCAL] [TIMEOUT ms]",
                  "Queries an index, and replies like `KV.RANGE`. `PARTIAL` appends 1 or 0: whether it is incomplete. "
-                 "`WARN` then appends a warning about numbers in a text index, or an empty string."),
+                 "`WARN` then appends an empty string."),
     "KV.FEED": ("ON|OFF bucket", "Turns the change feed on or off."),
     "KV.CHANGES": ("bucket [CURSOR cursor] [LIMIT n] [WAIT ms] [PARTIAL] [TIMEOUT ms]",
                    "Returns `[cursor, changes, more]`. Each change is `[key, event, KV.GET reply]`. "

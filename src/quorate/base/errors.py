@@ -91,6 +91,20 @@ class OutcomeUnknown(QuorateError):
         return self.repeat(timeout_ms)
 
 
+class BatchError(QuorateError):
+    """`put_many` or `delete_many` has failed for some keys. The others were written."""
+
+    def __init__(self, message: str, outcomes: dict[Any, str | QuorateError] | None = None) -> None:
+        super().__init__(message)
+        self.outcomes = outcomes or {}
+        """For each key, its new context, or the error of its write."""
+
+    @property
+    def errors(self) -> dict[Any, QuorateError]:
+        """The error of each key that has failed. An `OutcomeUnknown` among them has its `retry()`."""
+        return {key: outcome for key, outcome in self.outcomes.items() if isinstance(outcome, QuorateError)}
+
+
 class SiblingsError(QuorateError):
     """The caller asked for a single value, but the key holds several concurrent ones."""
 

@@ -8,10 +8,11 @@ from datetime import timedelta
 from functools import partial
 from time import monotonic
 from types import GenericAlias, UnionType
-from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar, cast, overload
 from uuid import uuid4
 
 from quorate.base.errors import (
+    BatchError,
     CallerError,
     ConditionNotMet,
     Forbidden,
@@ -29,9 +30,9 @@ from quorate.client.asynchronous_transactions import Function, run_transaction
 from quorate.client.calls import Calls, document, execute_cluster_wide
 from quorate.client.calls.batches import read_all, write_all
 from quorate.client.indexed_writes import codec_for_write
-from quorate.client.likely_mistakes import note_read_if_in_transaction
 from quorate.client.options import SEEDS_DEFAULT, connection_options, traced
 from quorate.client.policy.pauses import CONTENDED_REQUEST_MS, UpdateTime
+from quorate.client.running_transaction import RUNNING_TRANSACTION
 from quorate.client.type_variables import Read, Written
 from quorate.client.typed import codec_of, encode_update
 from quorate.client.values import Codec, Got, Merging, got_of_reply, merged_value, not_met, refuse_collection
@@ -124,7 +125,9 @@ class Client:
 
         The function reads and writes through `tx.bucket(name)`. Its writes take effect together when it returns, and
         not at all if it raises. If a key that it has read changes before then, its result or exception is discarded and
-        it runs again, so it should have no other effects.
+        it runs again, so it should have no other effects. Inside the function, a write through `Client.bucket` raises
+        `CallerError`, and this client's reads of `conflicts=none` keys are part of the transaction, except for
+        listings and `local` reads.
 
         Nothing was written after `CallerError`, `Unavailable`, or `ConditionNotMet`, which means that other clients
         were faster for `timeout_ms` (by default a minute). After `OutcomeUnknown`, either all writes take effect or
@@ -212,8 +215,8 @@ class Bucket(Generic[Written, Read]):
         is not met, nothing is stored, and `ConditionNotMet` is raised, whose `got` is the key's current content. Other
         buckets refuse conditions with a `CallerError`.
 
-        Without a `content_type`, a dictionary or list replaces a map, set or other collection with plain JSON. If this
-        client has lately read the key as a collection, it logs a warning.
+        If this client has lately read the key as a map, set or other collection, a dictionary or list needs a
+        `content_type`. Without one, it would replace the collection with plain JSON, and raises `WrongType`.
         """
         codec = codec or self._codec
         writer = None if codec is None else await codec_for_write(self._calls, self._name, codec, timeout_ms)
@@ -230,9 +233,12 @@ class Bucket(Generic[Written, Read]):
             strict,
             commands.condition_of(context, if_absent, if_present, if_context),
         )
-        if content_type is None:
-            self._calls.read_collections.warn_if_flattened(self._name, key, value, writer)
+        if content_type is None and self._calls.read_collections.may_flatten(self._name, key, value, writer):
+            await self._refuse_flattening(key, timeout_ms)
         return await self._write(command, key, codec, timeout_ms)
+
+    async def _refuse_flattening(self, key: Key, timeout_ms: float | None) -> None:
+        self._calls.read_collections.refuse_flattening(self._name, key, await self.get(key, timeout_ms=timeout_ms))
 
     async def add(
         self,
@@ -278,9 +284,11 @@ class Bucket(Generic[Written, Read]):
         value may be old. `get_many`, `keys`, `range` and index queries take `local` too.
         """
         command = commands.get_command(self._name, key, r, local)
-        got = got_of_reply(await self._calls.execute(command, self._name, timeout_ms), codec or self._codec, key)
+        reply = await self._calls.execute(command, self._name, timeout_ms)
+        if (transaction := RUNNING_TRANSACTION.get()) is not None and not local:
+            reply = await transaction._join_read(self._calls, self._name, key, reply)
+        got = got_of_reply(reply, codec or self._codec, key)
         self._calls.read_collections.note(self._name, key, got)
-        note_read_if_in_transaction(self._calls, self._name, key)
         return got
 
     async def get_many(
@@ -299,10 +307,11 @@ class Bucket(Generic[Written, Read]):
         """
         reads = {key: commands.get_command(self._name, key, r, local) for key in _check_key_list(keys, "get")}
         replies = await read_all(self._calls, list(reads.values()), self._name, timeout_ms)
+        if (transaction := RUNNING_TRANSACTION.get()) is not None and not local:
+            join = partial(transaction._join_read, self._calls, self._name)
+            replies = [await join(key, reply) for key, reply in zip(reads, replies, strict=True)]
         found = {key: got_of_reply(reply, codec or self._codec, key) for key, reply in zip(reads, replies, strict=True)}
         self._calls.read_collections.note_all(self._name, found.items())
-        for key in found:
-            note_read_if_in_transaction(self._calls, self._name, key)
         return found
 
     async def put_many(
@@ -314,11 +323,12 @@ class Bucket(Generic[Written, Read]):
         ttl: Seconds | None = None,
         timeout_ms: float | None = None,
         strict: bool = False,
-    ) -> dict[KeyT, str | QuorateError]:
-        """Store each of `values` under its key. Return for each key its new context, or the error of its `put`.
+    ) -> dict[KeyT, str]:
+        """Store each of `values` under its key, and return each key's new context.
 
-        Each key succeeds or fails separately, so check the result. Only an invalid argument raises, and then nothing is
-        written. `contexts` has the `context` of some or all keys. The other arguments work as in `put` and `get_many`.
+        Each key succeeds or fails separately. If any fails, `BatchError` is raised, with the outcome of each. After any
+        other error, nothing was written. `contexts` has the `context` of some or all keys. The other arguments work as
+        in `put` and `get_many`.
         """
         if not isinstance(values, Mapping):
             raise CallerError(f"put_many takes a dictionary of keys and values; got a {type(values).__name__}")
@@ -332,7 +342,8 @@ class Bucket(Generic[Written, Read]):
             except CallerError as error:
                 raise CallerError(f"nothing was written, because of key {key!r:.100}: {error}") from None
         for key, value in values.items():
-            self._calls.read_collections.warn_if_flattened(self._name, key, value, writer)
+            if self._calls.read_collections.may_flatten(self._name, key, value, writer):
+                await self._refuse_flattening(key, timeout_ms)
         return await self._write_many(writes, timeout_ms)
 
     async def delete_many(
@@ -343,8 +354,8 @@ class Bucket(Generic[Written, Read]):
         w: int | None = None,
         timeout_ms: float | None = None,
         strict: bool = False,
-    ) -> dict[KeyT, str | QuorateError]:
-        """Delete `keys`. Return for each key its new context, or the error of its `delete`. See `put_many`."""
+    ) -> dict[KeyT, str]:
+        """Delete `keys`, and return each key's new context. Raises `BatchError` as `put_many` does."""
         seen = contexts or {}
         writes = {
             key: commands.delete_command(self._name, key, commands.operation_id(), seen.get(key), w, strict)
@@ -352,9 +363,7 @@ class Bucket(Generic[Written, Read]):
         }
         return await self._write_many(writes, timeout_ms)
 
-    async def _write_many(
-        self, writes: dict[KeyT, Command], timeout_ms: float | None
-    ) -> dict[KeyT, str | QuorateError]:
+    async def _write_many(self, writes: dict[KeyT, Command], timeout_ms: float | None) -> dict[KeyT, str]:
         replies = await write_all(self._calls, list(writes.values()), self._name, timeout_ms)
         outcomes: dict[KeyT, str | QuorateError] = {}
         for (key, command), reply in zip(writes.items(), replies, strict=True):
@@ -364,7 +373,14 @@ class Bucket(Generic[Written, Read]):
                 outcomes[key] = not_met(command.verb, reply, self._codec, key)
             else:
                 outcomes[key] = reply.decode("ascii", "replace") if isinstance(reply, bytes) else reply
-        return outcomes
+        failed = [key for key, outcome in outcomes.items() if isinstance(outcome, QuorateError)]
+        if failed:
+            raise BatchError(
+                f"{len(failed)} of {len(outcomes)} writes have failed or have an unknown outcome: see this error's "
+                f".errors. The first is {failed[0]!r:.100}: {outcomes[failed[0]]}",
+                outcomes,
+            )
+        return cast(dict[KeyT, str], outcomes)
 
     async def contains(self, key: Key, timeout_ms: float | None = None) -> bool:
         """True if `key` holds a value of any type. The value is not transferred."""
@@ -567,7 +583,7 @@ class Bucket(Generic[Written, Read]):
             return False
 
     async def expire(self, key: Key, seconds: Seconds | None, timeout_ms: float | None = None) -> None:
-        """Set the TTL of `key`, whatever its type. With 0 or None, the key never expires, whereas Redis deletes it.
+        """Set the TTL of `key`, whatever its type. With None, the key never expires. 0 raises `CallerError`.
 
         This does nothing if the key does not exist, so add something to a counter, map or set first.
         """

@@ -2,12 +2,14 @@
 
 Fields and members are text or bytes, and are returned as text. A map's values stay readable for Redis clients: text is
 stored as it is, and everything else as JSON. Text that looks like JSON, such as "3", is stored with quotes, so that it
-is returned as text. Bytes need a codec.
+is returned as text. A field such as 1.10 or 1e5, which would change if it were read as a number and written back, is
+text without quotes. Bytes need a codec.
 """
 
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable, ItemsView, Mapping
 from functools import partial
 from math import inf, isfinite, isnan
@@ -17,11 +19,7 @@ from typing import Any, Final, TypeVar
 from quorate.base.errors import CallerError, OutcomeUnknown, PeerError, QuorateError, WrongType
 from quorate.base.keyspace import slot_of_name
 from quorate.client.calls import Calls
-from quorate.client.likely_mistakes import (
-    note_read_if_in_transaction,
-    warn_if_compared_with_contents,
-    warn_of_tested_handle,
-)
+from quorate.client.running_transaction import RUNNING_TRANSACTION
 from quorate.client.values import Codec, Merging, encode_value
 from quorate.client.wire.commands import Key, Seconds, key_text, name_of, seconds_of
 from quorate.client.wire.protocol import Command, Safety, encode
@@ -40,6 +38,11 @@ _NAME_AND_READER_BY_TYPE: Final = {
     "zset": ("a sorted set", "bucket.sorted_set"),
 }
 """For each Redis type, its name in Python and the method that reads it, for error messages."""
+
+
+def refuse_comparison_with_contents(other: object) -> None:
+    if isinstance(other, int | float | dict | set | frozenset | list):
+        raise TypeError("this object only names a key, and equals no value. Compare its get() or all()")
 
 
 class _TypedKey:
@@ -62,11 +65,10 @@ class _TypedKey:
         return f"<{type(self).__name__} {self._key!r} in bucket {self._bucket.decode(errors='replace')!r}>"
 
     def __bool__(self) -> bool:
-        warn_of_tested_handle()
-        return True
+        raise TypeError("this object only names a key, and is neither true nor false. Test its get() or size()")
 
     def __eq__(self, other: object) -> bool:
-        warn_if_compared_with_contents(other)
+        refuse_comparison_with_contents(other)
         return NotImplemented
 
     __hash__ = object.__hash__
@@ -79,8 +81,8 @@ class _TypedKey:
 
     async def _run_command(self, command: Command, convert: Callable[[Any], T], timeout_ms: float | None = None) -> T:
         """Run `command`, and return `convert(reply)`. Raises `PeerError` if the conversion fails."""
-        if command.safety is Safety.READ:
-            note_read_if_in_transaction(self._calls, self._bucket, self._key)
+        if command.safety is Safety.READ and (transaction := RUNNING_TRANSACTION.get()) is not None:
+            await transaction._watch_key(self._calls, self._bucket, self._key)
         try:
             reply = await self._calls.execute(command, self._bucket, timeout_ms)
         except OutcomeUnknown as error:
@@ -137,8 +139,11 @@ class Lifetime(_TypedKey):
     """Reads and sets the TTL of a key of any type, for `Bucket.expire` and `Bucket.ttl`."""
 
     async def change(self, seconds: Seconds | None, timeout_ms: float | None) -> None:
-        ttl = seconds_of(seconds or 0)
-        verb, arguments = ("EXPIRE", [ttl]) if seconds else ("PERSIST", [])
+        if seconds is not None and not seconds:
+            raise CallerError(
+                "expire needs a time above 0. To remove the key now, call delete(key). To keep it, call persist(key)"
+            )
+        verb, arguments = ("PERSIST", []) if seconds is None else ("EXPIRE", [seconds_of(seconds)])
         await self._run_command(
             self._build_command(verb, *arguments, safety=Safety.REPEATABLE), lambda _: None, timeout_ms
         )
@@ -317,6 +322,8 @@ def _encode_field_value(codec: Codec | None, value: Any) -> bytes:
         return codec.encode(value)[0]
     if isinstance(value, bytes | bytearray | memoryview):
         raise CallerError("a map stores text, numbers and other JSON values; for bytes, pass a codec")
+    if isinstance(value, _Sum):
+        return value.text.encode()
     if isinstance(value, str) and _try_parse_json(value) is not _NOT_JSON:
         return json.dumps(value, ensure_ascii=False).encode()
     return encode_value(value, None, None)[0]
@@ -327,8 +334,7 @@ def _decode_field(codec: Codec | None, data: bytes) -> Any:
         return codec.decode(data, "")
     text = key_text(data)
     found = _try_parse_json(text)
-    # A hexadecimal id, such as 12e999, can spell a number that no float can hold.
-    return text if found is _NOT_JSON or found in (inf, -inf) else found
+    return text if found is _NOT_JSON else found
 
 
 def _encode_member(name: object) -> bytes:
@@ -376,6 +382,7 @@ def _parse_number(reply: bytes) -> Number:
 
 
 _NOT_JSON: Final = object()
+_SUM_PATTERN: Final = re.compile(r"-?\d{1,15}\.\d*[1-9]")
 _JSON_FIRST_CHARACTERS: Final = frozenset('"-0123456789[{ntf \t\n\r')
 
 
@@ -384,10 +391,24 @@ def _refuse_json_constant(constant: str) -> Any:
     raise ValueError(constant)
 
 
+class _Sum(float):
+    """A number as increments store it, which can have more decimals than a float. It is written back unchanged."""
+
+    text: str
+
+
 def _try_parse_json(text: str) -> Any:
+    """Parse a field. A number or constant counts only if writing it back would give the same text."""
     if not text or text[0] not in _JSON_FIRST_CHARACTERS:
         return _NOT_JSON
     try:
-        return json.loads(text, parse_constant=_refuse_json_constant)
+        found = json.loads(text, parse_constant=_refuse_json_constant)
     except (ValueError, RecursionError):
         return _NOT_JSON
+    if isinstance(found, str | list | dict) or json.dumps(found) == text:
+        return found
+    if not _SUM_PATTERN.fullmatch(text):
+        return _NOT_JSON
+    number = _Sum(found)
+    number.text = text
+    return number

@@ -21,9 +21,7 @@ from quorate.base.errors import CallerError, Forbidden, PeerError, QuorateError,
 from quorate.base.numbers import number_of
 from quorate.client.calls import Calls, document, execute_cluster_wide
 from quorate.client.fields.model_fields import ABSENT, value_at
-from quorate.client.index_checks import Check
-from quorate.client.likely_mistakes import warn
-from quorate.client.number_fields import NUMBER_SAMPLE, holds_numbers, nothing_indexed_warning, numbers_warning
+from quorate.client.index_checks import nothing_indexed_warning
 from quorate.client.options import NotGiven
 from quorate.client.typed import TypedCodec, index_type_of, typed_codec_in
 from quorate.client.values import Codec, Got, got_of_reply
@@ -81,8 +79,8 @@ class Index:
         the index gets the stored name. A field that is not always stored, such as a computed one, is refused.
 
         Waits up to `wait` seconds until the existing keys are indexed, and returns the `status` at that time. It does
-        not wait while too many nodes are down for queries. It logs a warning if an index without a `type` has numbers,
-        or none of the bucket's keys.
+        not wait while too many nodes are down for queries. It logs a warning if an index without a `type` finds none of
+        the bucket's keys.
         """
         ends = monotonic() + (wait.total_seconds() if isinstance(wait, timedelta) else wait)
         field = self._name if field is None else field
@@ -105,21 +103,17 @@ class Index:
             ):  # Unlike a listing, a repeated creation reports what the reachable nodes have built.
                 return await self._declare(field, status["type"])
         if type is _TYPE_DEFAULT and status["type"] == "text" and status["state"] == "ready":
-            await self._warn_unless_field_holds_text(status["field"])
+            await self._warn_if_nothing_is_indexed(status["field"])
         return status
 
-    async def _warn_unless_field_holds_text(self, field: str) -> None:
-        command = read_command("KV.QUERY", self._bucket, _encode_query_value(self._name), *NUMBER_SAMPLE)
-        command.expects = list
+    async def _warn_if_nothing_is_indexed(self, field: str) -> None:
         with suppress(QuorateError):  # The index has been created.
-            if holds_numbers(await self._calls.execute(command, self._bucket, None), field):
-                warn(numbers_warning(self._name, 'type="number"', 'type="text"'))
-            elif await self._keys_unless_any_is_indexed(1):
-                warn(nothing_indexed_warning(self._name, field))
+            if await self._keys_unless_any_is_indexed(1):
+                _warn(nothing_indexed_warning(self._name, field))
 
     async def _keys_unless_any_is_indexed(self, limit: int) -> list[str]:
         """Return up to `limit` of the bucket's keys if the index is empty, and otherwise none."""
-        first = listing_command("KV.QUERY", [self._bucket, _encode_query_value(self._name)], 1, "")
+        first = listing_command("KV.QUERY", [self._bucket, _encode_query_value(self._name), b"TEXT"], 1, "")
         if any(page_of_reply(await self._calls.execute(first, self._bucket, None))):
             return []
         command = keys_command(self._bucket, "", limit, "")
@@ -127,7 +121,7 @@ class Index:
 
     async def _warn_if_field_holds_lists(self) -> None:
         """Explain an empty result. An empty index alone is no mistake, because its field may be optional."""
-        check: Check = self._bucket, self._name, "lists"
+        check = self._bucket, self._name
         if not self._calls.index_checks.count_occasion(check):
             return
         with suppress(QuorateError):  # The query has been answered.
@@ -135,7 +129,7 @@ class Index:
                 field, documents = (await self.status())["field"], await self._read_documents(keys)
                 if any(isinstance(value_at(one, tuple(field.split("."))), list | dict) for one in documents):
                     self._calls.index_checks.end(check)
-                    warn(nothing_indexed_warning(self._name, field))
+                    _warn(nothing_indexed_warning(self._name, field))
 
     async def _find_stored_name(self, typed: TypedCodec, path: str) -> str:
         """Return the spelling of the field `path` that this index has already, or else the bucket's values have."""
@@ -221,9 +215,9 @@ class Index:
         `local` works as in `Bucket.get`.
 
         `query()` returns all indexed keys. `query(None)` raises `CallerError`, because nulls are not indexed. A
-        `datetime` needs a time index, and counts as UTC if it has no time zone. A range of numbers raises
-        `CallerError` if a text index would answer it wrongly. A warning is logged if `query()` finds that a text index
-        misorders numbers, or if a query finds nothing because the field holds lists or objects.
+        `datetime` needs a time index, and counts as UTC if it has no time zone. If a text index would miss
+        or misorder numbers, the query raises `CallerError`: to compare text, pass strings, or `start=""` for all keys.
+        A warning is logged if a query finds nothing because the field holds lists or objects.
         """
         return paged(
             functools.partial(self.page, value, start=start, stop=stop, reverse=reverse, partial=partial, local=local),
@@ -259,15 +253,9 @@ class Index:
 
         reply = None
         bounds = [bound for bound in (value, start, stop) if bound is not None and bound is not ...]
-        order: Check = self._bucket, self._name, "order"
-        checks_order = not bounds and not cursor and self._calls.index_checks.count_occasion(order)
-        if (option := _meaning_of(bounds)) or checks_order:
+        if option := _meaning_of(bounds):
             try:
-                *reply, warning = await (ask(option, b"WARN") if option else ask(b"WARN"))
-                if warning:
-                    warn(warning.decode(errors="replace"))
-                    if checks_order:
-                        self._calls.index_checks.end(order)
+                reply = await ask(option)
             except CallerError as error:  # Nodes before 0.16.0 lack the option, and always compare text.
                 if "unknown option" not in str(error):
                     raise
@@ -322,6 +310,12 @@ async def paged(read_page: Callable[..., Coroutine[Any, Any, Page[T]]], limit: i
             limit -= len(page)
         if not cursor or (limit is not None and limit <= 0):
             return
+
+
+def _warn(message: str) -> None:
+    import logging  # noqa: PLC0415 (a short program should not wait for this import)
+
+    logging.getLogger("quorate.client").warning("%s", message)
 
 
 def _meaning_of(bounds: list[Value]) -> bytes:

@@ -12,10 +12,10 @@ from uuid import uuid4
 from quorate.base.errors import CallerError, PeerError, Unavailable
 from quorate.base.keyspace import slot_of_name, split_name
 from quorate.base.limits import ISOLATED_KEYS_MAX
-from quorate.client.calls import Calls
+from quorate.client.calls import Calls, document
 from quorate.client.indexed_writes import codec_for_write
-from quorate.client.likely_mistakes import RUNNING_TRANSACTION, warn_of_outside_read
 from quorate.client.policy.pauses import TransactionTime
+from quorate.client.running_transaction import RUNNING_TRANSACTION
 from quorate.client.type_variables import Read, Written
 from quorate.client.typed import codec_of, encode_update
 from quorate.client.values import Codec, Got, encode_value, got_of_reply, refuse_collection
@@ -41,8 +41,12 @@ class Transaction:
         """The KV.TRANSACT clause of each key's last write, by the key's name."""
         self._writes_called: list[Any] = []
         """The coroutine of each call that writes. One that has not finished still has its frame."""
-        self._outside_reads: set[bytes] = set()
-        """The names of the keys that the function has read through `Client.bucket`."""
+        self._read_with_lifetimes: set[bytes] = set()
+        """The names of the keys whose reply shows whether their expiry comes from the bucket."""
+        self._conflicts_by_bucket: dict[bytes, object] = {}
+        """The property `conflicts` of each bucket that the function has read through `Client.bucket`."""
+        self._has_read_past_snapshot = False
+        """True if the function has read a key of the snapshot directly, and so may have seen a later state."""
         self._is_open = True
 
     @overload
@@ -78,14 +82,42 @@ class Transaction:
         if not self._is_open:
             raise CallerError("this transaction has ended; use it only inside its function")
 
-    def _note_outside_read(self, calls: object, bucket: bytes, key: object) -> None:
-        # Another client may be connected to another cluster, where the name means another key.
-        if calls is self._calls and len(self._outside_reads) < ISOLATED_KEYS_MAX:
-            self._outside_reads.add(commands.name_of(bucket, key))
+    async def _read_stored(self, bucket: bytes, key: object) -> list[Any]:
+        """Return the reply to KV.GET that this run uses for a key, and that its commit checks."""
+        name = commands.name_of(bucket, key)
+        reply = self._replies_by_key.get(name) or self._snapshot.get(name)
+        if reply is not None:
+            return self._record_read(name, reply)
+        reply = await self._execute(commands.get_for_update_command(bucket, key), bucket)
+        if name not in self._replies_by_key:
+            self._read_with_lifetimes.add(name)
+        return self._record_read(name, reply)
 
-    def _warn_if_read_only_outside(self, name: bytes) -> None:
-        if name in self._outside_reads and name not in self._replies_by_key:
-            warn_of_outside_read()
+    def _record_read(self, name: bytes, reply: list[Any]) -> list[Any]:
+        # If the function reads a key twice concurrently, both reads return the reply that arrived first.
+        return self._replies_by_key.setdefault(name, reply) if self._is_open else reply
+
+    async def _join_read(self, calls: object, bucket: bytes, key: object, reply: list[Any]) -> list[Any]:
+        """Make a `Bucket.get` part of this transaction, if possible. Returns the reply to use in place of `reply`."""
+        if not await self._can_check(calls, bucket):
+            return reply
+        name = commands.name_of(bucket, key)
+        return self._record_read(name, self._snapshot.get(name) or reply)
+
+    async def _watch_key(self, calls: object, bucket: bytes, key: object) -> None:
+        """Let the commit check a key, if possible, before a read whose reply has no context."""
+        if await self._can_check(calls, bucket):
+            await self._read_stored(bucket, key)
+            self._has_read_past_snapshot = True
+
+    async def _can_check(self, calls: object, bucket: bytes) -> bool:
+        # Another client may be connected to another cluster, where the name means another bucket.
+        if calls is not self._calls or not self._is_open:
+            return False
+        if bucket not in self._conflicts_by_bucket:
+            properties = await document(self._calls, commands.bucket_command(bucket, {}))
+            self._conflicts_by_bucket[bucket] = properties.get("conflicts")
+        return self._is_open and self._conflicts_by_bucket[bucket] == "none"
 
     async def _run_function(self, function: Function[T]) -> T:
         """Run `function`. Raises `CallerError` if a missing `await` would leave out some of its writes."""
@@ -93,6 +125,7 @@ class Transaction:
         try:
             result = await function(self)
         finally:
+            self._is_open = False
             RUNNING_TRANSACTION.reset(token)
         if any(write.cr_frame is not None for write in self._writes_called):
             raise CallerError("nothing was written, because the function did not await one of the transaction's writes")
@@ -105,8 +138,8 @@ class Transaction:
 
     async def _commit(self) -> Replies | None:
         """Try to commit. Return None on success, or the keys' current values after a conflict."""
-        self._is_open = False
-        if not self._clauses_by_key and self._replies_by_key.keys() <= self._snapshot.keys():
+        is_snapshot = self._replies_by_key.keys() <= self._snapshot.keys() and not self._has_read_past_snapshot
+        if is_snapshot and not self._clauses_by_key:
             return None
         count = len({*self._clauses_by_key, *self._replies_by_key})
         if count > ISOLATED_KEYS_MAX:
@@ -159,12 +192,9 @@ class TransactionBucket(Generic[Written, Read]):
         transaction._check_open()
         if write := transaction._clauses_by_key.get(name):
             return Got("", [[write[2], write[3], 0, 0]] if write[0] == b"PUT" else [], codec, key)
-        reply = transaction._replies_by_key.get(name) or transaction._snapshot.get(name)
-        if reply is None:
-            reply = await transaction._execute(commands.get_for_update_command(self._name, key), self._name)
-            transaction._check_open()
-        # If the transaction reads a key twice concurrently, both reads return the reply that arrived first.
-        return got_of_reply(transaction._replies_by_key.setdefault(name, reply), codec, key)
+        reply = await transaction._read_stored(self._name, key)
+        transaction._check_open()
+        return got_of_reply(reply, codec, key)
 
     async def put(
         self,
@@ -177,11 +207,11 @@ class TransactionBucket(Generic[Written, Read]):
         """Replace what the key holds. The arguments are those of `Bucket.put`."""
         name = commands.name_of(self._name, key)
         writer = await self._transaction._codec_for_write(self._name, codec or self._codec)
-        if content_type is None:
-            self._transaction._calls.read_collections.warn_if_flattened(self._name, key, value, writer)
+        collections = self._transaction._calls.read_collections
+        if content_type is None and collections.may_flatten(self._name, key, value, writer):
+            collections.refuse_flattening(self._name, key, await self._read(key, None))
         self._transaction._check_open()
         data, content_type = encode_value(value, content_type, writer)
-        self._transaction._warn_if_read_only_outside(name)
         self._transaction._clauses_by_key[name] = (b"PUT", name, data, content_type.encode(), _encode_ttl(ttl))
 
     async def add(self, value: Written, *, ttl: Seconds | None = None, content_type: str | None = None) -> str:
@@ -201,8 +231,9 @@ class TransactionBucket(Generic[Written, Read]):
         writer = await self._transaction._codec_for_write(self._name, self._codec)
         clauses = self._transaction._clauses_by_key
         got = with_lifetimes = await self.get(key)
-        if got and ttl is None and not keep_ttl and name in self._transaction._snapshot:
-            # A snapshot does not show where an expiry comes from. If the key has changed since, the commit fails.
+        is_known = name in clauses or name in self._transaction._read_with_lifetimes
+        if got and ttl is None and not keep_ttl and not is_known:
+            # Find out where the expiry comes from. If the key has changed since the first read, the commit fails.
             command = commands.get_for_update_command(self._name, key)
             with_lifetimes = got_of_reply(await self._transaction._execute(command, self._name), None)
         if name in clauses:  # Another task of this transaction may have written the key during the read.
@@ -221,7 +252,6 @@ class TransactionBucket(Generic[Written, Read]):
         """Delete what the key holds, of whatever type."""
         name = commands.name_of(self._name, key)
         self._transaction._check_open()
-        self._transaction._warn_if_read_only_outside(name)
         self._transaction._clauses_by_key[name] = (b"DEL", name)
 
 
@@ -262,7 +292,6 @@ async def run_transaction(calls: Calls, function: Function[T], timeout_ms: float
         try:
             result = await transaction._run_function(function)
         except Unavailable:
-            transaction._is_open = False
             raise
         except Exception:
             # Validate the reads before raising, because the error may have come from an inconsistent view of the keys.

@@ -15,7 +15,7 @@ from functools import cache, partial, wraps
 from types import GenericAlias, NoneType
 from typing import Any, Concatenate, Generic, ParamSpec, TypeAlias, TypeVar, cast, get_args, get_origin
 
-from quorate.base.errors import OutcomeUnknown
+from quorate.base.errors import BatchError, OutcomeUnknown
 
 Inner = TypeVar("Inner")
 P = ParamSpec("P")
@@ -112,13 +112,14 @@ def finish(coroutine: Coroutine[Any, Any, T]) -> T:
     try:
         coroutine.send(None)
     except StopIteration as end:
-        if end.value.__class__ is dict:  # `put_many` returns errors in a dict, and their `retry()` must block too.
-            for outcome in end.value.values():
-                if outcome.__class__ is OutcomeUnknown:
-                    _make_retry_blocking(outcome)
         return cast(T, end.value)
     except OutcomeUnknown as error:
         _make_retry_blocking(error)
+        raise
+    except BatchError as error:
+        for outcome in error.outcomes.values():
+            if isinstance(outcome, OutcomeUnknown):
+                _make_retry_blocking(outcome)
         raise
     except RuntimeError as error:
         # Python wraps a StopIteration from the caller's function in a RuntimeError, so unwrap it.

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Final, Literal
+from typing import Final
 
-Check = tuple[bytes, str, Literal["order", "lists"]]
-"""A bucket, the name of one of its indexes, and what to check."""
+Check = tuple[bytes, str]
+"""A bucket, and the name of one of its indexes."""
 _CHECKS_MAX: Final = 1_000
 
 
@@ -25,3 +25,10 @@ class IndexChecks:
 
     def end(self, check: Check) -> None:
         self._ended.add(check)
+
+
+def nothing_indexed_warning(index: str, field: str) -> str:
+    return (
+        f"index '{index}' finds none of the bucket's keys, because none has text or a number in {field!r}. Check the "
+        "field's name. Lists and objects are not indexed"
+    )

@@ -1,4 +1,4 @@
-"""Remembers which keys a client has lately read as collections, so that a put warns if it turns one into plain JSON.
+"""Remembers which keys a client has lately read as collections, so that a put does not turn one into plain JSON.
 
 A map is read as a plain `dict`, from which a program may build another, so the value itself cannot show its origin.
 """
@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Final
 
-from quorate.client.likely_mistakes import warn_of_replaced_collection
+from quorate.base.errors import WrongType
 from quorate.client.values import JSON_TYPE, Codec, Got, collection_type_of, encode_value
 from quorate.client.wire.commands import Key, name_of
 
@@ -36,15 +36,24 @@ class ReadCollections:
         for key, got in entries:
             self.note(bucket, key, got)
 
-    def warn_if_flattened(self, bucket: bytes, key: Key, value: Any, codec: Codec | None) -> None:
-        """Warn if a put without a content type may write back what was read from a collection."""
+    def may_flatten(self, bucket: bytes, key: Key, value: Any, codec: Codec | None) -> bool:
+        """True if a put without a content type may write back what was read from a collection."""
         if not (self._newer or self._older):
-            return
+            return False
         digest = hash(name_of(bucket, key))
-        if (digest in self._newer or digest in self._older) and _is_json_container(value, codec):
-            self._newer.discard(digest)
-            self._older.discard(digest)
-            warn_of_replaced_collection()
+        return (digest in self._newer or digest in self._older) and _is_json_container(value, codec)
+
+    def refuse_flattening(self, bucket: bytes, key: Key, present: Got) -> None:
+        """Raise `WrongType` if the key still holds a collection. Otherwise forget the key."""
+        if content_type := collection_type_of(present):
+            raise WrongType(
+                f"nothing was written: the key {key!r} holds a collection, which this put would turn into plain JSON. "
+                f"To keep its type, use put(…, content_type={content_type!r}). If you mean JSON, pass "
+                f"content_type={JSON_TYPE!r}"
+            )
+        digest = hash(name_of(bucket, key))
+        self._newer.discard(digest)
+        self._older.discard(digest)
 
 
 def _is_json_container(value: Any, codec: Codec | None) -> bool:

@@ -20,8 +20,8 @@ from quorate.client import asynchronous_transactions as transactions
 from quorate.client.blocking import Blocking, blocking, finish, iterating
 from quorate.client.calls.synchronous import SyncCalls
 from quorate.client.indexed_writes import codec_for_write
-from quorate.client.likely_mistakes import note_read_if_in_transaction
 from quorate.client.options import SEEDS_DEFAULT, connection_options, traced
+from quorate.client.running_transaction import RUNNING_TRANSACTION
 from quorate.client.synchronous_collections import Counter, Map, Set, SortedSet
 from quorate.client.synchronous_collections import Lifetime as Lifetime  # noqa: PLC0414 - releases have had it here
 from quorate.client.synchronous_locks import Lock
@@ -210,9 +210,11 @@ class Bucket(Blocking[aio.Bucket], Generic[Written, Read]):
         With `local`, a `conflicts=none` key is read from a copy in the client's region, which may be old.
         """
         command = commands.get_command(self._name, key, r, local)
-        got = got_of_reply(self._calls.run(command, self._name, timeout_ms), codec or self._codec, key)
+        reply = self._calls.run(command, self._name, timeout_ms)
+        if (transaction := RUNNING_TRANSACTION.get()) is not None and not local:
+            reply = finish(transaction._join_read(self._calls, self._name, key, reply))
+        got = got_of_reply(reply, codec or self._codec, key)
         self._calls.read_collections.note(self._name, key, got)
-        note_read_if_in_transaction(self._calls, self._name, key)
         return got
 
     def put(
@@ -247,8 +249,8 @@ class Bucket(Blocking[aio.Bucket], Generic[Written, Read]):
             strict,
             commands.condition_of(context, if_absent, if_present, if_context),
         )
-        if content_type is None:
-            self._calls.read_collections.warn_if_flattened(self._name, key, value, writer)
+        if content_type is None and self._calls.read_collections.may_flatten(self._name, key, value, writer):
+            finish(self._inner._refuse_flattening(key, timeout_ms))
         return self._write(command, key, codec, timeout_ms)
 
     def _write(self, command: Command, key: Key, codec: Codec | None, timeout_ms: float | None) -> str:

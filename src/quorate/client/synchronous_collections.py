@@ -12,7 +12,6 @@ from typing import Any, Final
 from quorate.client import asynchronous_collections as aio
 from quorate.client.blocking import Blocking, blocking
 from quorate.client.calls import Calls
-from quorate.client.likely_mistakes import warn_if_compared_with_contents
 from quorate.client.wire.commands import Key
 
 _ABSENT: Final = object()
@@ -20,7 +19,7 @@ _ABSENT: Final = object()
 
 class _ComparedByIdentity:
     def __eq__(self, other: object) -> bool:
-        warn_if_compared_with_contents(other)
+        aio.refuse_comparison_with_contents(other)
         return NotImplemented
 
     __hash__ = object.__hash__

@@ -16,7 +16,6 @@ from typing import Any, Final, Generic, NoReturn, Protocol, cast
 
 from quorate.base.errors import CallerError, ConditionNotMet, PeerError, SiblingsError, WrongType
 from quorate.base.limits import CONTENT_TYPE_BYTES_MAX
-from quorate.client.likely_mistakes import warn_if_copy_has_changed
 from quorate.client.type_variables import Read
 
 BYTES_TYPE: Final = "application/octet-stream"
@@ -27,6 +26,7 @@ _COLLECTION_TYPE_PATTERN: Final = re.compile(
     rb"application/vnd\.quorate\.(hash|list|set|sorted-set|stream|hyperloglog)\+json"
 )
 _METHOD_BY_COLLECTION_TYPE: Final = {"hash": "map", "set": "set", "sorted-set": "sorted_set"}
+_NOT_DECODED: Final = object()
 _encode_json: Final = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
 
 
@@ -147,7 +147,7 @@ def _check_keys_are_strings(value: Any) -> None:
 class Sibling:
     """One of the concurrent values of a key. `value` decodes when asked, `data` is the bytes as stored."""
 
-    __slots__ = ("_codec", "_key", "content_type", "data", "expires_ms", "last_modified_ms")
+    __slots__ = ("_codec", "_key", "_value", "content_type", "data", "expires_ms", "last_modified_ms")
 
     def __init__(
         self,
@@ -167,13 +167,20 @@ class Sibling:
         """When the value expires, in Unix milliseconds. 0 means never."""
         self._codec = codec
         self._key = key
+        self._value: object = _NOT_DECODED
 
     def __reduce__(self) -> tuple[Any, ...]:
         return Sibling, (self.data, self.content_type, self.last_modified_ms, self.expires_ms, self._codec, self._key)
 
     @property
     def value(self) -> Any:
-        """The decoded value. Raises `CallerError` if the bytes do not match their content type."""
+        """The decoded value, the same object each time. Raises `CallerError` if the bytes do not match their content
+        type."""
+        if self._value is _NOT_DECODED:
+            self._value = self._decode()
+        return self._value
+
+    def _decode(self) -> Any:
         return decode_value(self.data, self.content_type, self._codec, self._key)
 
     @property
@@ -187,7 +194,7 @@ class Sibling:
 class Got(Generic[Read]):
     """The result of a get. It is falsy if the key is absent. Pass its `context` to the put that replaces the value."""
 
-    __slots__ = ("_codec", "_key", "_latest_copy", "_rows", "context")
+    __slots__ = ("_codec", "_key", "_rows", "_siblings", "_value", "context")
 
     def __init__(self, context: str, rows: list[list[Any]], codec: Codec | None = None, key: object = None) -> None:
         self.context = context
@@ -195,7 +202,8 @@ class Got(Generic[Read]):
         self._rows = rows
         self._codec = codec
         self._key = key
-        self._latest_copy: object = None
+        self._value: object = _NOT_DECODED
+        self._siblings: list[Sibling] | None = None
 
     def __reduce__(self) -> tuple[Any, ...]:
         return Got, (self.context, self._rows, self._codec, self._key)
@@ -216,25 +224,24 @@ class Got(Generic[Read]):
     @property
     def siblings(self) -> list[Sibling]:
         """All values, in an order that is the same for every reader."""
-        return [
-            Sibling(
-                row[0], row[1].decode("utf-8", "replace"), row[2], row[3] if len(row) > 3 else 0, self._codec, self._key
-            )
-            for row in self._rows
-        ]
+        if self._siblings is None:
+            self._siblings = [self._sibling_of(row) for row in self._rows]
+        return list(self._siblings)
+
+    def _sibling_of(self, row: list[Any]) -> Sibling:
+        expires_ms = row[3] if len(row) > 3 else 0
+        return Sibling(row[0], row[1].decode("utf-8", "replace"), row[2], expires_ms, self._codec, self._key)
 
     @property
     def value(self) -> Read:
-        """The key's value, or None if it is absent. Each use decodes a new copy: to change one, keep it in a variable.
+        """The key's value, or None if it is absent. It is the same object each time, so changes to it stay.
 
         Siblings are combined with the bucket's `merge` function, and raise `SiblingsError` if it has none. A value that
         does not fit the bucket's type raises `WrongType`.
         """
-        value = self._decode_single_value()
-        if self._latest_copy is not None:
-            warn_if_copy_has_changed(self._latest_copy, value, self._decode_single_value)
-        self._latest_copy = value
-        return cast(Read, value)
+        if self._value is _NOT_DECODED:
+            self._value = self._decode_single_value()
+        return cast(Read, self._value)
 
     def _decode_single_value(self) -> Any:
         if not self._rows:
@@ -307,8 +314,9 @@ def merged_value(got: Got, merge: Callable[[Any, Any], Any] | None) -> Any:
     Raises `SiblingsError` if there are siblings and no `merge`.
     """
     if len(got) > 1 and merge is not None:
-        merged = reduce(merge, [sibling.value for sibling in got.siblings])
-        if merged is None and all(sibling.value is not None for sibling in got.siblings):
+        values = [sibling._decode() for sibling in got.siblings]  # New copies, because `merge` may change them.
+        merged = reduce(merge, values)
+        if merged is None and all(value is not None for value in values):
             # Refuse None, which would make the key look absent: an update would then replace all its values.
             raise CallerError("the merge function returned None: return the merged value")
         return merged

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Sequence
-from contextlib import suppress
 from functools import partial
 from itertools import accumulate
 from typing import Final, NamedTuple
@@ -40,8 +39,6 @@ FOREIGN_CURSOR_ERROR: Final = (
     "the cursor is not from this query, or the bucket or its index was replaced. Start again without a cursor"
 )
 _CURSOR_TAG_BYTES: Final = 8
-_ORDER_LISTINGS_MAX: Final = 3
-"""The most listings with which a query without bounds looks for a misordered number."""
 FIRST_BATCH_KEYS: Final = 8
 """How many keys the first batch reads. Later batches are sized by the largest value seen so far."""
 
@@ -66,8 +63,6 @@ class Query(NamedTuple):
     """True if the bounds or the value are meant as text, even if they spell numbers."""
     numbers: bool = False
     """True if they are meant as numbers, and so are the digits in hashes, whose fields have no type."""
-    warns: bool = False
-    """True to get a warning if the page would be wrong with `numbers`, or has no bounds and misorders numbers."""
 
 
 async def query(session: Session, node: Store, request: Query) -> KeysPage:
@@ -86,24 +81,13 @@ async def query(session: Session, node: Store, request: Query) -> KeysPage:
     hits, rest, incomplete = await _collect_parts(session, node, index, request, parts)
     if len(parts) > 1 and request.value is None:
         hits.sort(key=lambda hit: without_quotes(index, hit.term, hit.result.siblings) + hit.key, reverse=span.reverse)
-    warning = ""
-    if (numbers := numeric_range(index, request.start, request.stop, request.text, request.numbers)) is not None:
-        check = partial(_check_numbers, session, node, request, span, hits, rest is not None)
-        hits, warning = await check(numbers, LISTINGS_MAX)
-        if request.warns and numbers.hashes_hold_text and not request.cursor:
-            try:
-                await check(numbers._replace(hashes_hold_text=False), 1)
-            except CallerError as error:
-                warning = str(error)
-            except Failed:
-                pass  # The page is complete without a warning.
+    numbers = numeric_range(index, request.start, request.stop, request.text, request.numbers)
+    if numbers is not None and request.value is None:
+        hits = await _check_numbers(session, node, request, span, hits, rest is not None, numbers)
     cursor = b"" if rest is None else tag + (rest.end if span.reverse else rest.begin)
     values = [await value_to_send(session, (bucket, hit.key), hit.result) for hit in hits if request.values]
-    is_unbounded = request.value is None and request.start is None and request.stop is None
-    if request.warns and is_unbounded and index.type == "text" and not (request.text or request.cursor):
-        warning = await _find_misordered_number(session, node, index, request, span, hits, rest is not None)
     keys = [hit.key for hit in hits]
-    return KeysPage(keys, urlsafe_b64encode(cursor).decode().rstrip("="), values, incomplete, warning)
+    return KeysPage(keys, urlsafe_b64encode(cursor).decode().rstrip("="), values, incomplete)
 
 
 def _parts_of_query(index: Index, request: Query, span: IndexRange) -> list[Part]:
@@ -149,36 +133,17 @@ async def _check_numbers(
     hits: list[Hit],
     has_more: bool,
     numbers: NumericRange,
-    listings_max: int,
-) -> tuple[list[Hit], str]:
-    """Return a page of a text index in numeric order, and a warning if the index is too large to check. Raises
-    `CallerError` if the query misplaces a number."""
+) -> list[Hit]:
+    """Return a page of a text index in numeric order. Raises `CallerError` if the query misplaces a number, or if the
+    index is too large to tell."""
     hits = _in_numeric_order(numbers, hits, span.reverse, is_whole=not (has_more or request.cursor))
-    is_text = hits and not any(numbers.is_number(hit.term, hit.result.siblings) for hit in hits)
+    is_text = hits and not any(
+        number_in(hit.term) is not None and numbers.is_number(hit.term, hit.result.siblings) for hit in hits
+    )
     needs_search = not request.cursor and not is_text
-    if needs_search and not await _number_search(session, node, request, span, numbers).run(has_more, listings_max):
-        return hits, numbers.warning_of_large_index()
-    return hits, ""
-
-
-async def _find_misordered_number(
-    session: Session, node: Store, index: Index, request: Query, span: IndexRange, hits: list[Hit], has_more: bool
-) -> str:
-    """Return a warning if the first page of a whole text index, or a short search, has JSON numbers out of order.
-
-    The query is not refused, because its caller may want all keys in any order.
-    """
-    numbers = NumericRange(index, None, None, has_one_length=False, hashes_hold_text=True)
-    try:
-        _in_numeric_order(numbers, hits, span.reverse, is_whole=False)
-        if has_more and any(
-            number_in(hit.term) is not None and numbers.is_number(hit.term, hit.result.siblings) for hit in hits
-        ):
-            with suppress(Failed):  # The page is complete without a warning.
-                await _number_search(session, node, request, span, numbers).run(True, _ORDER_LISTINGS_MAX)
-    except CallerError:
-        return numbers.warning_of_order()
-    return ""
+    if needs_search and not await _number_search(session, node, request, span, numbers).run(has_more, LISTINGS_MAX):
+        raise numbers.refusal_of_large_index()
+    return hits
 
 
 def _number_search(
@@ -203,8 +168,8 @@ def _in_numeric_order(numbers: NumericRange, hits: list[Hit], reverse: bool, is_
                 raise numbers.refusal("include", hit.term)
             found.append((number, hit))
     ordered = [hit for _, hit in sorted(found, key=lambda pair: pair[0], reverse=reverse)]
-    if is_whole:
-        return ordered if len(ordered) == len(hits) else hits
+    if is_whole and len(ordered) == len(hits) and all(numbers.may_sort(hit.result.siblings) for hit in hits):
+        return ordered
     for wanted, (_, hit) in zip(ordered, found, strict=True):
         if wanted is not hit:
             raise numbers.refusal("misorder", wanted.term)

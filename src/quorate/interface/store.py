@@ -126,8 +126,6 @@ class KeysPage(msgspec.Struct, frozen=True):
     """The value of each key, if values were requested."""
     incomplete: bool = False
     """True if too few replicas have answered a partial index query, so that keys may be missing or outdated."""
-    warning: str = ""
-    """Why an index query's keys may not be those that its client means."""
 
 
 RotationStep = Literal["status", "begin", "finish", "finish now"]

@@ -11,10 +11,10 @@ from tests.support.clusters.redis_cluster import RedisCluster
 from tests.support.protocols.cluster_client import session_of
 
 
-def indexed(values, kind, size=1):
+def indexed(values, kind, size=1, index_type="TEXT"):
     cluster = RedisCluster(size=size)
     client = session_of(cluster, 1)
-    client.call("KV.INDEX", "CREATE", "b", "n", "a.n")
+    client.call("KV.INDEX", "CREATE", "b", "n", "a.n", index_type)
     writes = [
         ("HSET", f"b:{one}", "a.n", str(one)) if kind == "hash" else ("SET", f"b:{one}", json.dumps({"a": {"n": one}}))
         for one in values
@@ -67,29 +67,39 @@ def test_a_text_index_answers_a_numeric_range_rightly_or_names_the_remedy(kind, 
 
 @pytest.mark.every_case
 @pytest.mark.parametrize(
-    ("values", "kind", "warns"),
+    ("values", "kind", "whole", "is_ordered"),
     [
-        ([5, 9, 10, 25, 100], "json", True),
-        ([1990, 2001, 2020], "json", False),
-        (["9", "10"], "json", False),
-        ([9, 10], "hash", False),
+        ([5, 9, 10, 25, 100], "json", [5, 9, 10, 25, 100], False),
+        ([1990, 2001, 2020], "json", [1990, 2001, 2020], True),
+        (["10", "9"], "json", [10, 9], True),
+        ([9, 10], "hash", None, False),
+        ([1990, 2001], "hash", [1990, 2001], True),
     ],
 )
-def test_a_query_without_bounds_warns_only_of_numbers_that_it_misorders(values, kind, warns):
+def test_a_query_without_bounds_orders_numbers_rightly_or_is_refused(values, kind, whole, is_ordered):
     client = indexed(values, kind)
-    for paging in ([], ["LIMIT", "1"], ["LIMIT", "1", "REV"]):
-        *page, warning = client.call("KV.QUERY", "b", "n", *paging, "WARN")
-        assert (page, bool(warning)) == (client.call("KV.QUERY", "b", "n", *paging), warns)
+    check(client, "", whole)
+    check(client, "LIMIT 1", values[:1] if is_ordered else None)
+    check(client, "LIMIT 1 REV", values[-1:] if is_ordered else None)
+    check(client, "TEXT", sorted(values, key=str))
     assert client.call("KV.QUERY", "b", "n", "TEXT", "WARN")[2] == b""
 
 
-def test_digits_that_may_be_text_are_compared_as_text():
+@pytest.mark.every_case
+@pytest.mark.parametrize("kind", ["json", "hash"])
+def test_a_number_index_finds_a_string_that_spells_a_number(kind):
+    values = ['"12.5"', "12.50", '"x"', '"30"'] if kind == "hash" else ["12.5", "12.50", "x", "30"]
+    check(indexed(values, kind, index_type="NUMBER"), "FROM 10 TO 20", values[:2])
+
+
+def test_digits_are_compared_as_text_if_they_are_strings_or_the_query_says_so():
     check(indexed(["9", "10", "100"], "json"), "FROM 1 TO 2", ["10", "100"])
     check(indexed([9, 10, 100], "json"), "FROM 1 TO 2 TEXT", [10, 100])
     client = indexed(["009", "010", "10115", "1998877", "2", "20095"], "hash")
     check(client, "FROM 005 TO 030", ["009", "010"])
-    check(client, "FROM 10 TO 30", [10115, 1998877, 2, 20095])
-    check(client, "FROM 19", [1998877, 2, 20095])
+    check(client, "FROM 10 TO 30", None)
+    check(client, "FROM 10 TO 30 TEXT", [10115, 1998877, 2, 20095])
+    check(client, "FROM 19 TEXT", [1998877, 2, 20095])
     check(client, "FROM 1 TO 2 NUMBERS", None)
 
 
@@ -124,13 +134,13 @@ def test_text_that_a_map_has_quoted_is_found_without_its_quotes(paging):
         "EQ 10115 TEXT": ['"10115"'],
         "EQ true": ['"true"'],
         'EQ "10115"': ['"10115"', "json"],
-        "FROM 0 TO 2": ['"10115"', "01067", "1 Main St"],
+        "FROM 0 TO 2 TEXT": ['"10115"', "01067", "1 Main St"],
         "FROM 10115 TO 20095": ['"10115"'],
         "FROM 10116": ['"20095"'],
-        "TO 1": ['"true"', "01067", "json"],
+        "TO 1 TEXT": ['"true"', "01067", "json"],
     }.items():
         assert sorted(query(client, f"{options} {paging}")) == expected, options
-    assert query(client, "FROM 0 TO 2") == ["01067", "1 Main St", '"10115"']
+    assert query(client, "FROM 0 TO 2 TEXT") == ["01067", "1 Main St", '"10115"']
 
 
 @pytest.mark.extended
@@ -143,13 +153,11 @@ def test_one_longer_number_in_the_middle_of_a_large_index_counts_until_it_is_del
     check(client, "FROM 3498 NUMBERS", [3_498, 3_499])
 
 
-def test_the_search_skips_repeated_values_and_warns_of_what_it_cannot_prove(monkeypatch):
+def test_the_search_skips_repeated_values_and_refuses_what_it_cannot_prove(monkeypatch):
     monkeypatch.setattr(misplaced_numbers, "LIST_PAGE_KEYS_MAX", 4)
     monkeypatch.setattr(indexes, "LISTINGS_MAX", 3)
     client = indexed(range(100, 140), "json")
-    check(client, "FROM 138", [138, 139])
-    assert b'type="number"' in client.call("KV.QUERY", "b", "n", "FROM", "138", "WARN")[2]
-    assert client.call("KV.QUERY", "b", "n", "FROM", "138", "TO", "200", "WARN")[2] == b""
+    check(client, "FROM 138", None)
     check(client, "FROM 138 TO 200", [138, 139])
     check(indexed([str(one) for one in range(100, 140)], "json"), "FROM 200", [])
     client = indexed([200], "hash")

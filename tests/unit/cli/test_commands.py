@@ -260,7 +260,7 @@ def test_listed_keys_cannot_inject_terminal_control_codes(
     state = [b"context", [[key, b"", 1, 0]]]
     rows = {"keys": key, "index": [key, state] if form else key, "watch": [key, b"set", state]}
     page = [b"", [rows[words.split(maxsplit=1)[0]]], 0]
-    found = node(lambda command: replies.encode([*page, b""] if b"WARN" in command else page, False))
+    found = node(lambda command: replies.encode(page, False))
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     assert run([*words.split(), *form, "--node", found.address]) == 0
     line = capsys.readouterr().out.removesuffix("\n")

@@ -1,11 +1,12 @@
 """Batches of both clients against a scripted cluster, whose nodes fail."""
 
 import asyncio
+import pickle
 from collections import Counter
 
 import pytest
 
-from quorate import CallerError, OutcomeUnknown, Unavailable
+from quorate import BatchError, CallerError, OutcomeUnknown, Unavailable
 from tests.support.protocols.client_fakes import CLOSE_CONNECTION, NEVER_REPLY, FakeCluster, parse_options
 from tests.support.protocols.client_flavours import LONG_TIMEOUT_MS, connected_client
 
@@ -63,7 +64,10 @@ def test_an_unknown_outcome_is_reported_and_can_be_retried(play):
     async def scenario(bucket, cluster, flavour):
         errors = {b"b:k1": b"-UNKNOWN no quorum\r\n", b"b:k2": b"-ERR refused\r\n"}
         cluster.nodes[0].script = lambda arguments: errors.get(arguments[1]) if arguments[1:] else None
-        outcomes = await bucket.put_many(VALUES, timeout_ms=150)
+        with pytest.raises(BatchError) as raised:
+            await bucket.put_many(VALUES, timeout_ms=150)
+        outcomes = raised.value.outcomes
+        assert list(pickle.loads(pickle.dumps(raised.value)).errors) == ["k1", "k2"]
         assert [type(outcome) for outcome in outcomes.values()] == [str, OutcomeUnknown, CallerError, *[str] * 27]
         with pytest.raises(CallerError):
             await bucket.get_many(["k0", "k2"])
@@ -78,8 +82,9 @@ def test_an_unknown_outcome_is_reported_and_can_be_retried(play):
 def test_a_large_delete_many_sends_no_more_batches_after_its_first_batch_times_out(play):
     async def scenario(bucket, cluster, _):
         cluster.nodes[0].script = lambda arguments: NEVER_REPLY if arguments[0] == b"KV.DEL" else None
-        outcomes = await bucket.delete_many(map(str, range(1000)), timeout_ms=100)
-        assert Counter(map(type, outcomes.values())) == {OutcomeUnknown: 100, Unavailable: 900}
+        with pytest.raises(BatchError) as raised:
+            await bucket.delete_many(map(str, range(1000)), timeout_ms=100)
+        assert Counter(map(type, raised.value.outcomes.values())) == {OutcomeUnknown: 100, Unavailable: 900}
         assert len({delete[1] for delete in cluster.sent(b"KV.DEL")}) <= 100
 
     play(scenario, 1)

@@ -183,7 +183,7 @@ FORCE = _flag_parameter(
 PARTIAL = _flag_parameter(
     "partial", "`true`: if too few replicas answer, return what they have, marked as `incomplete`."
 )
-AS_TEXT = _flag_parameter("text", "`true`: compare text, even if the bounds or the value spell numbers.")
+AS_TEXT = _flag_parameter("text", "`true`: compare text, even if the field, the bounds or the value spell numbers.")
 WITH_VALUES = _flag_parameter("values", "`true`: include the values.")
 LIMIT = _integer_parameter("limit", "Maximum number of keys in a page; 100 by default.", 1, LIST_PAGE_KEYS_MAX)
 CURSOR = cursor_parameter("The `cursor` of the previous page.")

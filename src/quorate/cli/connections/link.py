@@ -84,8 +84,6 @@ class Link:
         self._connection: Connection | None = None
         self.incomplete = False
         """True once a listing with the PARTIAL option has returned a page for which too few replicas answered."""
-        self.warning = ""
-        """The node's warning about the latest listing that has asked for one."""
         self._with_retries(self._connect)
 
     def _set_addresses(self, addresses: str) -> None:
@@ -186,18 +184,12 @@ class Link:
         """Send one command, and decode its JSON reply. Raises the same errors as `command`."""
         return json.loads(self.command(*arguments, write=write))
 
-    def pages(
-        self, command: Sequence[bytes | str | int], limit: int | None = None, *, warns: bool = False
-    ) -> Iterator[tuple[list[Any], bool]]:
-        """Yield each page of the listing `command`, and whether more may follow, up to `limit` entries in all.
-
-        With `warns`, the first page sets `warning`.
-        """
+    def pages(self, command: Sequence[bytes | str | int], limit: int | None = None) -> Iterator[tuple[list[Any], bool]]:
+        """Yield each page of the listing `command`, and whether more may follow, up to `limit` entries in all."""
         cursor = b""
         while limit != 0:
             size = min(limit or LIST_PAGE_KEYS_MAX, LIST_PAGE_KEYS_MAX)
-            ask = self._command_with_warning if warns and not cursor else self.command
-            following, entries, *mark = ask(*command, "LIMIT", size, *([b"CURSOR", cursor] if cursor else []))
+            following, entries, *mark = self.command(*command, "LIMIT", size, *([b"CURSOR", cursor] if cursor else []))
             self.incomplete |= mark[:1] == [1]
             yield entries, bool(following)
             if not following:
@@ -208,16 +200,6 @@ class Link:
                     "command"
                 )
             cursor, limit = following, limit and max(0, limit - len(entries))
-
-    def _command_with_warning(self, *arguments: bytes | str | int) -> Any:
-        try:
-            *reply, warning = self.command(*arguments, "WARN")
-        except CallerError as error:
-            if "unknown option" not in str(error):
-                raise
-            return self.command(*arguments)  # Nodes before 0.16.0 lack the option.
-        self.warning = warning.decode(errors="replace")
-        return reply
 
     def close(self) -> None:
         if self._connection is not None:

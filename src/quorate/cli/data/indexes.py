@@ -18,7 +18,7 @@ from quorate.cli.connections.running_jobs import fetch_jobs
 from quorate.cli.output.jobs import job_bar, slowest_progress
 from quorate.cli.output.json_values import entry_fields, json_line, key_line
 from quorate.cli.output.tables import show_document, show_line, show_message, show_table
-from quorate.client.number_fields import NUMBER_SAMPLE, holds_numbers, nothing_indexed_warning, numbers_warning
+from quorate.client.index_checks import nothing_indexed_warning
 from quorate.interface.index_queries import build_subject
 
 POLL_INTERVAL_S = 0.2
@@ -69,22 +69,20 @@ def create_command(
         if not no_wait:
             document = _wait_until_built(link, stored, name, document)
             if click.get_current_context().get_parameter_source("kind") is ParameterSource.DEFAULT:
-                _warn_unless_field_holds_text(link, stored, _find_index(document, name))
+                _warn_if_nothing_is_indexed(link, stored, _find_index(document, name))
     show_document(document, as_json, _print_indexes)
 
 
-def _warn_unless_field_holds_text(link: Link, bucket: bytes, index: dict[str, Any]) -> None:
+def _warn_if_nothing_is_indexed(link: Link, bucket: bytes, index: dict[str, Any]) -> None:
     with suppress(QuorateError):  # The index has been created.
-        if holds_numbers(link.command("KV.QUERY", bucket, index["name"], *NUMBER_SAMPLE), index["field"]):
-            show_message(f"warning: {numbers_warning(index['name'], '--type number', '--type text')}", err=True)
-        elif _finds_no_key(link, bucket, index["name"]):
+        if _finds_no_key(link, bucket, index["name"]):
             show_message(f"warning: {nothing_indexed_warning(index['name'], index['field'])}", err=True)
 
 
 def _finds_no_key(link: Link, bucket: bytes, name: str) -> bool:
     """True if the bucket has keys, and the index has none of them."""
     has_keys = link.command("KV.KEYS", bucket, "LIMIT", "1")[1]
-    return bool(has_keys) and not any(link.command("KV.QUERY", bucket, name, "LIMIT", "1")[:2])
+    return bool(has_keys) and not any(link.command("KV.QUERY", bucket, name, "TEXT", "LIMIT", "1")[:2])
 
 
 def _wait_until_built(link: Link, bucket: bytes, name: str, document: dict[str, Any]) -> dict[str, Any]:
@@ -141,7 +139,7 @@ def _count_entries(link: Link, bucket: bytes, name: str, count_all: bool) -> tup
     """Return an index's number of entries, or None if it cannot be queried now, and whether it may have more."""
     count, more = 0, False
     try:
-        for keys, more in link.pages(["KV.QUERY", bucket, name], None if count_all else COUNTED_MAX):  # noqa: B007
+        for keys, more in link.pages(["KV.QUERY", bucket, name, "TEXT"], None if count_all else COUNTED_MAX):  # noqa: B007
             count += len(keys)
     except (CallerError, Unavailable):  # The index is still being built, or belongs to a DynamoDB table.
         return None, False
@@ -158,7 +156,9 @@ def _count_entries(link: Link, bucket: bytes, name: str, count_all: bool) -> tup
 @click.argument("value", required=False)
 @click.option("--from", "start", help="Lower bound of the field, inclusive.")
 @click.option("--to", "stop", help="Upper bound of the field, exclusive.")
-@click.option("--text", "as_text", is_flag=True, help="Compare text, even if the bounds or VALUE spell numbers.")
+@click.option(
+    "--text", "as_text", is_flag=True, help="Compare text, even if the field, the bounds or VALUE spell numbers."
+)
 @click.option("--reverse", is_flag=True, help="List the greatest first.")
 @click.option("--limit", type=click.IntRange(min=1), help="List at most this many keys.")
 @partial_option
@@ -186,14 +186,12 @@ def query_command(
     flags = {"REV": reverse, "VALUES": as_json, "PARTIAL": partial, "TEXT": as_text}
     command += [option for option, given in flags.items() if given]
     with cluster.link() as link:
-        for entries, _ in link.pages(command, limit, warns=value is None and not as_text):
+        for entries, _ in link.pages(command, limit):
             write_bytes(
                 b"".join([json_line(entry_fields(*entry)) if as_json else key_line(entry) for entry in entries])
             )
         if link.incomplete:
             warn_of_partial_result()
-        if link.warning:
-            show_message(f"warning: {link.warning}", err=True)
 
 
 def _find_index(document: dict[str, Any], name: str) -> dict[str, Any]:

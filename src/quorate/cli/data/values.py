@@ -16,7 +16,7 @@ from typing import IO, Any
 
 import click
 
-from quorate.base.errors import CallerError, ConditionNotMet, QuorateError
+from quorate.base.errors import CallerError, ConditionNotMet, QuorateError, WrongType
 from quorate.base.keyspace import canonical_name, check_tag, split_name
 from quorate.base.limits import COMMAND_BYTES_MAX
 from quorate.base.plain_text import printable, quote_operands
@@ -95,6 +95,8 @@ def put_command(
     It replaces the current value. With --context, it replaces only the values that the context covers, and keeps newer
     ones as siblings. An empty --context adds a sibling. If the condition of --if-absent or --if-context is not met,
     nothing is written, and the exit code is 7. In a conflicts=none bucket, --context is such a condition.
+
+    To replace a hash, set or other collection with JSON, give --type.
     """
     if ":" in bucket and value is None:  # The arguments have the form BUCKET:KEY VALUE.
         key, value = None, key
@@ -113,15 +115,13 @@ def put_command(
         _warn_if_invalid_json(body)
     options = _option_arguments(CTX=context, IF=condition, W=w, TTL=ttl, TYPE=content_type, TIMEOUT=timeout_ms)
     with cluster.link(patience_ms=timeout_ms) as link:
-        replaced = _collection_type_of(link, name) if may_be_collection else None
+        if may_be_collection and (kind := _collection_type_of(link, name)):
+            raise WrongType(
+                f"nothing was written: {bucket}/{key} holds a {kind}, which this would turn into a plain value. To "
+                f"keep its type, add --type application/vnd.quorate.{kind}+json. To replace it, add --type json"
+            )
         reply = link.command("KV.PUT", name, body, *options, *["STRICT"] * strict, write=True)
     _print_context(reply, bucket, key, as_json)
-    if replaced:
-        show_message(
-            f"warning: the key was a {replaced}, and is now a plain value. To keep its type, repeat the command with "
-            f"--type application/vnd.quorate.{replaced}+json",
-            err=True,
-        )
 
 
 def _collection_type_of(link: Link, name: bytes) -> str | None:

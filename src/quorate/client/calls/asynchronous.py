@@ -29,12 +29,12 @@ from quorate.client.connections.opening import open_connection
 from quorate.client.connections.streams import CLOSED, LONG_ITERATION_MS, StreamNode, Traffic, now_ms
 from quorate.client.index_checks import IndexChecks
 from quorate.client.isolation import ISOLATION
-from quorate.client.likely_mistakes import warn_if_in_transaction
 from quorate.client.policy.housekeeping import HousekeepingSchedule, learn_ring
 from quorate.client.policy.pauses import Pauses
 from quorate.client.policy.retries import Operation, RetryBudget
 from quorate.client.policy.routing import Router
 from quorate.client.read_collections import ReadCollections
+from quorate.client.running_transaction import refuse_write_in_transaction
 from quorate.client.wire import commands
 from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply, Safety, refused_as_late
 
@@ -445,7 +445,7 @@ class AsyncCalls:
         if ISOLATION.holders:
             ISOLATION.check(session.router.ring)
         if command.safety is not Safety.READ:
-            warn_if_in_transaction()
+            refuse_write_in_transaction()
         return session.execute(command, bucket, total_ms)
 
     def apart(self) -> AsyncCalls:
@@ -461,6 +461,8 @@ class AsyncCalls:
         total_ms = self.timeout_ms if timeout_ms is None else commands.check_timeout(timeout_ms)
         if ISOLATION.holders:
             ISOLATION.check(self._session.router.ring)
+        if batch and batch[0].safety is not Safety.READ:
+            refuse_write_in_transaction()
         return list(await asyncio.gather(*[self._reply_or_error(command, bucket, total_ms) for command in batch]))
 
     async def _reply_or_error(self, command: Command, bucket: bytes, total_ms: float) -> Reply:

@@ -31,12 +31,12 @@ from quorate.client.connections.handshake import Handshake
 from quorate.client.connections.sockets import SocketNode, now_ms
 from quorate.client.index_checks import IndexChecks
 from quorate.client.isolation import ISOLATION
-from quorate.client.likely_mistakes import warn_if_in_transaction
 from quorate.client.policy.housekeeping import HousekeepingSchedule, learn_ring
 from quorate.client.policy.pauses import Pauses
 from quorate.client.policy.retries import Operation, RetryBudget
 from quorate.client.policy.routing import Router
 from quorate.client.read_collections import ReadCollections
+from quorate.client.running_transaction import refuse_write_in_transaction
 from quorate.client.wire import commands
 from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply, Safety
 
@@ -263,7 +263,7 @@ class SyncCalls:
         if ISOLATION.holders:
             ISOLATION.check(session.router.ring)
         if command.safety is not Safety.READ:
-            warn_if_in_transaction()
+            refuse_write_in_transaction()
         session.budget.calls += 1
         now = now_ms()
         operation = Operation(session.router, session.budget, command, bucket, total_ms, now)
@@ -290,7 +290,7 @@ class SyncCalls:
         if ISOLATION.holders:
             ISOLATION.check(session.router.ring)
         if batch and batch[0].safety is not Safety.READ:
-            warn_if_in_transaction()
+            refuse_write_in_transaction()
         session.budget.calls += len(batch)
         now = now_ms()
         left = calls = [

@@ -313,6 +313,7 @@ def read_command(verb: str, *arguments: bytes) -> Command:
 
 def bucket_command(bucket: bytes, changes: Mapping[str, Any]) -> Command:
     """Build the command that reads a bucket's properties, or applies `changes`. A value of None resets a property."""
+    _refuse_empty_duration(changes.get("ttl"))
     arguments = [
         f"{name}={USE_DEFAULT if value is None else whole_seconds(value)}".encode() for name, value in changes.items()
     ]
@@ -436,9 +437,16 @@ def whole_seconds(duration: object) -> object:
     return duration.days * 86_400 + duration.seconds + (duration.days >= 0 and duration.microseconds > 0)
 
 
+def _refuse_empty_duration(ttl: object) -> None:
+    """A computed lifetime that has run out must not become the TTL 0, which means "never"."""
+    if isinstance(ttl, timedelta) and not ttl:
+        raise CallerError("a ttl of timedelta(0) leaves no time. Give a longer one, or ttl=0 to never expire")
+
+
 def seconds_of(ttl: object) -> bytes:
     """Encode a TTL as a command's argument. Raises `CallerError` if it is invalid."""
     if not isinstance(ttl, int):
+        _refuse_empty_duration(ttl)
         ttl = whole_seconds(ttl)
     if not isinstance(ttl, int) or not 0 <= ttl <= TTL_S_MAX:
         raise CallerError(

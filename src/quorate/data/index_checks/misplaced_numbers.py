@@ -22,7 +22,7 @@ from quorate.interface.store import Store
 from quorate.values.indexes.numeric_ranges import NumericRange, number_in
 
 LISTINGS_MAX: Final = 100
-"""The most listings of one search. A query that is not proved right by then gets a warning."""
+"""The most listings of one search. A query that is not proved right by then is refused."""
 _ALL_NUMBERS: Final = IndexRange(b"+", b":")
 _SIGNED_OR_PADDED: Final = IndexRange(b"+", b"1")
 

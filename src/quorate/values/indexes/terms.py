@@ -158,5 +158,8 @@ def _terms_of_all_versions(index: Index, record: Record, pages: PageSet) -> set[
 
 
 def _terms_of_texts(index: Index, values: Iterable[object]) -> set[bytes]:
-    terms = [term_of(index, value) for value in values if isinstance(value, bytes)]
+    texts = [value for value in values if isinstance(value, bytes)]
+    if index.type == "number":  # Python's maps quote a string that spells a number.
+        texts = [text[1:-1] if text[:1] == text[-1:] == b'"' else text for text in texts]
+    terms = [term_of(index, text) for text in texts]
     return {term for term in terms if term is not None}

@@ -124,6 +124,15 @@ def test_map_values_round_trip_unchanged(value: Any) -> None:
     assert type(_decode_field(None, data)) is type(value)
 
 
+def test_a_field_that_spells_a_number_is_written_back_unchanged() -> None:
+    texts = ["1.10", "1e5", "-0", " 1", "true ", "12e999", "12345678901234567.89"]
+    numbers = ["7", "1.0", "1e-05", "0.00001", "20.29000000000000004"]
+    for text, value in zip(texts + numbers, [*texts, *map(float, numbers)], strict=True):
+        assert _decode_field(None, text.encode()) == value
+        assert _encode_field_value(None, _decode_field(None, text.encode())) == text.encode()
+    assert _decode_field(None, b'"1.10"') == "1.10"
+
+
 def test_a_map_stores_text_and_numbers_as_redis_clients_expect_them() -> None:
     assert [_encode_field_value(None, value) for value in ("red", 3, 0.5, {"a": 1})] == [
         b"red",

@@ -38,8 +38,6 @@ class QueryDocument(msgspec.Struct, frozen=True):
     """The cursor of the next page, or null on the last one. A page can be short or empty and still have a cursor."""
     incomplete: bool = False
     """True if too few replicas have answered a `partial` query. Keys may be missing or outdated."""
-    warning: str | msgspec.UnsetType = msgspec.UNSET
-    """Present if hashes' fields were compared as text, and would give other keys as numbers."""
 
 
 class IndexedBucketsDocument(msgspec.Struct, frozen=True):
@@ -84,8 +82,7 @@ async def query_index(call: Call) -> web.StreamResponse:
         options.get("values", False),
         options.get("partial", False),
         options.get("text", False),
-        warns="from" in options or "to" in options,  # Without bounds, each request would pay for a search.
     )
     page = await call.perform(partial(indexes.query, node=call.store, request=request))
     entries = entries_of(page, request.values)
-    return json_response(QueryDocument(entries, page.cursor or None, page.incomplete, page.warning or msgspec.UNSET))
+    return json_response(QueryDocument(entries, page.cursor or None, page.incomplete))

@@ -13,8 +13,7 @@ KV.FEED ON|OFF bucket
     -> the bucket's indexes, as JSON
 
 The page options are LIMIT n, CURSOR c and TIMEOUT ms. With PARTIAL, the reply ends with one more element: 1 if too few
-replicas have answered. With WARN, it ends with yet another: a warning about numbers in a text index, or an empty
-string.
+replicas have answered. With WARN, it ends with yet another, which is an empty string.
 """
 
 from __future__ import annotations
@@ -99,7 +98,7 @@ def _encode_keys_page(
     if values:
         entries = [b"*2\r\n%b%b" % entry for entry in zip(entries, map(encode_get_reply, page.results), strict=True)]
     mark = [replies.integer(page.incomplete)] * is_partial
-    warning = [replies.bulk(page.warning.encode())] * warns
+    warning = [replies.bulk(b"")] * warns
     return replies.array([replies.bulk(page.cursor.encode()), replies.array(entries), *mark, *warning])
 
 
@@ -190,7 +189,6 @@ def kv_query(connection: RespConnection, arguments: list[bytes]) -> None:
         b"PARTIAL" in options,
         b"TEXT" in options,
         b"NUMBERS" in options,
-        b"WARN" in options,
     )
     server = connection.server
     timeout_ms = connection.flow.time_left(options.get(b"TIMEOUT", NO_LIMIT))
@@ -200,7 +198,7 @@ def kv_query(connection: RespConnection, arguments: list[bytes]) -> None:
         session.local_reader = server.store.local_reader
 
     def on_page(page: KeysPage) -> None:
-        pending.fill(_encode_keys_page(page, page.keys, request.values, request.partial, request.warns))
+        pending.fill(_encode_keys_page(page, page.keys, request.values, request.partial, b"WARN" in options))
 
     session.run(indexes.query(session, server.store, request), pending.unless_failed(on_page))
 
