@@ -53,6 +53,8 @@ class Status(IntEnum):
     """The write was sent as a delta, but the replica lacks the record that it applies to. Send the whole record."""
     OUTBID = 11
     """The replica has promised a higher Paxos ballot for this key (`values.registers`)."""
+    UNSYNCED = 12
+    """The record with this digest is not on the disk yet. The final answer follows (`dynamo.quorum.synced_reads`)."""
 
 
 class PeerMessage(msgspec.Struct, array_like=True, frozen=True, gc=False):

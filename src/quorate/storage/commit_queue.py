@@ -20,6 +20,7 @@ from typing import Any, Final
 from quorate.base.errors import StorageError
 from quorate.base.ports import Engine, Scheduler, Space, WriteOperation
 from quorate.base.steps import Wait
+from quorate.storage.unsynced_keys import UnsyncedKeys
 
 Waiter = tuple[Callable[[Any, bool], None], Any]
 """A callback and its argument. It is called exactly once, as `callback(argument, durable)`."""
@@ -56,6 +57,7 @@ class CommitQueue:
         self._fsyncs_in_flight = 0
         self._waiters_in_fsync_count = 0
         self._is_flush_scheduled = False
+        self.unsynced: Final = UnsyncedKeys()
         self.journal_row: Callable[[], WriteOperation | None] | None = None
         """A hook that returns the row to add to each batch for the Merkle trees' journal (`dynamo.store.journal`)."""
         self.failed = False
@@ -97,6 +99,10 @@ class CommitQueue:
     def holds(self, key: bytes) -> bool:
         """True if a write of the data key `key` is queued."""
         return key in self._queued_records
+
+    def is_unsynced(self, key: bytes) -> bool:
+        """True if the data key `key` has a write, queued or written, whose batch waits for an fsync."""
+        return key in self.unsynced.sync_by_key or (bool(self._fsync_waiters) and key in self._queued_records)
 
     def write_if_queued(self, key: bytes) -> None:
         """Write the batch now if it includes `key`. Call this before sending the key's record. Raises `StorageError`.
@@ -196,6 +202,10 @@ class CommitQueue:
             if self.observe is not None and self._queued_records:
                 self.observe(self._queued_records)
             self.data_writes += len(self._queued_records)
+            if synced_waiters and (self._queued_records or self._queued_hints):
+                # This waiter comes first, so that the keys count as synced when the writes are acknowledged.
+                pending = self.unsynced.add(self.number, [*self._queued_records, *self._queued_hints])
+                synced_waiters.insert(0, (self.unsynced.on_synced, pending))
             batch: list[WriteOperation] = [(_DATA, key, stored) for key, stored in self._queued_records.items()]
             if derived:
                 batch += derived

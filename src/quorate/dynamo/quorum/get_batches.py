@@ -17,6 +17,7 @@ from quorate.dynamo.quorum.jobs import Get
 from quorate.dynamo.quorum.messages import ReadReply, WriteReply
 from quorate.dynamo.quorum.operations import Operations
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes, outcome_of
+from quorate.dynamo.quorum.synced_reads import awaits_sync
 from quorate.dynamo.versions.record import Record
 from quorate.net.messages import ABSENT_DIGEST, Status
 
@@ -120,14 +121,14 @@ class GetBatches:
         return True
 
     def _read_local_record(self, get: BatchedGet) -> bool:
-        """Load the local record into `get`. Returns False if it is large or unreadable, or if the get must choose among
-        its siblings."""
+        """Load the local record into `get`. Returns False if it is large, unreadable or unsynced, or if the get must
+        choose among its siblings."""
         records = self._parts.storage.records
         try:
             stored = records.read_written(get.job.key)
             if stored is None:
                 return True
-            if len(stored[2]) > BATCHED_RECORD_BYTES_MAX:
+            if len(stored[2]) > BATCHED_RECORD_BYTES_MAX or awaits_sync(self._parts, get.job.key):
                 return False
             record = self._parts.storage.values.decode(get.job.key, stored[2])
         except (StorageError, msgspec.DecodeError):

@@ -2,7 +2,7 @@
 
 The coordinator reads its own record and asks the others only for digests. It fetches a replica's record only if the
 digest differs. If an answer takes longer than most do, it *hedges*: it asks one more replica, and uses the first R
-answers. A budget limits hedges to a twentieth of all gets.
+answers. A budget limits hedges to a twentieth of all gets. A record counts only once it is synced (`synced_reads`).
 
 Fallbacks replace unreachable replicas, because they may hold hints. But only replicas can prove "not found". As in a
 put, the workers of one host count once, so a host that is cut off is not its own fallback.
@@ -26,6 +26,7 @@ from quorate.dynamo.quorum.get_tally import ASK_ANOTHER, DONE, FAIL, FETCH, WAIT
 from quorate.dynamo.quorum.messages import HintedRead, Read, ReadReply, Write
 from quorate.dynamo.quorum.put_tally import spans_hosts
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes, outcome_of
+from quorate.dynamo.quorum.synced_reads import sync_of_hints, sync_of_record
 from quorate.dynamo.requests import GetReply, GetRequest, GetResult
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.dotted_version_vectors import context_of, live_siblings
@@ -33,11 +34,13 @@ from quorate.dynamo.versions.record import Record, encode_record
 from quorate.net.messages import ABSENT_DIGEST, Status
 from quorate.storage.commit_queue import no_waiter
 from quorate.storage.envelope import digest_of
+from quorate.storage.unsynced_keys import PendingSync
 
 _OK: Final = int(Status.OK)
 _ABSENT: Final = int(Status.ABSENT)
 _STALE_RING: Final = int(Status.STALE_RING)
 _NOT_READY: Final = int(Status.NOT_READY)
+_UNSYNCED: Final = int(Status.UNSYNCED)
 NO_MEMORY_ERROR: Final = "other clients are using all of this node's memory for large values; retry later"
 
 
@@ -89,6 +92,9 @@ class GetOperation:
         """True if the get is retried when it fails because replicas are catching up. False for a forwarded get."""
         self.is_far = False
         """True if the replicas are in another region. They then send whole records, and are not repaired."""
+        self.accepts_unsynced = False
+        """True if records count before they are synced. The caller must then check `has_unsynced_answer`."""
+        self.has_unsynced_answer = False
         self.fetching: list[int] = []
         """The members that sent only a digest, and were then asked for the whole record."""
         self.merged = b""
@@ -149,7 +155,8 @@ class GetOperation:
         if verdict == ASK_ANOTHER:
             self._apply_verdict(ASK_ANOTHER)
         for member in awaited:
-            self._send_read(member, self.is_far)
+            if member != parts.ports.number:
+                self._send_read(member, self.is_far)
 
     def take_over(self, version: int, member: int, digest: int, body: bytes, reply: GetReply) -> None:
         """Continue a batched get on its own. The batch has read `body` locally, and has asked `member`."""
@@ -174,14 +181,39 @@ class GetOperation:
                 record = storage.hints.flush_and_merge_hints(list(self.placement.write_replicas), key)
                 body = b"" if record is None else encode_record(record)
                 self.tally.incomplete.append(own)
-                return self.tally.on_answer(own, digest_of(key, body) if body else ABSENT_DIGEST, body)
+                digest = digest_of(key, body) if body else ABSENT_DIGEST
+                pending = sync_of_hints(self.parts, self.placement.write_replicas, key)
+                return self._count_when_synced(pending, digest, body)
             stored = storage.records.read_written(key)
         except (DamagedRecord, StorageError):
             return self.tally.on_failed(own)
-        digest, body = (ABSENT_DIGEST, b"") if stored is None else (stored[0], stored[2])
+        if stored is None:
+            return self._on_own_record(own, ABSENT_DIGEST, b"")
+        body = stored[2]
         if len(body) > CLIENT_UNCOUNTED_BYTES and not self.id:
             self.large_record_bytes = len(body)
-        return self._on_own_record(own, digest, body)
+        return self._count_when_synced(sync_of_record(self.parts, key), stored[0], body)
+
+    def _count_when_synced(self, pending: PendingSync | None, digest: int, body: bytes) -> int:
+        """Count the local record or hints as an answer, after the fsync `pending`. Returns the get's next step."""
+        own = self.parts.ports.number
+        if pending is None or self.accepts_unsynced:
+            self.has_unsynced_answer |= pending is not None
+            return self._count_own_answer(own, digest, body)
+        if not self.parts.storage.commits.unsynced.wait(pending, partial(self._on_own_sync, digest, body)):
+            return self.tally.on_failed(own)
+        self.tally.bodies[digest] = body  # A peer that reports the same digest need not send the record.
+        return self.tally.on_unsynced(own)
+
+    def _on_own_sync(self, digest: int, body: bytes, durable: bool) -> None:
+        own = self.parts.ports.number
+        if self.id in self.parts.peers.requests.pending:
+            self._after_answer(own, self._count_own_answer(own, digest, body) if durable else self.tally.on_failed(own))
+
+    def _count_own_answer(self, own: int, digest: int, body: bytes) -> int:
+        if self.placement.coordinates:
+            return self._on_own_record(own, digest, body)
+        return self.tally.on_answer(own, digest, body)
 
     def _on_own_record(self, own: int, digest: int, body: bytes) -> int:
         """Count the local record as an answer, allowing for writes that it may lack. Returns the get's next step."""
@@ -216,6 +248,12 @@ class GetOperation:
         body = message.body
         if status == _OK and not body and member in self.fetching:
             return  # Ignore a duplicate of the digest reply: this get is waiting for that member's full record.
+        if status == _UNSYNCED:
+            if not (self.accepts_unsynced and message.digest in self.tally.bodies):
+                self._apply_verdict(self.tally.on_unsynced(member))
+                return
+            self.has_unsynced_answer = True
+            status = _OK
         self.outcomes.on_answer(member)
         if body and not self._is_usable(member, message):
             return
@@ -237,6 +275,9 @@ class GetOperation:
             )
         else:
             verdict = self.tally.on_failed(member)
+        self._after_answer(member, verdict)
+
+    def _after_answer(self, member: int, verdict: int) -> None:
         if self.answered:
             self._on_late_answer(member)
         else:
@@ -274,7 +315,8 @@ class GetOperation:
 
     def owed(self) -> Iterable[tuple[int, float]]:
         """Return (member, time sent) for each unanswered request."""
-        return [(member, self.outcomes.asked_ms(member)) for member in self.tally.awaited]
+        own = self.parts.ports.number
+        return [(member, self.outcomes.asked_ms(member)) for member in self.tally.awaited if member != own]
 
     def on_silent(self, member: int) -> None:
         """Ask another member in place of one that has stopped responding, if the hedge or retry budget allows it."""

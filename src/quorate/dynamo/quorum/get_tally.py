@@ -25,7 +25,7 @@ those records from `members_to_fetch()`."""
 FAIL: Final = 3
 """The next step if too few members can still answer: reply with a failure."""
 ASK_ANOTHER: Final = 4
-"""The next step after a replica has failed: ask a member that has not been asked yet."""
+"""The next step after a replica has failed or must sync first: ask a member that has not been asked yet."""
 
 
 class GetTally:
@@ -83,6 +83,10 @@ class GetTally:
         self.incomplete.append(member)
         self.unasked.append(member)
         return self.on_failed(member)
+
+    def on_unsynced(self, member: int) -> int:
+        """Note that `member` will answer only after an fsync. Another member is asked too, in case that disk hangs."""
+        return ASK_ANOTHER if member in self.awaited and self.unasked and not self.decided else WAIT
 
     def on_failed(self, member: int) -> int:
         """Note that `member` cannot answer, or has sent an unreadable record."""

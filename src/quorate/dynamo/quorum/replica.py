@@ -6,19 +6,23 @@ A write is acknowledged from the callback of its group commit, so a request need
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from quorate.base.errors import DamagedRecord, Overloaded, PeerError, StorageError
+from quorate.base.feature_level import LEVEL_0_17
 from quorate.base.keyspace import is_storage_key
 from quorate.base.limits import IN_FLIGHT_REQUESTS_MAX
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.messages import HintedRead, HintedWrite, Read, ReadReply, Write, WriteReply
+from quorate.dynamo.quorum.synced_reads import awaits_sync, sync_of_hints, sync_of_record
 from quorate.dynamo.store.records import CommitCallback
 from quorate.dynamo.versions.record import Record, encode_record, record_of_peer
 from quorate.dynamo.write_flags import FLAG_FSYNC, FLAG_LAST_WRITE_WINS
 from quorate.net.dispatch import Handler
 from quorate.net.messages import PeerRequest, Status
 from quorate.storage.envelope import digest_of
+from quorate.storage.unsynced_keys import PendingSync
 
 _OK: Final = int(Status.OK)
 _ABSENT: Final = int(Status.ABSENT)
@@ -119,16 +123,30 @@ class Replica:
             return
         if stored is None:
             self._send(member, ReadReply(number, _ABSENT if is_complete else _NOT_READY))
-        else:
-            reply = ReadReply(number, _OK if is_complete else _NOT_READY, stored[0], stored[2] if full else b"")
+            return
+        reply = ReadReply(number, _OK if is_complete else _NOT_READY, stored[0], stored[2] if full else b"")
+        pending = sync_of_record(self._parts, key)
+        if pending is None:
             self._send_record(member, key, reply)
+        else:
+            self._send_when_synced(pending, member, key, reply)
 
     def _may_answer(self, key: bytes) -> bool:
         return self._view.serves
 
     def awaits_sync(self, key: bytes) -> bool:
         """True if readers must not see the record of `key` until a running fsync has ended."""
-        return False
+        return awaits_sync(self._parts, key)
+
+    def _send_when_synced(self, pending: PendingSync, member: int, key: bytes, reply: ReadReply) -> None:
+        """Send `reply` after the fsync. Announce a digest now, so that the coordinator can ask another replica too."""
+        if not self._parts.storage.commits.unsynced.wait(pending, partial(self._on_read_synced, member, key, reply)):
+            self._send(member, ReadReply(reply.id, _READ_ONLY if pending.has_failed else Status.OVERLOADED))
+        elif reply.status == _OK and not reply.body and self._view.level >= LEVEL_0_17:
+            self._send(member, ReadReply(reply.id, Status.UNSYNCED, reply.digest))
+
+    def _on_read_synced(self, member: int, key: bytes, reply: ReadReply, durable: bool) -> None:
+        self._send_record(member, key, reply if durable else ReadReply(reply.id, _READ_ONLY))
 
     def _send_record(self, member: int, key: bytes, reply: ReadReply) -> None:
         # If the record does not fit in the send buffer, send a short refusal, so that the coordinator need not time
@@ -169,6 +187,11 @@ class Replica:
             return
         if record is None:
             self._send(member, ReadReply(message.id, _ABSENT))
+            return
+        body = encode_record(record)
+        reply = ReadReply(message.id, _OK, digest_of(message.key, body), body if message.full else b"")
+        pending = sync_of_hints(self._parts, message.write_replicas, message.key)
+        if pending is None:
+            self._send(member, reply)
         else:
-            body = encode_record(record)
-            self._send(member, ReadReply(message.id, _OK, digest_of(message.key, body), body if message.full else b""))
+            self._send_when_synced(pending, member, message.key, reply)

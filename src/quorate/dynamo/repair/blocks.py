@@ -70,6 +70,8 @@ class BlockMerge:
             await cold_reads.rows(Space.DATA, keys)
             await step()
         others = self._store_new_records(keys, existing)
+        if self._needs_fsync:  # Ask in the batch that has the new records, so that their readers wait too.
+            self._storage.commits.wait(True, no_waiter, None)
         count = len(self._block) - len(others)
         for first in range(0, len(others), EXCHANGE_RECORDS_MAX):
             places = others[first : first + EXCHANGE_RECORDS_MAX]

@@ -13,6 +13,7 @@ from collections.abc import Iterable
 from itertools import groupby
 from typing import Any
 
+from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.base.keyspace import bucket_of_storage_key
 from quorate.base.members import hosts_by_member, votes_of_other_hosts
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties, BucketTable
@@ -153,6 +154,8 @@ class ClusterView:
         self._self_number = self_number
         self.serves = True
         """True if this node accepts requests."""
+        self.level = FEATURE_LEVEL_MAX
+        """The cluster's feature level."""
         self.quorums: list[Quorum] = []
         """Every combination of N, R and W that a bucket has."""
         self._placements: dict[Scheme, list[Placement]] = {}

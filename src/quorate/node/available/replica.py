@@ -206,13 +206,13 @@ class ExtendedReplica(Replica):
         return not (self._storage.registers.abstains(key) or self._storage.tails.grants.may_serve_replaced_keys())
 
     def awaits_sync(self, key: bytes) -> bool:
-        return key in self._storage.registers.syncing
+        return key in self._storage.registers.syncing or super().awaits_sync(key)
 
     def _send_record(self, member: int, key: bytes, reply: ReadReply) -> None:
         """Send the record. If it belongs to a `conflicts=none` key and is being fsynced, wait for that first: the
         reader treats the reply as a consensus vote, which must survive a power failure.
         """
-        if self.awaits_sync(key):
+        if key in self._storage.registers.syncing:
             self._storage.commits.wait(True, self._on_synced, (member, reply))
         else:
             super()._send_record(member, key, reply)

@@ -102,7 +102,7 @@ class ExpiryOperation:
         if isinstance(read, Failure):
             return read
         if not read.found:
-            return ExpiryResult([])
+            return await self._finish_unchanged(get, ExpiryResult([]))
         if self._request.strings_only and read.collection is not None:
             return ExpiryResult([], read.collection)
         if not get.merged or node.view.version != get.version:
@@ -115,7 +115,7 @@ class ExpiryOperation:
             return await self._change_elements(found)
         changed = change_expiry(record, self._request.expiry_ms, node.ports.clock.wall_ms(), bucket.ttl_ms > 0)
         if changed is record:
-            return found
+            return await self._finish_unchanged(get, found)
         if not self._limit.may_write(node.pressure):
             return node.load.count_failed_put(self._limit.failure())
         written: PutResult | Failure = await Wait(partial(self._write_record, bucket, get.placement, key, changed))
@@ -123,6 +123,16 @@ class ExpiryOperation:
             return written
         left_ms = confirmation_wait_ms(node, [self._limit])
         return found if await lease.wait_end(left_ms) else LEASE_LOST_FAILURE
+
+    async def _finish_unchanged(self, get: GetOperation, found: ExpiryResult) -> ExpiryResult | Failure:
+        """Return `found` once W nodes hold the record that was read. If the replicas differ, that record may come from
+        an earlier attempt that only one of them has stored."""
+        do_replicas_differ = any(one in get.placement.read_replicas for one in get.tally.behind(get.digest))
+        if not (get.merged and do_replicas_differ) or self._node.view.version != get.version:
+            return found
+        write = partial(self._write_record, get.bucket, get.placement, get.key, decode_record(get.merged))
+        written: PutResult | Failure = await Wait(write)
+        return written if isinstance(written, Failure) else found
 
     def _new_get(self, key: bytes, bucket: BucketView, lease: QuorumLease) -> GetOperation:
         placement, r = bucket.placement_of(key), bucket.properties.r_before_write

@@ -22,6 +22,7 @@ from quorate.base.failure import Failure
 from quorate.base.limits import PEER_SILENCE_TIMEOUT_MS
 from quorate.base.steps import Wait
 from quorate.dynamo.quorum.replica import is_current
+from quorate.dynamo.quorum.synced_reads import awaits_sync
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.view import Placement
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS, TIME_MAX
@@ -155,7 +156,9 @@ class Grantor:
         digest = self.digest_of(key)
         if digest == NO_PREVIOUS:
             return LeaseReply(number, _NOT_READY, time, 0, True)
-        return LeaseReply(number, _OK, time, digest, self._needs_completions(asked, now_ms))
+        # An unsynced record must not spare the holder its read, since a reply may rest on that record alone.
+        status = _NOT_READY if awaits_sync(node.parts, key) else _OK
+        return LeaseReply(number, status, time, digest, self._needs_completions(asked, now_ms))
 
     def _needs_completions(self, granted: Grant, now_ms: float) -> bool:
         """True if the outcome of an earlier pop or GETDEL may be unknown. A new or restored replica has no record of

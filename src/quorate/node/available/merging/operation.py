@@ -18,8 +18,8 @@ one of these steps first. After the step, the next attempt begins.
 - *Prepare*: a pop or GETDEL is stored only after the client's node has received the data
   (`node.available.leases.handover`).
 
-A request that changes nothing is answered only when W nodes hold the record that it has read. Otherwise it might report
-a member as gone because of a write that only one node has, and that was never acknowledged.
+A request that changes nothing is answered only when W nodes hold the record that it has read, as durably as the bucket
+requires. Otherwise it might report a member as gone because of a write that was never acknowledged, and can be lost.
 
 The steps are callbacks rather than a coroutine, because most writes need no step, and should not pay for a coroutine.
 """
@@ -239,7 +239,7 @@ class ElementOperation(PendingWrite):
                 if self._peer_records:
                     self._peer_records.append(record_of_peer(body))
                 elif view.placement_of(key).coordinates:
-                    records.merge(key, body, bucket.last_write_wins, False, no_waiter, None)
+                    records.merge(key, body, bucket.last_write_wins, bucket.synced, no_waiter, None)
         except (StorageError, PeerError) as error:
             self._fail_requests(Failure("unavailable", f"{_CANNOT_STORE_TEXT}: {error}"))
 
@@ -448,6 +448,7 @@ class ElementOperation(PendingWrite):
         # the read fails.
         get = self._node.new_get(bucket, placement, self._key, r, -(-left_ms // 2) if r > w else left_ms)
         get.hosts_needed = hosts_needed
+        get.accepts_unsynced = r > max(w, majority(bucket.n))  # Such a read would otherwise wait for a hung disk.
         get.start(partial(self.advance, partial(self._after_read, get)))
 
     def _after_read(self, get: GetOperation, result: GetResult | Failure) -> None:
@@ -490,7 +491,8 @@ class ElementOperation(PendingWrite):
             self._lease.invalidate()
         elif not are_majorities(sides, knowing):
             self._go_on_without_majority()
-        if len(get.tally.answers) >= self._write_quorum() and not get.tally.behind(get.digest):
+        is_agreed = len(get.tally.answers) >= self._write_quorum() and not get.tally.behind(get.digest)
+        if is_agreed and not get.has_unsynced_answer:
             self._replicated_digest = get.digest if get.placement.coordinates else NO_PREVIOUS
 
     def _merge_read_records(self, bodies: list[bytes], get: GetOperation) -> None:
@@ -500,7 +502,7 @@ class ElementOperation(PendingWrite):
             if not get.placement.coordinates:
                 self._read_records.append(record_of_peer(body))
             elif get.tally.answers.get(self._node.ports.number) != get.digest or not get.merged:
-                records.merge(self._key, body, get.bucket.last_write_wins, False, no_waiter, None)
+                records.merge(self._key, body, get.bucket.last_write_wins, get.bucket.synced, no_waiter, None)
 
     def _answer_requests(self, result: PutResult) -> None:
         self._node.load.measures.puts["ok"] += len(self._requests) - 1

@@ -109,7 +109,7 @@ class EmptyPartitions(Component):
     def _without_dead(self, roots: list[int], bucket: bytes, now_ms: int) -> list[int]:
         # An open transaction may have created a key, and a power cut may undo a delete that is not yet synced.
         registers = self._storage.registers
-        undecided = {key[0] << 8 | key[1] for key in (*registers.open, *registers.syncing)}
+        undecided = {key[0] << 8 | key[1] for key in (*registers.open, *self._storage.commits.unsynced.sync_by_key)}
         for partition in self._storage.sizes.without_keys(list(compress(count(), roots)), bucket, now_ms):
             if partition not in undecided:
                 roots[partition] = 0

@@ -50,6 +50,7 @@ from quorate.base.limits import (
 from quorate.base.ranges import STORAGE_KEY_BYTES_MAX
 from quorate.dynamo.gossip.answers import Answers, GatherOperation
 from quorate.dynamo.quorum.get_operation import NO_MEMORY_ERROR
+from quorate.dynamo.quorum.synced_reads import awaits_sync
 from quorate.dynamo.requests import GetRequest, GetResult
 from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.versions.record import decode_record
@@ -498,7 +499,7 @@ class Listing:
             stored = self._scanned_registers.get(stored_key) or node.storage.records.read_written(
                 stored_key, remember=bool(self._request.prefix)
             )
-            if stored is None or (stored[0] != digest and needs_digest):
+            if stored is None or (stored[0] != digest and needs_digest) or awaits_sync(node.parts, stored_key):
                 return None
             record = decode_record(stored[2])
         except (StorageError, msgspec.DecodeError):

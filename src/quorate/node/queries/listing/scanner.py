@@ -20,6 +20,7 @@ from quorate.base.keyspace import (
 from quorate.base.limits import LISTED_BYTES_MAX, LISTED_RECORDS_MAX, SCAN_CHUNK_RECORDS
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.replica import is_current
+from quorate.dynamo.quorum.synced_reads import awaits_sync
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Record, decode_record
@@ -194,6 +195,8 @@ class Scanner:
                 continue
             if is_register and not self._counts_as_vote(stored_key):
                 found = ScannedKey(found.key, UNKNOWN_DIGEST, found.live)
+            elif awaits_sync(self._node.parts, stored_key):
+                found = ScannedKey(found.key, UNKNOWN_DIGEST, True)  # A power cut may undo the write, so a get decides.
             elif dead_ms and not (is_register and view.bucket_of(stored_key).placements[partition].sides):
                 # Skip the dead record, except a `conflicts=none` key in a moving partition. Such a key needs a get,
                 # which asks a majority of both the old and the new replicas.

@@ -1,0 +1,76 @@
+"""Tracks the keys whose writes still wait for an fsync, so that a reader can wait for that same fsync.
+
+A power cut would undo such a write, and with it any reply that rests on it. The table has all keys of each batch that
+asks for an fsync, whatever their buckets. The keys of a batch whose fsync has failed stay for good.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from quorate.base.limits import IN_FLIGHT_REQUESTS_MAX
+
+Reader = Callable[[bool], None]
+"""A callback that gets True once an fsync has ended, or False if it has failed."""
+
+
+class PendingSync:
+    """The fsync that one batch waits for."""
+
+    def __init__(self, number: int, keys: list[bytes]) -> None:
+        self.number: Final = number
+        """The batch's sequence number. The fsync also covers all earlier batches."""
+        self.keys: Final = keys
+        self.readers: list[Reader] = []
+        self.has_failed = False
+
+
+class UnsyncedKeys:
+    """Maps the keys of records and hints to the fsync that their last write waits for."""
+
+    def __init__(self) -> None:
+        self.sync_by_key: Final[dict[bytes, PendingSync]] = {}
+        self._reader_count = 0
+
+    def add(self, number: int, keys: list[bytes]) -> PendingSync:
+        """Track the keys of a batch, until `on_synced` is called with the result."""
+        pending = PendingSync(number, keys)
+        for key in keys:
+            self.sync_by_key[key] = pending
+        return pending
+
+    def latest_of(self, keys: Iterable[bytes]) -> PendingSync | None:
+        """Return the fsync after which all of `keys` are on the disk, or None if they already are."""
+        latest: PendingSync | None = None
+        for key in keys:
+            pending = self.sync_by_key.get(key)
+            if pending is not None and (latest is None or latest.number < pending.number):
+                latest = pending
+        return latest
+
+    def wait(self, pending: PendingSync, reader: Reader) -> bool:
+        """Call `reader` when `pending` ends. Returns False instead if it has failed, or if too many readers wait."""
+        if pending.has_failed or self._reader_count >= IN_FLIGHT_REQUESTS_MAX:
+            return False
+        self._reader_count += 1
+        pending.readers.append(reader)
+        return True
+
+    def on_synced(self, pending: PendingSync, durable: bool) -> None:
+        """End `pending`, and call its readers. If any of them raises, the last exception is raised afterwards."""
+        pending.has_failed = not durable
+        if durable:
+            for key in pending.keys:
+                if self.sync_by_key.get(key) is pending:
+                    del self.sync_by_key[key]
+        readers, pending.readers = pending.readers, []
+        self._reader_count -= len(readers)
+        failure: Exception | None = None
+        for reader in readers:
+            try:
+                reader(durable)
+            except Exception as error:
+                failure = error
+        if failure is not None:
+            raise failure
