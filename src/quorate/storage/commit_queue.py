@@ -182,7 +182,8 @@ class CommitQueue:
 
     def unsynced_waiters(self) -> int:
         """The number of writes that wait for an fsync. Callers refuse new writes while this number is too high."""
-        return self._waiters_in_fsync_count + len(self._deferred_fsync_waiters) + len(self._fsync_waiters)
+        count = self._waiters_in_fsync_count + len(self._deferred_fsync_waiters) + len(self._fsync_waiters)
+        return count - self.unsynced.batch_count  # `flush` adds a waiter of its own to each of these batches.
 
     def flush(self) -> None:
         """Write the batch now. This runs once per iteration of the event loop, and before each scan of the engine."""

@@ -31,11 +31,13 @@ class UnsyncedKeys:
 
     def __init__(self) -> None:
         self.sync_by_key: Final[dict[bytes, PendingSync]] = {}
+        self.batch_count = 0
         self._reader_count = 0
 
     def add(self, number: int, keys: list[bytes]) -> PendingSync:
         """Track the keys of a batch, until `on_synced` is called with the result."""
         pending = PendingSync(number, keys)
+        self.batch_count += 1
         for key in keys:
             self.sync_by_key[key] = pending
         return pending
@@ -60,6 +62,7 @@ class UnsyncedKeys:
     def on_synced(self, pending: PendingSync, durable: bool) -> None:
         """End `pending`, and call its readers. If any of them raises, the last exception is raised afterwards."""
         pending.has_failed = not durable
+        self.batch_count -= 1
         if durable:
             for key in pending.keys:
                 if self.sync_by_key.get(key) is pending:

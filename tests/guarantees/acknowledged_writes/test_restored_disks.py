@@ -15,6 +15,7 @@ from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.failure import Failure
 from quorate.base.ports import Space, Witness
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.actor import EpochCounter, member_of
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context, encode_record
 from quorate.interface.store import Admin
@@ -208,7 +209,7 @@ def values_of(replies: list[object]) -> list[bytes]:
 @pytest.mark.every_case
 @pytest.mark.parametrize("others_gone", [False, True])
 def test_a_value_that_a_get_returned_survives_if_its_node_is_killed_immediately(others_gone: bool) -> None:
-    cluster = SmallCluster(3)
+    cluster = SmallCluster(3, defaults=BucketProperties(durability="os"))  # With fsync, the get would wait.
     (first,) = put_at_n1(cluster, b"first", None, 1)  # Lets the next put begin without contacting a peer.
     assert isinstance(first, PutResult)
     if others_gone:
