@@ -23,7 +23,7 @@ def installed_releases() -> None:
     ids=str,
 )
 def release(request: pytest.FixtureRequest) -> Release:
-    """Each release in turn. CI uses only the previous one, whose interfaces include those of all earlier releases."""
+    """Each release in turn. CI uses only the previous one."""
     return request.param
 
 

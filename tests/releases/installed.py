@@ -49,9 +49,10 @@ RELEASES = [
     Release("4392c5a55"),
     Release("b5a8e3e37"),
     Release("7cd974b75"),
+    Release("b4ee877f6"),
 ]
 """All releases, oldest first. To add a release, add its line, and its origin in `origins.py`."""
-FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH = RELEASES[:7]
+FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH = RELEASES[:8]
 PREVIOUS = RELEASES[-1]
 CURRENT = Release("")
 """The version in this checkout, as a `Release`."""

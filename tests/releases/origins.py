@@ -5,7 +5,19 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from quorate.base.feature_level import FEATURE_LEVEL_MIN
-from tests.releases.installed import FIFTH, FIRST, FOURTH, PREVIOUS, SECOND, SEVENTH, SIXTH, THIRD, Release
+from tests.releases.installed import (
+    CURRENT,
+    EIGHTH,
+    FIFTH,
+    FIRST,
+    FOURTH,
+    PREVIOUS,
+    SECOND,
+    SEVENTH,
+    SIXTH,
+    THIRD,
+    Release,
+)
 
 
 class Origin(NamedTuple):
@@ -18,6 +30,16 @@ class Origin(NamedTuple):
     @property
     def needs_full_stop(self) -> bool:
         return self.level < FEATURE_LEVEL_MIN
+
+    @property
+    def level_after_restart(self) -> int:
+        """The feature level once this version runs the cluster, and before an operator raises it."""
+        return max(self.level, FEATURE_LEVEL_MIN)
+
+    @property
+    def client(self) -> Release:
+        """The oldest client that this version must serve: only the previous release's programs are supported."""
+        return PREVIOUS if self.release == PREVIOUS else CURRENT
 
     def __str__(self) -> str:
         return f"{self.release} at level {self.level}"
@@ -37,6 +59,10 @@ CLUSTER_ORIGINS = [
     Origin(SIXTH, 12, SIXTH),
     Origin(SEVENTH, 12, SIXTH),
     Origin(SEVENTH, 13, SEVENTH),
-    Origin(PREVIOUS, 13, SEVENTH),
-    Origin(PREVIOUS, 14, PREVIOUS),
+    Origin(EIGHTH, 13, SEVENTH),
+    Origin(EIGHTH, 14, EIGHTH),
+    Origin(PREVIOUS, 14, EIGHTH),
+    Origin(PREVIOUS, 15, PREVIOUS),
 ]
+PREVIOUS_LEVEL = CLUSTER_ORIGINS[-1].level
+"""The feature level of a cluster that the previous release has created."""

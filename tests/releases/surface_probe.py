@@ -80,8 +80,7 @@ def declared() -> Facts:
         for name in module.__all__:
             yield from prefix_facts(f"python / {module.__name__}.{name}", python_object_facts(getattr(module, name)))
     yield from client_classes()
-    # The ring module moved after 0.10.
-    ring = sys.modules.get("quorate.dynamo.ring.ring") or sys.modules["quorate.core.ring.ring"]
+    ring = sys.modules["quorate.dynamo.ring.ring"]
     for kind in (ring.Ring, ring.Member):  # What `Client.ring` returns.
         yield from ((f"python / {kind.__name__} / {field}", PRESENT) for field in kind.__struct_fields__)
     yield from prefix_facts("command / quorate", cli_command_facts(cli))
@@ -92,16 +91,17 @@ def declared() -> Facts:
 
 
 def client_classes() -> Facts:
-    """The classes of both clients, under each of their modules from which a program can import them.
+    """The classes that both clients return. The manual shows no import of them, so their modules may change.
 
     `declared` lists the methods of `Client` and `Bucket` under their exported names.
     """
     for module in pkgutil.iter_modules(importlib.import_module("quorate.client").__path__, "quorate.client."):
         if CLIENT_MODULES.fullmatch(module.name):
             for name, kind in inspect.getmembers(importlib.import_module(module.name), inspect.isclass):
-                if CLIENT_MODULES.fullmatch(kind.__module__) and not name.startswith("_"):
-                    facts = iter([("", PRESENT)]) if name in ("Client", "Bucket") else python_object_facts(kind)
-                    yield from prefix_facts(f"python / {module.name}.{name}", facts)
+                is_public = not name.startswith("_") and name not in ("Client", "Bucket")
+                if is_public and CLIENT_MODULES.fullmatch(kind.__module__):
+                    client = "quorate.aio" if ".asynchronous" in kind.__module__ else "quorate"
+                    yield from prefix_facts(f"python / {client}.{name}", python_object_facts(kind))
 
 
 def python_object_facts(thing: Any) -> Facts:

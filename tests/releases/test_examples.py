@@ -8,17 +8,17 @@ import subprocess
 import pytest
 
 from tests.releases.deployment import COMMAND_TIMEOUT_S, ENVIRONMENT
-from tests.releases.installed import CURRENT, FIFTH, FOURTH, PREVIOUS, SEVENTH, SIXTH, THIRD
+from tests.releases.installed import CURRENT, PREVIOUS
 from tests.support.processes.patience import make_patient
 
 EXAMPLES_FOLDER = PREVIOUS.source / "examples"
 
 
-def run_example(name, *arguments, given="", release=PREVIOUS, timeout_s=COMMAND_TIMEOUT_S, **variables):
-    command = [CURRENT.bin / "python", release.source / "examples" / f"{name}.py", *map(str, arguments)]
+def run_example(name, *arguments, given="", **variables):
+    command = [CURRENT.bin / "python", EXAMPLES_FOLDER / f"{name}.py", *map(str, arguments)]
     environment = ENVIRONMENT | variables
     done = subprocess.run(
-        command, input=given, env=environment, capture_output=True, text=True, timeout=timeout_s, check=False
+        command, input=given, env=environment, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False
     )
     assert done.returncode == 0, done.stderr
     return done.stdout
@@ -35,10 +35,8 @@ def test_this_file_covers_every_example_of_the_previous_release():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", [THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, PREVIOUS], ids=str)
-def test_the_released_simulator_example_runs_unchanged_on_this_version(release):
-    # The two oldest need 45 s of a slow core, which they share with other tests' clusters.
-    story = run_example("cart_story", release=release, timeout_s=2 * COMMAND_TIMEOUT_S)
+def test_the_released_simulator_example_runs_unchanged_on_this_version():
+    story = run_example("cart_story")
     assert story.endswith("Nothing was lost, and nothing came back.\n")
 
 

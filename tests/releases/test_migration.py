@@ -8,7 +8,8 @@ import shutil
 import pytest
 
 from quorate.base.feature_level import FEATURE_LEVEL_MIN, UPGRADE_ADVICE
-from tests.releases.installed import CURRENT, FIFTH, FOURTH, PREVIOUS, RELEASES, SECOND, SEVENTH, SIXTH, THIRD
+from tests.releases.installed import CURRENT, EIGHTH, FIFTH, FOURTH, PREVIOUS, RELEASES, SECOND, SEVENTH, SIXTH, THIRD
+from tests.releases.origins import PREVIOUS_LEVEL
 from tests.support.processes.settled import eventually
 
 pytestmark = pytest.mark.slow
@@ -78,9 +79,9 @@ def test_a_plan_that_adds_a_region_finishes_after_the_migration(nodes):
     assert nodes.level() == FEATURE_LEVEL_MIN
 
 
-@pytest.mark.parametrize("release", RELEASES, ids=str)
+@pytest.mark.parametrize("release", RELEASES[: RELEASES.index(EIGHTH) + 1], ids=str)
 def test_a_node_of_this_version_refuses_to_join_a_cluster_at_too_low_a_feature_level(nodes, release):
-    nodes.found(release, 1, founder=THIRD if release == PREVIOUS else release)
+    nodes.found(release, 1, founder=THIRD if release == EIGHTH else release)
     assert nodes.launch_candidate(CURRENT, 2).wait(60) == 1
     assert UPGRADE_ADVICE in nodes.log(2) and not nodes.files(2)
     assert not nodes.ask("KV.MEMBERS")["candidates"]
@@ -90,7 +91,7 @@ def test_nodes_start_from_an_old_cluster_file_after_a_feature_level_raise(nodes)
     """The cluster file of `quorate up` is still at level 1. Members that lose their disks start from its ring."""
     nodes.found(PREVIOUS, 3, founder=SECOND)
     write_keys(nodes)
-    assert nodes.ask("KV.LEVEL", "RAISE")["feature_level"] == FEATURE_LEVEL_MIN
+    assert nodes.ask("KV.LEVEL", "RAISE")["feature_level"] == PREVIOUS_LEVEL
     for node, release in ((1, CURRENT), (2, CURRENT), (3, PREVIOUS)):
         nodes.stop(node)
         if node > 1:

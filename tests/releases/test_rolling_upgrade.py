@@ -14,11 +14,12 @@ import pytest
 import redis
 
 import quorate
-from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
+from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from tests.foreign.job_queues import PROGRAMS, JobQueue
 from tests.releases.contents import Contents
 from tests.releases.deployment import PASSWORD
-from tests.releases.installed import CURRENT, PREVIOUS, SECOND
+from tests.releases.installed import CURRENT, PREVIOUS
+from tests.releases.origins import PREVIOUS_LEVEL
 from tests.support.processes.audited_queue import AuditedQueue
 from tests.support.processes.settled import eventually
 
@@ -100,7 +101,7 @@ def test_a_rolling_upgrade_and_a_rollback_lose_no_data(nodes):
         assert versions[0] == quorate.__version__ != versions[1] == versions[2]
         restart(2, CURRENT)
         restart(3, CURRENT)
-        assert nodes.level() == FEATURE_LEVEL_MIN
+        assert nodes.level() == PREVIOUS_LEVEL
         restart(1, PREVIOUS)
         contents.check(nodes, client=PREVIOUS)
         restart(1, CURRENT)
@@ -111,6 +112,28 @@ def test_a_rolling_upgrade_and_a_rollback_lose_no_data(nodes):
         writers.check(node)
     contents.check(nodes)
     contents.check_changes(nodes)
+
+
+def test_a_rolling_upgrade_gives_a_redis_cluster_the_safe_defaults(nodes):
+    def shown(bucket):
+        found = [nodes.ask("KV.BUCKET", bucket, node=node) for node in NODES]
+        return {(one["durability"], one["read_lease"]) for one in found}
+
+    nodes.up(PREVIOUS, len(NODES), "--nodes", len(NODES), "--as-redis")
+    nodes.stop()
+    nodes.start(PREVIOUS, *NODES)
+    nodes.run(PREVIOUS, "bucket", "set", "chosen", "durability=os", "read_lease=true")
+    nodes.run(PREVIOUS, "bucket", "set", "other", "ttl=900")
+    for node in NODES:
+        nodes.stop(node)
+        nodes.start(CURRENT, node)
+        assert shown("default") == {("os", True)}, "both releases read the old ring alike"
+    printed = nodes.run(CURRENT, "level", "raise", "--yes")
+    assert printed.index("durability=fsync") < printed.index("read_lease=false") < printed.index("feature level 16")
+    eventually("all nodes have the new defaults", lambda: shown("default") == {("fsync", False)})
+    nodes.stop(kill=True)
+    nodes.start(CURRENT, *NODES)
+    assert shown("default") == shown("other") == {("fsync", False)} and shown("chosen") == {("os", True)}
 
 
 @pytest.mark.slow
@@ -189,9 +212,7 @@ def test_the_previous_release_is_refused_after_the_feature_level_is_raised(nodes
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("command_line", "cluster"), [(CURRENT, PREVIOUS), (PREVIOUS, CURRENT), (SECOND, CURRENT)], ids=str
-)
+@pytest.mark.parametrize(("command_line", "cluster"), [(CURRENT, PREVIOUS), (PREVIOUS, CURRENT)], ids=str)
 def test_export_and_import_keep_ttls_between_versions(nodes, command_line, cluster):
     nodes.found(cluster, 1)
     for conflicts in ("siblings", "none"):

@@ -14,7 +14,7 @@ from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN, MIG
 from tests.releases.application import BUCKETS
 from tests.releases.contents import Contents
 from tests.releases.deployment import COMMAND_TIMEOUT_S
-from tests.releases.installed import CURRENT, FIRST, PREVIOUS, SEVENTH
+from tests.releases.installed import CURRENT, EIGHTH, FIRST, SEVENTH
 from tests.releases.origins import CLUSTER_ORIGINS, Origin
 from tests.support.processes.settled import eventually
 
@@ -33,7 +33,7 @@ main()
 """
 
 
-CLUSTER_IN_CI = Origin(PREVIOUS, 13, SEVENTH)
+CLUSTER_IN_CI = Origin(EIGHTH, 13, SEVENTH)
 """The case that CI runs. Its old nodes are the hardest to keep out of the migrated cluster, because they support the
 migrated nodes' level."""
 
@@ -71,7 +71,7 @@ def test_a_cluster_of_each_release_keeps_its_data_when_it_is_stopped_and_upgrade
         check_old_node_is_kept_out(nodes, 4, release)
     nodes.start(CURRENT, 2, 3)
     nodes.wait_ready(1)
-    assert nodes.level() == FEATURE_LEVEL_MIN and nodes.hints() >= hints
+    assert nodes.level() == origin.level_after_restart and nodes.hints() >= hints
     nodes.start(CURRENT, 4)
     eventually("the hints are delivered", lambda: not nodes.hints())
     found = nodes.ask("KV.RING")
@@ -82,10 +82,18 @@ def test_a_cluster_of_each_release_keeps_its_data_when_it_is_stopped_and_upgrade
         assert db.mget(hinted) == [b"v"] * len(hinted)
 
     assert nodes.ask("KV.LEVEL", "RAISE")["feature_level"] == FEATURE_LEVEL_MAX
+    check_safe_defaults(nodes)
     nodes.stop(2, kill=True)
-    contents.check(nodes, client=release, node=3)
+    contents.check(nodes, client=origin.client, node=3)
     contents.check_changes(nodes)
     assert not any("rings were decided" in nodes.log(node) for node in (1, 2, 3, 4))
+
+
+def check_safe_defaults(nodes):
+    """Check two buckets whose `durability` and `undo` no operator has chosen."""
+    for bucket in ("carts", "locks"):
+        properties = nodes.ask("KV.BUCKET", bucket)
+        assert (properties["durability"], properties["undo"]) == ("fsync", 3_600)
 
 
 def serves(nodes, node):
@@ -156,9 +164,9 @@ def test_this_version_reads_the_data_directories_exports_and_backups_of_each_rel
     if origin.needs_full_stop:
         interrupt_migration(nodes, 1, release)
     nodes.start(CURRENT, 1)
-    assert nodes.level() == FEATURE_LEVEL_MIN
-    contents.check(nodes, client=release)
-    for version in (release, CURRENT):
+    assert nodes.level() == origin.level_after_restart
+    contents.check(nodes, client=origin.client)
+    for version in {origin.client, CURRENT}:
         assert len(nodes.document(version, "get", "carts", "siblings")["siblings"]) == 2
     contents.check_changes(nodes)
 
@@ -172,6 +180,7 @@ def test_this_version_reads_the_data_directories_exports_and_backups_of_each_rel
         begin_again()
         contents.check_backup(nodes, nodes.path / "backups")
         nodes.run(CURRENT, "restore", nodes.path / "backups")
+        check_safe_defaults(nodes)
         contents.check_data(nodes, prefix="" if origin.founder == FIRST else "default:")
         contents.check_changes(nodes)
 

@@ -1,7 +1,8 @@
-"""A program written against a release keeps working, because every public interface of that release still exists.
+"""A program that follows the previous release's manual keeps working, because the interfaces shown there still exist.
 
-`surface_probe.py` lists the *facts* (names, signatures and reply shapes) of a release, and of this checkout. New facts
-are allowed. If one of these tests fails, keep the old form beside the new one.
+`surface_probe.py` lists the *facts* (names, signatures and reply shapes) of that release, and of this checkout. New
+facts are allowed, and so are changes to names that the manual never showed. If one of these tests fails, keep the old
+form. If users gain from the change, give its upgrade step in the changelog, and add it to `ANNOUNCED_CHANGES`.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import re
 import subprocess
 import tomllib
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -21,8 +22,8 @@ import pytest
 from quorate_testing.bench.recorded import percentiles_ms
 from quorate_testing.bench.results import read_results
 from tests.releases import surface_probe
-from tests.releases.deployment import ENVIRONMENT, Deployment, patient_variables
-from tests.releases.installed import CURRENT, FIRST, ROOT, Release, git
+from tests.releases.deployment import ENVIRONMENT
+from tests.releases.installed import CURRENT, PREVIOUS, ROOT, Release, git
 from tests.releases.surface_probe import EMPTY_SHAPE, PRESENT, json_shape
 from tests.support.processes.cluster import EVENT_TIMEOUT_S, free_base_port
 from tests.support.processes.patience import make_patient
@@ -32,57 +33,14 @@ Facts = dict[str, Any]
 PASSWORD = "a password for old programs"
 
 
-class Contradiction(NamedTuple):
-    """Facts of `release` that a later release has changed. This version can keep only one form, and keeps the later."""
-
-    release: str
-    facts: str
-    """A regular expression that matches the whole name of each affected fact."""
-    reason: str
-
-
-KNOWN_CONTRADICTIONS = [
-    Contradiction(
-        "f4cb35e",
-        r"python / quorate(\.aio)?\.Bucket / update / position 4",
-        "The fourth argument of update was attempts, and is ttl. attempts= still works by name.",
-    ),
-    Contradiction(
-        "f4cb35e",
-        r"python / quorate(\.aio)?\.Sibling / __init__ / position 4",
-        "The fourth argument of Sibling was codec, and is expires_ms. codec= still works by name.",
-    ),
-    Contradiction(
-        "f4cb35e",
-        r"python / quorate\.aio\.Bucket / set / coroutine",
-        "set(key) returns a Set without await. set(ttl=…) returns a coroutine, so it is awaited as before.",
-    ),
-    Contradiction(
-        "f4cb35e",
-        r"resp / GET default:plain",
-        "default:plain was another name of the key plain, and is a key of its own, as in Redis.",
-    ),
-    Contradiction(
-        "f4cb35e",
-        r"resp / KV\.GET r:c.*",
-        "The rows of KV.GET have a fourth element, the expiry. Plain Redis clients of both send the same bytes.",
-    ),
-    Contradiction(
-        "f4cb35e",
-        r"old program / run / quorate get B (k|twice)",
-        "`quorate get` of both releases sends the same bytes, and needs rows of three and of four elements. It works "
-        "with nodes that were upgraded from its release, or have `kv_get_elements = 3`.",
-    ),
-    Contradiction(
-        "f4cb35e",
-        r".*(GET /v1/buckets/h/keys/twice|quorate get B twice|len\(bucket\.get\('twice'\)\)\]\[2\])",
-        "A write without a context added a sibling, and replaces the value. An empty context adds a sibling.",
-    ),
+ANNOUNCED_CHANGES = [
+    r"setting / sync_(commits|transactions)",
 ]
-CORRECTED_RESULTS = [
-    # query(None) returned every key. It is refused now, so query(), which works as before, needs another default.
-    r"python / .*\.Index / (page|query) / value / default",
-]
+"""Patterns for the names of the facts that the changelog's required actions change. Empty this after a release."""
+SELF_DESCRIBING_KINDS = ("openapi", "exit code")
+"""Kinds of fact that count as documented, whatever their names."""
+PROBE_WORDS = {"required", "default", "coroutine", "environment", "labels", "body", "json"}
+"""Steps in the names of facts that the probe adds itself."""
 
 
 class Nodes(NamedTuple):
@@ -99,17 +57,16 @@ def running_cluster(release: Release, folder: Path, password: str | None = None)
     port = free_base_port()
     command = [release.bin / "quorate", "up", "--json", "--partitions", "16", "--port", str(port), "--data", folder]
     command += ["--password", password] if password else []
-    log, environment = folder.with_suffix(".log"), ENVIRONMENT | patient_variables(release)
+    log = folder.with_suffix(".log")
     with (
         log.open("wb") as errors,
-        subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=errors) as up,
+        subprocess.Popen(command, env=ENVIRONMENT, stdout=subprocess.PIPE, stderr=errors) as up,
     ):
         try:
             assert up.stdout is not None
             ready = next((event for event in map(json.loads, up.stdout) if event["event"] == "ready"), None)
             assert ready is not None, f"the cluster of {release} did not start: {log.read_text()}"
-            if release.has_timeout_setting:
-                make_patient((port + number for number in (1, 2, 3)), password)
+            make_patient((port + number for number in (1, 2, 3)), password)
             yield Nodes(port, ready)
         finally:
             up.terminate()
@@ -159,10 +116,28 @@ def broken_facts(old: Facts, new: Facts) -> dict[str, str]:
     return found
 
 
-def format_unexplained_changes(release: Release, found: dict[str, str]) -> str:
-    known = CORRECTED_RESULTS + [one.facts for one in KNOWN_CONTRADICTIONS if one.release == release.commit]
+def words_of_manual(release: Release) -> set[str]:
+    """Return every name that the release's README and pages for users contain."""
+    pages = [page for page in (release.source / "docs").rglob("*.md") if page.parent.name != "internals"]
+    text = "\n".join(page.read_text() for page in [release.source / "README.md", *pages])
+    return {*re.findall(r"\w+", text), *re.findall(r"[\w-]+", text)}
+
+
+def is_documented(fact: str, words: set[str]) -> bool:
+    """True if each identifier on the fact's path is among `words`. Other steps, such as requests, always count."""
+    kind, *steps = fact.split(" / ")
+    names = [step.rpartition(".")[2] for step in steps if re.fullmatch(r"[\w.-]+", step)]
+    return kind in SELF_DESCRIBING_KINDS or all(
+        name in words or name in PROBE_WORDS or name.startswith("__") or name.isdigit() for name in names
+    )
+
+
+def format_unannounced_changes(found: dict[str, str]) -> str:
+    words = words_of_manual(PREVIOUS)
     return "\n".join(
-        f"{name}: {change}" for name, change in found.items() if not any(re.fullmatch(one, name) for one in known)
+        f"{name}: {change}"
+        for name, change in found.items()
+        if is_documented(name, words) and not any(re.fullmatch(one, name) for one in ANNOUNCED_CHANGES)
     )
 
 
@@ -188,53 +163,38 @@ def surface_of(tmp_path_factory: pytest.TempPathFactory) -> Callable[[Release], 
     return of
 
 
-def test_this_version_keeps_every_public_interface(release: Release, surface_of: Callable[[Release], Facts]) -> None:
-    old = surface_of(release)
+def test_this_version_keeps_every_documented_interface(surface_of: Callable[[Release], Facts]) -> None:
+    old = surface_of(PREVIOUS)
     kinds = {name.partition(" / ")[0] for name in old}
     assert kinds >= {"python", "command", "setting", "extra", "resp", "http", "openapi", "metric", "run", "await"}
     assert old["await / bucket.update('k', lambda value: value + 1, merge=max)"] == "3", "the probe's programs work"
-    problems = format_unexplained_changes(release, broken_facts(old, surface_of(CURRENT)))
+    problems = format_unannounced_changes(broken_facts(old, surface_of(CURRENT)))
     assert not problems, problems
 
 
 @pytest.mark.parametrize("password", ["", pytest.param(PASSWORD, marks=pytest.mark.slow)], ids=["open", "password"])
 def test_old_programs_work_against_new_nodes(
-    release: Release, password: str, surface_of: Callable[[Release], Facts], request: pytest.FixtureRequest
+    password: str, surface_of: Callable[[Release], Facts], request: pytest.FixtureRequest
 ) -> None:
-    old = {name: value for name, value in surface_of(release).items() if name.startswith(("run", "call", "await"))}
+    old = {name: value for name, value in surface_of(PREVIOUS).items() if name.startswith(("run", "call", "await"))}
     port = request.getfixturevalue("nodes_with_password" if password else "nodes").port
     environment = {"QUORATE_PASSWORD": password} if password else {}
-    new = run_probe(release, "programs", port + 1, f"probe-{release}", **environment)
-    problems = format_unexplained_changes(
-        release, {f"old program / {name}": change for name, change in broken_facts(old, new).items()}
-    )
+    new = run_probe(PREVIOUS, "programs", port + 1, f"probe-{PREVIOUS}", **environment)
+    problems = format_unannounced_changes(broken_facts(old, new))
     assert not problems, problems
 
 
-def test_kv_get_elements_lets_the_cli_of_the_first_release_read_from_a_new_cluster(tmp_path: Path) -> None:
-    with closing(Deployment(tmp_path / "cluster")) as new:
-        new.launch(CURRENT, 1, settings="kv_get_elements = 3\npartitions = 16")
-        new.wait_ready(1)
-        new.run(FIRST, "put", "b", "k", "v")
-        assert [new.document(version, "get", "b", "k")["value"] for version in (FIRST, CURRENT)] == ["v", "v"]
-
-
 @pytest.mark.slow
-def test_bench_result_files_are_compatible_between_releases(
-    release: Release, nodes: Nodes, surface_of: Callable[[Release], Facts], tmp_path: Path
-) -> None:
-    if "command / quorate / bench / compare" not in surface_of(release):
-        pytest.skip("this release has no result files")
-
+def test_bench_result_files_are_compatible_between_releases(nodes: Nodes, tmp_path: Path) -> None:
     def bench(version: Release, *words: str) -> list[bytes]:
         command = [version.bin / "quorate", "bench", *words, "--json"]
         return subprocess.check_output(command, env=ENVIRONMENT, cwd=tmp_path).splitlines()
 
     where = ["--node", f"127.0.0.1:{nodes.port + 1}", *surface_probe.SHORT_BENCH_OPTIONS.split()]
-    bench(release, "--workload", "f", "--output", "old.json", *where)
+    bench(PREVIOUS, "--workload", "f", "--output", "old.json", *where)
     (line,) = bench(CURRENT, "--workload", "f", "--phases", "run", "--output", "new.json", *where)
     assert json.loads(line)["errors"] == {}, "it finds the keys and records that the release has loaded"
-    theirs, ours = (bench(version, "compare", "old.json", "new.json") for version in (release, CURRENT))
+    theirs, ours = (bench(version, "compare", "old.json", "new.json") for version in (PREVIOUS, CURRENT))
     assert list(map(json.loads, ours)) == list(map(json.loads, theirs))
     for phase in read_results(tmp_path / "old.json").phases:
         assert percentiles_ms(phase.latencies_us(), [100])[0] >= phase.report.p999_ms > 0
@@ -256,3 +216,15 @@ def test_the_interface_comparison_flags_changes_but_not_additions() -> None:
         surface_probe.prefix_facts("json", json_shape({"size": "1", "plan": {"a": 1}, "nodes": [{"id": "a"}]}))
     )
     assert set(broken_facts(document, changed)) == {"json / size", "json / nodes / * / name"}
+
+
+def test_only_the_names_in_the_manual_are_promised() -> None:
+    words = words_of_manual(PREVIOUS)
+    promised = ["python / quorate.Bucket / get / r / default", "python / quorate.aio.Map / __len__", "resp / GET r:k"]
+    promised += [
+        "command / quorate / level / raise / --yes",
+        "setting / client_listen",
+        "metric / quorate_ring_version",
+    ]
+    assert all(is_documented(fact, words) for fact in promised)
+    assert not is_documented("resp / KV.STATUS / unready_trees", words)

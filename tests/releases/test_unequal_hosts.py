@@ -9,8 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import redis
 
-from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
+from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from tests.releases.installed import CURRENT, PREVIOUS
+from tests.releases.origins import PREVIOUS_LEVEL
 from tests.support.processes.hosts import running_hosts
 from tests.support.processes.settled import eventually
 
@@ -45,7 +46,7 @@ def test_a_rolling_upgrade_of_unequal_hosts_loses_nothing(tmp_path):
     stopping = threading.Event()
     with running_hosts(tmp_path, (1, 2, 5), program=PREVIOUS.bin / "quorate") as hosts, ThreadPoolExecutor() as pool:
         small, _, large = hosts
-        assert json.loads(small.cli("level", "show", "--json"))["feature_level"] == FEATURE_LEVEL_MIN
+        assert json.loads(small.cli("level", "show", "--json"))["feature_level"] == PREVIOUS_LEVEL
         small.cli("bucket", "set", "locks", "conflicts=none")
         keys = {host: [] for host in hosts}
         writers = [pool.submit(write_until, stopping, host, keys[host]) for host in hosts]
