@@ -11,7 +11,6 @@ from quorate.dynamo.repair import messages as repair
 from quorate.dynamo.versions.actor import member_of
 from quorate.dynamo.versions.record import TOMBSTONE, VersionVector, decode_record
 from quorate.dynamo.versions.version_vectors import COUNTERS_PER_PUT
-from quorate.dynamo.write_flags import FLAG_FSYNC
 from quorate.metadata.contents import decode_ring_value
 from quorate.metadata.messages import CandidacyReply
 from quorate.metadata.paxos import protocol as paxos
@@ -62,7 +61,7 @@ def entries(tail: list[group.Entry]) -> str:
 
 
 _DETAILS: dict[type, Callable[[Any], str]] = {
-    Write: lambda sent: record(sent.body) + (", fsync" if sent.flags & FLAG_FSYNC else ""),
+    Write: lambda sent: record(sent.body),
     HintedWrite: lambda sent: f"for n{sent.replica}: {record(sent.body)}",
     Conflict: lambda sent: f"has seen {clock(sent.others.clock)}",
     Read: lambda sent: "record" if sent.full else "digest",

@@ -185,7 +185,7 @@ def read_repair() -> Scene:
 
 
 def durability() -> Scene:
-    scene = Scene(defaults=BucketProperties(n=3, r=2, w=2, durability="fsync"))
+    scene = Scene()
     scene.show(Write)
 
     def finish_sync(number: int) -> None:
