@@ -110,7 +110,7 @@ function row(one) {
       {},
       readOnly
         ? "read-only"
-        : `${durability === "fsync" ? "synced to disk" : "buffered by the OS"}${strict ? ", strict" : ""}`,
+        : `${durability === "fsync" ? "synced to disk" : "synced every second"}${strict ? ", strict" : ""}`,
     ),
     h(
       "td",
