@@ -251,9 +251,10 @@ def test_a_pipeline_keeps_its_order_while_a_join_splits_its_group():
 def test_no_pipelined_command_overtakes_one_whose_outcome_is_unknown():
     cluster = cluster_with_as_redis()
     client, outage = cluster.client(1), Outage(cluster, done=False)
-    client.send(("INCR", "b:x"), ("PUBLISH", "news", 1), ("INCR", "c:y"), ("MULTI",), *make_increments(1), ("EXEC",))
+    # KV.GET runs alone, so the commands behind it are not in the batch of the first.
+    client.send("INCR b:x", "PUBLISH news 1", "KV.GET b:x", "INCR c:y", *in_multi(*make_increments(1)))
     replies = client.wait_for_replies()
-    assert [str(reply).split()[0] for reply in (*replies[:3], replies[-1])] == ["UNKNOWN", *["UNAVAILABLE"] * 3]
+    assert [str(reply).split()[0] for reply in (*replies[:4], replies[-1])] == ["UNKNOWN", *["UNAVAILABLE"] * 4]
     outage.end()
     assert client.pipeline(("INCR", "c:y"), ("GET", "b:x")) == [1, b"0"]
 

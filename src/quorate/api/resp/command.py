@@ -84,6 +84,8 @@ class Command:
         self.target_database = traits.get("target_database")
         self.sources = traits.get("sources", _NO_ARGUMENTS)
         self.script = traits.get("script")
+        self.is_pop = "pops" in traits
+        self.is_message = "publishes_to" in traits
         self.writes_keys = first_key > 0 and "write" in flags and self.script is None
         self.reads_keys = first_key > 0 and "readonly" in flags and self.script is None
         order: tuple[int, slice] = traits.get("order", (_ordering_kind_of(flags), _NO_ARGUMENTS))

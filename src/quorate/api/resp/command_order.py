@@ -1,23 +1,19 @@
-"""Starts each command of a connection as soon as the earlier ones allow it. `pipeline` has the rules and the queues."""
+"""Starts each command of a connection as soon as the earlier ones allow it. `tickets` and `pipeline` have the rules."""
 
 from __future__ import annotations
-
-from typing import Final
 
 from quorate.api.resp import replies
 from quorate.api.resp.bucket_refusals import may_write_internal_key
 from quorate.api.resp.command import Command
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import LATE_REPLY, QUEUE_TIMEOUT_MESSAGE, TimeoutPassed
+from quorate.api.resp.ordering.tickets import argument_bytes_of, ticket_for
 from quorate.api.resp.rights import is_known_allowed
-from quorate.api.resp.traffic.pipeline import ALL_KEYS, CHANGES, IN_SEQUENCE, NO_KEYS, READS, SETS, PendingReply, Ticket
+from quorate.api.resp.traffic.pipeline import ALL_KEYS, NO_KEYS, PendingReply, Ticket
 from quorate.base import limits
 from quorate.base.admission.limit import ABANDONED
 from quorate.base.errors import CallerError, Overloaded
 from quorate.base.failure import Failure
-
-_ORDERED_KEYS_MAX: Final = 8_192
-"""A command with more keys than this runs alone, because queuing it separately on each key would stall the node."""
 
 
 def run(connection: RespConnection, command: Command, arguments: list[bytes]) -> None:
@@ -25,46 +21,34 @@ def run(connection: RespConnection, command: Command, arguments: list[bytes]) ->
     pipeline = connection.pipeline
     if pipeline.is_ordered:
         _run_ordered(connection, command, arguments)
+    elif pipeline.streak is not None and _keeps_place(command):
+        _run_in_order(connection, command, arguments)
     elif command.kind == NO_KEYS or pipeline.unordered:
         start(connection, command, arguments)
-    elif len(arguments) > limits.PIPELINE_REQUEST_ARGUMENTS:
-        run_in_order(connection, command, arguments)
+    elif len(arguments) > limits.PIPELINE_REQUEST_ARGUMENTS or (command.is_pop and pipeline.pending):
+        _run_in_order(connection, command, arguments)
     elif command.on_one_key and pipeline.key_order.free(key := connection.state.canonical_name_of(arguments[1])):
         _start_alone(connection, key, command, arguments)
     else:
-        run_in_order(connection, command, arguments)
+        _run_in_order(connection, command, arguments)
+
+
+def _keeps_place(command: Command) -> bool:
+    return command.kind != NO_KEYS or "keeps_place" in command.traits
 
 
 def _run_ordered(connection: RespConnection, command: Command, arguments: list[bytes]) -> None:
     """Run a command on a connection that keeps all commands in order. A command that is not pipelined starts
     directly, without joining a batch."""
-    if command.kind == NO_KEYS and not command.traits.get("keeps_place"):
+    pipeline = connection.pipeline
+    if not _keeps_place(command):
         start(connection, command, arguments)
-    elif (
-        connection.flow.parser.has_more
-        or not connection.pipeline.key_order.free(ALL_KEYS)
-        or connection.pipeline.sequence.refusal is not None
-    ):
-        if command.kind == READS and command.on_one_key and _reads_may_reorder(connection, arguments[1]):
-            run_in_order(connection, command, arguments, READS)
-        elif command.in_sequence is not None:
-            run_in_order(connection, command.in_sequence, arguments, IN_SEQUENCE)
-        else:
-            run_in_order(connection, command, arguments)
+    elif connection.flow.parser.has_more or not pipeline.key_order.is_idle() or pipeline.sequence.refusal is not None:
+        _run_in_order(connection, command, arguments)
     elif command.on_one_key and len(arguments) <= limits.PIPELINE_REQUEST_ARGUMENTS:
         _start_alone(connection, ALL_KEYS, command, arguments)
     else:
-        run_in_order(connection, command, arguments)
-
-
-def _reads_may_reorder(connection: RespConnection, name: bytes) -> bool:
-    """True if reads of this key may overtake each other, because its bucket is read-only or eventually
-    consistent."""
-    try:
-        bucket = connection.server.store.bucket_properties(connection.state.key(name)[0])
-    except CallerError:
-        return False
-    return not bucket.serialised or bool(bucket.read_only)
+        _run_in_order(connection, command, arguments)
 
 
 def _start_alone(connection: RespConnection, key: bytes, command: Command, arguments: list[bytes]) -> None:
@@ -77,65 +61,43 @@ def _start_alone(connection: RespConnection, key: bytes, command: Command, argum
         connection.pipeline.key_order.alone[key] = pending
 
 
-def run_in_order(connection: RespConnection, command: Command, arguments: list[bytes], shared_kind: int = 0) -> None:
-    """Run a command once the earlier commands on its keys allow it. On a connection that orders all commands, only
-    consecutive ones with the same `shared_kind` start together.
+def _run_in_order(connection: RespConnection, command: Command, arguments: list[bytes]) -> None:
+    ticket = ticket_for(connection, command, arguments)
+    variant = None if ticket.sequence is None else command.in_sequence
+    run_with_ticket(connection, variant or command, arguments, ticket)
 
-    A request's time limit begins when it starts. So large commands count as several requests, and the connection
-    starts only as much work as the node can finish in time.
-    """
+
+def run_with_ticket(connection: RespConnection, command: Command, arguments: list[bytes], ticket: Ticket) -> None:
+    """Run a command once the earlier commands that its ticket names allow it."""
     pipeline = connection.pipeline
-    ticket = Ticket(shared_kind, [ALL_KEYS]) if shared_kind else _make_ticket(connection, command, arguments)
     ticket.account = connection.state.account
     pipeline.runs_alone = ticket.runs_alone
-    if len(ticket.names) > 1:
-        ticket.held_bytes += limits.KEY_IN_USE_BYTES * len(ticket.names)
-        ticket.more_requests = min(len(ticket.names), limits.FAN_OUT_REQUESTS_MAX) - 1
-    elif not ticket.runs_alone:
-        ticket.more_requests = len(arguments) // limits.PIPELINE_REQUEST_ARGUMENTS
-        # Changes of single members start together, but their coordinator applies them one by one. So count their
-        # size too.
-        if ticket.members:
-            ticket.more_requests += _total_argument_bytes(arguments) // limits.PIPELINE_REQUEST_BYTES
-    if shared_kind:
-        ticket.held_bytes += _total_argument_bytes(arguments)
-    elif pipeline.is_ordered:
-        ticket.kind = CHANGES
-        ticket.names = [ALL_KEYS]
     pipeline.held_bytes += ticket.held_bytes
     pipeline.in_flight += ticket.more_requests
     if pipeline.key_order.enter(ticket):
-        _start_unless_refused(connection, command, arguments)
+        _start_unless_refused(connection, command, arguments, ticket)
         _on_command_started(connection, ticket, pipeline.pending[-1])
     else:
         _hold_back(connection, ticket, command, arguments)
 
 
-def _start_unless_refused(connection: RespConnection, command: Command, arguments: list[bytes]) -> None:
+def _start_unless_refused(connection: RespConnection, command: Command, arguments: list[bytes], ticket: Ticket) -> None:
     """Start a command, or fail it if an earlier failure makes the pipeline refuse the rest. EXEC checks that
     itself, because it may have to fail several elements of its reply."""
-    refusal = connection.pipeline.sequence.refusal
-    if refusal is None or command.name == "exec":
+    pipeline = connection.pipeline
+    refusal = pipeline.sequence.refusal
+    if ticket.sequence is not None:
+        pipeline.joined_sequence = ticket.sequence
+    if refusal is None or command.name == "exec" or _precedes_refusal(ticket):
         start(connection, command, arguments)
     else:
         connection.reply(replies.failure(refusal))
 
 
-def _make_ticket(connection: RespConnection, command: Command, arguments: list[bytes]) -> Ticket:
-    kind = command.kind
-    if command.on_one_key:
-        if kind == SETS and (len(arguments) > 3 or len(arguments[2]) > connection.server.value_bytes_max):
-            kind = CHANGES
-        return Ticket(kind, [connection.state.canonical_name_of(arguments[1])], frozenset(arguments[command.members]))
-    is_huge = len(arguments) > _ORDERED_KEYS_MAX
-    names = [] if command.lists or is_huge else connection.state.key_names(command, arguments)
-    if names:
-        return Ticket(kind, list(dict.fromkeys(names)))
-    # Wait for every key in use: a script that declares no key may use any.
-    ticket = Ticket(kind, connection.pipeline.key_order.names())
-    ticket.runs_alone = True
-    ticket.held_bytes = limits.KEY_IN_USE_BYTES * len(arguments) if is_huge else 0
-    return ticket
+def _precedes_refusal(ticket: Ticket) -> bool:
+    """True for a PUBLISH behind a command that has succeeded. The refusal then stems from a later command."""
+    body = None if ticket.follows is None else ticket.follows.body
+    return body is not None and not body.startswith(b"-")
 
 
 def _on_command_started(connection: RespConnection, ticket: Ticket, pending: PendingReply) -> None:
@@ -143,7 +105,7 @@ def _on_command_started(connection: RespConnection, ticket: Ticket, pending: Pen
         ticket.answered = None if pending.ticket is None else pending.ticket.answered  # For the audit log.
         pending.ticket = ticket
     else:
-        ticket.kind = CHANGES  # The command has replied immediately, so it is not part of a batch.
+        ticket.sequence = None  # The command has replied immediately, so it is not part of a batch.
         connection.pipeline.finish(ticket, pending.body)
 
 
@@ -155,7 +117,7 @@ def _hold_back(connection: RespConnection, ticket: Ticket, command: Command, arg
     clock = connection.server.clock
     arrived_ms = clock.monotonic_ms()
     sender = state.login
-    size = _total_argument_bytes(arguments)
+    size = argument_bytes_of(arguments)
     ticket.held_bytes += size
     pipeline.held_bytes += size
     place = ticket.place = connection.pending_reply()
@@ -174,7 +136,7 @@ def _hold_back(connection: RespConnection, ticket: Ticket, command: Command, arg
         if now_ms - max(arrived_ms, pipeline.waiter_started_ms) < limits.REQUEST_TIMEOUT_MAX_MS:
             # Record the progress: waiting commands do not time out as long as their queue advances.
             pipeline.waiter_started_ms = now_ms
-            _start_unless_refused(connection, command, arguments)
+            _start_unless_refused(connection, command, arguments, ticket)
         else:
             connection.reply(replies.failure(Failure("overloaded", QUEUE_TIMEOUT_MESSAGE)))
         state.resp3 = resp3
@@ -186,7 +148,13 @@ def _hold_back(connection: RespConnection, ticket: Ticket, command: Command, arg
             connection.writer.deferred[place] = connection.writer.deferred.pop(own)
         _on_command_started(connection, ticket, own)
 
+    def on_replies_sent(_: None) -> None:
+        if connection.flow.transport is not None:
+            pipeline.key_order.on_replies_sent(ticket)
+
     ticket.start = start_late
+    if ticket.awaits_replies:
+        connection.when_reply_is_next(place, on_replies_sent)
 
 
 def start(connection: RespConnection, command: Command, arguments: list[bytes]) -> None:
@@ -239,10 +207,3 @@ def start(connection: RespConnection, command: Command, arguments: list[bytes]) 
 
 def _refuse_abandoned(connection: RespConnection, arguments: list[bytes]) -> None:
     connection.reply(replies.failure(ABANDONED))
-
-
-def _total_argument_bytes(arguments: list[bytes]) -> int:
-    size = 0
-    for argument in arguments:
-        size += len(argument)
-    return size

@@ -128,7 +128,7 @@ class RespConnection(Client):
         self._turn.leave()
         self.pipeline.pending.clear()
         self.pipeline.key_order.drop()
-        self.pipeline.sequence.set_paused(False)
+        self.pipeline.set_paused(False)
         self.server.memory.hold(self, 0)
         self.end_subscriptions()
         self.end_tracking()

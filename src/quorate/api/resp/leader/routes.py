@@ -1,13 +1,12 @@
 """Decides where a data command runs, and sends it to the leader of its keys as a program (`programs`).
 
-With `as_redis`, the consecutive data commands of a pipeline start together, and join their connection's *sequence*,
-which keeps their order. A command that the leader declines runs on this node, still in order. Small MULTIs join too.
+Pipelined commands start together, and join a *sequence* of their connection, which keeps their order (`tickets`). A
+command that the leader declines runs on this node, still in order. Small MULTIs join too.
 
 Any other command on `conflicts=none` keys travels without a sequence, unless it is a single request to the store:
 - A read of one key is a get. It needs no leader, and a large reply can be built in steps.
 - A write that `is_one_put` stays a put, because a batch also writes its completion record. With `as_redis`, a change
-  of members, a counter or a TTL joins a batch if it is likely to have company there. Without it, such puts of one
-  pipeline run concurrently, and only their key's queue orders them.
+  of members, a counter or a TTL joins a batch if it is likely to have company there.
 """
 
 from __future__ import annotations

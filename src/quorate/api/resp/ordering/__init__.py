@@ -1,0 +1,1 @@
+"""Lets the commands of a pipeline share their syncs, and keeps their order. Read `tickets` first."""
