@@ -29,8 +29,8 @@ def bypass_leaders(node: Any, assign: Callable[[Any, str, Any], None] = setattr)
 class TransactionCluster(MembershipCluster):
     """A cluster whose buckets have conflicts=none, with one Redis server for each node."""
 
-    def __init__(self, size: int = 3, **more: Any) -> None:
-        super().__init__(size, defaults=BucketProperties(conflicts="none", strict=True), **more)
+    def __init__(self, size: int = 3, durability: Any = "os", **more: Any) -> None:
+        super().__init__(size, defaults=BucketProperties(conflicts="none", strict=True, durability=durability), **more)
         self._servers: dict[int, Any] = {}
 
     def server(self, node: int) -> Any:

@@ -270,6 +270,17 @@ def a_refused_early_reply_is_passed_on(patches: Patches) -> None:
 
 
 @mutant(
+    "A follower passes on an early reply when only the leader has synced its entry.",
+    DETECTING_CHECKS,
+    WITH_FAILOVERS,
+    WHY_THESE_OPTIONS,
+    "the power must fail during the follower's sync, and the leader must not return; a scenario covers it",
+)
+def an_early_reply_skips_the_followers_sync(patches: Patches) -> None:
+    patches.replace(Follower, "on_leader_synced", lambda self, member, message, _: self.pass_on(member, message, True))
+
+
+@mutant(
     "A program that the leader declines keeps the writes that it has made.",
     DETECTING_CHECKS,
     ONE_GROUP,

@@ -27,7 +27,16 @@ from quorate.node.consistent.groups.leader import Leader
 from quorate.node.consistent.groups.loads import Loads
 from quorate.node.consistent.groups.pause import LeaderPause
 from quorate.node.consistent.lock_table import LockTable
-from quorate.replica.registers.messages import Accept, Accepted, Drained, GroupMessage, Hurry, Prepare, Promise
+from quorate.replica.registers.messages import (
+    Accept,
+    Accepted,
+    Drained,
+    GroupMessage,
+    Hurry,
+    LeaderSynced,
+    Prepare,
+    Promise,
+)
 from quorate.replica.registers.register_store import Held
 from quorate.replica.registers.tail import Tail
 from quorate.values.registers.register_types import NO_BALLOT
@@ -72,6 +81,7 @@ class Groups:
             Promise: self._on_promise,
             Accept: self._on_accept,
             Accepted: self._on_accepted,
+            LeaderSynced: self._on_leader_synced,
             Hurry: self._on_hurry,
         }
         node.peers.dispatch.register({kind: partial(self._receive, one) for kind, one in handlers.items()})
@@ -470,7 +480,8 @@ class Groups:
         self, handle: Callable[[int, Any, Group, float], None], member: int, message: GroupMessage, age_ms: float
     ) -> None:
         node = self._node
-        if type(message) is Accept and not (message.ring_version == self._view.version and self.takes_part()):
+        is_ignored = message.ring_version != self._view.version or not self.takes_part()
+        if is_ignored and isinstance(message, Accept | LeaderSynced):
             self._follower.pass_on(member, message, False)
         if message.ring_version != self._view.version:
             node.rings.admits(member, message, age_ms)
@@ -484,7 +495,7 @@ class Groups:
             group = self.group_of(message.voters)
         if member not in message.voters and not isinstance(message, Hurry):
             raise PeerError(f"member {member} sent a message for the group {message.voters}, in which it has no vote")
-        if self.takes_part():
+        if not is_ignored:
             handle(member, message, group, age_ms)
 
     def _on_prepare(self, member: int, message: Prepare, group: Group, age_ms: float) -> None:
@@ -520,6 +531,9 @@ class Groups:
         self._on_reported_term(message, message.promised, group)
         if group.leader is not None and group.leader.term == message.promised:
             group.leader.on_accepted(member, message)
+
+    def _on_leader_synced(self, member: int, message: LeaderSynced, group: Group, age_ms: float) -> None:
+        self._follower.on_leader_synced(member, message, group.tail)
 
     def _on_reported_term(self, message: GroupMessage, term: Any, group: Group) -> None:
         if term > group.tail.promised:
