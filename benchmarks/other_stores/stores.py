@@ -33,7 +33,7 @@ REDIS_PACKAGE = "redis-server=8.8.0=h9a70dda_0"
 REDIS_SHA256 = "5b3e688329464e616cb933e24486ddb267390a742d37a4a72be98ddf586f51a7"
 CASSANDRA_SHA256 = "468f1f52b1fd9d223b1dd529b835ea84bd6d829058fdca673365f144021cc69f"
 """The checksum of all of Cassandra's files together."""
-BUCKETS = {"bench": "conflicts=siblings", "consistent": "conflicts=none", "synced": "durability=fsync"}
+BUCKETS = {"bench": "conflicts=siblings", "consistent": "conflicts=none", "unsynced": "durability=os"}
 JAVA_PACKAGES = {
     "exports": """
         java.base/java.lang.ref java.base/jdk.internal.misc java.base/jdk.internal.ref java.base/jdk.internal.util

@@ -65,7 +65,9 @@ class Contender(NamedTuple):
 CONTENDERS: Final = (
     Contender("Quorate", "quorate"),
     Contender("Quorate, `conflicts=none`", "quorate", prefix="consistent:"),
-    Contender("Quorate, `durability=fsync`", "quorate", prefix="synced:", phases=("put",)),
+    Contender("Quorate, no pipelining", "quorate", "quorate-unpipelined", phases=("put",)),
+    Contender("Quorate, no pipelining, `conflicts=none`", "quorate", "quorate-unpipelined", "consistent:", ("put",)),
+    Contender("Quorate, `durability=os`", "quorate", prefix="unsynced:", phases=("put",)),
     Contender("Redis Cluster", "redis"),
     Contender("Redis Cluster, `WAIT 1`", "redis", client="redis-wait", phases=("put",)),
     Contender("Cassandra", "cassandra"),

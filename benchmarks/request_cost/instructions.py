@@ -195,8 +195,10 @@ def create_cluster(quorate: list[str], folder: Path, port: int) -> None:
     up = [*quorate, "up", "--json", "--partitions=16", f"--port={port}", f"--data={folder / 'data'}"]
     with running_process(up, folder) as process:
         process.wait_ready()
-        settings = ["bucket", "set", "none", "conflicts=none", f"--node=127.0.0.1:{port + 1}"]
-        subprocess.run([*quorate, *settings], capture_output=True, check=True, timeout=WAIT_S)
+        # How many writes share a sync depends on the disk, so the counts would vary.
+        for settings in (["--defaults", "durability=os"], ["none", "conflicts=none"]):
+            command = [*quorate, "bucket", "set", *settings, f"--node=127.0.0.1:{port + 1}"]
+            subprocess.run(command, capture_output=True, check=True, timeout=WAIT_S)
         process.terminate()
 
 

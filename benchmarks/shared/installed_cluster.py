@@ -28,6 +28,7 @@ class InstalledCluster:
         self._pids: dict[str, int] = {}
         self.addresses = [f"127.0.0.1:{self._base_port + number}" for number in range(1, nodes + 1)]
         self._start("up", f"--data={path}", f"--port={self._base_port}", f"--nodes={nodes}", "--json", *options)
+        self.command("bucket", "set", "--defaults", "durability=fsync")  # Earlier releases have another default.
 
     @property
     def pids(self) -> list[int]:
