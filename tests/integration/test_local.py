@@ -170,6 +170,13 @@ def test_invalid_calls_are_refused_and_leave_the_local_cluster_usable(three):
     three.client.bucket("notes").put("k", "fine", w=3)
 
 
+def test_only_a_temporary_cluster_leaves_its_writes_unsynced(three, tmp_path):
+    three.reset()
+    assert three.client.bucket("notes").properties()["durability"] == "os"
+    with quorate.local(data=tmp_path) as cluster:
+        assert cluster.client.bucket("notes").properties()["durability"] == "fsync"
+
+
 def test_a_local_cluster_keeps_its_data_in_the_given_folder_and_locks_out_a_second_cluster(tmp_path):
     with quorate.local(data=tmp_path) as cluster:
         cluster.client.bucket("notes").put("k", "kept")
