@@ -49,7 +49,7 @@ def test_a_bucket_can_be_loaded_rolled_back_deleted_and_restored(make_cluster: M
             write_rows_file(tmp_path / "1.jsonl", ("a", 0), ("b", 1)),
             write_rows_file(tmp_path / "2.jsonl", ("a", 1)),
         )
-        run_cli_json(cluster, "bucket", "load", "p", *first, "--key", "id")
+        run_cli_json(cluster, "bucket", "load", "p", *first, "--key", "id", "--allow-lost-rows")
         packed = gzip.compress(write_rows_file(tmp_path / "3.jsonl", ("c", 2)).read_bytes())
         assert cluster.cli("bucket", "load", "p", "-", "--key", "id", stdin=packed).returncode == 0
         assert prices() == [None, None, 2]

@@ -44,6 +44,10 @@ def test_commands_escape_the_names_and_paths_that_they_print(make_cluster, tmp_p
 def test_an_import_escapes_the_paths_and_fields_in_its_warnings(make_cluster, tmp_path):
     path = tmp_path / f"{BUCKET}.csv"
     path.write_text(f"{BUCKET},text\n1,a\n1,b\n,c\n")
-    shown = make_cluster(1, patient=True).cli("import", "rows", str(path), "--key", BUCKET).stderr.decode()
+    shown = (
+        make_cluster(1, patient=True)
+        .cli("import", "rows", str(path), "--key", BUCKET, "--allow-lost-rows")
+        .stderr.decode()
+    )
     assert "--key" in shown and "rejects.jsonl" in shown
     assert shown.replace("\n", "").isprintable(), ascii(shown)

@@ -195,7 +195,7 @@ def test_buckets_that_share_transactions_are_restored_together(operator):
     assert operator.link.command("MGET", *names) == [b"good"] * 3 + [b"new"] * 2
 
 
-def test_a_person_who_answers_no_loses_nothing(operator, monkeypatch, tmp_path):
+def test_nothing_is_lost_if_a_person_answers_no_or_cannot_be_asked(operator, monkeypatch, tmp_path):
     operator.send("asked", "SET k old")
     operator.cluster.output("export", "asked", str(tmp_path / "rows"))
     operator.back_up()
@@ -206,6 +206,7 @@ def test_a_person_who_answers_no_loses_nothing(operator, monkeypatch, tmp_path):
         ["restore", operator.folder, "--replace", "--bucket", "asked"],
         ["restore", operator.folder, "--key", "asked:k"],
         ["bucket", "load", "asked", str(tmp_path / "rows")],
+        ["bucket", "set", "asked", "ttl=1"],
         ["maxmemory", "20kb", "--policy", "allkeys-lru"],
     ):
         terminal = io.StringIO("n\n")
@@ -213,6 +214,9 @@ def test_a_person_who_answers_no_loses_nothing(operator, monkeypatch, tmp_path):
         monkeypatch.setattr("sys.stdin", terminal)
         assert operator.run_here(*command) == 1
         assert not terminal.read()
+        assert operator.run_here(*command, "--json") == 2
+        monkeypatch.setattr("sys.stdin", io.StringIO("y\n"))
+        assert operator.run_here(*command) == 2
     assert operator.contents("asked") == before
     assert operator.cluster.document("maxmemory")["maxmemory"] == 0
 

@@ -51,11 +51,17 @@ def test_changes_after_a_scan_reach_the_table_and_its_index(shared_cluster, comm
         assert client.scan(TableName="moved", **options)["Items"] == [item(pk="b", n=3)]
 
 
-def test_replaced_rows_are_counted_across_batches_files_and_interruptions(command, tmp_path, monkeypatch):
+def test_replaced_rows_are_counted_across_batches_files_and_interruptions(
+    shared_cluster, command, tmp_path, monkeypatch
+):
     file = tmp_path / "readings.csv"
     file.write_text("".join(f"s{row % 37},{row}\n" for row in range(100)))
     options = ["--columns", "sensor,minute", "--batch", 1]
     assert command("import", "minutes", file, *options, "--key", "sensor,minute")["replaced"] == 0
+    for words in (["import"], ["bucket", "load"]):
+        assert "--allow-lost-rows" in command(*words, "lossy", file, *options, "--key", "sensor", code=1)["error"]
+    assert not shared_cluster.output("keys", "lossy")
+    options.append("--allow-lost-rows")
     assert command("bucket", "load", "twice", file, file, *options, "--key", "sensor")["replaced"] == 163
     put = BucketSink.put
 

@@ -35,6 +35,8 @@ PASSWORD = "a password for old programs"
 
 ANNOUNCED_CHANGES = [
     r"setting / sync_(commits|transactions)",
+    r".*run / quorate bucket set B ttl=900( / .*)?",  # It needs --yes, because the bucket has keys.
+    r"openapi / .* / warning( / .*)?",  # An index query is refused instead.
 ]
 """Patterns for the names of the facts that the changelog's required actions change. Empty this after a release."""
 SELF_DESCRIBING_KINDS = ("openapi", "exit code")

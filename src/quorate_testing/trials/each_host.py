@@ -56,7 +56,7 @@ class EachHostTrial(OneFaultTrial):
             writer.close()
         if replies[2:] != [replies[0], replies[0], 0]:
             raise LaunchError(f"{host.name} could not write and flush while another host was down: {replies}")
-        await host.run("bucket", "set", "unused", f"ttl={1_000 + self.faults.total()}")
+        await host.run("bucket", "set", "unused", f"ttl={1_000 + self.faults.total()}", "--yes")
 
     async def _replace(self, place: int, healthy: Host) -> None:
         dead = self._hosts[place]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 from tests.releases.contents.subject import StoredFeature
-from tests.releases.installed import CURRENT
+from tests.releases.installed import CURRENT, PREVIOUS
 from tests.support.processes.settled import eventually
 
 
@@ -13,14 +13,15 @@ class ChangedBuckets(StoredFeature):
     level = 2
 
     def store(self, nodes, release):
+        yes = ["--yes"] if release in (PREVIOUS, CURRENT) else []  # Early releases lack the option.
         for price in ("old", "new"):
             (nodes.path / "prices.csv").write_text(f"sku,price\nmilk,{price}\n")
-            nodes.run(release, "bucket", "load", "prices", "prices.csv", "--key", "sku")
+            nodes.run(release, "bucket", "load", "prices", "prices.csv", "--key", "sku", *yes)
         with nodes.redis(1) as db:
             db.set("dropped:key", "gone")
             db.set("converted:key", "kept")
         nodes.run(release, "bucket", "delete", "dropped", "--yes")
-        nodes.run(release, "bucket", "set", "converted", "conflicts=none")
+        nodes.run(release, "bucket", "set", "converted", "conflicts=none", *yes)
 
     def check(self, nodes, node):
         assert nodes.ask("KV.BUCKET", "converted", node=node)["conflicts"] == "none"

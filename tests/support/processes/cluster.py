@@ -29,6 +29,7 @@ os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
 
 EVENT_TIMEOUT_S = processes.WAIT_S
 PATIENT_TIMEOUT_MS = 10_000
+_COMMANDS_THAT_ANNOUNCE_LOSSES = ("bucket set", "bucket load", "bucket rollback", "restore", "maxmemory")
 QUORATE = [sys.executable, "-m", "quorate.cli.main"]
 ENVIRONMENT = {
     name: value for name, value in os.environ.items() if not name.startswith("QUORATE_") or name == "QUORATE_PURE"
@@ -97,8 +98,9 @@ class Cluster(processes.ProcessCluster):
         self.wait_connected(*numbers)
 
     def cli(self, *arguments: str, node: int = 1, stdin: bytes = b"") -> subprocess.CompletedProcess[bytes]:
-        """Run a command of the CLI against node `node`."""
-        return run_cli(*arguments, "--node", self.address(node), stdin=stdin)
+        """Run a command of the CLI against node `node`, and agree to any loss that it announces."""
+        yes = ["--yes"] if " ".join(map(str, arguments[:2])).startswith(_COMMANDS_THAT_ANNOUNCE_LOSSES) else []
+        return run_cli(*arguments, *yes, "--node", self.address(node), stdin=stdin)
 
     def output(self, *arguments: str, node: int = 1, code: int = 0) -> bytes:
         """The stdout of a command of the CLI, which must exit with `code`."""

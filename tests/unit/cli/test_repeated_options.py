@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import io
-from contextlib import suppress
-
 import click
 import pytest
 
@@ -18,13 +15,15 @@ def leaves(command):
 
 
 def parse(command, arguments):
-    with suppress(click.UsageError):  # The required arguments are missing.
+    try:
         command.make_context(command.name, arguments)
+    except click.UsageError as error:
+        click.echo(error.message, err=True)
 
 
 @pytest.mark.extended
 @pytest.mark.parametrize("name", COMMANDS)
-def test_every_option_is_repeatable_or_warns(name, capsys, monkeypatch):
+def test_every_option_is_repeatable_or_reported(name, capsys, monkeypatch):
     monkeypatch.setattr(click.Command, "parse_args", lambda *_: [])  # Options such as --ca have effects.
     for command in leaves(cli.get_command(None, name)):
         for option in [one for one in command.params if isinstance(one, click.Option)]:
@@ -44,10 +43,8 @@ def test_a_script_can_still_override_an_option():
     assert context.params["r"] == 2
 
 
-def test_a_person_is_asked_if_the_option_selects_data(monkeypatch, capsys):
-    terminal = io.StringIO("n\n")
-    terminal.isatty = lambda: True
-    monkeypatch.setattr("sys.stdin", terminal)
+@pytest.mark.parametrize("line", ["backup ./x --keep 7 --keep 1", "bucket load b - --key sensor --key minute --yes"])
+def test_a_repeated_option_that_selects_data_is_refused(monkeypatch, capsys, line):
     monkeypatch.setattr("socket.create_connection", lambda *_: pytest.fail("the command has run"))
-    assert run(["backup", "./x", "--keep", "7", "--keep", "1"]) == 1
-    assert "--keep" in capsys.readouterr().err
+    assert run(line.split()) == 2
+    assert "Give it once" in capsys.readouterr().err

@@ -184,7 +184,7 @@ remedy_options = stack_decorators(
 
 
 def check_can_confirm(yes: bool, as_json: bool) -> None:
-    """Raise `UsageError` if the command needs confirmation and cannot ask. Call it before contacting the cluster."""
+    """Raise `UsageError` if the command needs confirmation and cannot ask. Call it before any change."""
     if yes:
         return
     if as_json:

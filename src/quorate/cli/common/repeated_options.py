@@ -1,7 +1,7 @@
 """Reports options that are given twice, of which click silently uses the last.
 
 A wrapper script may override its own options in this way, as in `quorate get --node A "$@"`, so this is no error. If
-the option selects data, the user probably meant both values, and is asked at a terminal.
+the option selects data, the user probably meant both values, and the command is refused.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Final
 
 import click
 
-from quorate.cli.common.data_loss import warn_and_confirm
+from quorate.cli.output.tables import show_message
 
 _SELECTING_OPTIONS: Final = ("--as", "--by", "--id", "--keep", "--key", "--region")
 
@@ -29,7 +29,7 @@ def check_repeated_options(command: click.Command) -> click.Command:
 
 
 def _parse_and_check(command: click.Command, context: click.Context, arguments: list[str]) -> list[str]:
-    values, _, given = command.make_parser(context).parse_args(list(arguments))
+    _, _, given = command.make_parser(context).parse_args(list(arguments))
     for option, count in Counter(given).items():
         if count == 1 or not isinstance(option, click.Option) or option.multiple or context.resilient_parsing:
             continue
@@ -37,10 +37,10 @@ def _parse_and_check(command: click.Command, context: click.Context, arguments: 
             continue
         # The values are not shown, because they may be passwords.
         name = "/".join([option.opts[0], *option.secondary_opts])
-        # A node must start unattended, even in a container with a terminal.
-        asks = name in _SELECTING_OPTIONS and command.name != "start" and values.get("yes") is not True
-        warning = f"{name} is given {count} times, and only the last one counts"
-        warn_and_confirm([warning], not asks, values.get("as_json") is True)
+        if name in _SELECTING_OPTIONS and command.name != "start":  # A node must start unattended.
+            several = f", as in {name} a,b" if option.metavar and "," in option.metavar else ""
+            raise click.UsageError(f"{name} is given {count} times. Give it once{several}", context)
+        show_message(f"warning: {name} is given {count} times, and only the last one counts", err=True)
     return type(command).parse_args(command, context, arguments)
 
 

@@ -175,7 +175,7 @@ def set_command(
     Changing conflicts needs every member.
 
     The command first warns if the change would drop siblings, evict keys, make them expire sooner, or prune the keys
-    that are kept for a rollback. On a terminal, it asks.
+    that are kept for a rollback. It then asks, or needs --yes.
     """
     bucket, properties = _parse_arguments(arguments, defaults)
     changes = dict(text.split("=", 1) for text in properties)

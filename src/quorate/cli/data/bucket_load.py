@@ -34,9 +34,10 @@ from quorate.cli.import_export.csv_header import Layout
 from quorate.cli.import_export.export_format import COLLECTION_TYPE_PREFIX
 from quorate.cli.import_export.importer import BATCH_BYTES_MAX, Importer
 from quorate.cli.import_export.journal import Journal, Progress
+from quorate.cli.import_export.lost_rows import allow_lost_rows_option, show_notes
 from quorate.cli.import_export.repeated_keys import RepeatedKeys
 from quorate.cli.import_export.rows import Rejected, Row, Rows
-from quorate.cli.import_export.saved_files import STDIN, layout_options, open_import_file, show_notes, size_of
+from quorate.cli.import_export.saved_files import STDIN, layout_options, open_import_file, size_of
 from quorate.cli.import_export.table_rows import TableTarget, renew_streams
 from quorate.cli.output.tables import progress_bar, show_document
 from quorate.client.wire.protocol import Command, Safety, encode
@@ -70,6 +71,7 @@ CONCURRENT_BLOCKS_MAX: Final = 8
 )
 @layout_options
 @click.option("--allow-empty", is_flag=True, help="Replace the bucket even if the files have no rows.")
+@allow_lost_rows_option
 @force_option
 @yes_option
 @concurrency_option
@@ -81,6 +83,7 @@ def load_command(
     key_field: str | None,
     layout: Layout,
     allow_empty: bool,
+    allow_lost_rows: bool,
     force: bool,
     yes: bool,
     concurrency: int,
@@ -91,9 +94,9 @@ def load_command(
     """Replace all keys of BUCKET with the rows of the files, which have the formats of `quorate import`.
 
     Readers see the old keys until every row is stored and has been read back, and then only the new ones. If a row
-    cannot be stored, the bucket stays as it is. `quorate bucket rollback` returns to the old keys, including writes
-    that arrived during the load. To refuse such writes, set read_only=true. At a terminal, the command asks before it
-    replaces keys.
+    cannot be stored or would be lost, the bucket stays as it is. `quorate bucket rollback` returns to the old keys,
+    including writes that arrived during the load. To refuse such writes, set read_only=true. Before it replaces keys,
+    the command asks, or needs --yes.
     """
     name = bucket_bytes(bucket)
     with cluster.link() as link:
@@ -115,12 +118,12 @@ def load_command(
     table = TableTarget(name, cluster) if name.startswith(BUCKET_PREFIX) else None
     with ExitStack() as pipes, closing(RepeatedKeys()) as keys, staged_replacement([name], cluster, force) as epochs:
         staged = epochs[name]
-        rows = asyncio.run(load(staged, _FileOpener(table, key_field, layout, pipes), keys))
+        rows = asyncio.run(load(staged, _FileOpener(table, key_field, layout, allow_lost_rows, pipes), keys))
         repeats = keys.count(key_field, names_lines=len(files) == 1)
+        show_notes([repeats.note], allow_lost_rows)
         renew_streams([name], cluster, staged)
     document = {"bucket": bucket, "rows": rows, "generation": staged, "seconds": round(time.monotonic() - began, 1)}
     document["replaced"] = repeats.replaced
-    show_notes([repeats.warning])
     show_document(document, as_json, lambda shown: click.echo(_SUMMARY_TEXT.format(**shown)))
 
 
@@ -131,6 +134,7 @@ class _FileOpener:
     table: TableTarget | None
     key_field: str | None
     layout: Layout
+    allow_lost_rows: bool
     pipes: ExitStack
     _copies_of_pipes: dict[Path, BinaryIO] = field(default_factory=dict)
 
@@ -138,7 +142,9 @@ class _FileOpener:
     def rows(self, file: Path) -> Iterator[tuple[Rows, int]]:
         """Yield a reader for the rows of `file`, and the file's size in bytes."""
         with ExitStack() as stack:
-            open_file = partial(open_import_file, file, self.layout, self.key_field)
+            open_file = partial(
+                open_import_file, file, self.layout, self.key_field, allow_lost_rows=self.allow_lost_rows
+            )
             try:
                 if file != STDIN and file.is_file():
                     source = stack.enter_context(open_file())

@@ -26,7 +26,7 @@ def maxmemory_command(size: str | None, policy: str | None, yes: bool, cluster: 
     SIZE limits one copy of the stored data, not RAM. It has Redis's units, and 0 removes the limit. Eviction takes
     the least recently used keys. To limit one bucket, use `quorate bucket set BUCKET max_size=SIZE`.
 
-    If the data exceeds the limit, the command warns first, and asks at a terminal. With an allkeys policy, a flush
+    If the data exceeds the limit, the command warns first, and asks or needs --yes. With an allkeys policy, a flush
     can be undone only in buckets that set their own `undo`.
     """
     wanted = {"maxmemory": size, "maxmemory-policy": policy}

@@ -8,7 +8,7 @@ import json
 import sys
 import time
 from collections.abc import Callable, Iterator
-from itertools import islice, takewhile
+from itertools import islice
 from pathlib import Path
 from typing import Any, BinaryIO
 
@@ -48,6 +48,7 @@ from quorate.cli.import_export.journal import (
     check_output_paths,
     fingerprint,
 )
+from quorate.cli.import_export.lost_rows import allow_lost_rows_option, show_notes
 from quorate.cli.import_export.redis_files import refuse_redis_files
 from quorate.cli.import_export.repeated_keys import RepeatedKeys, Repeats
 from quorate.cli.import_export.rows import ExportRows, Rows, open_rows
@@ -57,7 +58,6 @@ from quorate.cli.import_export.saved_files import (
     input_files_of,
     layout_options,
     open_import_file,
-    show_notes,
     size_of,
 )
 from quorate.cli.import_export.table_rows import TableTarget, refuse_types, renew_streams
@@ -120,6 +120,7 @@ def _pop_redis_tls(options: dict[str, Any]) -> RedisTls:
     "--key", "key_field", metavar="FIELD,…", help="Import rows of another program, with their keys in these fields."
 )
 @layout_options
+@allow_lost_rows_option
 @click.option(
     "--bucket-ttl/--no-bucket-ttl", default=None,
     help="Give exported values without an expiry the bucket's ttl.  [default: only if the export has no expiries]",
@@ -156,13 +157,14 @@ def import_command(bucket: str, file: Path | ObjectStore | None, follows: bool, 
 
     A value replaces what its key holds, and siblings are added to it. Run the same command again to resume an
     interrupted import. Rows that cannot be stored are reported with their line numbers, and the exit code is then 1.
-    A warning counts the rows that a later row with the same key has replaced.
+    If rows have the same key, or FILE may be incomplete, nothing is stored unless you add --allow-lost-rows.
     """
     key_field, layout, bucket_ttl = [options.pop(name) for name in ("key_field", "layout", "bucket_ttl")]
+    allow_lost_rows = options.pop("allow_lost_rows")
     tls = _pop_redis_tls(options)
     settings = ImportSettings(**options)
     if bucket.lower().startswith(REDIS_SCHEMES):
-        if file is not None or (key_field, layout, bucket_ttl) != (None, Layout(), None):
+        if file is not None or allow_lost_rows or (key_field, layout, bucket_ttl) != (None, Layout(), None):
             raise click.UsageError("an import from Redis takes no FILE, and no options for files. Remove them")
         from quorate.cli.import_export.redis.migration import import_redis  # noqa: PLC0415 - it loads ssl
 
@@ -183,13 +185,14 @@ def import_command(bucket: str, file: Path | ObjectStore | None, follows: bool, 
         # Keep the journal outside the temporary folder, which will be gone when the import is resumed.
         journal_path, rejects_path = settings.journal_and_report_paths(Path(f"{file.name}.{url_hash}"))
         settings = settings._replace(journal_path=journal_path, rejects_path=rejects_path)
-    with open_import_file(file, layout, key_field, bucket.removeprefix(BUCKET_PREFIX.decode())) as source:
+    table = bucket.removeprefix(BUCKET_PREFIX.decode())
+    with open_import_file(file, layout, key_field, table, allow_lost_rows) as source:
         if name.startswith(BUCKET_PREFIX):
             rows = TableTarget(name, settings.cluster).rows_to_add(file, source, key_field, layout)
         else:
             rows = open_any_rows(file, source, key_field, layout)
         show_notes(rows.notes)
-        return _import_rows(rows, file, source, bucket, key_field, bucket_ttl, settings, as_json)
+        return _import_rows(rows, file, source, bucket, key_field, bucket_ttl, allow_lost_rows, settings, as_json)
 
 
 def _connection_options() -> list[str]:
@@ -213,6 +216,7 @@ def _import_rows(
     bucket: str,
     key_field: str | None,
     bucket_ttl: bool | None,
+    allow_lost_rows: bool,
     settings: ImportSettings,
     as_json: bool,
 ) -> int:
@@ -220,12 +224,12 @@ def _import_rows(
     journal_path, rejects_path = settings.journal_and_report_paths(_journal_base_path(file))
     check_output_paths(journal_path, rejects_path, input_files_of(file))
     name, patience, began = bucket_bytes(bucket), RetryWindow(patience_s), time.monotonic()
+    if isinstance(rows, ExportRows):
+        rows.bucket_ttl = not rows.has_expiries() if bucket_ttl is None else bucket_ttl
     start = (rows.offset, rows.line)
 
-    async def run(keys: RepeatedKeys) -> Progress:
-        if isinstance(rows, ExportRows):
-            rows.bucket_ttl = not rows.has_expiries() if bucket_ttl is None else bucket_ttl
-        wanted = Progress(bucket, key_field, fingerprint(source), rows.offset, rows.line)
+    async def run() -> Journal:
+        wanted = Progress(bucket, key_field, fingerprint(source), *start)
         async with ClusterAccess(*cluster, patience.attempt_ms) as access:
             wanted.cluster_id = access.calls.cluster_id
             journal = Journal.open(journal_path, rejects_path, wanted, restart, fingerprint(source, format_1=True))
@@ -236,21 +240,24 @@ def _import_rows(
                 show_message(f"resuming after line {journal.progress.line} ({journal_path})", err=True)
             else:
                 await asyncio.to_thread(_warn_of_present_keys, cluster, name)
-            resumed_line = journal.progress.line
             with _import_progress_bar(size_of(source)) as on_progress, _report_progress_on_error(journal):
                 sink = BucketSink(access, name)
-                importer = Importer(rows, sink, journal, patience, concurrency, on_progress, on_batch=keys.add)
+                importer = Importer(rows, sink, journal, patience, concurrency, on_progress)
                 await importer.run()
             if importer.lacks_ttl:
                 click.echo(_NO_TTL_WARNING, err=True)
-        rows.seek(*start)  # The rows of interrupted runs count too.
-        keys.add(takewhile(lambda row: row.line <= resumed_line, rows))
-        keys.leave_out(journal.rejected_lines())
-        return journal.progress
+        return journal
 
     with contextlib.closing(RepeatedKeys()) as keys:
-        progress = asyncio.run(run(keys))
+        keys.add(rows)
+        rows.seek(*start)
         repeats = keys.count(None if name.startswith(BUCKET_PREFIX) or isinstance(rows, ExportRows) else key_field)
+        show_notes([repeats.note], allow_lost_rows)
+        journal = asyncio.run(run())
+        progress = journal.progress
+        if repeats.replaced and progress.rejected:
+            keys.leave_out(journal.rejected_lines())
+            repeats = keys.count(None)
     if isinstance(rows, ExportRows):
         renew_streams([name], cluster)
     journal_path.unlink(missing_ok=True)
@@ -484,7 +491,6 @@ def _print_import_summary(
     click.echo(f"imported {progress.imported} rows from {progress.line} lines in {seconds:.1f} s ({retries} retries)")
     if progress.deleted:
         click.echo(f"{progress.deleted} of these rows are deletes")
-    show_notes([repeats.warning])
     if progress.rejected:
         show_message(f"{progress.rejected} rows cannot be stored. {rejects_path} lists them:", err=True)
         with rejects_path.open("rb") as file:

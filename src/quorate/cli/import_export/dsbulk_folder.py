@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from quorate.base.errors import CallerError
+from quorate.cli.import_export.lost_rows import LostRows, Note
 
 _FILE_NAME: Final = re.compile(r"output-(\d{6,})\.(csv|json)(\.\w+)?")
 _HEADER_BYTES_MAX: Final = 1024 * 1024
@@ -22,16 +23,16 @@ def is_named_by_dsbulk(path: Path) -> bool:
     return bool(_FILE_NAME.fullmatch(path.name) or files_in(path))
 
 
-def check_folder(folder: Path, files: list[Path]) -> list[str]:
-    """Return warnings about files that are missing or left out. Raises `CallerError` if they are no single unload."""
+def check_folder(folder: Path, files: list[Path]) -> list[Note]:
+    """Return notes about files that are missing or left out. Raises `CallerError` if they are no single unload."""
     names = [match for one in files if (match := _FILE_NAME.fullmatch(one.name))]
     if len({name.group(2, 3) for name in names}) > 1:
         raise CallerError("it has DSBulk's files in several formats. Give each unload a folder of its own")
-    notes = []
+    notes: list[Note] = []
     if missing := set(range(1, len(files) + 1)) - {int(name[1]) for name in names}:
-        notes.append(f"warning: the folder lacks DSBulk's file number {min(missing)}, so rows may be missing")
+        notes.append(LostRows(f"the folder lacks DSBulk's file number {min(missing)}, so rows may be missing"))
     if others := sorted(one.name for one in set(folder.iterdir()) - set(files) if not one.name.startswith(".")):
-        notes.append(f"warning: only DSBulk's files are imported, and not {', '.join(others)[:500]}")
+        notes.append(LostRows(f"only DSBulk's files are imported, and not {', '.join(others)[:500]}"))
     return notes
 
 

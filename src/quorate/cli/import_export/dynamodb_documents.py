@@ -22,6 +22,7 @@ from typing import Any, BinaryIO, Final
 from quorate.base.errors import CallerError
 from quorate.cli.import_export.dynamodb_items import BATCH_REQUESTS, TRANSACTION_ACTIONS
 from quorate.cli.import_export.json_stream import JsonStream, LineWriter
+from quorate.cli.import_export.lost_rows import LostRows, Note
 from quorate.cli.import_export.row_keys import key_fields
 from quorate.cli.import_export.rows import BYTE_ORDER_MARK, ROW_BYTES_MAX
 from quorate.cli.import_export.workbench_items import with_all_types
@@ -47,16 +48,16 @@ class NotADocument(Exception):
     """The file does not begin with a document of DynamoDB's tools."""
 
 
-def extract_rows(source: BinaryIO, out: BinaryIO, chosen: str | None, target: str, key_field: str | None) -> list[str]:
+def extract_rows(source: BinaryIO, out: BinaryIO, chosen: str | None, target: str, key_field: str | None) -> list[Note]:
     """Write the rows of one table as JSON Lines, and return notes for the user. Raises `NotADocument`, `CallerError`.
 
     That table is `chosen`, or else the file's only one, or else `target`.
     """
     found = _Extractor(source, out, key_field)
     found.read_file()
-    notes = []
+    notes: list[Note] = []
     if found.continuation:
-        notes.append(f"warning: the file's last page has {found.continuation}, so DynamoDB may have more items")
+        notes.append(LostRows(f"the file's last page has {found.continuation}, so DynamoDB may have more items"))
     wanted, note = _choose_table(found.tables, chosen, target)
     if wanted is not None:
         out.seek(0)

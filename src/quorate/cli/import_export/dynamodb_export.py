@@ -26,6 +26,7 @@ import msgspec
 
 from quorate.base.errors import CallerError
 from quorate.base.limits import MIB
+from quorate.cli.import_export.lost_rows import LostRows, Note
 
 SUMMARY_MANIFEST: Final = "manifest-summary.json"
 FILES_MANIFEST: Final = "manifest-files.json"
@@ -89,7 +90,7 @@ def files_of(path: Path) -> list[Path]:
     return files
 
 
-def write_items(path: Path, out: BinaryIO) -> list[str]:
+def write_items(path: Path, out: BinaryIO) -> list[Note]:
     """Write all rows of the exports at `path`, and return notes for the user. Raises `CallerError`, `OSError`."""
     exports = _find_exports(path)
     for export in exports:
@@ -99,8 +100,8 @@ def write_items(path: Path, out: BinaryIO) -> list[str]:
                 f"its files have {count} items, but {SUMMARY_MANIFEST} lists {listed}. {_DOWNLOAD_ADVICE}"
             )
     # DynamoDB leaves out an item that was created and deleted within one export's period.
-    notes = [
-        f"warning: {later.folder} overlaps the export before it, so it can lack the deletes of items created then"
+    notes: list[Note] = [
+        LostRows(f"{later.folder} overlaps the export before it, so it can lack the deletes of items created then")
         for earlier, later in pairwise(exports)
         if later.summary.export_from_time != earlier.summary.end
     ]

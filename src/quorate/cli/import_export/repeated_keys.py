@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from xxhash import xxh3_128_digest
 
+from quorate.cli.import_export.lost_rows import LostRows, Note
 from quorate.cli.import_export.rows import Rejected, Row
 
 # With a single min(), SQLite takes `last` from the row that has the minimum.
@@ -25,7 +26,7 @@ _COUNT_QUERY = """
 class Repeats(NamedTuple):
     replaced: int | None
     """None if the rows could not be counted."""
-    warning: str = ""
+    note: Note = ""
 
 
 def _may_replace_by_mistake(row: Row) -> bool:
@@ -34,7 +35,7 @@ def _may_replace_by_mistake(row: Row) -> bool:
 
 
 class RepeatedKeys:
-    """Collects the keys of rows. If its file cannot be written, the import goes on, and `count` reports that."""
+    """Collects the keys of rows. If its file cannot be written, `count` reports that."""
 
     def __init__(self) -> None:
         self._database = sqlite3.connect("")
@@ -64,15 +65,17 @@ class RepeatedKeys:
         except sqlite3.OperationalError as error:
             self._error = self._error or str(error)
         if self._error:
-            return Repeats(None, f"warning: rows with the same key were not counted ({self._error}). Check TMPDIR")
+            return Repeats(None, LostRows(f"rows with the same key cannot be counted ({self._error}). Check TMPDIR"))
         if not replaced:
             return Repeats(0)
         example = f", such as line {first} by line {last}" if names_lines else ""
         advice = f". To keep all, name a key of several fields: --key {key_field},FIELD" if key_field else ""
         return Repeats(
             replaced,
-            f"warning: {replaced} rows were replaced by later rows with the same key{example}. The {rows} rows have "
-            f"{rows - replaced} distinct keys{advice}",
+            LostRows(
+                f"{replaced} rows are replaced by later rows with the same key{example}. The {rows} rows have "
+                f"{rows - replaced} distinct keys{advice}"
+            ),
         )
 
     def close(self) -> None:

@@ -17,7 +17,7 @@ import shutil
 import sys
 import tempfile
 import zlib
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial, wraps
 from pathlib import Path
@@ -34,9 +34,9 @@ from quorate.cli.import_export.csv_escapes import ESCAPE_STYLES
 from quorate.cli.import_export.csv_header import Layout
 from quorate.cli.import_export.dynamodb_documents import NotADocument, extract_rows, keep_requests_for_one_table
 from quorate.cli.import_export.json_stream import convert_to_json_lines
+from quorate.cli.import_export.lost_rows import show_notes
 from quorate.cli.import_export.redis_files import AOF_SIGNATURE, RDB_SIGNATURE
 from quorate.cli.import_export.rows import BYTE_ORDER_MARK, EXPORT_ROW_BYTES_MAX, is_csv
-from quorate.cli.output.tables import show_message
 from quorate.data.tables.values import TYPES
 from quorate.server.directory.json_files import reason
 
@@ -139,14 +139,16 @@ def _parse_encoding(_context: click.Context, _parameter: click.Parameter, name: 
 
 
 @contextmanager
-def open_import_file(path: Path, layout: Layout, key_field: str | None = None, target: str = "") -> Iterator[BinaryIO]:
+def open_import_file(
+    path: Path, layout: Layout, key_field: str | None = None, target: str = "", allow_lost_rows: bool = False
+) -> Iterator[BinaryIO]:
     """Yield the file as seekable, uncompressed UTF-8. Raises `CallerError` if any part of it is unreadable.
 
     If the file has several DynamoDB tables, and `layout` chooses none, it yields the rows of the table `target`.
     """
 
     def extract(source: BinaryIO, out: BinaryIO) -> None:
-        show_notes(extract_rows(source, out, layout.table, target, key_field))
+        show_notes(extract_rows(source, out, layout.table, target, key_field), allow_lost_rows)
 
     def keep_one_table(source: BinaryIO, out: BinaryIO) -> None:
         show_notes(keep_requests_for_one_table(source, out, layout.table, target, key_field))
@@ -156,10 +158,10 @@ def open_import_file(path: Path, layout: Layout, key_field: str | None = None, t
             file: BinaryIO
             if path != STDIN and dsbulk_folder.files_in(path):
                 file = stack.enter_context(tempfile.TemporaryFile())
-                _join_dsbulk_files(path, layout, file)
+                _join_dsbulk_files(path, layout, file, allow_lost_rows)
             elif path != STDIN and dynamodb_export.is_export(path):
                 file = stack.enter_context(tempfile.TemporaryFile())
-                show_notes(dynamodb_export.write_items(path, file))
+                show_notes(dynamodb_export.write_items(path, file), allow_lost_rows)
             else:
                 file = sys.stdin.buffer if path == STDIN else stack.enter_context(path.open("rb"))
                 file = _unpack(file, layout, stack)
@@ -171,11 +173,6 @@ def open_import_file(path: Path, layout: Layout, key_field: str | None = None, t
             raise CallerError(f"cannot read {path}: {error}") from None
         file.seek(0)
         yield file
-
-
-def show_notes(notes: Iterable[str]) -> None:
-    for note in filter(None, notes):
-        show_message(note, err=True)
 
 
 def input_files_of(path: Path) -> list[Path]:
@@ -190,9 +187,9 @@ def size_of(file: BinaryIO) -> int:
     return os.fstat(file.fileno()).st_size
 
 
-def _join_dsbulk_files(folder: Path, layout: Layout, out: BinaryIO) -> None:
+def _join_dsbulk_files(folder: Path, layout: Layout, out: BinaryIO, allow_lost_rows: bool) -> None:
     paths = dsbulk_folder.files_in(folder)
-    show_notes(dsbulk_folder.check_folder(folder, paths))
+    show_notes(dsbulk_folder.check_folder(folder, paths), allow_lost_rows)
     joiner = dsbulk_folder.Joiner(out, has_headers=".csv" in paths[0].suffixes and not layout.columns)
     for path in paths:
         with ExitStack() as stack:

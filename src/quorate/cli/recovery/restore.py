@@ -117,7 +117,7 @@ def restore_command(
     cluster keeps its defaults, and the bucket properties that you have set. With --replace, clients use the present
     keys until the backup is loaded, and then see only the backup's. `quorate bucket rollback` undoes that. Several
     named buckets are all loaded first, and then swapped in a single step. A bucket that has keys must have the
-    backup's `conflicts`. The command warns before it replaces keys, and asks at a terminal.
+    backup's `conflicts`. The command warns before it replaces keys, and asks or needs --yes.
 
     --key and --written-between write the old values as new writes, which no rollback undoes. They cancel a running load
     of the same bucket. --written-between also deletes the keys from that time that the backup lacks, and uses the

@@ -64,7 +64,7 @@ def run_bucket_command(cluster: ScriptedBuckets, *arguments: str) -> int:
 
 
 def test_an_applied_bucket_change_is_shown(cluster: ScriptedBuckets, capfd: pytest.CaptureFixture[str]) -> None:
-    assert run_bucket_command(cluster, "set", "carts", "ttl=9", "durability=os") == 0
+    assert run_bucket_command(cluster, "set", "carts", "ttl=9", "durability=os", "--yes") == 0
     assert cluster.nodes[0].commands[-1] == [b"KV.BUCKET", b"carts", b"ttl=9", b"durability=os"]
     assert capfd.readouterr().out.splitlines()[:3] == ["n=3", "r=2", "w=2"]
 
@@ -76,7 +76,7 @@ def test_an_applied_bucket_change_is_shown(cluster: ScriptedBuckets, capfd: pyte
 def test_a_bucket_change_explains_its_effect_on_siblings(
     value: str, text: str, cluster: ScriptedBuckets, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    assert run_bucket_command(cluster, "set", "carts", f"conflicts={value}") == 0
+    assert run_bucket_command(cluster, "set", "carts", f"conflicts={value}", "--yes") == 0
     assert text in capfd.readouterr().err
 
 
@@ -132,7 +132,7 @@ def test_a_change_to_conflicts_none_succeeds_only_when_every_member_uses_it(
     cluster.property_replies = [THREE_REPLICAS.with_pending_change(none), none.with_pending_change(none)]
     cluster.transfers = [report_with_plan(2, "p", buckets=[QUORUM_CHANGE]), report_without_plan(4)]
     cluster.reports = [{"ring_version": 2}, {}, last]
-    assert run_bucket_command(cluster, "set", "carts", "conflicts=none") == code
+    assert run_bucket_command(cluster, "set", "carts", "conflicts=none", "--yes") == code
     assert code or len(cluster.sent(b"KV.STATUS")) == 3
 
 

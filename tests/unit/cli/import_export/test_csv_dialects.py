@@ -108,8 +108,8 @@ def test_dsbulk_is_detected_by_a_backslash_that_no_other_style_writes(text):
 
 
 def test_a_folder_from_dsbulk_is_read_whole(tmp_path, capsys):
-    def read():
-        with open_import_file(tmp_path, Layout(), "id") as file:
+    def read(allow_lost_rows=False):
+        with open_import_file(tmp_path, Layout(), "id", allow_lost_rows=allow_lost_rows) as file:
             return texts_in(open_rows(tmp_path, file, "id"))
 
     texts = ['{"a":1}', r"CORP\tom", "a,\\b"]
@@ -118,10 +118,12 @@ def test_a_folder_from_dsbulk_is_read_whole(tmp_path, capsys):
         (tmp_path / f"output-{number:06}.csv.gz").write_bytes(gzip.compress(body.encode()))
     assert read() == texts and not capsys.readouterr().err
     (tmp_path / "output-000002.csv.gz").rename(tmp_path / "more.csv.gz")
-    assert read() == texts and capsys.readouterr().err.count("warning") == 2
+    with pytest.raises(CallerError, match="--allow-lost-rows"):
+        read()
+    assert read(True) == texts and capsys.readouterr().err.count("warning") == 2
     (tmp_path / "output-000002.csv.gz").write_bytes(gzip.compress(b"id,name\n"))
     with pytest.raises(CallerError, match="another header"):
-        read()
+        read(True)
 
 
 @pytest.mark.parametrize("text", ['27" screen', 'Köln, "x"'])

@@ -92,9 +92,9 @@ def test_a_truncated_scan_is_refused(read):
             read(text[:length])
 
 
-def test_a_scan_that_stops_early_gives_a_warning(read, capsys):
-    assert read(json.dumps({"Items": [], "NextToken": "abc"})) == []
-    assert "NextToken" in capsys.readouterr().err
+def test_a_scan_that_stops_early_is_refused(read):
+    with pytest.raises(CallerError, match=r"NextToken.*--allow-lost-rows"):
+        read(json.dumps({"Items": [], "NextToken": "abc"}))
 
 
 @pytest.mark.parametrize("text", ["ConsumedCapacity: null\nCount: 1\nItems:\n- id:\n", "None\t1\t1\nID\ta\n"])

@@ -37,8 +37,8 @@ def write_export(folder, **summary):
     )
 
 
-def read_export_lines(path):
-    with open_import_file(path, Layout()) as file:
+def read_export_lines(path, allow_lost_rows=False):
+    with open_import_file(path, Layout(), allow_lost_rows=allow_lost_rows) as file:
         return file.read().splitlines()
 
 
@@ -100,7 +100,9 @@ def test_incremental_exports_follow_the_full_export_in_order_and_without_a_gap(t
     with pytest.raises(CallerError, match=r"lack the changes from \S+T01\S+ to \S+T02"):
         read_export_lines(tmp_path)
     write_changes(tmp_path / "b", 1, 3)
-    assert read_export_lines(tmp_path) == [*ITEM_LINES, b"b", b"a"]
+    with pytest.raises(CallerError, match="--allow-lost-rows"):
+        read_export_lines(tmp_path)
+    assert read_export_lines(tmp_path, True) == [*ITEM_LINES, b"b", b"a"]
     assert capsys.readouterr().err.count("overlaps") == 1
     write_changes(tmp_path / "c", 4, 5, tableId="another")
     with pytest.raises(CallerError, match="4 DynamoDB exports"):
