@@ -21,6 +21,7 @@ class ConfiguredNode:
         self.http_address = f"127.0.0.1:{listen['http']}"
         self.client_address = f"127.0.0.1:{listen['client']}"
         self._listen_settings = "".join(f'{what}_listen = "127.0.0.1:{port}"\n' for what, port in listen.items())
+        self.path.touch(0o600)
         self.write("")
         command = [*QUORATE, "start", "--data", str(path / "n1"), "--config", str(self.path), "--attached", *flags]
         self.process = NodeProcess(command, path / "n1.log")

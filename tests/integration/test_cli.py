@@ -30,6 +30,7 @@ def test_status_names_the_hosts_that_a_new_cluster_waits_for(tmp_path: Path) -> 
     (peer,) = free_ports(1)
     flags = ["--peers", f"127.0.0.1:{peer},127.0.0.2:{peer}", "--peer-listen", f"127.0.0.1:{peer}"]
     flags += ["--client-listen", f"127.0.0.1:{client}", "--data", str(tmp_path / "n1")]
+    (tmp_path / "quorate.toml").touch(0o600)
     (tmp_path / "quorate.toml").write_text('secret = "a secret that all nodes share"\n')
     flags += ["--config", str(tmp_path / "quorate.toml")]
     process = NodeProcess([*QUORATE, "start", "--attached", *flags], tmp_path / "log")

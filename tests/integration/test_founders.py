@@ -32,6 +32,7 @@ class Hosts:
     def __init__(self, path: Path) -> None:
         self._path = path
         self.config_path = path / "quorate.toml"
+        self.config_path.touch(0o600)
         self.config_path.write_text(f'secret = "{SECRET}"\n')
         self._processes: dict[int, NodeProcess] = {}
         self._ports: dict[int, list[int]] = {}

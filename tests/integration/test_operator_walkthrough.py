@@ -48,6 +48,7 @@ class Hosts:
         base = free_base_port()
         self._ports = {"client": base + 1, "http": base + 101, "peer": base + 201}
         self.nodes: dict[int, NodeProcess] = {}
+        (path / "quorate.toml").touch(0o600)
         (path / "quorate.toml").write_text(f'secret = "{SECRET}"\nrequest_timeout_ms = {PATIENT_TIMEOUT_MS}\n')
 
     def start(self, host: int, page: str, command: str) -> NodeProcess:

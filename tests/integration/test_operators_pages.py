@@ -65,6 +65,7 @@ def test_the_operator_pages_contain_commands() -> None:
 
 @pytest.mark.parametrize("page", PAGES_WITH_COMMANDS, ids=lambda page: page.stem)
 def test_the_commands_on_the_operator_pages_run(page: Path, hosts: list[ServiceHost], tmp_path: Path) -> None:
+    (tmp_path / "quorate.toml").touch(0o600)
     (tmp_path / "quorate.toml").write_text(hosts[0].file.read_text())
     (tmp_path / "secrets").write_text(f"QUORATE_PASSWORD={PASSWORD}\n")
     addresses = ",".join(f"127.0.0.1:{host.port}" for host in hosts)

@@ -96,6 +96,7 @@ class Deployment:
         if release.has_timeout_setting:
             settings += f"\nrequest_timeout_ms = {PATIENT_TIMEOUT_MS}"
         configuration = self.path / f"n{node}.toml"
+        configuration.touch(0o600)
         configuration.write_text(
             f'name = "n{node}"\ndata = "{self.data(node)}"\npassword = "{PASSWORD}"\n{settings}\n'
             f'client_listen = "{self.address(node)}"\npeer_listen = "127.0.0.1:{self.port + 200 + node}"\n'

@@ -29,7 +29,7 @@ zone = "a"
 ```
 
 Other users can see command lines. Put `secret` and `password` in a file that only the node's user can read, or in the
-environment as `QUORATE_SECRET` and `QUORATE_PASSWORD`.
+environment as `QUORATE_SECRET` and `QUORATE_PASSWORD`. A node refuses such a file if all users can read it.
 
 ## Change a running node
 

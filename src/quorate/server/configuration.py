@@ -41,11 +41,12 @@ from quorate.base.limits import (
     VALUE_BYTES_MAX_DEFAULT,
     WORKERS_MAX,
 )
+from quorate.base.plain_text import quote_shell_word
 from quorate.base.saved_text import decode_saved_text
 from quorate.dynamo.ring.buckets import Conflicts
 from quorate.metadata.redis_settings import SENTINEL_NAME
 from quorate.server.addresses import is_loopback, is_wildcard, parse_address
-from quorate.server.directory.json_files import reason
+from quorate.server.directory.json_files import is_readable_by_all, reason
 from quorate.server.setting_types import explain_type_error
 
 EngineName = Literal["rocksdb", "memory"]
@@ -308,14 +309,22 @@ def check_grace(grace_s: int) -> None:
 
 def _read_toml(path: Path) -> dict[str, Any]:
     try:
-        text = decode_saved_text(path.read_bytes())
-        return tomllib.loads(text)
+        with path.open("rb") as file:
+            text, is_public = decode_saved_text(file.read()), is_readable_by_all(file.fileno())
+        settings = tomllib.loads(text)
     except OSError as error:
         raise StartupError(f"cannot read configuration {path}: {reason(error)}") from None
     except UnicodeDecodeError:
         raise StartupError(f"configuration {path} is not UTF-8 text. Save it as UTF-8") from None
     except tomllib.TOMLDecodeError as error:
         raise StartupError(f"configuration {path} is not valid TOML: {error}{_toml_advice(text, error)}") from None
+    if is_public and (secrets := [name for name in ("secret", "password") if settings.get(name)]):
+        raise StartupError(
+            f"all users of this machine can read the {' and the '.join(secrets)} in {path}. Let only the node's user "
+            f"or group read the file, and run `chmod o-r {quote_shell_word(str(path))}`. Or use QUORATE_SECRET and "
+            "QUORATE_PASSWORD instead"
+        )
+    return settings
 
 
 def _toml_advice(text: str, error: tomllib.TOMLDecodeError) -> str:

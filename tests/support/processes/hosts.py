@@ -48,6 +48,7 @@ class ServiceHost:
 
     def configure(self, **settings: Any) -> None:
         self._settings |= settings
+        self.file.touch(0o600)
         self.file.write_text("".join(f"{name} = {json.dumps(value)}\n" for name, value in self._settings.items()))
 
     def set_workers(self, workers: int) -> None:

@@ -45,6 +45,7 @@ def test_the_configurations_in_the_manual_are_accepted(tmp_path: Path) -> None:
     examples = re.findall(r"^```toml\n(.*?)^```$", pages, re.MULTILINE | re.DOTALL)
     assert examples
     for example in examples:
+        (tmp_path / "quorate.toml").touch(0o600)
         (tmp_path / "quorate.toml").write_text(example)
         assert load_configuration(tmp_path / "quorate.toml", {}) != NodeConfiguration()
 

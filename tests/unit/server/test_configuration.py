@@ -21,8 +21,22 @@ from quorate.server.configuration import (
 
 
 def write_file(path: Path, text: str) -> Path:
+    path.touch(0o640)
     path.write_text(text, encoding="utf-8")
     return path
+
+
+@pytest.mark.parametrize("name", ["secret", "password"])
+def test_a_file_that_all_users_can_read_must_hold_no_secret(tmp_path: Path, name: str) -> None:
+    path, value = write_file(tmp_path / "n.toml", f'{name} = ""'), "long enough for a secret"
+    path.chmod(0o644)
+    assert getattr(load_configuration(path, {name: value}), name) == value
+    path.write_text(f'{name} = "{value}"')
+    with pytest.raises(StartupError, match="chmod o-r") as raised:
+        load_configuration(path, {name: "overridden, but still readable"})
+    assert value not in str(raised.value)
+    path.chmod(0o640)
+    assert getattr(load_configuration(path, {}), name) == value
 
 
 def test_command_line_flags_override_the_config_file(tmp_path: Path) -> None:

@@ -10,7 +10,6 @@ import codecs
 import os
 import re
 import secrets
-import stat
 import time
 from pathlib import Path
 from typing import Final
@@ -25,7 +24,7 @@ from quorate.base.saved_text import encoding_of
 from quorate.cli.common.options import LocalPath, json_option
 from quorate.cli.output.tables import show_document, show_message
 from quorate.server.backups.encryption import KEY_BYTES, BackupKey
-from quorate.server.directory.json_files import raise_os_errors_as
+from quorate.server.directory.json_files import is_readable_by_all, raise_os_errors_as
 
 _FILE_BYTES_MAX: Final = MIB
 _KEY_PATTERN: Final = re.compile(r"[0-9a-fA-F]{64}")
@@ -39,17 +38,16 @@ def read_keys(path: Path | None) -> list[BackupKey]:
     name = _KEY_PATTERN.sub("…", str(path))  # The key itself may have been given in place of its file.
     with raise_os_errors_as(CallerError, f"cannot read the key file {name}"), path.open("rb") as file:
         keys = _parse_keys(file.read(_FILE_BYTES_MAX + 1), name)
-        _warn_if_public(file.fileno(), name)
+        if keys:
+            _refuse_if_public(file.fileno(), name)
     if not keys:
         raise CallerError(f"{name} has no key. {_ADVICE}")
     return keys
 
 
-def _warn_if_public(descriptor: int, name: str) -> None:
-    """A group may read the file, because that is how a service gets a file of root. Windows has no such modes."""
-    mode = os.fstat(descriptor).st_mode
-    if os.name == "posix" and stat.S_ISREG(mode) and mode & stat.S_IROTH:
-        show_message(f"warning: all users can read the key file. Run `chmod o-r {quote_shell_word(name)}`", err=True)
+def _refuse_if_public(descriptor: int, name: str) -> None:
+    if is_readable_by_all(descriptor):
+        raise CallerError(f"all users of this machine can read the key file. Run `chmod o-r {quote_shell_word(name)}`")
 
 
 def _parse_keys(content: bytes, name: str) -> list[BackupKey]:
@@ -115,7 +113,7 @@ def new_key_command(path: Path, as_json: bool) -> None:
     ):
         content = file.read(_FILE_BYTES_MAX + 1)
         _parse_keys(content, str(path))  # Append to no other kind of file.
-        _warn_if_public(file.fileno(), str(path))
+        _refuse_if_public(file.fileno(), str(path))
         file.write(_encode_addition(content, line))
         file.flush()
         sync_file(file.fileno())

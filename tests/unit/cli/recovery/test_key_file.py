@@ -1,6 +1,7 @@
 """Key files of encrypted backups."""
 
 import json
+from contextlib import nullcontext
 
 import pytest
 
@@ -22,6 +23,7 @@ def test_a_new_key_file_is_private(tmp_path, capsys):
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
 def test_a_new_key_follows_the_earlier_ones(text, encoding, tmp_path):
     path = tmp_path / "backup.key"
+    path.touch(0o600)
     path.write_text(text, encoding)
     assert run(["backup", "new-key", str(path)]) == 0
     old, new = read_keys(path)
@@ -47,11 +49,12 @@ def test_a_file_without_a_key_does_not_mean_no_encryption(name, tmp_path):
     assert DIGITS not in str(raised.value)
 
 
-@pytest.mark.parametrize(("mode", "warns"), [(0o600, False), (0o640, False), (0o644, True)])
-def test_a_key_file_that_all_users_can_read_gets_a_warning(mode, warns, tmp_path, capsys):
+@pytest.mark.parametrize(("mode", "is_refused"), [(0o600, False), (0o640, False), (0o644, True)])
+def test_a_key_file_that_all_users_can_read_is_refused(mode, is_refused, tmp_path, capsys):
     path = tmp_path / "backup.key"
     path.write_text(DIGITS)
     path.chmod(mode)
-    read_keys(path)
-    assert run(["backup", "new-key", str(path)]) == 0
-    assert capsys.readouterr().err.count("chmod") == 2 * warns
+    with pytest.raises(CallerError, match="chmod o-r") if is_refused else nullcontext():
+        read_keys(path)
+    assert run(["backup", "new-key", str(path)]) == is_refused
+    assert (path.read_text() == DIGITS, "chmod o-r" in capsys.readouterr().err) == (is_refused, is_refused)
