@@ -171,6 +171,22 @@ groups:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
 
       # Disks
+      - alert: QuorateDiskHung
+        expr: max without (worker) (quorate_disk_hung) == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The disk of {{ $labels.instance }} hangs"
+
+      - alert: QuorateDiskSlow
+        expr: max without (worker) (quorate_disk_slow) == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The disk of {{ $labels.instance }} syncs far more slowly than those of the other hosts"
+
       - alert: QuorateDiskSpaceLow
         expr: min without (worker) (quorate_disk_writable_fraction < 0.15 or quorate_disk_free_fraction < 0.2)
         for: 10m

@@ -16,11 +16,13 @@ class Cause(IntEnum):
     """The node is no longer a member, or another process has its identity."""
     DISK_FAILED = 1
     DISK_FULL = 2
-    RESERVE_USED = 3
+    DISK_HUNG = 3
+    """A sync takes so long that the node has withdrawn from the cluster."""
+    RESERVE_USED = 4
     """The free space would not suffice for the engine's next flush and compaction."""
-    DISK_BEHIND = 4
+    DISK_BEHIND = 5
     """The storage engine has fallen behind with its flushes or compactions."""
-    NEARLY_FULL = 5
+    NEARLY_FULL = 6
     """The disk is nearly full. The node still accepts writes that add no data, such as deletes."""
 
 

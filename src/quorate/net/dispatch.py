@@ -35,6 +35,10 @@ class Dispatch:
         """The connected peers that joined the cluster in a ring that this node has not received yet."""
         self.refuses_newcomer: Callable[[int, Any, float], bool] = lambda member, message, age_ms: False
         """Called with each message from one of `newcomers`. If it returns True, the message is not handled."""
+        self.barred: dict[int, bool] = {}
+        """The connected peers that count as disconnected, because their disk or this node's hangs."""
+        self.exempt: set[type] = set()
+        """The only message types that are exchanged with `barred` peers."""
         self.parks: Callable[[int, Any, float], bool] | None = None
         """A hook that is set while the disk is slow. If it returns True, it has queued the message to deliver later."""
         self.replier = 0
@@ -80,6 +84,8 @@ class Dispatch:
         check = self._checks_by_type.get(kind)
         if check is not None:
             check(message)
+        if self.barred and member in self.barred and kind not in self.exempt:
+            return
         if self.newcomers and member in self.newcomers and self.refuses_newcomer(member, message, age_ms):
             return
         if self.parks is not None and self.parks(member, message, age_ms):

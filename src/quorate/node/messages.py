@@ -18,6 +18,7 @@ from quorate.node.admin.reports import messages as reports
 from quorate.node.available.expiry import messages as expiry
 from quorate.node.available.leases import messages as leases
 from quorate.node.common.buckets import messages as buckets
+from quorate.node.common.disks import messages as disks
 from quorate.node.common.introductions import messages as peers
 from quorate.node.common.links import messages as links
 from quorate.node.common.parts import messages as regions
@@ -45,6 +46,7 @@ CODEC: Final = Codec(
     buckets,
     consensus,
     crdt,
+    disks,
     expiry,
     groups,
     history,

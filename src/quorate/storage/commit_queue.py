@@ -60,6 +60,8 @@ class CommitQueue:
         self.unsynced: Final = UnsyncedKeys()
         self.journal_row: Callable[[], WriteOperation | None] | None = None
         """A hook that returns the row to add to each batch for the Merkle trees' journal (`dynamo.store.journal`)."""
+        self.request_sync: Callable[[Callable[[StorageError | None], None]], None] = engine.sync
+        """A hook through which `storage.sync_timer` times each fsync."""
         self.failed = False
         self.number = 0
         """The sequence number of the batch that is currently being filled."""
@@ -253,7 +255,7 @@ class CommitQueue:
             _call_waiters(waiters, not self.failed)
 
         try:
-            self._engine.sync(synced)
+            self.request_sync(synced)
         except StorageError as error:
             synced(error)
 

@@ -36,6 +36,8 @@ def make_facts(**report: Any) -> NodeFacts:
             "clients_held_bytes": 40_000,
             "clients_held_bytes_max": 1_000_000,
             "disk_wait_s": 0.0,
+            "disk_state": "healthy",
+            "sync_ms": 0,
             "auto_replace": {"is_blocked": False, "spares_ready": 1, "spares_down": 0, "last_began_s": None},
             "disk_free_fraction": 0.5,
             "connected_to": ["n2"],

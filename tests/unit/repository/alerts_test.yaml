@@ -318,6 +318,26 @@ tests:
           - exp_labels: {severity: critical, job: quorate, instance: a}
             exp_annotations: {summary: 2% of the disk of a is left for writes}
 
+  - name: A disk hangs or is slow. The workers of its host share one alert.
+    interval: 1m
+    input_series:
+      - {series: 'quorate_disk_hung{job="quorate", instance="a", worker="a.1"}', values: 1x15}
+      - {series: 'quorate_disk_hung{job="quorate", instance="a", worker="a.2"}', values: 1x15}
+      - {series: 'quorate_disk_hung{job="quorate", instance="b"}', values: 0x15}
+      - {series: 'quorate_disk_slow{job="quorate", instance="b"}', values: 1x15}
+    alert_rule_test:
+      - alertname: QuorateDiskHung
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: quorate, instance: a}
+            exp_annotations: {summary: The disk of a hangs}
+      - {alertname: QuorateDiskSlow, eval_time: 5m}
+      - alertname: QuorateDiskSlow
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate, instance: b}
+            exp_annotations: {summary: The disk of b syncs far more slowly than those of the other hosts}
+
   - name: A cache alerts before the keys that it cannot evict fill it.
     interval: 1m
     input_series:

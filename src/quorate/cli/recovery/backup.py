@@ -571,6 +571,8 @@ def _print_verified(document: dict[str, Any]) -> None:
 def transactions_paused(members: list[dict[str, Any]], cluster: Cluster, copied: threading.Event) -> Iterator[set[str]]:
     """Pause transactions until `copied` is set. Yield the members that did not answer, which must not write a part."""
     with ThreadPoolExecutor(len(members)) as pool:
+        # A node that finds its disk hung refuses the next stage, and so does not prolong the pause.
+        list(pool.map(partial(_send_pause_stage, "SYNC", cluster), members))
         answers = list(pool.map(partial(_send_pause_stage, "DRAIN", cluster), members))
         if not any(answer and answer["needed"] for answer in answers):
             yield set()

@@ -144,6 +144,9 @@ class Peers:
 
     def send(self, member: int, message: PeerMessage) -> bool:
         """Queue `message`. Returns False if there is no connection, or its buffer is full."""
+        dispatch = self.dispatch
+        if dispatch.barred and member in dispatch.barred and type(message) not in dispatch.exempt:
+            return False
         return self._ports.transport.send(member, message)
 
     @property

@@ -24,6 +24,7 @@ from quorate.storage.commit_queue import CommitQueue
 from quorate.storage.envelope import digest_of, pack
 from quorate.storage.periodic_sync import PeriodicSync
 from quorate.storage.record_cache import RecordCache
+from quorate.storage.sync_timer import SyncTimer
 
 
 class Storage:
@@ -44,6 +45,8 @@ class Storage:
         options = ports.options
         self._view = view
         self.commits = CommitQueue(engine, ports.scheduler, on_failure)
+        self.sync_timer = SyncTimer(ports)
+        self.commits.request_sync = self.sync_timer.sync
         self.periodic_sync = PeriodicSync(ports, self.commits)
         self.epochs = Epochs(member=ports.number, engine=engine, clock=clock, rng=ports.rng, on_failure=on_failure)
         self.cache = RecordCache(options.record_cache_bytes)

@@ -198,6 +198,10 @@ class NodeReport(Struct, frozen=True, kw_only=True):
     latency_ms: dict[str, RecentLatency] = {}
     disk_free_fraction: float = 1.0
     disk_wait_s: float = 0.0
+    disk_state: str = "healthy"
+    """`slow` if the disk syncs far more slowly than those of the other hosts, or `hung`. `reason` describes it."""
+    sync_ms: int = 0
+    """The mean time of recent syncs, or the age of an unfinished one if that is greater. In steps of 20 ms."""
     connected_to: list[str] = []
     peers: dict[str, PeerHealth] = {}
     network: dict[str, PeerLink] | UnsetType = UNSET

@@ -24,6 +24,7 @@ from quorate.node.admin.reports.staleness.service import Staleness
 from quorate.node.admin.service import RingService
 from quorate.node.common.component import Reply
 from quorate.node.common.context import NodeContext
+from quorate.node.common.disks.disk_health import DiskHealth
 from quorate.node.consistent.groups.service import Groups
 from quorate.node.upkeep.repair.on_demand import OnDemandRepair
 from quorate.node.upkeep.restore.restoring import RestoreService
@@ -39,6 +40,7 @@ class AdminCommands:
         ring_service: RingService,
         upkeep: Upkeep,
         groups: Groups,
+        disk: DiskHealth,
         on_disk_failed: Callable[[StorageError], None],
     ) -> None:
         self._node = node
@@ -46,9 +48,10 @@ class AdminCommands:
         self._repair = OnDemandRepair(node, upkeep.anti_entropy)
         self._restores = RestoreService(node)
         self._staleness = Staleness(node)
-        self.readiness = Readiness(node, ring_service.gossip.facts_of, groups)
+        self.readiness = Readiness(node, ring_service.gossip.facts_of, groups, disk)
         self.inspection = Inspection(
             node,
+            disk,
             upkeep.anti_entropy.report,
             upkeep.scrub.report,
             ring_service.plan_bootstrap.report,

@@ -20,6 +20,7 @@ from quorate.adapters.runtime.system import LoopScheduler
 from quorate.base.errors import CallerError, QuorateError, StartupError
 from quorate.base.failure import Failure
 from quorate.base.feature_level import FEATURE_LEVEL_MIN, LEVEL_0_16
+from quorate.base.read_only import Cause
 from quorate.interface.backups.backups import HISTORY_KEY_CONTEXT, ID_FORMAT
 from quorate.interface.backups.history import Base, Position
 from quorate.interface.reports.activity import LastBackup
@@ -131,6 +132,8 @@ class BackupService:
         wrapped_key: bytes | None,
         reply: Callable[[Admin | Failure], None],
     ) -> None:
+        if self._refuses_for_hung_disk(reply):
+            return
         if self._is_writing():
             assert self._current_part is not None
             reply(Failure("caller", f"this node is still writing backup {self._current_part.backup_id}"))
@@ -173,6 +176,13 @@ class BackupService:
             reply(Admin(self._status_document()))
 
         self._node.consensus.backup_pause.seal(on_sealed)
+
+    def _refuses_for_hung_disk(self, reply: Callable[[Admin | Failure], None]) -> bool:
+        """Refuse work that would wait for a hung disk. The backup then goes on as if this node were down."""
+        hang = self._node.disk_health.hang()
+        if hang:
+            reply(Failure("unavailable", hang))
+        return bool(hang)
 
     def _make_writer(
         self, written: _PartState, store: ObjectStore | None, full: bool, key: BackupKey | None
@@ -240,6 +250,11 @@ class BackupService:
             jobs.end("backup", written.backup_id)
             self.shipping.on_backups_changed()
             return
+        disk = self._node.disk_health
+        disk.test()  # The thread's own syncs are not timed.
+        if disk.is_unresponsive and self._node.read_only_mode.has_cause(Cause.DISK_HUNG):
+            written.problem = disk.hang()
+            written.progress.cancelled.set()
         jobs.update(
             "backup", written.progress.done_bytes, written.progress.total_bytes or None, "bytes", written.backup_id
         )
@@ -249,6 +264,11 @@ class BackupService:
         """Handle one `stage` of the pause of transactions that a consistent backup needs."""
         node, pause = self._node, self._node.consensus.backup_pause
         answer = Admin({"needed": node.view.has_registers})
+        if stage in ("DRAIN", "FREEZE") and self._refuses_for_hung_disk(reply):
+            return
+        if stage == "SYNC":
+            node.disk_health.verify(lambda hang: reply(Failure("unavailable", hang) if hang else answer))
+            return
         if stage == "DRAIN" and answer.document["needed"]:
             pause.drain(lambda _: reply(answer))
             return
@@ -308,6 +328,8 @@ class BackupService:
         """Store the start time of the latest good backup, which the alert for overdue backups uses."""
         if not is_backup_id(backup_id):
             reply(Failure("caller", "invalid backup id. An id is the backup's start time, such as 20261223T161500Z"))
+            return
+        if self._refuses_for_hung_disk(reply):
             return
         # Cap the time at now. A time in the future, from a wrong clock, would silence the alert for overdue backups.
         began_s = min(_second_of_id(backup_id), int(time.time()))
@@ -414,7 +436,7 @@ class BackupService:
         if written is None:
             return {"state": "idle"}
         progress = written.progress
-        state = "writing" if not written.ended else "failed" if written.problem else "done"
+        state = "failed" if written.problem else "done" if written.ended else "writing"
         return {
             "state": state,
             "id": written.backup_id,

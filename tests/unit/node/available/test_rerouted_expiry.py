@@ -18,7 +18,7 @@ def test_expire_is_refused_while_the_only_region_of_its_bucket_is_cut_off():
 def test_an_expire_during_the_deletion_of_its_bucket_revives_no_key():
     cluster = RedisCluster(size=3)
     replies = set()
-    for delay_ms in range(12):
+    for delay_ms in range(16):
         cluster.call(1, "SET b:k v")
         deletion = send(cluster, 1, "KV.DROP b")
         cluster.world.run(delay_ms)

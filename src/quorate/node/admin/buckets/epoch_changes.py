@@ -20,14 +20,12 @@ from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS, check_bucket_name
 from quorate.base.limits import COMMAND_WAIT_MS_MAX
-from quorate.dynamo.gossip.answers import Answers, answers
 from quorate.dynamo.ring.buckets import DEFAULTS, majority, read_only_message
 from quorate.dynamo.ring.view import BucketView
 from quorate.interface.partial_transactions import LostDisks
 from quorate.interface.store import Admin, BucketEpochStep
 from quorate.metadata.bucket_epochs import Author, BucketEpochs, Undo, is_wildcard, names_matching
 from quorate.metadata.contents import ClusterMetadata
-from quorate.metadata.messages import StandingAsk
 from quorate.metadata.placement.regions import format_region
 from quorate.metadata.rollback_choice import undo_to_roll_back
 from quorate.metadata.table_names import table_buckets
@@ -40,7 +38,7 @@ from quorate.node.common.component import Component, Reply, run_command
 from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.pressure import RECHECK_MS
 from quorate.node.common.parts.write_holds import WriteHolds
-from quorate.node.common.ring.confirmation import members_behind
+from quorate.node.common.ring.confirmation import answering_members, members_behind
 from quorate.node.common.ring.decisions import RingDecisions
 from quorate.node.common.ring.obstacles import wait_for_majority
 from quorate.node.consistent.transactions.trace_survey import TraceSurvey
@@ -199,7 +197,7 @@ class BucketEpochChanges(Component):
         run_command(decided(), reply)
 
     async def _unreachable_members(self, kinds: Sequence[BucketView]) -> list[int]:
-        """Send each other member a question, and return those that are down or do not answer.
+        """Send each other member a question, and return those that are down, do not answer, or have a hung disk.
 
         If they would prevent a change of the buckets `kinds`, wait for those that are only busy.
         """
@@ -208,11 +206,11 @@ class BucketEpochChanges(Component):
             return bool(members) and could_acknowledge(members, _write_quorums(self._view, kinds))
 
         ends_ms = self._ports.clock.monotonic_ms() + COMMAND_WAIT_MS_MAX
-        found: Answers = {}
+        found: set[int] = set()
         while True:
             usable = list(filter(self._peers.usable, self._view.other_numbers))
-            found |= await answers(self._peers, usable, StandingAsk, ASK_TIMEOUT_MS)
-            away = [member for member in self._view.other_numbers if member not in found]
+            found.update(await answering_members(self._node, usable, ASK_TIMEOUT_MS))
+            away = [one for one in self._view.other_numbers if one not in found or not self._peers.connected(one)]
             quiet = list(filter(self._node.pressure.is_quiet, away))
             if not prevent_change(away) or prevent_change(quiet) or self._ports.clock.monotonic_ms() >= ends_ms:
                 return away

@@ -50,12 +50,14 @@ from quorate.node.admin.reports.messages import StatusReply, StatusRequest
 from quorate.node.admin.reports.region_lag import region_lags, regions_document
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
+from quorate.node.common.disks.disk_health import DiskHealth
 from quorate.node.common.ring.obstacles import lost_ring_vote_notice, lost_vote_notice, removal_command
 
 POSSIBLY_LOST_MS: Final = 60_000.0
 """A member that is unreachable for this long is reported as possibly lost. A restart takes less time than this."""
 NAMED_BUCKETS_MAX: Final = 32
 """The most buckets in one list of a node's report."""
+_WITHDRAWN_TEXT: Final = "they exchange no data until a hung disk recovers"
 OLD_COUNTER_NAMES: Final = {"writes_to_fallbacks": "writes_stood_in", "former_incarnations_found": "former_lives_found"}
 """Maps a counter's name to its name in the first release. Reports include both, for compatibility."""
 
@@ -84,6 +86,7 @@ class Inspection(Component):
     def __init__(
         self,
         node: NodeContext,
+        disk: DiskHealth,
         anti_entropy: Callable[[], dict[str, Any]],
         sweep: Callable[[], dict[str, Any]],
         transfer: Callable[[], dict[str, Any]],
@@ -92,6 +95,7 @@ class Inspection(Component):
         overload: Callable[[], OverloadReport],
     ) -> None:
         super().__init__(node)
+        self._disk = disk
         self._anti_entropy_report = anti_entropy
         self._sweep_report = sweep
         self._plan_bootstrap_report = transfer
@@ -136,7 +140,7 @@ class Inspection(Component):
         if state == "up" and not self._view.serves:
             state, reason = "waiting", self._rings.why_not_serving
         notices = [self._out_of_touch_advice(), self._peers.clocks.notice, lost_vote_notice(self._node)]
-        reason = "; ".join(filter(None, [reason, *notices]))
+        reason = "; ".join(filter(None, dict.fromkeys([reason, self._disk.fault(), *notices])))
         regions = region_lags(self._node)
         connected = [number for number in self._view.other_numbers if self._ports.transport.connected(number)]
         sizes = self._node.sizes.report()
@@ -159,6 +163,8 @@ class Inspection(Component):
             latency_ms=convert(latencies, dict[str, RecentLatency]),
             disk_free_fraction=self._free_disk_fraction(),
             disk_wait_s=round(self._ports.engine.reads.waited_ms / 1000, 3),
+            disk_state=self._disk.reported_state.name.lower(),
+            sync_ms=round(self._disk.sync_ms),
             connected_to=self._peers.names(connected),
             peers=self._peers_document(),
             hints=self._kept_hints(),
@@ -232,7 +238,8 @@ class Inspection(Component):
         peers = {}
         for number in self._view.other_numbers:
             opinion = self._peers.detector.view(number, self._ports.clock.monotonic_ms())
-            peers[self._view.names[number]] = PeerHealth(opinion.state, opinion.reason, round(opinion.latency_ms, 3))
+            reason = _WITHDRAWN_TEXT if number in self._peers.dispatch.barred else opinion.reason
+            peers[self._view.names[number]] = PeerHealth(opinion.state, reason, round(opinion.latency_ms, 3))
         return peers
 
     def status(self, reply: Callable[[Admin], None]) -> None:

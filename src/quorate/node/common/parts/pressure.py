@@ -50,12 +50,14 @@ class NodePressure:
         return self._parts.load
 
     def put_limit_ms(self, request: PutRequest, size_bytes: int, changes: int) -> int:
-        """A write's time limit: the client's if it gave one, or else this node's, extended for large writes."""
+        """A write's time limit: the client's, or else this node's, extended for size and slow disks."""
         default_ms = self._parts.ports.options.request_timeout_ms
         if default_ms > REQUEST_TIMEOUT_DEFAULT_MS and request.operation:
             # Cap the configured limit for a write with a request id. Other nodes compute the write's age from its
             # remaining time, so all nodes must assume the same limit.
             default_ms = REQUEST_TIMEOUT_DEFAULT_MS
+        elif not request.operation:
+            default_ms += self._parts.storage.sync_timer.patience_ms
         default_ms += size_bytes // BYTES_PER_MS_MIN
         if changes:
             default_ms = long_write_ms(default_ms, changes)

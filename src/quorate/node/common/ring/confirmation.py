@@ -14,6 +14,7 @@ from quorate.dynamo.gossip.answers import answers
 from quorate.metadata.messages import StandingAsk
 from quorate.net.waits import pause
 from quorate.node.common.context import NodeContext
+from quorate.node.common.disks.disk_health import reveal_hung_disks
 from quorate.node.common.ring.obstacles import FAR_ANSWER_WAIT_MS
 
 CONFIRM_TIMEOUT_MS: Final = 3_000
@@ -28,11 +29,18 @@ NO_MAJORITY_FAILURE: Final = Failure(
 
 async def wait_until_ring_spreads(node: NodeContext, version: int) -> None:
     """Wait briefly until all reachable members use ring `version`, so that a client finds its change on any of them."""
-    for _ in range(ASK_ROUNDS_MAX):
+    for _ in range(ASK_ROUNDS_MAX + node.storage.sync_timer.patience_ms // ASK_INTERVAL_MS):
         found = await answers(node.peers, node.view.other_numbers, StandingAsk, BRIEF_ASK_TIMEOUT_MS)
         if all(answer.confirmed[1] >= version for answer in found.values()):
             return
         await pause(node.ports, ASK_INTERVAL_MS)
+
+
+async def answering_members(node: NodeContext, members: list[int], timeout_ms: float) -> list[int]:
+    """Return the `members` that answer. Any whose disk hangs, and so could not store a ring, has withdrawn by then."""
+    found = list(await answers(node.peers, members, StandingAsk, timeout_ms))
+    await reveal_hung_disks(node, found)
+    return found
 
 
 async def members_behind(

@@ -26,6 +26,7 @@ from msgspec.structs import replace
 from quorate.base.errors import CallerError, QuorateError, Unavailable
 from quorate.base.failure import Failure, error_code
 from quorate.base.plain_text import quote_shell_word
+from quorate.base.read_only import Cause
 from quorate.metadata.contents import (
     ClusterMetadata,
     ProposalOutcome,
@@ -69,6 +70,8 @@ UNFINISHED_AFTER_MS: Final = 3_000.0
 CHECK_INTERVAL_MS: Final = 500.0
 ATTEMPT_ROUND_TRIPS: Final = 2
 """An attempt's timeout is extended by this many round trips to the farthest member."""
+ATTEMPT_SYNCS: Final = 3
+"""The syncs that an attempt makes in series: of its ballot, of the promises, and of the votes."""
 ABSTENTIONS_MAX: Final = 12
 """A change fails after this many attempts (about ten seconds) if voters abstain because they lost their Paxos state."""
 
@@ -202,7 +205,7 @@ class RingDecisions(Component):
                 )
             )
             return
-        if self._read_only_mode.reason and not self._view.serves:
+        if (self._read_only_mode.reason and not self._view.serves) or self._read_only_mode.has_cause(Cause.DISK_HUNG):
             self._fail_change(
                 request, base, Failure("unavailable", f"this node is read-only: {self._read_only_mode.reason}")
             )
@@ -232,11 +235,26 @@ class RingDecisions(Component):
         request.attempts += 1
         self._attempt_number += 1
         attempt = self._attempt_number
-        self._ports.scheduler.call_later(self._attempt_timeout_ms(), lambda: self._on_timeout(attempt))
+        self._time_attempt(attempt, self._ports.clock.monotonic_ms())
         return attempt
 
+    def _time_attempt(self, attempt: int, began_ms: float) -> None:
+        """Time out `attempt` when that is due. The timeout grows if the attempt finds the disk slow."""
+        left_ms = began_ms + self._attempt_timeout_ms() - self._ports.clock.monotonic_ms()
+        if left_ms < 1:
+            self._on_timeout(attempt)
+        elif attempt == self._attempt_number:
+            delay_ms = min(left_ms, ATTEMPT_TIMEOUT_MS)
+            self._ports.scheduler.call_later(delay_ms, lambda: self._time_attempt(attempt, began_ms))
+
     def _attempt_timeout_ms(self) -> float:
-        return ATTEMPT_TIMEOUT_MS + ATTEMPT_ROUND_TRIPS * self._peers.patience_ms(self._view.other_numbers)
+        distance_ms = ATTEMPT_ROUND_TRIPS * self._peers.patience_ms(self._view.other_numbers)
+        return ATTEMPT_TIMEOUT_MS + distance_ms + self._attempt_syncs_ms()
+
+    def _attempt_syncs_ms(self) -> float:
+        if self._read_only_mode.has_cause(Cause.DISK_HUNG):
+            return 0.0
+        return ATTEMPT_SYNCS * self._storage.sync_timer.patience_ms
 
     def _is_rival_collecting_votes(self) -> bool:
         age_ms = self._ports.clock.monotonic_ms() - self._rival_asked_ms
@@ -446,7 +464,10 @@ class RingDecisions(Component):
         voters = self._ring_chain.ring.voters
         if self.is_deciding or self._ports.number not in voters:
             return
-        if now_ms - self._unfinished_since_ms < UNFINISHED_AFTER_MS * (1 + voters.index(self._ports.number)):
+        if self._storage.sync_timer.waiting_ms > ATTEMPT_TIMEOUT_MS:
+            return  # Each attempt would queue another sync behind a disk that hangs.
+        wait_ms = (UNFINISHED_AFTER_MS + self._attempt_syncs_ms()) * (1 + voters.index(self._ports.number))
+        if now_ms - self._unfinished_since_ms < wait_ms:
             return
         self._unfinished_since_ms = now_ms
         log.info("proposing ring version %d again, because its vote was not completed", unfinished.version)

@@ -8,7 +8,7 @@ leader would help in neither case. So a voter replaces a connected leader only i
   (*backs off*), twice as long after each loss.
 - The voter comes first in the group, and has been healthy for `RETAKE_LEAD_AFTER_MS`. That keeps the leaders spread
   evenly. In the default bucket's group, the master of Sentinel clients comes first, if there is one.
-- Another voter, which is stopping or cannot reach the leader, asks it to take over.
+- Another voter asks it to take over, because that one is stopping, has a slow disk, or cannot reach the leader.
 
 Raft's round of pre-votes is not used. A voter that has lost its link to the leader sends its requests to another voter,
 which relays them while the leader answers.
@@ -43,6 +43,7 @@ class Election:
         self._peers = node.peers
         self._ports = node.ports
         self._load = node.load
+        self._sync_timer = node.storage.sync_timer
         self._tail = tail
         self._last_prompt_message_ms = self._deposed_ms = float("-inf")
         """`_last_prompt_message_ms` is when a leader's message last arrived without delay, and `_deposed_ms` when this
@@ -85,11 +86,14 @@ class Election:
     def is_leader_stuck(self, waited_ms: float = inf) -> bool:
         """True if the group's log has made no progress for too long, even if the leader still sends messages.
 
-        An idle log makes none either, so then only the time counts for which a request has `waited_ms`.
+        An idle log makes none either, so then only the time counts for which a request has `waited_ms`. The time
+        that this voter's own syncs take does not count, because it would lead no faster.
         """
         patience_ms = self._silence_ms() + self._peers.patience_ms(self._tail.voters)
         stuck_ms = self._ports.clock.monotonic_ms() - self._last_progress_ms
-        return (min(stuck_ms, waited_ms) if self._is_idle else stuck_ms) > 2 * patience_ms
+        return (
+            min(stuck_ms, waited_ms) if self._is_idle else stuck_ms
+        ) > 2 * patience_ms + self._sync_timer.patience_ms
 
     def has_stuck_entries(self) -> bool:
         return bool(self._tail.entries) and self.is_leader_stuck()

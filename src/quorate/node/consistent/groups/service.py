@@ -147,10 +147,12 @@ class Groups:
         node, own = self._node, self._node.ports.number
         tail, leader = self._store.tails.get(voters), self.known_leader(voters)
         usable = [voter for voter in self._view.leaders.in_order(voters) if voter == leader or node.peers.usable(voter)]
+        if not leader and tail is not None and tail.promised.proposer:
+            usable.sort(key=lambda voter: voter == own)
+        if slow_disks := node.peers.detector.slow_disks:
+            usable.sort(key=lambda voter: voter in slow_disks)
         if leader:
             usable.sort(key=lambda voter: voter != leader)
-        elif tail is not None and tail.promised.proposer:
-            usable.sort(key=lambda voter: voter == own)
         return usable if self.takes_part() else [voter for voter in usable if voter != own]
 
     def first_other_voter(self, voters: tuple[int, ...]) -> list[int]:
@@ -177,6 +179,8 @@ class Groups:
         preferred = self.preferred_leader(voters) or self._view.leaders.in_order(voters)[0]
         if preferred != node.ports.number or node.read_only_mode.no_growth_reason or self._is_stopping:
             return False
+        if preferred in node.peers.detector.slow_disks:
+            return False
         is_healthy = group.election.may_take_back(group.term_ms)
         return is_healthy and (key is None or self.loads.is_complete(key, self._view.bucket_of(key).scheme))
 
@@ -191,12 +195,18 @@ class Groups:
             self._is_stopping = True
             self._last_terms = [group.leader for group in self.groups.values() if group.leader is not None]
         is_done = True
-        for voters, group in self.groups.items():
-            leader = group.leader
-            if leader is not None and leader in self._last_terms and (successor := leader.successor()):
-                self._node.peers.send(successor, Hurry(self._ring_version, voters, group.tail.promised))
+        for group in self.groups.values():
+            if group.leader in self._last_terms and self._ask_successor(group):
                 is_done = False
         return is_done
+
+    def _ask_successor(self, group: Group) -> bool:
+        """Ask another voter to take the lead of `group`. False if this node does not lead it, or no voter is fit."""
+        successor = 0 if group.leader is None else group.leader.successor()
+        if not successor or (successor in self._node.peers.detector.slow_disks and not self._is_stopping):
+            return False
+        self._node.peers.send(successor, Hurry(self._ring_version, group.tail.voters, group.tail.promised))
+        return True
 
     def latest(self, placement: Placement, key: bytes) -> Held:
         """This voter's latest record of a key, which may be outdated or undecided. Raises `StorageError`."""
@@ -426,6 +436,9 @@ class Groups:
         now_ms = self._node.ports.clock.monotonic_ms()
         has_work = True in [group.expire(now_ms) for group in list(self.groups.values())]
         self._store.wake_readers()
+        if self._node.ports.number in self._node.peers.detector.slow_disks:
+            for group in self.groups.values():
+                self._ask_successor(group)
         unfinished = [*self._store.busy, *self._forgotten_tails()]
         for tail in unfinished if self.takes_part() else ():
             self._ensure_group_has_leader(self.group_of(tail.voters), now_ms)

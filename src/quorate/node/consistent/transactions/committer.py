@@ -116,7 +116,7 @@ class Committer:
                 reply(result)
                 return
         self._one_round.on_intents_used(primary)
-        commit = _CommitAttempt(node, request, primary, self._distance_allowance_ms(), self._commit_limit_ms(request))
+        commit = _CommitAttempt(node, request, primary, self._rounds_allowance_ms(), self._commit_limit_ms(request))
         await self._backup_pause.outside(partial(self._run_attempt, commit, reply))
 
     async def _in_live_epochs(self, request: CommitRequest) -> CommitRequest:
@@ -152,7 +152,7 @@ class Committer:
         """Lock `key` at its leader for the transaction with this `ticket`."""
         most_ms = max(lease_ms, limits.INTENT_WAIT_MS_MAX)
         timeout_ms = min(2 * most_ms, limits.REQUEST_TIMEOUT_MAX_MS)
-        lease_ms = min(lease_ms + self._distance_allowance_ms(), most_ms)
+        lease_ms = min(lease_ms + self._rounds_allowance_ms(), most_ms)
         step = Reserve(self._node.ports.number, ticket, lease_ms, may_speculate)
         request = PutRequest(*in_live_epoch(self._node, key), timeout_ms=timeout_ms, step=step)
         self._node.put(request, lambda answer: reply(answer.before if isinstance(answer, PutResult) else None))
@@ -194,9 +194,10 @@ class Committer:
         """The builder of large collections' page trees, or None if paging is disabled."""
         return self._tree_builder if self._tree_builder.fanout else None
 
-    def _distance_allowance_ms(self) -> int:
-        """Return the extra time that a commit's round trips may take because members are far away."""
-        return int(4 * self._node.peers.patience_ms(self._node.view.other_numbers))
+    def _rounds_allowance_ms(self) -> int:
+        """Return the extra time that a commit's rounds may take because members are far away, or disks slow."""
+        node = self._node
+        return int(4 * node.peers.patience_ms(node.view.other_numbers)) + 2 * node.storage.sync_timer.patience_ms
 
     async def _run_attempt(self, commit: _CommitAttempt, reply: Callable[[CommitResult | Failure], None]) -> None:
         node = self._node
@@ -245,7 +246,7 @@ class _CommitAttempt:
     """One attempt to commit a transaction. Each attempt has its own transaction id."""
 
     def __init__(
-        self, node: NodeContext, request: CommitRequest, primary: PutRequest, distance_ms: int, limit_ms: int
+        self, node: NodeContext, request: CommitRequest, primary: PutRequest, rounds_ms: int, limit_ms: int
     ) -> None:
         self._node = node
         self._request = request
@@ -256,7 +257,7 @@ class _CommitAttempt:
         self._limit_ms = limit_ms
         assert primary.context is not None, "the primary was read"
         keys = len(request.writes) + len(request.reads)
-        patience_ms = limits.INTENT_PATIENCE_MS + keys + distance_ms + request.waited_ms
+        patience_ms = limits.INTENT_PATIENCE_MS + keys + rounds_ms + request.waited_ms
         if keys > limits.ATOMIC_COMMAND_KEYS_MAX:
             patience_ms = limit_ms  # Allow the most time, or `recovery` could abort this large transaction.
         ports = node.ports

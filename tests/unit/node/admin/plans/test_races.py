@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 
 from quorate.base.errors import CallerError, StorageError
@@ -11,6 +13,7 @@ from quorate.interface.store import Admin
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.paxos.protocol import Accept, Announcement, Assent, Prepare, Promise, Refusal
 from quorate.net.messages import PeerMessage
+from quorate.node.common.disks.messages import SyncProbe
 from quorate.node.common.ring.decisions import Change, OnDecided
 from tests.support.clusters.membership_cluster import MembershipCluster
 
@@ -183,6 +186,13 @@ def test_a_change_that_another_proposer_completes_is_not_reported_as_refused(
     assert [cluster.nodes[3].bucket_properties(bucket).ttl for bucket in (b"first", b"second")] == [7, 8]
 
 
+def hold_syncs_without_withdrawal(cluster: MembershipCluster) -> list[Any]:
+    """Hold the syncs of n1. It cannot compare its disk with the others, and so still receives their rings."""
+    cluster.drops = lambda sender, target, message: isinstance(message, SyncProbe)
+    cluster.engines[1].held_syncs = []
+    return cluster.engines[1].held_syncs
+
+
 def test_a_change_is_reported_as_done_only_once_its_ring_is_durable(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -193,7 +203,7 @@ def test_a_change_is_reported_as_done_only_once_its_ring_is_durable(
     cluster.nodes[1].admin.set_bucket(b"first", {"ttl": "7"}, answers.append)
     chains = {number: cluster.nodes[number].rings.chain for number in cluster.nodes}
     cluster.run_until(lambda: None not in {chain.undecided_ring for chain in chains.values()}, "all have voted for it")
-    held = cluster.engines[1].held_syncs = []
+    held = hold_syncs_without_withdrawal(cluster)
     cluster.run_until(lambda: chains[1].ring.version == 2, "another proposer has brought it to its end")
     cluster.world.run(5_000)
     assert chains[1].confirmed.version == 1
@@ -216,7 +226,7 @@ def test_a_metadata_change_has_an_unknown_outcome_if_its_proposers_disk_fails(
     cluster.nodes[1].admin.set_bucket(b"first", {"ttl": "7"}, answers.append)
     chains = {number: cluster.nodes[number].rings.chain for number in cluster.nodes}
     cluster.run_until(lambda: None not in {chain.undecided_ring for chain in chains.values()}, "all have voted for it")
-    held = cluster.engines[1].held_syncs = []
+    held = hold_syncs_without_withdrawal(cluster)
     cluster.run_until(lambda: chains[1].ring.version == 2, "another proposer has brought it to its end")
     cluster.world.run(5_000)
     for synced in held:

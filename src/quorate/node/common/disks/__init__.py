@@ -1,0 +1,1 @@
+"""Treats a slow or hung disk as one faulty host. Start with `disk_health`."""

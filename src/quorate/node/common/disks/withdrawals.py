@@ -1,0 +1,126 @@
+"""Announces the state of this node's disk, and applies the announcements of its peers.
+
+A node whose disk hangs *withdraws*. It and its peers then act as if their connections were closed, so all that copes
+with a dead host also copes with a hung disk, and no work piles up behind the disk. The connections stay open for the
+few messages that report on the node. When it returns, both sides introduce themselves as on a new connection.
+
+Rejected: closing the connections. `quorate status` could not name the disk, and the node could not see that the others
+have come to need it. Read-only mode alone is not enough either: a ring change waits for every connected member.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Collection
+from typing import Final
+
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+from quorate.node.common.disks.messages import DiskNotice, DiskState
+
+log = logging.getLogger("quorate.peer")
+
+NOTICE_INTERVAL_MS: Final = 1_000.0
+NOTICE_LIFETIME_MS: Final = 5 * NOTICE_INTERVAL_MS
+
+
+class Withdrawals(Component):
+    """Stands between the transport's connections and the parts of the node that use them."""
+
+    def __init__(
+        self,
+        node: NodeContext,
+        exempt: Collection[type],
+        begin_using: Callable[[int], None],
+        stop_using: Callable[[int], None],
+    ) -> None:
+        """Messages of the `exempt` types still pass to and from a withdrawn node."""
+        super().__init__(node)
+        self._begin_using = begin_using
+        self._stop_using = stop_using
+        self._barred = node.peers.dispatch.barred
+        self._linked: dict[int, bool] = {}
+        """The peers that the transport is connected to."""
+        self._notices: dict[int, tuple[DiskState, float]] = {}
+        """The state of each peer with a faulty disk, and when its notice expires."""
+        self.own_state = DiskState.HEALTHY
+        self.on_sibling_fault: Callable[[], None] = lambda: None
+        """Called when another worker of this host reports a faulty disk."""
+        self._task = node.ports.tasks.add("disk-notices", self._renew_notices)
+        node.peers.dispatch.exempt.update([DiskNotice, *exempt])
+        node.peers.dispatch.register({DiskNotice: self._on_notice})
+
+    def state_of(self, member: int) -> DiskState:
+        if member == self._ports.number:
+            return self.own_state
+        return self._notices[member][0] if member in self._notices else DiskState.HEALTHY
+
+    def announce(self, state: DiskState) -> None:
+        """Set the state of this node's disk."""
+        self.own_state = state
+        self._send_notices()
+        for member in [self._ports.number, *self._linked]:
+            self._apply(member)
+        self._task.wake(NOTICE_INTERVAL_MS)
+
+    def on_connected(self, member: int) -> None:
+        self._linked[member] = True
+        if self.own_state is not DiskState.HEALTHY:
+            self._peers.send(member, DiskNotice(self.own_state))
+        if self._must_bar(member):
+            self._barred[member] = True
+        else:
+            self._begin_using(member)
+
+    def on_disconnected(self, member: int) -> None:
+        self._linked.pop(member, None)
+        self._notices.pop(member, None)
+        self._apply(member)
+        self._barred.pop(member, None)
+        self._stop_using(member)
+
+    def _must_bar(self, member: int) -> bool:
+        return DiskState.HUNG in (self.own_state, self.state_of(member))
+
+    def _apply(self, member: int) -> None:
+        """Make this node's use of `member` agree with the states of both disks."""
+        self._peers.detector.set_slow_disk(member, self.state_of(member) is DiskState.SLOW)
+        if member not in self._linked or self._must_bar(member) == (member in self._barred):
+            return
+        if member in self._barred:
+            del self._barred[member]
+            self._begin_using(member)
+        else:
+            self._barred[member] = True
+            self._stop_using(member)
+
+    def _on_notice(self, member: int, message: DiskNotice, age_ms: float) -> None:
+        is_news = message.state is not self.state_of(member)
+        if message.state is DiskState.HEALTHY:
+            self._notices.pop(member, None)
+        else:
+            self._notices[member] = (message.state, self._ports.clock.monotonic_ms() + NOTICE_LIFETIME_MS)
+            self._task.wake(NOTICE_INTERVAL_MS)
+        if not is_news:
+            return
+        level = logging.INFO if message.state is DiskState.HEALTHY else logging.WARNING
+        log.log(level, "%s reports that its disk is %s", self._peers.names([member])[0], message.state.name.lower())
+        self._apply(member)
+        hosts = self._view.hosts
+        if message.state is not DiskState.HEALTHY and hosts.get(member) == hosts.get(self._ports.number):
+            self.on_sibling_fault()
+
+    def _send_notices(self) -> None:
+        for member in self._linked:
+            self._peers.send(member, DiskNotice(self.own_state))
+
+    def _renew_notices(self) -> float | None:
+        now_ms = self._ports.clock.monotonic_ms()
+        for member in [member for member, (_, ends_ms) in self._notices.items() if ends_ms <= now_ms]:
+            del self._notices[member]
+            self._apply(member)
+        if self.own_state is not DiskState.HEALTHY:
+            self._send_notices()
+        elif not self._notices:
+            return None
+        return NOTICE_INTERVAL_MS
