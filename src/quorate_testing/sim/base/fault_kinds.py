@@ -25,6 +25,9 @@ LARGE_HOST: Final = "large host"
 """One host has far more workers than the others, and loses its disks. The operator also removes whole hosts."""
 DEAD_HOST: Final = "dead host"
 """A host dies while `auto-replace` is on. Only the storage workload has it."""
+SLOW_DISK: Final = "slow disk"
+HUNG_DISK: Final = "hung disk"
+"""The syncs of one machine do not end until the fault does."""
 DISK_FULL: Final = "disk full"
 DISK_ERROR: Final = "disk error"
 READ_ONLY: Final = "read only"
@@ -57,7 +60,8 @@ KINDS: Final = (
     "reordering",
     "pause",
     "clock jump",
-    "slow disk",
+    SLOW_DISK,
+    HUNG_DISK,
     "ring",
     "bridge",
     "flap",

@@ -1,4 +1,4 @@
-"""Injects hardware faults: clock jumps, slow disks and bit flips.
+"""Injects hardware faults: clock jumps, slow and hung disks, and bit flips.
 
 Bits flip only where a node must recover. Records are restored from other replicas, hints count as lost, and saved hash
 trees are rebuilt. Bits never flip in the epoch counter or the ledger of rings. Damage there makes a node refuse to
@@ -10,11 +10,12 @@ from __future__ import annotations
 from quorate.base.ports import Space
 from quorate.dynamo.store.hint import split_hint_key
 from quorate.dynamo.store.journal import PREFIX as TREES
-from quorate_testing.sim.base.fault_kinds import BIT_FLIP
+from quorate_testing.sim.base.fault_kinds import BIT_FLIP, HUNG_DISK, SLOW_DISK
 from quorate_testing.sim.base.fault_lengths import fault_length_ms
 from quorate_testing.sim.faults.context import FaultContext, FaultInstance, Injector
 
 CLOCK_JUMPS_MS = (50, 2_000, 30_000, 600_000, 3_600_000, 13 * 3_600_000)
+SLOW_SYNCS_MS = (20.0, 200.0, 2_000.0)
 
 
 class HardwareFaults:
@@ -28,7 +29,8 @@ class HardwareFaults:
     def injectors(self) -> dict[str, Injector]:
         return {
             "clock jump": self._inject_clock_jump,
-            "slow disk": self._slow_down_disks,
+            SLOW_DISK: self._slow_down_disks,
+            HUNG_DISK: self._hang_disk,
             BIT_FLIP: self._inject_bit_flip,
         }
 
@@ -54,7 +56,7 @@ class HardwareFaults:
         rng = fault.rng
         numbers = self._fault_context.cluster.present_machines()
         slow = numbers if rng.chance(0.4) else [rng.choice(numbers)]
-        mean_ms = rng.choice((20.0, 200.0, 2_000.0))
+        mean_ms = rng.choice(SLOW_SYNCS_MS)
         disks = [self._fault_context.cluster.machines[number].disk for number in slow]
         for disk in disks:
             disk.sync_mean_ms = mean_ms
@@ -65,6 +67,16 @@ class HardwareFaults:
 
         self._fault_context.undo_later(fault_length_ms(rng), recover)
         return f"{slow}, a sync takes {mean_ms} ms"
+
+    def _hang_disk(self, fault: FaultInstance) -> str:
+        number = self._fault_context.victim(fault.rng)
+        length_ms = fault_length_ms(fault.rng)
+        machine = self._fault_context.cluster.machines.get(number)
+        if machine is None:
+            return ""
+        machine.disk.hang()
+        self._fault_context.undo_later(length_ms, machine.disk.recover)
+        return f"n{number} for {length_ms} ms"
 
     def _inject_bit_flip(self, fault: FaultInstance) -> str:
         """Damage a record, a hint or a saved hash tree."""

@@ -98,6 +98,8 @@ class Disk:
         self._observer = observer
         self.sync_min_ms = 0.3
         self.sync_mean_ms = 1.0
+        self._held_syncs: list[tuple[Process, Callable[[], None]]] | None = None
+        """The syncs that wait for the end of a hang, or None if the disk does not hang."""
         self.read_ms = 0.0
         """The time to read a row that is not cached. A change applies only to engines that are opened later."""
         self.cached_rows = 100_000
@@ -263,6 +265,9 @@ class Disk:
         position = self._flushed_batch_count + len(self._undo)
 
         def synced() -> None:
+            if self._held_syncs is not None:
+                self._held_syncs.append((process, synced))
+                return
             if broken() or "sync" in self._errors_by_operation:
                 done(False)
                 return
@@ -295,8 +300,15 @@ class Disk:
         self._flush_up_to(self._flushed_batch_count + len(self._undo))
         self._clean = True
 
+    def hang(self) -> None:
+        """Finish no sync until `recover`. Reads and writes go on, as they do in the operating system's cache."""
+        self._held_syncs = self._held_syncs or []
+
     def recover(self) -> None:
         """Restore the disk's normal speed."""
+        held, self._held_syncs = self._held_syncs or [], None
+        for process, synced in held:
+            process.at_true_time(self._loop.now_us, synced)
         self.sync_min_ms = 0.3
         self.sync_mean_ms = 1.0
 

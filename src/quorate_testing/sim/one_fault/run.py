@@ -23,6 +23,8 @@ from quorate.base.options import NodeOptions
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.net.waits import together
 from quorate.node.available.combined_writes import IN_FLIGHT_MAX
+from quorate.node.common.disks.disk_health import HUNG_SYNC_MS
+from quorate_testing.sim.base.fault_kinds import HUNG_DISK, SLOW_DISK
 from quorate_testing.sim.base.fault_lengths import fault_length_ms
 from quorate_testing.sim.base.founding import new_metadata, with_defaults
 from quorate_testing.sim.base.history import Violation
@@ -33,6 +35,7 @@ from quorate_testing.sim.base.random_streams import SeededRng, Streams
 from quorate_testing.sim.base.trace import KIND_FAULT, KIND_INVOKE, KIND_RESULT, Trace
 from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.cluster.swarm import has_bursts
+from quorate_testing.sim.faults.hardware import SLOW_SYNCS_MS
 from quorate_testing.sim.mixed.operator import Operator, Stuck
 from quorate_testing.sim.mixed.redis_port import UNKNOWN, RedisPorts, Words, to_model_reply
 from quorate_testing.sim.network.network import Pair
@@ -147,7 +150,7 @@ class OneFaultSimulation:
         self._changed_ms = self.now_ms()
         for number in range(count):
             steps.run(self._clients.run_client(self.cluster.streams.stream("client", number)), ended.append)
-        kinds = [kind for kind in FAULTS if kind in self.options.faults]
+        kinds = [kind for kind in (*FAULTS, SLOW_DISK, HUNG_DISK) if kind in self.options.faults]
         ends_ms = self.now_ms() + 1000 * self.options.seconds
         while self.now_ms() < ends_ms:
             self._advance_to_change(rng.uniform(200, 1_500))
@@ -172,6 +175,8 @@ class OneFaultSimulation:
         self._note(KIND_FAULT, f"FAULT {kind} of {workers} for {length_ms} ms")
         if kind == "pause":
             self._pause(workers, length_ms)
+        elif kind in (SLOW_DISK, HUNG_DISK):
+            self._stall_disks(kind, workers, length_ms)
         elif kind == "isolate":
             self._cut_off(workers, length_ms)
         elif kind in ("loss", "flap"):
@@ -195,6 +200,21 @@ class OneFaultSimulation:
             process.pause(until_us)
             self.cluster.network.process_paused(number, until_us)
         self._advance_to_change(length_ms)
+
+    def _stall_disks(self, kind: str, workers: list[int], length_ms: int) -> None:
+        disks = [self.cluster.machines[number].disk for number in workers]
+        mean_ms = self._rng.choice(SLOW_SYNCS_MS)
+        for disk in disks:
+            if kind == HUNG_DISK:
+                disk.hang()
+            else:
+                disk.sync_mean_ms = mean_ms
+        # Clients are busiest at each change, and the nodes change their roles in the midst of this fault.
+        ends_ms = self.now_ms() + length_ms
+        while self.now_ms() < ends_ms:
+            self._advance_to_change(min(ends_ms - self.now_ms() + 1, self._rng.uniform(0.5, 1.5) * HUNG_SYNC_MS))
+        for disk in disks:
+            disk.recover()
 
     def _links_of(self, workers: list[int]) -> list[Pair]:
         return [pair for pair in self.cluster.network.links if (pair[0] in workers) != (pair[1] in workers)]
