@@ -135,7 +135,7 @@ def test_redis_reads_give_the_same_replies_after_readonly_local_during_a_cut():
 
 
 def test_only_plain_reads_after_readonly_local_may_be_old():
-    cluster = with_value()
+    cluster = with_value(durability="os")  # With fsync, the put's invalidation arrives together with the last reply.
 
     def last_reply(*lines):
         cluster.put(1, b"k", b"old")

@@ -11,6 +11,7 @@ from quorate.base.ports import Space
 from quorate.dynamo.gossip.gossip import GossipDigest, GossipStates, GossipSyn
 from quorate.dynamo.repair.messages import TreeRoots
 from quorate.dynamo.requests import PutResult
+from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.transition import Stage
 from quorate.interface.membership import Join, Leave, SetWeight
 from quorate.interface.store import Admin
@@ -89,8 +90,8 @@ def test_a_joining_node_whose_disk_was_lost_bootstraps_again() -> None:
     cluster.check_all()
 
 
-def cluster_during_join() -> MembershipCluster:
-    cluster = MembershipCluster(3)
+def cluster_during_join(defaults: BucketProperties | None = None) -> MembershipCluster:
+    cluster = MembershipCluster(3, defaults=defaults)
     cluster.stock()
     cluster.wait_to_join(4)
     cluster.begin(1, Join("n4"))
@@ -134,7 +135,7 @@ def test_reports_from_before_a_newcomer_was_wiped_do_not_advance_the_plan() -> N
 
 @pytest.mark.extended
 def test_a_joining_node_counts_as_bootstrapped_only_once_its_data_is_durable() -> None:
-    cluster = cluster_during_join()
+    cluster = cluster_during_join(BucketProperties(durability="os"))  # With fsync, the transfer itself would wait.
     cluster.run_until(lambda: cluster.nodes[4].ring().version == 3, "it goes by the plan")
     engine = cluster.engines[4]
     engine.held_syncs = []
