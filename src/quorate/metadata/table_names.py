@@ -3,6 +3,7 @@
 import re
 from typing import Final
 
+from quorate.base.databases import FUNCTIONS_BUCKET
 from quorate.base.keyspace import TOKEN_BUCKET
 from quorate.dynamo.ring.buckets import BucketTable
 
@@ -32,3 +33,9 @@ def table_buckets(buckets: BucketTable) -> dict[bytes, None]:
         if is_dynamodb_bucket(name) and (one.conflicts == "none" or buckets.properties(name).serialised)
     ]
     return dict.fromkeys([*found, TOKEN_BUCKET] if found else [])
+
+
+def internal_buckets(buckets: BucketTable) -> list[bytes]:
+    """The buckets of tables and of Redis's functions, which no flush deletes."""
+    functions = [FUNCTIONS_BUCKET] if FUNCTIONS_BUCKET in buckets.buckets else []
+    return [*functions, *table_buckets(buckets)]

@@ -15,7 +15,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.base.databases import FUNCTIONS_BUCKET
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS, check_bucket_name
@@ -28,7 +27,7 @@ from quorate.metadata.bucket_epochs import Author, BucketEpochs, Undo, is_wildca
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.placement.regions import format_region
 from quorate.metadata.rollback_choice import undo_to_roll_back
-from quorate.metadata.table_names import table_buckets
+from quorate.metadata.table_names import internal_buckets
 from quorate.metadata.undo import kept_versions
 from quorate.metadata.view import NodeView
 from quorate.net.waits import pause
@@ -103,10 +102,9 @@ class BucketEpochChanges(Component):
 
         def flushed(present: ClusterMetadata, version: int) -> BucketEpochs:
             _check_names([name for name in buckets if not is_wildcard(name)])
-            functions = [FUNCTIONS_BUCKET] if FUNCTIONS_BUCKET in present.buckets.buckets else []
-            tables = table_buckets(present.buckets)  # `spared` lacks those that were created since the flush began.
+            internal = internal_buckets(present.buckets)  # `spared` lacks any that are newer than the flush.
             return present.bucket_epochs.flushed(
-                buckets, version, [*_read_only_buckets(present, buckets), *functions, *tables, *spared]
+                buckets, version, [*_read_only_buckets(present, buckets), *internal, *spared]
             )
 
         def unkept(undo: Undo, present: ClusterMetadata) -> ClusterMetadata:
