@@ -48,7 +48,16 @@ def test_a_restore_by_time_keeps_the_writes_of_another_region(regions, tmp_path)
         start = str(time.time())
         eu.command("MSET", "b:1", "bad", "b:2", "bad")
         done = run_cli(
-            "restore", str(tmp_path / "backups"), "--bucket", "b", "--written-between", start, "now", "--node", near
+            "restore",
+            str(tmp_path / "backups"),
+            "--bucket",
+            "b",
+            "--written-between",
+            start,
+            "now",
+            "--yes",
+            "--node",
+            near,
         )
         assert done.returncode == 0, done.stderr
         assert us.command("MGET", "b:1", "b:2") == [b"good", b"good"]
