@@ -280,7 +280,10 @@ class BucketCensus(Component):
             return CensusReply(ask.id, Status.NOT_READY, [], b"")
         self._running_counts += 1
         try:
-            await self._storage.tails.applied(ask.bucket)  # Include the latest writes of `conflicts=none` keys.
+            # Include the latest writes of `conflicts=none` keys. A flush, which counts twice, would take a bucket
+            # without them for empty, and keep nothing for a rollback.
+            if not await self._storage.tails.applied(ask.bucket) and ask.is_second:
+                return CensusReply(ask.id, Status.NOT_READY, [], b"")
             return await self._count_own_share(ask)
         except StorageError:
             return CensusReply(ask.id, Status.FENCED, [], b"")
