@@ -53,13 +53,11 @@ def run_checks(
     quorum_min: int = 1,
     finals: dict[bytes, Record] | None = None,
     losses_us: list[int] | None = None,
-    unsynced_losses_us: list[int] | None = None,
     key_losses_us: dict[bytes, list[int]] | None = None,
     tombstones: CollectedTombstones | None = None,
 ) -> SessionFindings:
     history = History(writes, reads)
     history.losses_us = losses_us or []
-    history.unsynced_losses_us = unsynced_losses_us or []
     history.key_losses_us = key_losses_us or {}
     return check_sessions(history, observer_of(*stored), N, tombstones, quorum_min, finals)
 
@@ -135,7 +133,6 @@ class TestReadYourWrites:
         assert failed_checks(self.judge({}, losses_us=[9])) == [Check.READ_YOUR_WRITES]
         assert failed_checks(self.judge({}, losses_us=[36])) == [Check.READ_YOUR_WRITES]
         assert failed_checks(self.judge({}, key_losses_us={b"other": [20]})) == [Check.READ_YOUR_WRITES]
-        assert failed_checks(self.judge({}, unsynced_losses_us=[20])) == [Check.READ_YOUR_WRITES]
 
     def test_the_checker_accepts_a_read_that_has_either_attempt_of_a_retried_write(self) -> None:
         twice = record({A: 1, B: 1}, sibling(A, 1, b"one", operation=7), sibling(B, 1, b"one", operation=7))
@@ -178,9 +175,8 @@ class TestMonotonicReads:
         assert self.judge({A: 9}, {}, r=2, acked=True) == [Check.MONOTONIC_READS]
 
     @pytest.mark.parametrize("loss_us", [20, 22, 30, 42])
-    def test_a_power_loss_excuses_missing_unacknowledged_writes(self, loss_us: int) -> None:
-        assert self.judge({A: 1}, {}, unsynced_losses_us=[loss_us]) == []
-        assert self.judge({A: 1}, {}, unsynced_losses_us=[loss_us], acked=True) == [Check.MONOTONIC_READS]
+    def test_a_data_loss_excuses_missing_unacknowledged_writes(self, loss_us: int) -> None:
+        assert self.judge({A: 1}, {}, losses_us=[loss_us]) == []
 
     def test_a_read_may_miss_writes_that_were_unacknowledged_or_in_flight_during_a_data_loss(self) -> None:
         late = put(b"one", 38, {A: 1}, session=2)
@@ -200,7 +196,6 @@ class TestMonotonicReads:
         assert self.judge({A: 1}, {}, tombstones=collected(50, {A: 1})) == [Check.MONOTONIC_READS]
 
     def test_a_data_loss_before_both_reads_does_not_excuse_a_non_monotonic_read(self) -> None:
-        assert self.judge({A: 1}, {}, unsynced_losses_us=[19]) == [Check.MONOTONIC_READS]
         assert self.judge({A: 1}, {}, losses_us=[19]) == [Check.MONOTONIC_READS]
 
     def test_a_permitted_data_loss_between_two_reads_excuses_missing_an_acknowledged_write(self) -> None:

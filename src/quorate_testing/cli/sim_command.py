@@ -159,7 +159,7 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
     show_default=True,
     help="Rarely used keys in each bucket.",
 )
-@click.option("--durability", type=click.Choice(["os", "fsync"]), help="By default each seed chooses.")
+@click.option("--durability", type=click.Choice(["os", "fsync"]), help="By default fsync, and os in some seeds.")
 @click.option(
     "--faults",
     callback=_parse_fault_kinds,

@@ -19,6 +19,7 @@ class Check:
     STALE_READ: Final = "R"
     FAILED_WRITE: Final = "F"
     WRITE_QUORUM: Final = "W"
+    UNSYNCED_REPLY: Final = "unsynced-reply"
     AVAILABILITY: Final = "A"
     CONVERGENCE: Final = "C"
     TOMBSTONES: Final = "G"

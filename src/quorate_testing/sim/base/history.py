@@ -117,9 +117,8 @@ class LifetimeEntry(msgspec.Struct):
 class History(msgspec.Struct):
     """All operations of one run, and the times at which faults were allowed to destroy data. Lists are in time order.
 
-    - `losses_us`: a replica lost writes, through a wiped disk or unsynced data.
+    - `losses_us`: a replica lost writes, through a wiped disk, or a power cut with `durability=os`.
     - `key_losses_us`: the record of a single key was damaged.
-    - `unsynced_losses_us`: a machine lost unsynced batches, whether or not they held acknowledged writes.
     - `wipes_us`: the subset of `losses_us` that wiped a whole disk.
     """
 
@@ -128,7 +127,6 @@ class History(msgspec.Struct):
     losses_us: list[int] = []
     listings: list[ListEntry] = []
     key_losses_us: dict[bytes, list[int]] = {}
-    unsynced_losses_us: list[int] = []
     wipes_us: list[int] = []
     lifetimes: list[LifetimeEntry] = []
     joined: dict[str, tuple[int, str]] = {}

@@ -53,7 +53,7 @@ from quorate_testing.sim.observers.observer import Observer
 BUCKET: Final = b"b"
 FAULT_KINDS: Final = (
     *("kill", "restart", "pause", "partition", "isolate", "one way", "reset", "slow node", "loss"),
-    *(BLACKOUT, BLACKOUT, REBOOT_TWO, SLOW_HOST),
+    *("power", BLACKOUT, BLACKOUT, REBOOT_TWO, SLOW_HOST),
 )
 CONFLICT_MODES: Final[tuple[Conflicts, ...]] = ("siblings", "lww", "none")
 SECONDS_PER_ROUND: Final = 3
@@ -76,7 +76,9 @@ class BucketSimulation:
             nodes=sum(workers),
             # Strict quorums, so that every read overlaps every acknowledged write.
             defaults=BucketProperties(
-                conflicts=rng.choice(CONFLICT_MODES), strict=True, durability=durability_of(streams, options)
+                conflicts=rng.choice(CONFLICT_MODES),
+                strict=True,
+                durability=durability_of(streams.stream("durability"), options),
             ),
             loop=self.loop,
             streams=streams,
@@ -99,6 +101,7 @@ class BucketSimulation:
         processes = ProcessFaults(self._fault_context)
         hosts = HostFaults(self._fault_context, processes)
         self._injectors_by_kind = {**processes.injectors(), **hosts.injectors(), **self._links.injectors()}
+        self._injectors_by_kind["power"] = hosts.cut_power_of_all
         self._operator = Operator(self.cluster)
         self._model = Model()
         self._single_keys = SingleKeyChecker(self.cluster, self._operator, streams.stream("single keys"))

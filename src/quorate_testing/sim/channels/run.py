@@ -28,6 +28,7 @@ from quorate_testing.sim.base.trace import Trace
 from quorate_testing.sim.base.value_sizes import ValueSizes, shorten_padding
 from quorate_testing.sim.channels.commit_order import BUCKET, CommitOrder
 from quorate_testing.sim.cluster.cluster import Cluster
+from quorate_testing.sim.cluster.swarm import durability_of
 from quorate_testing.sim.mixed.operator import Operator
 from quorate_testing.sim.mixed.redis_port import Connection, RedisPorts
 from quorate_testing.sim.observers.observer import Observer
@@ -83,10 +84,10 @@ class ChannelSimulation:
         if options.regions > 1:
             sizes = (5, 4, 3)[: options.regions]
         workers = draw_workers(streams, sum(sizes), is_fixed=bool(options.nodes), has_regions=len(sizes) > 1, share=0.5)
-        n = min(3, *sizes)
+        n, durability = min(3, *sizes), durability_of(streams.stream("durability"), options)
         self.cluster = Cluster(
             nodes=sum(workers),
-            defaults=BucketProperties(n=n, r=n // 2 + 1, w=n // 2 + 1),
+            defaults=BucketProperties(n=n, r=n // 2 + 1, w=n // 2 + 1, durability=durability),
             loop=self.loop,
             streams=streams,
             trace=self.trace,

@@ -19,9 +19,8 @@ merged whole. A clock that covers an actor's fifth event covers the first four, 
 check thus finds an actor that issued a dot twice, or claimed events that it had lost.
 
 Read-your-writes and monotonic-reads have the exemptions of `checkers.check_quorum_reads`: permitted losses and
-collected tombstones. A dot that was read before it was synced may also be lost with its machine. During membership
-changes, only the bucket's r and w are guaranteed to overlap (`metadata.plans.advance`), so even r=n may miss an
-unacknowledged dot.
+collected tombstones. With `durability=fsync`, a power cut is no such loss. During membership changes, only the bucket's
+r and w are guaranteed to overlap (`metadata.plans.advance`), so even r=n may miss an unacknowledged dot.
 
 Puts without a context have no guarantee, because they replace values that the session never saw. Nor do quorums with
 fallbacks (SOSP 2007, §4.6).
@@ -150,9 +149,6 @@ class _QuorumGuarantees:
         self._quorums_change = quorum_min > 1
         self._findings = findings
         self._losses = _LossTimes(history.losses_us, history.key_losses_us)
-        self._losses_with_unsynced = _LossTimes(
-            [*history.losses_us, *history.unsynced_losses_us], history.key_losses_us
-        )
         self._acked_dots: dict[tuple[bytes, int], dict[Actor, _AckedDots]] = {}
         """For each (storage key, w), the dots that were acknowledged with at least this w, by actor."""
         self._timelines: dict[tuple[int, bytes], list[tuple[int, int, int]]] = {}
@@ -198,19 +194,19 @@ class _QuorumGuarantees:
         """Check one session's operations on one key.
 
         `own` covers the session's writes since the last data loss, by w. `seen` covers all that it has read, and `sure`
-        what it has read since the last loss of any data, even unsynced.
+        what it has read since that loss.
         """
         own: dict[int, VersionVector] = {}
-        own_loss_us = sure_loss_us = -1
+        last_loss_us = -1
         seen: VersionVector = {}
         sure: VersionVector = {}
-        losses_us, any_losses_us = self._losses.of(key), self._losses_with_unsynced.of(key)
+        losses_us = self._losses.of(key)
         for time_us, kind, index in course:
             read = self._history.reads[index] if kind == _READ else None
             until_us = time_us if read is None else read.completed_us
             loss_us = _latest_loss_us(losses_us, until_us)
-            if loss_us > own_loss_us:
-                own, own_loss_us = {}, loss_us
+            if loss_us > last_loss_us:
+                own, sure, last_loss_us = {}, {}, loss_us
             if read is None:
                 w, invoked_us, (actor, counter) = self._strict_acks[index]
                 if invoked_us > loss_us:
@@ -222,9 +218,6 @@ class _QuorumGuarantees:
             _join_into(seen, read.clock)
             if self._quorums_change:
                 continue
-            loss_us = _latest_loss_us(any_losses_us, until_us)
-            if loss_us > sure_loss_us:
-                sure, sure_loss_us = {}, loss_us
             if sure and read.r >= self._n:
                 self._check_read_of_all_replicas(read, sure)
             if loss_us < read.invoked_us:

@@ -22,7 +22,6 @@ from quorate_testing.sim.base.buckets import (
 )
 from quorate_testing.sim.base.databases import draw_databases
 from quorate_testing.sim.base.fault_kinds import (
-    BLACKOUT,
     DEAD_HOST,
     LARGE_HOST,
     LOST_HOST,
@@ -57,6 +56,7 @@ HINT_WAITS_MS = (HOUR_MS, 3_000)
 EXPIRED_KEPT_MS = 1_200
 """Longer than the time limit of a simulated EXPIRE, and short enough for deletes to happen during faults."""
 JOURNAL_SIZES_BYTES = (8_192, 65_536, NodeOptions().journal_bytes_max)
+FSYNC_SHARE = 0.8
 CACHE_SIZES_BYTES = (64 * MIB, 64 * MIB, 16 * KIB)
 """Possible cache sizes. With the smallest, nodes read nearly everything from their disks."""
 WHOLE_RECORD_LIMITS_BYTES = (0, 200, 4 * KIB)
@@ -98,7 +98,7 @@ class Choices(msgspec.Struct, frozen=True):
 def choose(streams: Streams, options: SimOptions) -> Choices:
     """Draw the configuration of one run from its random `streams`, keeping whatever `options` specify."""
     rng = streams.stream("options")
-    durability: Durability = options.durability or ("fsync" if rng.chance(0.5) else "os")
+    durability = durability_of(rng, options)
     options_of_nodes = _choose_node_options(rng, has_bursts(streams, options))
     next_day = rng.chance(0.3)
     calm_ms = FAULT_FREE_MS if rng.chance(0.5) else 0
@@ -175,13 +175,9 @@ def _choose_layout(
     return Layout(rng.choice(PARTITION_COUNTS), workers, zones=rng.choice((1, 1, 2, 3)), regions=regions)
 
 
-def durability_of(streams: Streams, options: SimOptions) -> Durability:
-    """Choose the durability for the workloads `mixed` and `buckets`.
-
-    With blackouts, prefer `fsync`: only in that mode do these workloads let a blackout drop unsynced writes.
-    """
-    needs_syncs = BLACKOUT in options.faults and streams.stream("options", "durability").chance(0.7)
-    return options.durability or ("fsync" if needs_syncs else "os")
+def durability_of(rng: SeededRng, options: SimOptions) -> Durability:
+    """Choose the buckets' durability: the default, `fsync`, in most seeds."""
+    return options.durability or ("fsync" if rng.chance(FSYNC_SHARE) else "os")
 
 
 def has_bursts(streams: Streams, options: SimOptions) -> bool:

@@ -208,8 +208,6 @@ class FaultContext:
                 return False
             self.history.losses_us.append(cluster.loop.now_us)
         lost = cluster.lose_power(victim)
-        if lost:
-            self.history.unsynced_losses_us.append(cluster.loop.now_us)
         self.trace_action(fault, "power lost", f"n{victim}, {lost} batches")
         return True
 

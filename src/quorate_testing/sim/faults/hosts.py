@@ -17,6 +17,9 @@ from quorate_testing.sim.faults.processes import ProcessFaults
 
 LONG_ABSENCE_MS: Final = (15_000.0, 30_000.0)
 """The range of a long outage, which often lets the other voters continue without the absent node."""
+REBOOT_MS: Final = (20.0, 1_500.0)
+STALL_MS_MAX: Final = 3_000.0
+"""The longest time of slow syncs before a power cut. It lets clients time out, and repeat their requests."""
 
 
 class HostFaults:
@@ -37,6 +40,31 @@ class HostFaults:
             LOST_HOST: self._lose_host,
             LARGE_HOST: self._lose_largest_host,
         }
+
+    def cut_power_of_all(self, fault: FaultInstance) -> str:
+        """Slow down all syncs for a while, and then cut the power of all machines. This needs `durability=fsync`."""
+        scene, cluster, rng = self._fault_context, self._cluster, fault.rng
+        if not scene.survives_power_loss or self._recovers_lost_disk():
+            return ""
+        disks = [cluster.machines[number].disk for number in cluster.present_machines()]
+        stall_ms, mean_ms = rng.choice((0.0, 1.0, 1.0)) * rng.uniform(0.0, STALL_MS_MAX), rng.choice((200.0, 2_000.0))
+        for disk in disks:
+            disk.sync_mean_ms = mean_ms
+
+        def cut() -> None:
+            for disk in disks:
+                disk.recover()
+            if not scene.running or self._recovers_lost_disk():
+                return
+            victims = [number for number in cluster.awaited_members() if cluster.machines[number].up]
+            for victim in victims:
+                cluster.lose_power(victim, loses_all=rng.chance(0.7))
+                self._start_after(victim, rng.uniform(*REBOOT_MS))
+            scene.trace_action(fault, "all power lost", f"{victims}")
+
+        cluster.loop.after_ms(stall_ms, cut)
+        self._extend_outage(stall_ms)
+        return f"all machines, after {stall_ms:.0f} ms of slow syncs"
 
     def _inject_blackout(self, fault: FaultInstance) -> str:
         """Cut the power of all machines, or of a majority."""
@@ -62,13 +90,22 @@ class HostFaults:
         for place, victim in enumerate(victims):
             if not scene.survives_power_loss:
                 cluster.machines[victim].disk.write_back()
-            if cluster.lose_power(victim):
-                scene.history.unsynced_losses_us.append(cluster.loop.now_us)
+            cluster.lose_power(victim)
             stays_off = first_stays_off and not place
             absence_ms = fault.rng.uniform(*LONG_ABSENCE_MS) if stays_off else fault_length_ms(fault.rng)
-            scene.undo_later(absence_ms, partial(self._processes.start, victim))
-            self._extend_outage(absence_ms)
+            self._start_after(victim, absence_ms)
         return f"{victims}" if victims else ""
+
+    def _recovers_lost_disk(self) -> bool:
+        """True if a node has yet to recover from a wiped or older disk. With a power cut, that needs an operator."""
+        cluster = self._cluster
+        machines = [cluster.machines[number] for number in cluster.awaited_members()]
+        lost = [one.number for one in machines if one.emptied or one.set_back]
+        return bool(cluster.bootstrap()) or not all(map(cluster.has_ring_votes, lost))
+
+    def _start_after(self, number: int, absence_ms: float) -> None:
+        self._fault_context.undo_later(absence_ms, partial(self._processes.start, number))
+        self._extend_outage(absence_ms)
 
     def _slow_down_host(self, fault: FaultInstance) -> str:
         """Let a host's workers run for only a fifth of the time, as if the host were swapping."""

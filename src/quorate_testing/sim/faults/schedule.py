@@ -54,7 +54,7 @@ class Faults:
         self.enabled = scene.enabled = enabled(kinds, streams)
         self._rng = rng = streams.stream("faults")
         self._days_rng = streams.stream("faults", DAYS)
-        self._fault_counts_by_letter = {"f": 0, "d": 0, "h": 0}
+        self._fault_counts_by_letter = {"f": 0, "d": 0, "h": 0, "p": 0}
         """Number of faults so far, by the first letter of their names."""
         self._mean_interval_ms = rng.uniform(400.0, 3_000.0)
         others = (
@@ -70,6 +70,8 @@ class Faults:
         self._day_skipper = DaySkipper(cluster, workload)
         GraceChanges(scene, streams, kinds, lambda: self.skipping).schedule_next()
         self.processes = ProcessFaults(scene)
+        self._hosts = HostFaults(scene, self.processes)
+        self._power_rng = streams.stream("faults", "power")
         self._links = LinkFaults(scene)
         self._hardware = HardwareFaults(scene)
         self._failing_disks = FailingDisks(scene)
@@ -77,7 +79,7 @@ class Faults:
         self._bad_blocks = BadBlocks(scene)
         self._injectors_by_kind: dict[str, Injector] = {
             **self.processes.injectors(),
-            **HostFaults(scene, self.processes).injectors(),
+            **self._hosts.injectors(),
             **self._links.injectors(),
             **self._hardware.injectors(),
             **self._failing_disks.injectors(),
@@ -99,6 +101,8 @@ class Faults:
             Failovers(self.scene, self.processes).schedule_next()
         if LARGE_HOST in self.enabled:
             self._schedule_host_loss()
+        if "power" in self.enabled and self.scene.survives_power_loss:
+            self._schedule_power_cut()
         if DAYS in self.enabled:
             self.scene.undo_later(self._days_rng.uniform(2_000.0, 12_000.0), self._schedule_days)
 
@@ -132,13 +136,13 @@ class Faults:
             self._inject_next("f", self._rng.choice(self._randomly_drawn_kinds), self._day_skipper.skipping)
         self._schedule_next_fault()
 
-    def _inject_next(self, letter: str, kind: str, busy: bool) -> None:
+    def _inject_next(self, letter: str, kind: str, busy: bool, injector: Injector | None = None) -> None:
         """Inject the next fault, unless `busy`. A skipped fault still takes a number, so later names do not change."""
         self._fault_counts_by_letter[letter] += 1
         fault = self.scene.fault_named(f"{letter}{self._fault_counts_by_letter[letter]}")
         if fault is None or busy:
             return
-        what = self._injectors_by_kind[kind](fault)
+        what = (injector or self._injectors_by_kind[kind])(fault)
         if what:
             self.scene.trace_action(fault, kind, what)
         else:
@@ -154,6 +158,15 @@ class Faults:
             self._schedule_host_loss()
 
         self.scene.undo_later(self._rng.uniform(200.0, 5_000.0), inject)
+
+    def _schedule_power_cut(self) -> None:
+        """Cut the power of all machines on a schedule of its own, because other faults often rule that out."""
+
+        def inject() -> None:
+            self._inject_next("p", "power", self.skipping, self._hosts.cut_power_of_all)
+            self._schedule_power_cut()
+
+        self.scene.undo_later(self._power_rng.uniform(500.0, 12_000.0), inject)
 
     def _schedule_days(self) -> None:
         """Schedule the scenarios in which days pass, one after the other."""

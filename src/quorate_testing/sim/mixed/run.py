@@ -59,6 +59,7 @@ SECONDS_PER_ROUND: Final = 10
 FAULTS: Final = (
     *("kill", "restart", "homes", "homes", "pause", "partition", "partition", "isolate", "one way", "bridge"),
     *("reset", "slow node", "loss", "duplication", "reordering", "region cut", "region cut"),
+    *("power", "power"),
     *[BLACKOUT, BLACKOUT, BLACKOUT, REBOOT_TWO, SLOW_HOST] * 2,
 )
 """This workload's faults, which destroy no acknowledged data and move no clocks. Repeated ones are more likely."""
@@ -110,6 +111,7 @@ class MixedSimulation:
         self._injectors_by_kind = {
             **processes.injectors(),
             **self._hosts.injectors(),
+            "power": self._hosts.cut_power_of_all,
             **self._links.injectors(),
             **RegionFaults(scene, processes).injectors(),
         }
@@ -130,7 +132,7 @@ class MixedSimulation:
         sizes = rng.choice(fitting if regions else SIZES)
         distances_ms = tuple(rng.uniform(5.0, 60.0) for _ in REGIONS)
         nodes = sum(sizes) if regions else self.options.nodes or sizes[0]
-        n, durability = min(3, sizes[0], nodes), durability_of(self._streams, self.options)
+        n, durability = min(3, sizes[0], nodes), durability_of(self._streams.stream("durability"), self.options)
         workers = draw_workers(self._streams, nodes, is_fixed=bool(self.options.nodes), has_regions=regions)
         return Cluster(
             nodes=sum(workers),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+from functools import partial
 from typing import Any
 
 from quorate.dynamo.gossip.peers import Peers
@@ -15,6 +16,7 @@ from quorate.dynamo.quorum.replica import Replica
 from quorate.dynamo.store.records import RecordStore
 from quorate.net.messages import Status
 from quorate.net.requests import RequestTable
+from quorate.node.available.merging.operation import ElementOperation
 from quorate.storage.commit_queue import CommitQueue
 from quorate_testing.sim.base.check_names import Check
 from quorate_testing.sim.base.fault_kinds import LOST_HOST, ONE_DOWN
@@ -40,6 +42,39 @@ def fsync_is_skipped(patches: Patches) -> None:
             callback(argument, True)
 
     patches.replace(CommitQueue, "_sync", sync)
+
+
+@mutant("Replicas acknowledge a write before they have synced it.", (Check.WRITE_QUORUM, Check.LOST_WRITE))
+def replicas_acknowledge_before_their_sync(patches: Patches) -> None:
+    def merge(self: Any, key: Any, body: Any, lww: Any, synced: Any, callback: Any, argument: Any, *rest: Any) -> None:
+        genuine(self, key, body, lww, False, callback, argument, *rest)
+        self._commits.wait(synced, _ignore_commit, None)
+
+    genuine = patches.replace(RecordStore, "merge", merge)
+
+
+@mutant("A read returns a record that no disk has synced.", (Check.UNSYNCED_REPLY,))
+def a_read_shows_an_unsynced_record(patches: Patches) -> None:
+    patches.replace(CommitQueue, "is_unsynced", lambda self, key: False)
+
+
+@mutant(
+    "A command that finds its work already done replies before that work is synced.",
+    (Check.UNSYNCED_REPLY, "cells"),
+    SimOptions(seconds=30, clients=1, cell_clients=6, durability="fsync", faults=("slow disk",)),
+    "a client must repeat a removal while the syncs of its first attempt are slow",
+)
+def a_repeat_relies_on_an_unsynced_attempt(patches: Patches) -> None:
+    def read(self: Any, bucket: Any, placement: Any) -> None:
+        get = self._node.new_get(bucket, placement, self._key, bucket.properties.r_before_write, self._left_ms())
+        get.accepts_unsynced = True
+        get.start(partial(self.advance, partial(after_read, self, get)))
+
+    def after_read(self: Any, get: Any, result: Any) -> None:
+        get.has_unsynced_answer = False
+        self._after_read(get, result)
+
+    patches.replace(ElementOperation, "_read", read)
 
 
 @mutant(

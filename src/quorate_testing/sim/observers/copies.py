@@ -83,6 +83,14 @@ class Copies:
             or any(covers(clock, dot) for clock in self._durable_hints(member, stored_key, ""))
         ]
 
+    def unsynced_dots(self, stored_key: bytes, clock: VersionVector) -> list[Dot]:
+        """Return the latest events of `clock` that some disk holds, and that a power cut could take from all."""
+        written = [
+            join(self.clock_on_disk(one, stored_key), self.hinted_clock(one, stored_key, 0)) for one in self._disks
+        ]
+        held = [dot for dot in clock.items() if any(covers(one, dot) for one in written)]
+        return [dot for dot in held if not self.holders(stored_key, dot)]
+
     def replica_holds(self, home: int, stored_key: bytes, clock: VersionVector) -> bool:
         """True if the replica `home` durably holds everything that `clock` covers."""
         return descends(self._durable_clock(home, stored_key), clock)

@@ -54,6 +54,7 @@ EXPECTED_STATES: dict[str, tuple[str, ...]] = {
     "a failing disk fences its node": ("fenced by their disks",),
     "a hint is lost, and counted": ("hints_lost",),
     "power takes unsynced writes": ("power lost",),
+    "all machines lose power": ("all power lost",),
     "a wipe takes a store": ("wipe",),
     "days pass": ("days passed",),
     "a plan begins": (

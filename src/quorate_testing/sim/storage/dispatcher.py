@@ -3,9 +3,10 @@
 A reply reaches its client at the moment that the node sends it. If the node dies during a request, the outcome is
 unknown. If it is already down, the connection is refused and the request has no effect.
 
-Two checks run here. A node that neither dies nor pauses must reply within the request's timeout (check "reply"). An
+Three checks run here. A node that neither dies nor pauses must reply within the request's timeout (check "reply"). An
 acknowledged write must be on w nodes, as durably as the bucket requires. Hints count, unless the write was strict
-(check "write-quorum").
+(check "write-quorum"). With `durability=fsync`, no reply reports an event that no disk has synced, even if the request
+only reads, or changes nothing (check "unsynced-reply").
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from quorate.dynamo.versions.actor import member_of
 from quorate.dynamo.versions.record import Dot, VersionVector
 from quorate.interface.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest
 from quorate.values.requests import PutRequest
-from quorate_testing.sim.base.buckets import BUCKET_CHANGING, BUCKETS
+from quorate_testing.sim.base.buckets import BUCKET_CHANGING, BUCKET_REGISTERS, BUCKETS
 from quorate_testing.sim.base.check_names import Check
 from quorate_testing.sim.base.descriptions import describe_request, describe_result
 from quorate_testing.sim.base.history import History, Violation, WriteEntry
@@ -365,7 +366,21 @@ class Dispatcher:
             w = attempt.request.w or self.cluster.defaults.w
             if not strict:
                 self.violations += self._availability.check_failure(node, w, attempt.node_was_healthy, result)
+        if isinstance(result, GetResult | PutResult) and self.cluster.defaults.durability == "fsync":
+            self._check_synced(attempt, result.context.clock)
         self._finish_attempt(client, node, attempt, result)
+
+    def _check_synced(self, attempt: Attempt, clock: VersionVector) -> None:
+        """Check that a power cut now would undo no event that a reply reports. Consensus has its own checks, because it
+        syncs its log and not its records."""
+        request = attempt.request
+        assert not isinstance(request, KeysRequest)
+        key = self.locate(request.bucket, request.key)
+        if request.bucket == BUCKET_REGISTERS or self.history.lost_since(key, attempt.invoked_us):
+            return
+        if (dots := self.cluster.copies.unsynced_dots(key, clock)) and not self.cluster.count_damaged_copies(key):
+            message = f"n{attempt.node} reports {dots} of {key!r}, which no disk has synced: {request}"
+            self.violations.append(Violation(Check.UNSYNCED_REPLY, message))
 
     def _on_timeout(self, client: Caller, node: int, attempt: Attempt) -> None:
         if attempt.process.paused_until_us < attempt.invoked_us:

@@ -6,7 +6,8 @@ strict bucket, an element must stay removed if every add was acknowledged before
 results are allowed, because a concurrent add wins.
 
 The reply to a write is checked like a read: it gives the new sum, or says that nothing changed. (Two concurrent
-identical writes may both report a change.)
+identical writes may both report a change.) A client usually repeats an add or remove whose outcome is unknown, and so
+often finds its work already done.
 """
 
 from __future__ import annotations
@@ -42,6 +43,7 @@ INCREMENTS_MAX: Final = 999
 """Maximum number of times that each client increments a counter."""
 CLEAR_SHARE: Final = 0.03
 """Share of a collection's changes that clear it, either like DEL or by removing its members."""
+REPEAT_SHARE: Final = 0.8
 THINK_TIME_MEAN_MS: Final = 60.0
 NEVER_US: Final = 1 << 62
 
@@ -104,6 +106,7 @@ class ElementClient:
         self._increment_counts = dict.fromkeys(COUNTERS, 0)
         self._assignment_count = 0
         self._write_in_flight: ElementWriteEntry | None = None
+        self._to_repeat: tuple[bytes, Change] | None = None
 
     def schedule_request(self) -> None:
         self._workload.cluster.loop.after_ms(1 + self.rng.exponential(THINK_TIME_MEAN_MS), self._send_request)
@@ -115,12 +118,13 @@ class ElementClient:
             return
         node = workload.choose_node(self.number, rng)
         timeout_ms = 300 + rng.below(700)
-        key = rng.choice(KEYS)
-        if rng.chance(0.15):
+        repeat, self._to_repeat = self._to_repeat, None
+        key = rng.choice(KEYS) if repeat is None else repeat[0]
+        if repeat is None and rng.chance(0.15):
             workload.send(self, node, GetRequest(BUCKET_ELEMENTS, key, 0, timeout_ms), None)
             return
         if key in COLLECTIONS:
-            change = self._draw_change(COLLECTIONS[key])
+            change = self._draw_change(COLLECTIONS[key]) if repeat is None else repeat[1]
         elif self._increment_counts[key] < INCREMENTS_MAX:
             self._increment_counts[key] += 1
             change = Change(ADD, COUNTERS[key], 1_000**self._client_index)
@@ -179,6 +183,9 @@ class ElementClient:
             workload.cluster.observer.record_acknowledged_clock(own.storage_key, result.context.clock)
         elif result is None or (isinstance(result, Failure) and result.kind == "unknown"):
             workload.count("cells maybe changed")
+            # Each value of a field must identify one write, so an assignment of one is not repeated.
+            if isinstance(request, PutRequest) and own.change.value is None and self.rng.chance(REPEAT_SHARE):
+                self._to_repeat = (request.key, own.change)
         else:
             workload.count("cells not changed")
             self._history.by_key[own.storage_key].remove(own)

@@ -24,6 +24,7 @@ from quorate.node.node import Node
 from quorate_testing.sim.base.fault_kinds import MEMBERSHIP
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.base.random_streams import Streams
+from quorate_testing.sim.cluster.swarm import durability_of
 from quorate_testing.sim.mixed.operator import Reply
 from quorate_testing.sim.model.commands import Error
 from quorate_testing.sim.transactions.phases import Phases
@@ -41,7 +42,7 @@ class WorkerSimulation(Phases[DatabaseClients]):
     def __init__(self, seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None) -> None:
         rng = Streams(seed).stream("hosts")
         level = options.level or (FEATURE_LEVEL_MIN if rng.chance(UPGRADED_SHARE) else FEATURE_LEVEL_MAX)
-        durability = options.durability or ("fsync" if rng.chance(0.5) else "os")
+        durability = durability_of(rng, options)
         metadata = draw_metadata(rng, durability, level < FEATURE_LEVEL_MAX)
         options = replace(options, nodes=len(metadata.ring.members), regions=1, level=level, durability=durability)
         super().__init__(seed, options, transcript, DatabaseClients, metadata, HostChanges)
