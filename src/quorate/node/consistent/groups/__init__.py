@@ -4,8 +4,8 @@ A *group* is the keys that have the same replicas, its *voters*. One voter, the 
 appends the records that they write to a short replicated log, the *tail*. The voters later *apply* these entries to
 ordinary storage, and drop them. So repair, backups and plans work on records, as in every other bucket.
 
-Read `replica.registers.tail` first, then `leader`, `progress`, `follower`, `election`, `executor`, `programs` and
-`batches`.
+Read `replica.registers.tail` first, then `leader`, `progress`, `rounds`, `follower`, `election`, `executor`, `programs`
+and `batches`.
 
 Invariants:
 1. A tail changes only by Paxos under one ring version, so a group's decided entries form one sequence.

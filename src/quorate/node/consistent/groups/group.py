@@ -19,8 +19,9 @@ from quorate.node.consistent.groups.election import Election
 from quorate.node.consistent.groups.executor import Executor, Job, fail, no_majority_text
 from quorate.node.consistent.groups.handover import EntryCopier, copy_targets
 from quorate.node.consistent.groups.key_writes import latest_record
-from quorate.node.consistent.groups.leader import Leader, Reply, Round, answer_request
+from quorate.node.consistent.groups.leader import Leader
 from quorate.node.consistent.groups.publications import GroupPublisher
+from quorate.node.consistent.groups.rounds import Reply, Round, answer_request
 from quorate.node.consistent.lock_table import LockTable
 from quorate.replica.registers.messages import Drained
 from quorate.replica.registers.tail import EntryFate, Tail, ballot_for_entry

@@ -26,7 +26,8 @@ from quorate.interface.notifications.protocol import CommitOutlet
 from quorate.net.codec import encode_messages
 from quorate.node.common.context import NodeContext
 from quorate.node.common.requests.forward import Forwarder
-from quorate.node.consistent.groups.leader import LARGE_TAIL_BYTES, Leader, Reply, answer_request
+from quorate.node.consistent.groups.leader import LARGE_TAIL_BYTES, Leader
+from quorate.node.consistent.groups.rounds import Reply, answer_request
 from quorate.replica.registers.messages import Accept
 from quorate.replica.registers.outbox import Outgoing
 from quorate.replica.registers.tail import Tail, is_same_term
