@@ -3,6 +3,9 @@
 A page asks every replica for its Merkle roots. A replica sends 0 where its counters (`replica.sizes`) show no live key.
 A partition is skipped if all its roots are 0, or the same as when this listing last found it empty. The second rule
 also skips partitions that hold only keys with other prefixes. If any replica cannot answer, nothing is skipped.
+
+A partition with writes that are not applied yet gets a random root, so it is not skipped. Waiting for those writes
+would take a sync, although they may be of other keys.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ from itertools import compress, count
 from operator import or_, xor
 from typing import Final
 
+from quorate.base.keyspace import ALL_BUCKETS, bucket_name, bucket_of_storage_key
 from quorate.base.limits import MIB
 from quorate.dynamo.gossip.answers import answers_with_own, serve_questions
 from quorate.dynamo.ring.view import BucketView
@@ -27,6 +31,7 @@ from quorate.node.queries.listing.scanner import Scanner
 
 CACHED_ROOTS_BYTES_MAX: Final = 2 * MIB
 """The memory limit for the Merkle roots of partitions that listings have found empty."""
+_ROOT_MAX: Final = 2**63
 
 
 class RootSurvey:
@@ -98,13 +103,26 @@ class EmptyPartitions(Component):
         }
 
     async def _answer_roots_ask(self, ask: RootsAsk) -> RootsReply:
-        if not await self._storage.tails.applied(ask.bucket) or not self._has_exact_roots(ask):
+        if not self._has_exact_roots(ask):
             return RootsReply(ask.id, Status.NOT_READY, b"")
         forests = [forest.roots for forest in self._storage.trees.forests.values()]
-        roots = reduce(lambda left, right: list(map(xor, left, right)), forests)
+        roots = list(reduce(lambda left, right: list(map(xor, left, right)), forests))
         if ask.now_ms:
-            roots = self._without_dead(list(roots), ask.bucket, min(ask.now_ms, self._ports.clock.wall_ms()))
+            roots = self._without_dead(roots, ask.bucket, min(ask.now_ms, self._ports.clock.wall_ms()))
+        unique_root = 1 + self._ports.rng.below(_ROOT_MAX)
+        for partition in self._partitions_with_logged_writes(ask.bucket):
+            roots[partition] = unique_root
         return RootsReply(ask.id, Status.OK, self._roots_struct.pack(*roots))
+
+    def _partitions_with_logged_writes(self, bucket: bytes) -> list[int]:
+        """Return the partitions whose roots lack writes that are still in a group's log."""
+        name = bucket_name(bucket)
+        return [
+            key[0] << 8 | key[1]
+            for tail in self._storage.tails.busy
+            for key in tail.recent
+            if bucket == ALL_BUCKETS or bucket_name(bucket_of_storage_key(key)) == name
+        ]
 
     def _without_dead(self, roots: list[int], bucket: bytes, now_ms: int) -> list[int]:
         # An open transaction may have created a key, and a power cut may undo a delete that is not yet synced.
