@@ -22,6 +22,7 @@ from quorate.dynamo.requests import Collection, GetRequest, GetResult, PutReply,
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.versions.record import Sibling
+from quorate.interface.durability import Durability
 from quorate.interface.feeds import FeedList, FeedRequest
 from quorate.interface.index_queries import EntriesPage, EntriesRequest, IndexesDocument
 from quorate.interface.local_reads import LocalReader
@@ -518,6 +519,9 @@ class Store(KeyStore, ClusterMember, Protocol):
 
     @property
     def admin(self) -> ClusterAdmin: ...
+
+    @property
+    def durability(self) -> Durability: ...
 
     @property
     def indexes(self) -> Indexes: ...

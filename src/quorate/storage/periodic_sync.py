@@ -20,11 +20,13 @@ class PeriodicSync:
 
     def __init__(self, ports: Ports, commits: CommitQueue) -> None:
         self._engine = ports.engine
+        self._clock = ports.clock
         self._commits = commits
         self._exempt_count = 0
         self._synced_count = self._count_writes()
         """The count of writes when the last successful sync began. An engine opens with its log synced."""
-        ports.tasks.add("log-sync", self._sync_new_writes, SYNC_INTERVAL_MS)
+        self._synced_ms = self._clock.monotonic_ms()
+        ports.tasks.add("log-sync", self._sync_periodically, SYNC_INTERVAL_MS)
 
     def exempt(self, write: Callable[[], None]) -> None:
         """Call `write`, whose writes to the engine cause no sync. It is for notes that an idle node keeps rewriting,
@@ -36,10 +38,23 @@ class PeriodicSync:
     def _count_writes(self) -> int:
         return self._engine.write_count() - self._exempt_count
 
-    async def _sync_new_writes(self) -> float | None:
-        count = self._count_writes()
-        if count != self._synced_count:
-            if not await self._commits.committed(synced=True):
-                return None  # The node stays in read-only mode until it restarts.
-            self._synced_count = count
-        return SYNC_INTERVAL_MS
+    async def sync(self) -> bool:
+        """Sync the log now, unless it has no new writes. Returns False if the disk has failed."""
+        count, now_ms = self._count_writes(), self._clock.monotonic_ms()
+        if count != self._synced_count and not await self._commits.committed(synced=True):
+            return False
+        self._synced_count = max(self._synced_count, count)
+        self._synced_ms = max(self._synced_ms, now_ms)
+        return True
+
+    def unsynced_writes(self) -> int:
+        """An upper bound on the operations in the log that are not on the disk."""
+        return max(0, self._count_writes() - self._synced_count)
+
+    def unsynced_ms(self) -> float:
+        """An upper bound on the age of those operations."""
+        return self._clock.monotonic_ms() - self._synced_ms if self.unsynced_writes() else 0.0
+
+    async def _sync_periodically(self) -> float | None:
+        # After a failure, the node stays in read-only mode until it restarts.
+        return SYNC_INTERVAL_MS if await self.sync() else None

@@ -23,12 +23,15 @@ from quorate.base.members import Member
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties, BucketTable
 from quorate.dynamo.ring.ring import Ring
+from quorate.dynamo.ring.view import fixed_view
 from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Context, Record
+from quorate.interface.durability import SaveStatus
 from quorate.interface.index_queries import IndexesDocument
 from quorate.interface.membership import NO_REMEDY, Join, MembershipChange, Remedy, SetWeight
 from quorate.interface.merged_backups import Source
 from quorate.interface.notifications.channels import SHARDED, Counts, Subject
 from quorate.interface.notifications.protocol import FrontEnd, RedisSettings
+from quorate.interface.own_writes import OwnWrites
 from quorate.interface.reports.bucket_sizes import SizesPage, SizesRequest
 from quorate.interface.store import (
     Admin,
@@ -362,6 +365,42 @@ class FakePressure:
         return failure.kind == "overloaded"
 
 
+class FakeDurability:
+    """Every write is on all of its replicas' disks, and no other node needs to be asked."""
+
+    def __init__(self, store: FakeStore) -> None:
+        self._store = store
+
+    def new_writes(self) -> OwnWrites:
+        return OwnWrites(
+            fixed_view(self._store.number, self._store.ring(), self._store.data.buckets), self._store.clock
+        )
+
+    def known_copies(self, writes: OwnWrites, synced: bool) -> int:
+        return len(self._store.ring().members)
+
+    def obstacle(self, writes: OwnWrites, copies: int) -> str:
+        return "there are too few nodes"
+
+    def count_copies(self, writes: OwnWrites, reply: Callable[[int], None]) -> None:
+        reply(0)
+
+    def cancel_count(self, writes: OwnWrites) -> None:
+        pass
+
+    def save(self, reply: Callable[[Failure | None], None]) -> None:
+        reply(None)
+
+    def save_status(self, reply: Callable[[SaveStatus], None]) -> None:
+        reply(SaveStatus(self._store.clock.wall_ms(), 0, False))
+
+    def syncs_every_write(self) -> bool:
+        return True
+
+    def can_write_log(self) -> bool:
+        return True
+
+
 class FakeStore:
     """An in-memory store for the tests of front ends. Its replies can be held back or made to fail."""
 
@@ -372,6 +411,7 @@ class FakeStore:
     def __init__(self, clock: FakeClock | Any, data: FakeData | None = None, number: int = 1) -> None:
         self.clock = clock
         self.admin = self
+        self.durability = FakeDurability(self)
         self.gate = SimpleNamespace(refusal_by_name=lambda request, checks_quota: None, table_buckets=dict)
         self.quotas = SimpleNamespace(
             full={}, evictions=Counter(), refusals=Counter(), database_bytes=None, begin_move=lambda *keys: lambda: None

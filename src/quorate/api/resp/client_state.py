@@ -18,6 +18,7 @@ from quorate.base.keyspace import is_bucket_name, split_name
 from quorate.base.members import Member
 from quorate.compat import first_release
 from quorate.data.keys import Key
+from quorate.interface.own_writes import OwnWrites
 from quorate.interface.reports.user_counts import UserCounts
 from quorate.metadata.users import NOTHING, Account
 
@@ -50,6 +51,29 @@ class ClientState:
         self.has_listed_masters = False
         self.has_read_config = False
         self.has_published = False  # True if a message that this node has sent for the client may be under way.
+        self._own_writes: OwnWrites | None = None
+
+    def own_writes(self) -> OwnWrites:
+        """Return the record of this client's writes, for WAIT."""
+        if self._own_writes is None:
+            self._own_writes = self.server.store.durability.new_writes()
+        return self._own_writes
+
+    def note_write(self, command: Command, arguments: list[bytes]) -> None:
+        """Add a write command that has arrived to `own_writes`."""
+        writes = self.own_writes()
+        try:
+            if command.on_one_key:
+                writes.note_key(self.canonical_name_of(arguments[1]))
+            elif command.script is not None or command.name == "kv.transact":
+                writes.note_script()
+            elif not command.first_key or len(arguments) > _MEASURED_ARGUMENTS_MAX:
+                writes.note_any_key()
+            else:
+                for name in self.key_names(command, arguments):
+                    writes.note_key(name)
+        except CallerError:
+            pass  # The command is refused when it runs.
 
     def visible_members(self) -> list[int] | None:
         """Return the members whose clients and subscribers this client takes for its server's, or None for all."""

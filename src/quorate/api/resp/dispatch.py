@@ -10,7 +10,7 @@ from quorate.api.resp.command_order import run
 from quorate.api.resp.commands.local_reads import local_form
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.tracking import Tracker
-from quorate.api.resp.traffic.pipeline import Transaction
+from quorate.api.resp.traffic.pipeline import READS, Transaction
 from quorate.base.errors import CallerError
 
 
@@ -26,10 +26,11 @@ def dispatch(connection: RespConnection, arguments: list[bytes]) -> None:
         if connection.pipeline.transaction is not None:
             connection.pipeline.transaction.refuse()
         connection.reply(command.wrong_arity_error(len(arguments)))
-    elif connection.state.reads != CONSISTENT_READS:
-        run(connection, local_form(connection, command, arguments), arguments)
     else:
-        run(connection, command, arguments)
+        if command.kind > READS:
+            connection.state.note_write(command, arguments)
+        is_consistent = connection.state.reads == CONSISTENT_READS
+        run(connection, command if is_consistent else local_form(connection, command, arguments), arguments)
 
 
 def _track_arrival(connection: RespConnection, tracker: Tracker, command: Command, arguments: list[bytes]) -> None:
@@ -79,7 +80,10 @@ def _queue_for_exec(
                 names = state.key_names(command, arguments)
                 keys = check_queued(connection.store, command, arguments, state.database, names, transaction.writable)
                 is_plain = command.run is not None and len(keys) == len(names) and "find_patterns" not in command.traits
-                transaction.queue(arguments, keys if is_plain else [])
+                queued_as = command.traits.get("queued_as")
+                transaction.queue(arguments if queued_as is None else queued_as(arguments), keys if is_plain else [])
+                if command.kind > READS:
+                    state.note_write(command, arguments)
                 return replies.QUEUED
     except CallerError as problem:
         error = replies.caller_error(problem)

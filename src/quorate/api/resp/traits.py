@@ -78,6 +78,8 @@ class Traits(TypedDict, total=False):
     """Given the arguments and the selected database, raises `CallerError` for a form that cannot be queued."""
 
     # Order and route.
+    queued_as: Callable[[list[bytes]], list[bytes]]
+    """Returns the arguments with which the command runs if it is queued after MULTI."""
     order: tuple[int, slice]
     """The kind of a write that need not wait for all earlier ones on its key (`pipeline`), and the arguments that name
     its members."""

@@ -203,6 +203,7 @@ class Exchange:
         self._ranges_began_ms: list[float] = []
         """When each of the ranges that are being repaired began, oldest first."""
         self._ranges_max = _RANGES_INITIAL
+        self.settle_ms = SETTLE_MS
         self.is_redundant: Callable[[], bool] = lambda: False
         """Returns True if the records are reaching the peer in another way, which ends the exchange."""
 
@@ -237,7 +238,7 @@ class Exchange:
         hurries = transfers and not far and self._view.ring.partitions >= SHORT_SETTLE_PARTITIONS_MIN
         for _ in range(REMOTE_RECHECKS if far else 1):
             if suspects:
-                await pause(self._ports, BOOTSTRAP_SETTLE_MS if hurries else SETTLE_MS)
+                await pause(self._ports, BOOTSTRAP_SETTLE_MS if hurries else self.settle_ms)
                 suspects = await self._compare_roots(n, suspects)
         if suspects:
             # Other nodes may be repairing the same peer, so each begins at a random partition.

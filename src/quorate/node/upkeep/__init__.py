@@ -2,6 +2,7 @@
 
 `repair` brings replicas into agreement. `tombstones` and `page_collector` remove what is no longer needed. `buckets`
 rewrites or removes whole buckets, and may use those three. `restore` merges backups, and may use `buckets`.
+`durability` finds out for clients where their writes are stored.
 
 Rejected alternatives:
 - Remove tombstones after a fixed time, or once a majority has them. A replica that returns later brings the value back.

@@ -16,6 +16,7 @@ from quorate.node.consistent.service import Consensus
 from quorate.node.upkeep.buckets.dropped_buckets import DroppedBuckets
 from quorate.node.upkeep.buckets.eviction import Eviction
 from quorate.node.upkeep.buckets.vacant_buckets import VacantBuckets
+from quorate.node.upkeep.durability.service import DurabilityService
 from quorate.node.upkeep.page_collector import PageCollector
 from quorate.node.upkeep.repair.anti_entropy import NodeAntiEntropy
 from quorate.node.upkeep.repair.bootstrap import PlanBootstrap
@@ -52,6 +53,7 @@ class Upkeep:
         self.anti_entropy = NodeAntiEntropy(node, plan_bootstrap, consensus.groups.loads, self.handoff.is_delivering_to)
         self.handoff.on_long_delivery = partial(self.anti_entropy.notices.announce, by_repair=False)
         self.transfer_progress = TransferProgress(node, plan_bootstrap)
+        self.durability = DurabilityService(node)
 
         self.collector = TombstoneCollector(node, has_former_members)
         self.strays = Strays(node)

@@ -66,20 +66,6 @@ def test_clients_of_other_nodes_are_listed_unblocked_and_killed(cluster: RedisSe
     assert not worker.connection.open
 
 
-def test_wait_and_waitaof_report_the_replicas_that_the_write_quorum_guarantees() -> None:
-    cluster = RedisServers("siblings")
-    client = cluster.client(1)
-    client.send("SET k 1", "WAIT 2 0", "WAITAOF 0 1 0")
-    assert client.pushes() == [b"OK", 1, [0, 0]]
-    assert "durability=fsync" in client.call("WAITAOF 1 0 0").message
-    assert client.call("WAIT x 0").word == "ERR"
-    cluster.call(lambda reply: cluster.nodes[1].admin.set_bucket(b"", {"durability": "fsync"}, reply))
-    assert client.call("WAITAOF 1 1 0") == [1, 1]
-    cluster.call(lambda reply: cluster.nodes[1].admin.set_bucket(b"fast", {"w": "1"}, reply))
-    cluster.until_steady()
-    assert client.call("WAIT 1 0") == 0
-
-
 def test_publish_counts_the_subscribers_of_all_nodes(cluster: RedisServers) -> None:
     client = cluster.client(1)
     *_, last = [cluster.client(node, "SSUBSCRIBE news", "PSUBSCRIBE n*", "SUBSCRIBE news") for node in (1, 2, 2, 3)]

@@ -206,7 +206,7 @@ def test_info_config_and_time_return_valid_replies() -> None:
     assert session.call("INFO", "cluster") == b"# Cluster\r\ncluster_enabled:1\r\n"
     assert session.call("CONFIG", "GET", "save") == [b"save", b""]
     session.call("HELLO", 3)
-    assert session.call("CONFIG", "GET", "append*", "nosuch") == {b"appendonly": b"yes"}
+    assert session.call("CONFIG", "GET", "append*", "nosuch") == {b"appendonly": b"yes", b"appendfsync": b"always"}
     assert b"aof_enabled:1" in session.call("INFO", "persistence")
     assert "CONFIG SET name value" in session.error("CONFIG", "SET", "save")
     assert session.call("TIME") == [b"1700000000", b"0"]

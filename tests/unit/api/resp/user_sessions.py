@@ -7,6 +7,8 @@ from tests.support.protocols.resp_session import Session
 from tests.support.protocols.user_examples import PASSWORD, SHOP_USER, user
 
 OPERATOR_COMMANDS = {
+    ("BGSAVE",),
+    ("SAVE",),
     ("CLIENT", "KILL", "ID", "9"),
     ("CLIENT", "LIST"),
     ("CONFIG", "RESETSTAT"),

@@ -54,13 +54,11 @@ _AS_REDIS: Final = "as_redis"
 _MAXMEMORY: Final = "maxmemory"
 _POLICY: Final = "maxmemory-policy"
 _BOOLEANS_BY_WORD: Final = {"yes": True, "true": True, "no": False, "false": False}
-_ALWAYS_SAVED_ADVICE: Final = "use `quorate backup` for snapshots. Every write is already stored on disk"
-_FIXED_SETTINGS: Final = {
-    "save": (("",), _ALWAYS_SAVED_ADVICE),
-    "appendonly": (("yes", "no"), _ALWAYS_SAVED_ADVICE),  # Test suites send "no" to save time.
-}
-"""Redis settings whose value is fixed in Quorate, with the values that CONFIG SET accepts and its advice for others.
-CONFIG GET reports the first value."""
+_ALWAYS_LOGGED_ADVICE: Final = "use `quorate backup` for snapshots. Every write already goes to a log on disk"
+_DURABILITY_ADVICE: Final = (
+    "it follows the buckets' durability. Run `quorate bucket set` with durability=fsync for always, or durability=os "
+    "for everysec"
+)
 _UNSUPPORTED_REASONS = {name.decode().lower(): reason for name, reason in REASONS_BY_COMMAND.items()}
 
 
@@ -141,7 +139,7 @@ def config(connection: RespConnection, arguments: list[bytes]) -> None:
         for name, value in zip(texts[::2], texts[1::2], strict=True):
             if changes[name.lower()] != value:
                 raise CallerError(f"CONFIG SET failed: duplicate parameter '{replies.quotable_text(name.encode())}'")
-        _change_settings(connection, _drop_fixed_settings(changes))
+        _change_settings(connection, _drop_fixed_settings(server.store, changes))
         return
     if action == b"RESETSTAT" and len(arguments) == 2:
         _reset(connection, HostRequest(resets_counters=True))
@@ -158,7 +156,7 @@ def config(connection: RespConnection, arguments: list[bytes]) -> None:
         _MAXMEMORY.encode(): b"%d" % (server.store.notifications.settings.maxmemory or 0),
         _POLICY.encode(): server.store.notifications.settings.policy.encode(),
         _AS_REDIS.encode(): b"yes" if server.as_redis else b"no",
-        **{name.encode(): values[0].encode() for name, (values, _) in _FIXED_SETTINGS.items()},
+        **{name.encode(): values[0].encode() for name, (values, _) in _fixed_settings(server.store).items()},
         b"databases": b"%d" % DATABASES,
         b"cluster-enabled": b"no" if server.as_redis else b"yes",
         b"maxclients": b"%d" % connection.state.clients_max(),
@@ -169,9 +167,19 @@ def config(connection: RespConnection, arguments: list[bytes]) -> None:
     connection.reply(replies.encode({name: known[name] for name in found}, connection.state.resp3))
 
 
-def _drop_fixed_settings(changes: dict[str, str]) -> dict[str, str]:
-    """Remove the `_FIXED_SETTINGS` from `changes`. Raises `CallerError` if one of them would get another value."""
-    for name, (values, advice) in _FIXED_SETTINGS.items():
+def _fixed_settings(store: Store) -> dict[str, tuple[tuple[str, ...], str]]:
+    """Return the Redis settings that CONFIG SET cannot change, with the values that it accepts and its advice for
+    others. CONFIG GET reports the first value."""
+    return {
+        "save": (("",), _ALWAYS_LOGGED_ADVICE),
+        "appendonly": (("yes", "no"), _ALWAYS_LOGGED_ADVICE),  # Test suites send "no" to save time.
+        "appendfsync": (("always" if store.durability.syncs_every_write() else "everysec",), _DURABILITY_ADVICE),
+    }
+
+
+def _drop_fixed_settings(store: Store, changes: dict[str, str]) -> dict[str, str]:
+    """Remove the `_fixed_settings` from `changes`. Raises `CallerError` if one of them would get another value."""
+    for name, (values, advice) in _fixed_settings(store).items():
         if changes.pop(name, values[0]).lower() not in values:
             raise CallerError(f"'{name}' cannot be set: {advice}")
     return changes
@@ -191,11 +199,6 @@ def role(connection: RespConnection, arguments: list[bytes]) -> None:
     if master is not None:
         found = ["slave", *split_address(master.client_address), "connected", 0]
     connection.reply(replies.encode(found, connection.state.resp3))
-
-
-def lastsave(connection: RespConnection, arguments: list[bytes]) -> None:
-    """Reply to LASTSAVE with the current time, because every write is stored before its reply."""
-    connection.reply(replies.integer(connection.server.clock.wall_ms() // 1000))
 
 
 def time(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -311,31 +314,6 @@ def _extract_cluster_settings(changes: dict[str, str]) -> dict[str, object]:
     return shared
 
 
-def wait(connection: RespConnection, arguments: list[bytes]) -> None:
-    """WAIT replicas timeout, and WAITAOF local replicas timeout.
-
-    Once the connection's earlier commands have ended, w nodes have each of its writes. So the reply is w - 1, because
-    one node counts as the master. It uses the lowest w among the buckets that the user may write.
-    """
-    for text in arguments[1:]:
-        parse_integer(text, "each argument", 0, INTEGER_MAX)
-    store = connection.server.store
-    account = connection.state.account
-    named = [properties for name, properties in store.buckets().items() if account.writes(name)]
-    writable = [one for one in (store.bucket_properties(b""), *named) if not one.read_only] or named
-    replicas = min([len(store.ring().members), *[one.w for one in writable]]) - 1
-    is_synced = all(one.durability == "fsync" for one in writable)
-    if len(arguments) == 3:
-        connection.after_earlier_commands(lambda: replies.integer(replicas))
-    elif is_synced or not int(arguments[1]):
-        connection.after_earlier_commands(lambda: replies.encode([int(is_synced), replicas * is_synced], False))
-    else:
-        raise CallerError(
-            "WAITAOF cannot be used when numlocal is set but a bucket lacks durability=fsync. Run `quorate bucket set "
-            "--defaults durability=fsync`"
-        )
-
-
 async def memory(call: Call, arguments: list[bytes]) -> bytes:
     """MEMORY USAGE key [SAMPLES count]. SAMPLES is ignored, because the exact size is stored."""
     options = arguments[3:]
@@ -388,22 +366,6 @@ COMMANDS = [
         audited_count=_count_before_unknown_value,
     ),
     Command("role", role, 1, 1, "The node's role", CONNECTION, group="server", need=Need.NOTHING),
-    Command(
-        "lastsave",
-        lastsave,
-        1,
-        1,
-        "When the data was last stored, which is now",
-        CONNECTION,
-        group="server",
-        need=Need.NOTHING,
-    ),
-    Command(
-        "wait", wait, 3, 3, "Count the replicas that have your writes", ("noscript",), group="server", need=Need.NOTHING
-    ),
-    Command(
-        "waitaof", wait, 4, 4, "Count the disks that have your writes", ("noscript",), group="server", need=Need.NOTHING
-    ),
     Command(
         "time",
         time,

@@ -11,9 +11,9 @@ _COMMANDS_BY_REASON: dict[str, str] = {
     "use SET for each key, inside MULTI if they must change together": "MSETEX",
     "use COPY with DB, and then DEL": "SWAPDB MOVE",
     "use the quorate command to manage nodes": (
-        "SHUTDOWN SAVE BGSAVE BGREWRITEAOF REPLICAOF SLAVEOF SYNC PSYNC REPLCONF FAILOVER MODULE "
-        "DEBUG PFDEBUG PFSELFTEST LOLWUT"
+        "SHUTDOWN REPLICAOF SLAVEOF SYNC PSYNC REPLCONF FAILOVER MODULE DEBUG PFDEBUG PFSELFTEST LOLWUT"
     ),
+    "nodes compact their logs automatically. To free disk space now, run `quorate compact`": "BGREWRITEAOF",
     "SLOWLOG and `quorate top` show slow commands and hot keys": "LATENCY MONITOR",
     "use DUMP and RESTORE for a key, or `quorate export` and `quorate import` for a bucket": "MIGRATE RESTORE-ASKING",
 }

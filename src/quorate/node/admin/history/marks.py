@@ -148,12 +148,13 @@ class Marks(Component):
         return Standing(self._history, self._ports.number, replication, unfilled, bool(storage.stamps.missed))
 
     def _write(self, batch: list[WriteOperation]) -> None:
-        """Bypass the commit queue: its writes are not acknowledged yet, so they may follow the mark."""
+        """Bypass the commit queue: its writes are not acknowledged yet, so they may follow the mark. A mark causes
+        no sync, or an idle node would sync every second."""
         if self._storage.commits.failed:
             self.position = None
             return
         try:
-            self._ports.engine.write(batch)
+            self._storage.periodic_sync.exempt(lambda: self._ports.engine.write(batch))
         except StorageError as error:
             self.position = None
             self._on_disk_failed(error)

@@ -260,6 +260,8 @@ def _parse_write_request(
     """Build the request of a KV.PUT or KV.DEL with options. Raises `CallerError`."""
     limit = options.get(b"TIMEOUT", NO_LIMIT)
     condition, context = _parse_condition(connection, bucket, options)
+    if b"W" in options:
+        connection.state.own_writes().note_quorum(options[b"W"])
     request = PutRequest(
         bucket,
         key,

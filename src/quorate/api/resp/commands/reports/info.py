@@ -26,6 +26,7 @@ from quorate.base.databases import DATABASES
 from quorate.base.failure import Failure
 from quorate.data.failures import Failed
 from quorate.data.rights import Need
+from quorate.interface.durability import SaveStatus
 from quorate.interface.reports.bucket_sizes import ClusterSizes
 from quorate.interface.reports.server_figures import PROCESSOR_COUNTERS, Figures, HostReport, HostRequest
 from quorate.net.address import split_address
@@ -96,16 +97,22 @@ def _memory_section(state: ClientState, figures: Figures) -> Fields:
     }
 
 
-def _persistence_section(state: ClientState, figures: Figures) -> Fields:
-    """Return the persistence section. The write-ahead log does the job of an AOF, and there is no RDB file."""
+async def _persistence_section(call: Call, figures: Figures) -> Fields:
+    """Return the persistence section. The write-ahead log stands for both the AOF and the RDB file."""
+    status = await steps.Wait[SaveStatus](call.server.store.durability.save_status)
+    has_bad_disk = figures.gauges.get("unwritable_logs", 0) > 0
     return {
         "loading": 0,
         "async_loading": 0,
-        "rdb_changes_since_last_save": 0,
+        "rdb_changes_since_last_save": status.unsynced_writes,
         "rdb_bgsave_in_progress": 0,
-        "rdb_last_save_time": state.server.clock.wall_ms() // 1000,
+        "rdb_last_save_time": status.saved_ms // 1000,
+        "rdb_last_bgsave_status": "err" if status.has_save_failed or has_bad_disk else "ok",
         "aof_enabled": 1,
         "aof_rewrite_in_progress": 0,
+        "aof_rewrite_scheduled": 0,
+        "aof_last_bgrewrite_status": "err" if has_bad_disk else "ok",
+        "aof_last_write_status": "err" if has_bad_disk else "ok",
     }
 
 
@@ -166,15 +173,16 @@ _SECTIONS: Final[dict[str, Callable[[ClientState, Figures], Fields]]] = {
     "Server": _server_section,
     "Clients": _clients_section,
     "Memory": _memory_section,
-    "Persistence": _persistence_section,
     "Stats": _stats_section,
     "Replication": lambda state, figures: {"role": "master", "connected_slaves": 0, "master_repl_offset": 0},
     "CPU": _cpu_section,
     "Commandstats": _commandstats_section,
     "Cluster": lambda state, figures: {"cluster_enabled": int(not state.server.as_redis)},
 }
-_TITLES: Final = (*_SECTIONS, "Keyspace")
-_TITLES_WITHOUT_FIGURES: Final = frozenset(("Persistence", "Replication", "Cluster", "Keyspace"))
+_TITLES: Final = (
+    "Server", "Clients", "Memory", "Persistence", "Stats", "Replication", "CPU", "Commandstats", "Cluster", "Keyspace"
+)  # fmt: skip
+_TITLES_WITHOUT_FIGURES: Final = frozenset(("Replication", "Cluster", "Keyspace"))
 
 
 async def _read_figures(state: ClientState) -> Figures:
@@ -196,6 +204,8 @@ async def info(call: Call, arguments: list[bytes]) -> bytes:
     for title in chosen:
         if title == "Keyspace":
             fields = await _keyspace_section(call, _COUNT_WAIT_IF_ASKED_MS if title in named else _KEY_COUNT_WAIT_MS)
+        elif title == "Persistence":
+            fields = await _persistence_section(call, figures)
         else:
             fields = _SECTIONS[title](call.state, figures) | _role_fields(call, title)
         sections.append(_format_section(title, fields))

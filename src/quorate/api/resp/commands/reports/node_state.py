@@ -81,6 +81,7 @@ def _read_gauges(server: RespListener) -> Numbers:
         "used_memory_peak": peak_memory_bytes(),
         "mem_clients_normal": server.memory.held_bytes + server.memory.reading_bytes,
         "instantaneous_ops_per_sec": server.statistics.commands_per_s,
+        "unwritable_logs": int(not server.store.durability.can_write_log()),
         "tracking_total_keys": len(server.tracking.readers),
         **dict(zip(SUBSCRIPTION_GAUGES, map(len, server.subscriptions.subscribers), strict=True)),
     }

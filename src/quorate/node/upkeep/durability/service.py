@@ -1,0 +1,63 @@
+"""Implements `interface.durability.Durability`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from quorate.base.failure import Failure
+from quorate.base.feature_level import LEVEL_0_17
+from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.interface.durability import SaveStatus
+from quorate.interface.own_writes import OwnWrites, replica_count_of
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+from quorate.node.upkeep.durability.copies import CopyCounter, count_hosts
+from quorate.node.upkeep.durability.responder import Responder
+from quorate.node.upkeep.durability.saves import NEEDS_LEVEL, Saves
+
+
+class DurabilityService(Component):
+    """Joins the parts of this folder."""
+
+    def __init__(self, node: NodeContext) -> None:
+        super().__init__(node)
+        responder = Responder(node)
+        self._counter = CopyCounter(node, responder)
+        self._saves = Saves(node, responder)
+
+    def new_writes(self) -> OwnWrites:
+        return OwnWrites(self._view, self._ports.clock)
+
+    def known_copies(self, writes: OwnWrites, synced: bool) -> int:
+        if writes.buckets():
+            return writes.known_copies(synced)
+        members = [self._ports.number, *filter(self._peers.usable, self._view.other_numbers)]
+        bucket = self._view.bucket(DEFAULTS)
+        return min(count_hosts(members, bucket.placements[0], self._view.hosts), replica_count_of(bucket))
+
+    def obstacle(self, writes: OwnWrites, copies: int) -> str:
+        replicas = min(map(replica_count_of, writes.buckets() or [self._view.bucket(DEFAULTS)]))
+        if copies > replicas:
+            return f"it needs {copies} copies, and the keys have only {replicas}"
+        return NEEDS_LEVEL if self._view.level < LEVEL_0_17 and writes.buckets() else ""
+
+    def count_copies(self, writes: OwnWrites, reply: Callable[[int], None]) -> None:
+        if self._view.level < LEVEL_0_17:
+            reply(0)
+        else:
+            self._counter.count(writes, reply)
+
+    def cancel_count(self, writes: OwnWrites) -> None:
+        self._counter.cancel(writes)
+
+    def save(self, reply: Callable[[Failure | None], None]) -> None:
+        self._saves.save(reply)
+
+    def save_status(self, reply: Callable[[SaveStatus], None]) -> None:
+        self._saves.status(reply)
+
+    def syncs_every_write(self) -> bool:
+        return self._view.all_synced
+
+    def can_write_log(self) -> bool:
+        return not self._read_only_mode.reason
