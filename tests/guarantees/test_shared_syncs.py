@@ -25,6 +25,10 @@ WRITES = [f"{name} {words}" for name, words in EXAMPLES.items() if "write" in AL
 MIXES = [
     "SET $s % EX 100",
     "SET $s %; GET $s",
+    "SET $s %; EXPIRE $s 100; GET $s",
+    "PFADD $hll %",
+    "ZADD $z GT % m",
+    "HSET $h f %; HINCRBY $h f 1",
     "SET $s% 1; GET $s%",
     "INCR $n; EXPIRE $n 100",
     "HSET $h f% 1; EXPIRE $h 100",
@@ -87,11 +91,29 @@ def test_every_write_shares_its_syncs_under_consensus(as_redis: bool, node: int)
     assert names_of(unshared) == ([] if as_redis else ["SORT"])  # It may read any key, so it runs alone.
 
 
+UNSHARED_WITHOUT_CONSENSUS = {
+    *lines_of("GETSET $s w; MSET $s v; SETRANGE $s 1 w; GETEX $s EX 9; BITOP NOT $to $s"),
+    *[form for form in WRITES if "STORE" in form],
+    "HSET $h f% 1; HGET $h f%",
+    "SADD $set %; SREM $set %",
+    "DEL $h; HSET $h f %; HINCRBY $h f 1",
+}
+"""The requests of these commands cannot be joined, so each waits for the one before it on its key."""
+
+
+@pytest.mark.extended
+@pytest.mark.every_case
+@pytest.mark.parametrize(("conflicts", "node"), [("siblings", 1), ("siblings", 2), ("lww", 3)])
+def test_simple_writes_share_their_syncs_in_an_always_writable_bucket(conflicts: str, node: int) -> None:
+    assert set(survey(SlowSyncs(conflicts), node, WRITES + MIXES)) <= UNSHARED_WITHOUT_CONSENSUS
+
+
 @pytest.mark.every_case
 @pytest.mark.parametrize(
     ("conflicts", "as_redis", "form"),
     [
         ("none", False, "RPUSH $l %"),
+        ("siblings", False, "HINCRBY $h f 1; EXPIRE $h 100"),
         ("none", True, "SET $s% 1; PUBLISH news %"),
         ("siblings", False, "SET $s% 1; PUBLISH news %"),
     ],
@@ -127,6 +149,29 @@ def test_a_random_pipeline_replies_like_single_commands(size: int, seed: int) ->
     client = cluster.client(2)
     expected = [client.pipeline(line)[0] for line in commands_of(form, "q", 1)]
     assert repr(cluster.pipeline(2, commands_of(form, "p", 1))[1]) == repr(expected)
+
+
+JOINED_FORMS = lines_of(
+    "INCR $k; INCRBY $k 9223372036854775800; INCRBYFLOAT $k 0.5; GET $k; SET $k %; SET $k text EX 100; APPEND $k %; "
+    "SET $k % GET; SET $k % KEEPTTL; SET $k % PXAT 1; EXPIRE $k 100; EXPIRE $k 900; EXPIRE $k -1; PERSIST $k; DEL $k; "
+    "HSET $k f %; HSET $k f text g %; HINCRBY $k f 1; HGETALL $k; SADD $k #; SREM $k #; ZADD $k GT # m; ZADD $k # m; "
+    "ZADD $k XX INCR # m; ZINCRBY $k 1 m; ZSCORE $k m; PFADD $k #; PFCOUNT $k"
+)
+
+
+@pytest.mark.cheap_cases
+@pytest.mark.parametrize("seed", range(8))
+def test_joined_requests_reply_and_store_like_single_commands(seed: int) -> None:
+    cluster, rng = SlowSyncs("lww" if seed % 2 else "siblings"), Random(seed)
+    client = cluster.client(2)
+    for number in range(12):
+        forms = [*rng.sample(JOINED_FORMS, 3), "EXPIRE $k 100"]
+        lines = [rng.choice(forms).replace("#", rng.choice("012")).replace("%", str(at)) for at in range(16)]
+        form = "; ".join([*lines, "TYPE $k", "GET $k", "HGETALL $k", "ZSCORE $k m"])
+        expected = [client.pipeline(line)[0] for line in commands_of(form, f"q{number}", 1)]
+        expected_ttl = client.call("TTL", f"b:q{number}k")
+        assert repr(cluster.pipeline(2, commands_of(form, f"p{number}", 1))[1]) == repr(expected), form
+        assert abs(client.call("TTL", f"b:p{number}k") - expected_ttl) <= (expected_ttl > 0), form
 
 
 @pytest.mark.every_case

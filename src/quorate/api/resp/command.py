@@ -61,6 +61,8 @@ class Command:
         """A variant of the command that can be sent to the leader in an ordered batch with its neighbours in a pipeline
         (see `leader.routes`). None if the command must run alone.
         """
+        self.joined: Command | None = None
+        """A variant whose request can be joined with its neighbours' on an always-writable key, or None."""
         self.arguments_min = arguments_min
         """The minimum number of arguments, including the name."""
         self.arguments_max = arguments_max

@@ -91,6 +91,9 @@ class Traits(TypedDict, total=False):
     joins_batches: bool
     """True if on a busy node such a put is cheaper in a shared batch. That is the default for changes of members and
     counters. Writes of whole values cost more there."""
+    joins_requests: bool | Handler
+    """True if on an always-writable key it sends at most one request, before it first waits, and a pipeline gains by
+    joining such requests (`data.types.joins`). `order` implies it, except for removals. It may be a faster handler."""
     stays_with_client: bool
     """True if outside MULTI it runs on the client's node, which checks until the commit that the client is there."""
     fast_path: Callable[[Handler, bool], Handler]

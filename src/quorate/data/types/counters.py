@@ -3,8 +3,6 @@ lost."""
 
 from __future__ import annotations
 
-from msgspec.structs import replace
-
 from quorate.data.keys import Key
 from quorate.data.session import Operation, Session
 from quorate.data.ttls import BUCKET
@@ -22,8 +20,3 @@ def add(session: Session, key: Key, amount: float, expiry_ms: int = BUCKET) -> O
 def addition(key: Key, amount: int) -> PutRequest:
     """Build the request that `add` sends, for callers without a session. Its only outcome is the sum."""
     return PutRequest(*key, changes=(Change(ADD, COUNTER, amount),))
-
-
-def join_additions(requests: list[PutRequest]) -> PutRequest:
-    """Join additions to one key. All or none apply, in this order, and each has its own sum as an outcome."""
-    return replace(requests[0], changes=tuple([request.changes[0] for request in requests]))

@@ -118,6 +118,18 @@ def apply_requests(write: ElementWrite, requests: Sequence[tuple[Change, ...]]) 
     return replies
 
 
+def _wrongly_skipped(
+    requests: Sequence[tuple[Change, ...]], first: list[Reply], informed: list[Reply]
+) -> list[tuple[Change, ...]]:
+    """Return each `RAISE` whose `first` outcome was 0, unless its `informed` one is too."""
+    return [
+        (change,)
+        for changes, before, after in zip(requests, first, informed, strict=True)
+        for at, change in enumerate(changes)
+        if isinstance(before, tuple) and not before[at] and not (isinstance(after, tuple) and not after[at])
+    ]
+
+
 def _allow_hidden_type(kind: bytes, informed: ElementWrite, second: ElementWrite) -> None:
     """If a missed put has hidden a collection of type `kind` behind a string, let the replayed write (`informed`) and
     the correction (`second`) change that collection anyway.
@@ -189,7 +201,7 @@ class UncorrectedWrite:
             return replies
         if requests[0][0].action == RAISE and not withdrawn:
             # The first event skipped items that changed nothing. Add those that matter given the missed writes.
-            apply_requests(second, [one for at, one in enumerate(requests) if self.replies[at] == (0,) != replies[at]])
+            apply_requests(second, _wrongly_skipped(requests, self.replies, replies))
         second.event.expiry_ms, second.event.own = informed.event.expiry_ms, informed.event.own
         second.event.restarts_ttl = withdrawn < len(requests)
         second.buffer.changed = True

@@ -111,13 +111,15 @@ def test_pipelined_reads_of_one_key_run_concurrently() -> None:
     assert session.replies() == [None] * 5 + [b"OK"] + [b"v"] * 5
 
 
-def test_pipelined_changes_of_different_members_run_concurrently() -> None:
+def test_pipelined_removals_of_different_members_run_concurrently() -> None:
     session = Session()
+    session.call("SADD", "k", *range(150))
     session.store.mode = "held"
-    session.receive(b"".join([command("SADD", "k", n) for n in [*range(100), 7, *range(100, 150)]]))
+    session.transport.written.clear()
+    session.receive(b"".join([command("SREM", "k", n) for n in [*range(100), 7, *range(100, 150)]]))
     assert len(session.store.held) == 1, "the first came alone, and what it changes was not kept"
     session.store.release()
-    assert len(session.store.held) == 99, "up to the member that is there already"
+    assert len(session.store.held) == 99, "up to the member that is named again"
     while session.store.held:
         session.store.release(-1)
         session.scheduler.run()
@@ -129,7 +131,7 @@ def test_pipelined_increments_of_one_key_share_a_request() -> None:
     session.store.mode = "held"
     session.receive(command("INCR", "k") * 50 + command("DECRBY", "k", 2) + command("INCRBYFLOAT", "k", 0.5))
     session.store.release()
-    assert [len(request.changes) for request in session.store.requests] == [1, 50], "the first came alone"
+    assert [len(request.changes) for request in session.store.requests] == [1, 51], "the first came alone"
     while session.store.held:
         session.store.release()
         session.scheduler.run()

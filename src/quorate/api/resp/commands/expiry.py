@@ -143,6 +143,7 @@ COMMANDS = [
         events=writes("g", b"expire"),
         is_one_put=True,
         joins_batches=True,
+        joins_requests=True,
         example="$s 9",
     ),
     on_key(
@@ -157,6 +158,7 @@ COMMANDS = [
         consensus=_IF_CONDITIONAL,
         is_one_put=True,
         joins_batches=True,
+        joins_requests=True,
         example="$s 9",
     ),
     on_key(
@@ -170,6 +172,7 @@ COMMANDS = [
         consensus=_IF_CONDITIONAL,
         is_one_put=True,
         joins_batches=True,
+        joins_requests=True,
         example="$s 1",
     ),
     on_key(
@@ -183,6 +186,7 @@ COMMANDS = [
         consensus=_IF_CONDITIONAL,
         is_one_put=True,
         joins_batches=True,
+        joins_requests=True,
         example="$s 1",
     ),
     on_key(

@@ -39,6 +39,7 @@ COMMANDS = [
         events=writes("$", b"pfadd"),
         grows=True,
         is_one_put=True,
+        joins_requests=True,
         example="$hll n",
     ),
     on_keys(

@@ -21,7 +21,7 @@ from quorate.api.resp.commands.string_arguments import (
     value_digest,
 )
 from quorate.api.resp.options import INTEGER_MAX, parse_finite_float, parse_int64, parse_options, split_clauses
-from quorate.api.resp.traffic.pipeline import INCREMENTS, SETS
+from quorate.api.resp.traffic.pipeline import SETS
 from quorate.api.resp.traits import CONDITIONS_NEED, Pops, has_option, lacks_option, only_if
 from quorate.base.errors import CallerError
 from quorate.data import slices
@@ -168,7 +168,9 @@ def _increment_command(name: str, sign: int, arguments: int, summary: str, examp
         summary,
         WRITE,
         _GROUP,
-        order=(INCREMENTS, slice(0)),
+        is_one_put=True,
+        joins_batches=True,
+        joins_requests=partial(plain.join_increment, sign),
         fast_path=partial(plain.fast_increment_handler, sign),
         events=writes("$", b"incrby"),
         grows=True,
@@ -182,7 +184,18 @@ def _events_of_set(arguments: Sequence[bytes]) -> Events:
 
 
 COMMANDS = [
-    on_key("get", get, 2, 2, "The value of a key", READ, _GROUP, fast_path=plain.fast_get_handler, is_short=True),
+    on_key(
+        "get",
+        get,
+        2,
+        2,
+        "The value of a key",
+        READ,
+        _GROUP,
+        fast_path=plain.fast_get_handler,
+        is_short=True,
+        joins_requests=True,
+    ),
     on_keys("mget", mget, 2, BULK_ARGUMENTS_MAX, "The values of several keys", READ, _GROUP, example="$s $n"),
     on_key("strlen", strlen, 2, 2, "The size of a value in bytes", READ, _GROUP),
     on_key("getrange", getrange, 4, 4, "A part of a value", READ, _GROUP),
@@ -253,6 +266,7 @@ COMMANDS = [
         is_short=True,
         grows=True,
         is_one_put=True,
+        joins_requests=True,
         example="$s 9 v",
     ),
     on_key(
@@ -266,6 +280,7 @@ COMMANDS = [
         is_short=True,
         grows=True,
         is_one_put=True,
+        joins_requests=True,
         example="$s 9 v",
     ),
     on_keys(
@@ -326,6 +341,7 @@ COMMANDS = [
         _GROUP,
         events=writes("$", b"append"),
         grows=True,
+        joins_requests=True,
         example="$s w",
     ),
     on_key(
@@ -355,6 +371,7 @@ COMMANDS = [
         events=writes("$", b"incrbyfloat"),
         grows=True,
         is_one_put=True,
+        joins_requests=True,
         example="$n 1",
     ),
 ]

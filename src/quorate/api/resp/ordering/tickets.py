@@ -1,6 +1,6 @@
 """Decides what a pipelined command waits for, so that the pipeline keeps its order and shares its syncs.
 
-A command that waits for the reply to the one before it waits for a sync. Three rules avoid that:
+A command that waits for the reply to the one before it waits for a sync. Four rules avoid that:
 
 - **Sequences.** Commands on `conflicts=none` keys start together, and reach their leader in order (`leader.routes`).
   With `as_redis`, all commands join one sequence. Otherwise a command joins that of its replica group, and only if it
@@ -8,6 +8,8 @@ A command that waits for the reply to the one before it waits for a sync. Three 
 - **Streaks.** A pop or MULTI must follow all earlier commands, whatever their keys. Without `as_redis`, it waits for
   their replies, and then begins a *streak*: the commands directly behind it join its sequence while their keys are in
   its group. They may be pops and MULTIs too.
+- **Joins.** Without `as_redis`, simple commands that would wait for an always-writable key start together, and their
+  requests are joined (`joined_commands`).
 - **Messages.** A PUBLISH waits for all earlier replies, but holds back only the commands that could tell: those that
   may publish, pop or subscribe.
 """
@@ -23,6 +25,7 @@ from quorate.api.resp.traffic.pipeline import (
     ALL_KEYS,
     CHANGES,
     IN_SEQUENCE,
+    JOINED,
     MESSAGES,
     NO_MEMBERS,
     READS,
@@ -48,7 +51,7 @@ _PUBLISH_PATTERN: Final = re.compile(b"publish", re.IGNORECASE)
 
 
 def ticket_for(connection: RespConnection, command: Command, arguments: list[bytes]) -> Ticket:
-    """Return the ticket of a command that may have to wait. If it has a `sequence`, run `command.in_sequence`."""
+    """Return the ticket of a command that may have to wait. Its kind says which variant of the command must run."""
     pipeline = connection.pipeline
     if command.is_message and _may_be_overtaken(connection):
         return _message_ticket(pipeline)
@@ -72,6 +75,10 @@ def ticket_for(connection: RespConnection, command: Command, arguments: list[byt
         pipeline.streak = None
         if group:
             _join_sequence(connection, ticket, group)
+        elif command.joined is not None and _may_join_requests(connection, arguments, ticket):
+            ticket.kind = JOINED
+            ticket.members = NO_MEMBERS
+            ticket.held_bytes += argument_bytes_of(arguments)
     _follow_messages(connection, ticket, [arguments])
     return ticket
 
@@ -237,6 +244,16 @@ def _group_to_join(connection: RespConnection, command: Command, arguments: list
     if argument_bytes_of(arguments) > _JOINING_BYTES_MAX or (code is not None and _PUBLISH_PATTERN.search(code)):
         return ()
     return connection.pipeline.sequence.outbox.batches.group_for(keys)
+
+
+def _may_join_requests(connection: RespConnection, arguments: list[bytes], ticket: Ticket) -> bool:
+    if len(arguments) > limits.PIPELINE_REQUEST_ARGUMENTS or not connection.pipeline.key_order.would_hold(ticket):
+        return False
+    try:
+        bucket = connection.store.bucket_properties(split_name(ticket.names[0])[0])
+    except CallerError:
+        return False
+    return not bucket.serialised and argument_bytes_of(arguments) <= limits.PIPELINE_REQUEST_BYTES
 
 
 def _join_sequence(connection: RespConnection, ticket: Ticket, group: Group) -> None:
