@@ -122,6 +122,29 @@ def test_a_long_pipeline_takes_few_syncs(conflicts: str, as_redis: bool, form: s
     assert SlowSyncs(conflicts, as_redis=as_redis).pipeline(2, commands_of(form, "", 300))[0] < 10
 
 
+def test_no_lone_write_waits_for_the_sync_of_a_checkpoint() -> None:
+    cluster = SlowSyncs("none", as_redis=True)
+    cluster.pipeline(2, ["RPUSH b:l first"])
+    assert {cluster.pipeline(2, ["RPUSH b:l job"])[0] for _ in range(40)} == {1}
+    assert all(len(tail.entries) < 25 for node in cluster.nodes.values() for tail in node.storage.tails.busy)
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize("conflicts", ["none", "siblings"])
+def test_a_listing_waits_for_no_sync_of_other_keys(conflicts: str) -> None:
+    cluster = SlowSyncs(conflicts, partitions=1_024)
+    client = cluster.client(2)
+    client.call("SET", "b:old", 1)
+    assert client.call("KEYS", "b:new*") == []
+    client.call("SET", "b:new", 1)
+    assert client.call("KEYS", "b:new*") == [b"b:new"]
+    cluster.world.run(1_000)
+    hold_syncs(cluster)
+    cluster.client(1).send("SET b:other 1")
+    cluster.world.run(20)
+    assert cluster.pipeline(2, ["KEYS b:new*"]) == (0, [[b"b:new"]])
+
+
 def test_the_queues_of_different_groups_share_their_syncs_side_by_side() -> None:
     form = "; ".join(f"RPUSH $l{queue} %" for queue in range(8))
     syncs, replies = SlowSyncs("none", 5).pipeline(1, commands_of(form, ""))

@@ -43,6 +43,19 @@ class SlowLog:
             self._sync(done)
 
 
+def slow_down_syncs(cluster: SmallCluster) -> None:
+    for node, engine in cluster.engines.items():
+        engine.sync = SlowLog(cluster.world, engine).sync  # type: ignore[method-assign]
+        cluster.delay_ms[node] = _LINK_MS
+        cluster.link_ms |= {(node, other): _LINK_MS for other in cluster.nodes}
+
+
+def syncs_until(cluster: SmallCluster, is_done: Callable[[], object]) -> int:
+    began_ms = cluster.world.now_ms
+    cluster.run_until(is_done, step_ms=1)
+    return round((cluster.world.now_ms - began_ms) / SYNC_MS)
+
+
 class SlowSyncs(SmallCluster):
     """The bucket `b` has these `conflicts`."""
 
@@ -53,23 +66,15 @@ class SlowSyncs(SmallCluster):
         created = self.client(1).call("KV.BUCKET", "b", "durability=fsync", f"conflicts={conflicts}")
         assert not isinstance(created, Exception), created
         self.world.run(3_000)
-        for node, engine in self.engines.items():
-            engine.sync = SlowLog(self.world, engine).sync  # type: ignore[method-assign]
-            self.delay_ms[node] = _LINK_MS
-            self.link_ms |= {(node, other): _LINK_MS for other in self.nodes}
+        slow_down_syncs(self)
 
     def client(self, node: int) -> ClusterClient:
         return ClusterClient(self, self.servers[node])
-
-    def syncs_until(self, is_done: Callable[[], object]) -> int:
-        began_ms = self.world.now_ms
-        self.run_until(is_done, step_ms=1)
-        return round((self.world.now_ms - began_ms) / SYNC_MS)
 
     def pipeline(self, node: int, commands: list[Command]) -> tuple[int, list[Any]]:
         """Return how many syncs in series a pipeline takes, and its replies."""
         client = self.client(node)
         client.send(*commands)
         connection = client.connection
-        syncs = self.syncs_until(lambda: not connection.flow.is_unanswered)
+        syncs = syncs_until(self, lambda: not connection.flow.is_unanswered)
         return syncs, client.wait_for_replies()
