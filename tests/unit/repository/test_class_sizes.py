@@ -21,6 +21,8 @@ LARGER = {
     "quorate/node/available/leases/quorum_lease.py:QuorumLease": (32, METHODS_MAX),
     # Finds the group for each request, message and event. Leading, following and elections have their own classes.
     "quorate/node/consistent/groups/service.py:Groups": (ATTRIBUTES_MAX, 46),
+    # Builds the node's parts, and holds each of them.
+    "quorate/node/node.py:Node": (33, METHODS_MAX),
     # A method for each rule of the protocol, so that a planted bug can override exactly one.
     "quorate_testing/models/groups/protocol.py:Node": (ATTRIBUTES_MAX, 44),
     # The steps and checks of one workload, which share its cluster, keys and models.
