@@ -1,6 +1,7 @@
 """Each method of the Python client does what it says on each stored type, or raises `WrongType` and changes nothing."""
 
 import asyncio
+import json
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -8,6 +9,7 @@ import redis
 
 import quorate
 import quorate.aio
+from tests.support.processes.http_requests import send_http_request
 from tests.support.processes.patience import PATIENT_TIMEOUT_MS
 
 pytestmark = [pytest.mark.integration, pytest.mark.extended]
@@ -221,3 +223,21 @@ def test_a_field_that_spells_a_number_beyond_floats_is_read_as_text(db, shared_c
     with redis.Redis.from_url(f"redis://{shared_cluster.address(1)}") as client:
         client.hset("ids:commit", mapping={"id": "12e999", "negative": "-1E400", "large": "1e+20"})
     assert db.bucket("ids").map("commit").all() == {"id": "12e999", "negative": "-1E400", "large": 1e20}
+
+
+def test_no_interface_stores_invalid_json_as_json(db, shared_cluster):
+    bucket, kind, headers = db.bucket("types-none"), "application/json", {"Content_Type": "application/json"}
+    with pytest.raises(quorate.CallerError, match="not valid JSON"):
+        bucket.put("half", "{", content_type=kind)
+    with pytest.raises(quorate.CallerError, match="not valid JSON"):
+        db.transaction(lambda tx: tx.bucket("types-none").put("half", "{", content_type=kind))
+    write = {"value": "{", "content_type": kind}
+    for method, path, body in [
+        ("PUT", "keys/half", "{"),
+        ("POST", "keys", "{"),
+        ("POST", "transaction", json.dumps({"writes": [{"key": "half", **write}]})),
+        ("POST", "entry?key=half", json.dumps({"edit": {"action": "save", **write}})),
+    ]:
+        reply = send_http_request(shared_cluster, 1, method, f"/v1/buckets/types-none/{path}", body.encode(), **headers)
+        assert (reply.status, b"not valid JSON" in reply.body) == (400, True), path
+    assert not bucket.get("half")

@@ -48,7 +48,7 @@ def test_a_repeated_increment_counts_once(ask, bucket, path):
 
 def test_an_increment_that_was_not_done_runs_at_its_retry(ask):
     path, first = "retried/keys/text", new_id()
-    ask(1, "PUT", path, b"closed")
+    ask(1, "PUT", path, b'"closed"')
     assert ask(1, "POST", path, b"5", first).status == 400
     ask(1, "DELETE", path)
     assert ask(1, "POST", path, b"5", first | RETRY).body == b"5"
@@ -82,10 +82,10 @@ def test_a_repeated_document_undoes_no_later_write(ask, path, body, elsewhere):
     first, key = new_id(), "retried-none/keys/k"
     ask(1, "DELETE", key)
     done = ask(1, "POST", path, body, first).status
-    ask(1, "PUT", key, b"new")
+    ask(1, "PUT", key, b"2")
     assert done in (200, 204) and ask(1, "POST", path, body, first).status == done
     assert ask(2, "POST", path, body, first | RETRY).status == elsewhere
-    assert ask(1, "GET", key).body == b"new"
+    assert ask(1, "GET", key).body == b"2"
 
 
 def test_a_mistaken_post_of_a_new_value_is_told_its_mistake(ask):

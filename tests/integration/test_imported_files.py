@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from quorate.base.errors import CallerError, Unavailable
+from quorate.cli.connections.link import Link
 from quorate.cli.import_export.bulk_client import BucketSink
 from quorate.cli.main import run
 from tests.support.clusters.table_cluster import definition, index, item
@@ -101,3 +102,12 @@ def test_the_commands_printed_for_a_redis_file_import_it_and_leave_it_unchanged(
     subprocess.run(["sh", "-ec", script], cwd=tmp_path, env=environment, timeout=EVENT_TIMEOUT_S, check=True)
     assert shared_cluster.cli("get", "from-file", kind).stdout.strip() == b"saved"
     assert {file: file.read_bytes() for file in folder.rglob("*") if file.is_file()} == before
+
+
+def test_invalid_json_that_an_earlier_release_has_stored_survives_export_and_import(shared_cluster, command, tmp_path):
+    with Link(shared_cluster.address()) as link:
+        link.command("KV.PUT", "broken:k", "{", "TYPE", "application/json", "IMPORT")
+    shared_cluster.output("export", "broken", str(tmp_path / "rows"))
+    command("import", "broken-imported", tmp_path / "rows")
+    command("bucket", "load", "broken-loaded", tmp_path / "rows")
+    assert [shared_cluster.output("get", name, "k") for name in ("broken-imported", "broken-loaded")] == [b"{"] * 2

@@ -147,9 +147,10 @@ def test_invalid_input_is_named_in_the_error_and_changes_nothing(
     assert shared_cluster.cli("get", "b", "k").returncode == 4
 
 
-def test_put_takes_json_as_a_type_and_warns_if_it_is_invalid(shared_cluster: Cluster) -> None:
+def test_put_takes_json_as_a_type_and_refuses_it_if_it_is_invalid(shared_cluster: Cluster) -> None:
+    shared_cluster.output("put", "b", "half", '{"a": 1}', "--type", "json")
     done = shared_cluster.cli("put", "b", "half", '{"a":', "--type", "json")
-    assert done.returncode == 0 and b"not valid JSON" in done.stderr
+    assert done.returncode == 1 and b"not valid JSON" in done.stderr
     assert b"application/json" in shared_cluster.output("get", "b", "half", "--json")
 
 

@@ -13,7 +13,8 @@ SYNTAX: Final = {
                "Returns `[context, siblings]`. Each sibling is `[value, content type, written, expires]`, with times "
                "in Unix milliseconds and 0 for no expiry. A missing key has no siblings."),
     "KV.PUT": ("key value [CTX context] [TYPE content-type] [TTL seconds] [PXAT unix-ms] [W n] [STRICT] [OP id] "
-               "[TIMEOUT ms] [IF condition] [STAGED id]", "Stores a value, and returns the new context."),
+               "[TIMEOUT ms] [IF condition] [STAGED id] [IMPORT]",
+               "Stores a value, and returns the new context. A value with a JSON content type must be valid JSON."),
     "KV.DEL": ("key [CTX context] [W n] [STRICT] [OP id] [TIMEOUT ms] [IF condition] [IMPORT]",
                "Deletes a key, and returns the new context."),
     "KV.TRANSACT": ("[IF key context] [PUT key value content-type ttl|@unix-ms] [DEL key] …",
@@ -65,7 +66,8 @@ _OPTIONS: Final = """
 - `R` and `W` override the bucket's quorums. `STRICT` excludes fallbacks.
 - `IF` takes `ABSENT`, `PRESENT` or a context, and needs a `conflicts=none` bucket. If it fails, the reply is that
   of `KV.GET`.
-- `IMPORT` lets `quorate import` delete an item of a DynamoDB table, without a record in its stream.
+- `IMPORT` lets `quorate import` delete an item of a DynamoDB table, without a record in its stream, or
+  store an exported value that is not valid JSON.
 - `LOCAL` asks for a [local read](../operate/regions.md#local-reads).
 - `LIFETIMES` appends 1 to each value that follows the bucket's `ttl`, and 0 to the others.
 """

@@ -16,6 +16,7 @@ from quorate.data.keys import Key
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.runner import atomically, atomically_if_possible
 from quorate.data.ttls import string_put
+from quorate.data.typed.json_check import check_json
 from quorate.data.types import elements, generic, sorted_sets
 from quorate.data.types.streams.stored import ID_MAX, Stream, id_text, parse_id
 from quorate.dynamo.requests import GetResult
@@ -164,6 +165,7 @@ async def save_string(session: Session, key: Key, value: bytes, content_type: st
     buckets, that value stays as a sibling.
     """
     session.database.check_value(value)
+    check_json(value, content_type)
     found = await session.get_before_write(key)
     if found.collection is not None or found.found != (seen is not None):
         return False

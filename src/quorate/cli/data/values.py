@@ -7,7 +7,6 @@ people go to stderr.
 from __future__ import annotations
 
 import contextlib
-import json
 import mimetypes
 import os
 import sys
@@ -111,8 +110,6 @@ def put_command(
     name, condition = _canonical_key_name(bucket, key), "ABSENT" if if_absent else if_context
     may_be_collection = content_type is None and body.lstrip()[:1] in (b"{", b"[")
     content_type = JSON_TYPE if content_type == "json" else content_type or _guess_content_type(body, source)
-    if content_type == JSON_TYPE:
-        _warn_if_invalid_json(body)
     options = _option_arguments(CTX=context, IF=condition, W=w, TTL=ttl, TYPE=content_type, TIMEOUT=timeout_ms)
     with cluster.link(patience_ms=timeout_ms) as link:
         if may_be_collection and (kind := _collection_type_of(link, name)):
@@ -294,13 +291,6 @@ def _read_value(source: IO[bytes]) -> bytes:
     if len(body) > COMMAND_BYTES_MAX:
         raise CallerError(f"the value exceeds the largest size that a node can accept ({COMMAND_BYTES_MAX} bytes)")
     return body
-
-
-def _warn_if_invalid_json(body: bytes) -> None:
-    try:
-        json.loads(body)
-    except (ValueError, RecursionError) as error:
-        show_message(f"warning: the value is not valid JSON, so clients cannot decode it: {error}", err=True)
 
 
 def _guess_content_type(body: bytes, source: IO[bytes] | None) -> str:

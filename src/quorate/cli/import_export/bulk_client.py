@@ -19,6 +19,7 @@ from quorate.client.asynchronous import Bucket
 from quorate.client.calls.asynchronous import AsyncCalls
 from quorate.client.wire import commands
 from quorate.client.wire.protocol import PASSWORD_ADVICE, TLS_ADVICE, Command, Safety, encode
+from quorate.data.typed.json_check import json_error
 from quorate.metadata.table_names import BUCKET_PREFIX
 
 _LENGTH_COMMANDS_BY_TYPE = {
@@ -57,7 +58,7 @@ def old_nodes_refused() -> Iterator[None]:
         if code_of(error) not in _OLD_NODE_REPLY_CODES:
             raise
         raise NodeTooOld(
-            f"a node is older than Quorate 0.10 ({error}). Upgrade the cluster, or use the `quorate` of its release"
+            f"a node is too old for this command ({error}). Upgrade the cluster, or use the `quorate` of its release"
         ) from None
 
 
@@ -176,6 +177,8 @@ class BucketSink:
         # flag, nodes cannot recognise the retry once the value has been overwritten.
         command.repeated, command.age_ms = True, age_ms
         command = self._with_staged_epoch(_with_arguments(command, *_expiry_option(value.expires_ms)))
+        if json_error(value.data, value.content_type):
+            command = _with_arguments(command, b"IMPORT")
         reply: bytes = await self._calls.execute(command, self._bucket, None)
         return reply.decode("ascii")
 

@@ -23,6 +23,7 @@ from quorate.data.keys import Key
 from quorate.data.rights import Need
 from quorate.data.tables.internal_keys import check_plain_write
 from quorate.data.ttls import BUCKET
+from quorate.data.typed.json_check import check_json
 from quorate.values.elements.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
 from quorate.values.requests import PutRequest
 from quorate.values.versions.context_tokens import decode_context
@@ -120,5 +121,6 @@ def _parse_write(key: Key, document: WriteDocument) -> PutRequest:
             raise CallerError("a delete cannot have `content_type` or `ttl`. Remove them")
         return PutRequest(*key, delete=True)
     kind = content_type(document.content_type.encode(), "content_type")
+    check_json(values[0], kind)
     ttl_ms = BUCKET if document.ttl is UNSET else 1000 * document.ttl
     return PutRequest(*key, values[0], kind, ttl_ms=ttl_ms)

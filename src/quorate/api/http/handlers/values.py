@@ -26,6 +26,7 @@ from quorate.data.keys import condition_of_context
 from quorate.data.session import Session
 from quorate.data.ttls import BUCKET
 from quorate.data.typed import typed_puts, typed_reads
+from quorate.data.typed.json_check import check_json
 from quorate.data.typed.typed_values import is_typed
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.versions.record import Context
@@ -44,6 +45,7 @@ async def put_value(call: Call) -> Response:
     conditional = is_conditional(call)
     kind = content_type(call.request.headers.get("Content-Type", "").encode("utf-8", "surrogateescape"), "Content-Type")
     value = await read_value(call)
+    check_json(value, kind)
     ttl_ms, operation = call.options.get("ttl", BUCKET), call.options.get("Quorate-Operation", 0)
     return await _write_and_respond(
         call, PutRequest(*call.key, value, kind, ttl_ms=ttl_ms, operation=operation), conditional

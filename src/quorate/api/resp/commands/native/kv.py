@@ -43,11 +43,11 @@ from quorate.data import paged_reads
 from quorate.data.keys import Key, condition_of_context
 from quorate.data.session import Options
 from quorate.data.tables.protection import context_of_kept_description
-from quorate.data.ttls import expiring_at, uses_bucket_ttl
+from quorate.data.ttls import TTL_MS_MAX, expiring_at, uses_bucket_ttl
 from quorate.data.typed import typed_puts, typed_reads
+from quorate.data.typed.json_check import check_json
 from quorate.data.typed.typed_values import is_typed, siblings_of
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
-from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.dynamo.versions.record import Context, Sibling
 from quorate.values.elements.changes import ALWAYS, IF_ABSENT, IF_PRESENT, IF_UNCHANGED
 from quorate.values.plain.operations import AGE_ASSUMED
@@ -214,6 +214,8 @@ def kv_put(connection: RespConnection, arguments: list[bytes]) -> None:
         if request.content_type and is_typed(request.content_type):
             _put_typed(connection, request)
             return
+        if request.content_type and b"IMPORT" not in options:
+            check_json(value, request.content_type)
         # With IF, an import renews the stream in the description that it has just read.
         if is_table_description(connection.server.store, bucket, key) and b"IF" not in options:
             _put_description(connection, request)
@@ -340,7 +342,7 @@ def _parse_ttl_ms(text: bytes) -> int:
     return int(_parse_ttl_s(text)) * 1000
 
 
-_parse_ttl_s: Final = integer_option("TTL (seconds)", 0, TTL_S_MAX)
+_parse_ttl_s: Final = integer_option("TTL (seconds)", 0, TTL_MS_MAX // 1000)
 
 _STAGED_OPTION: Final[dict[bytes, Convert]] = {b"STAGED": integer_option("STAGED", 1, COUNT_MAX)}
 _GET_OPTIONS: Final[dict[bytes, Convert]] = {
@@ -367,6 +369,7 @@ _PUT_OPTIONS: Final[dict[bytes, Convert]] = {
     b"TTL": _parse_ttl_ms,
     **PXAT_OPTION,
     b"TYPE": content_type,
+    b"IMPORT": flag,  # An export may have invalid JSON, which earlier releases have stored.
 }
 
 

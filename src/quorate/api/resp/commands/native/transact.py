@@ -26,6 +26,7 @@ from quorate.data.conditional_writes import Condition, snapshot, write_if
 from quorate.data.rights import Need
 from quorate.data.tables.internal_keys import check_plain_write
 from quorate.data.ttls import BUCKET, expiring_at
+from quorate.data.typed.json_check import check_json
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.values.elements.changes import IF_UNCHANGED
 from quorate.values.requests import PutRequest
@@ -48,6 +49,7 @@ async def _kv_transact(call: Call, arguments: list[bytes]) -> bytes:
             ttl = parse_integer(rest[2], "ttl (seconds)", BUCKET, TTL_S_MAX)
             writes.append(PutRequest(*key, rest[0], content_type(rest[1]), ttl_ms=1000 * ttl if ttl > 0 else ttl))
     for write in writes:
+        check_json(write.value, write.content_type)
         check_plain_write(call.server.store, (write.bucket, write.key), write.delete)
     call.hold(sum(map(len, arguments)))
     if not await write_if(call, conditions, writes):
