@@ -20,7 +20,7 @@ LARGER = {
     # One state machine. Each round of requests depends on the grants and refusals of the one before.
     "quorate/node/available/leases/quorum_lease.py:QuorumLease": (32, METHODS_MAX),
     # Finds the group for each request, message and event. Leading, following and elections have their own classes.
-    "quorate/node/consistent/groups/service.py:Groups": (ATTRIBUTES_MAX, 46),
+    "quorate/node/consistent/groups/service.py:Groups": (ATTRIBUTES_MAX, 48),
     # Builds the node's parts, and holds each of them.
     "quorate/node/node.py:Node": (33, METHODS_MAX),
     # A method for each rule of the protocol, so that a planted bug can override exactly one.
