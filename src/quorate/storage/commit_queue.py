@@ -185,7 +185,7 @@ class CommitQueue:
     def unsynced_waiters(self) -> int:
         """The number of writes that wait for an fsync. Callers refuse new writes while this number is too high."""
         count = self._waiters_in_fsync_count + len(self._deferred_fsync_waiters) + len(self._fsync_waiters)
-        return count - self.unsynced.batch_count  # `flush` adds a waiter of its own to each of these batches.
+        return count - len(self.unsynced.sync_by_batch)  # `flush` adds a waiter of its own to each of these batches.
 
     def flush(self) -> None:
         """Write the batch now. This runs once per iteration of the event loop, and before each scan of the engine."""
@@ -199,16 +199,16 @@ class CommitQueue:
             or self._queued_documents
             or (self.failed and (waiters or synced_waiters))
         ):
+            if synced_waiters and (self._queued_records or self._queued_hints):
+                # This waiter comes first, so that the keys count as synced when the writes are acknowledged.
+                pending = self.unsynced.add(self.number, [*self._queued_records, *self._queued_hints])
+                synced_waiters.insert(0, (self.unsynced.on_synced, pending))
             derived = None if self.derive is None else self.derive(list(self._queued_records.items()))
             if self.on_writing is not None:
                 self.on_writing(self._queued_records)
             if self.observe is not None and self._queued_records:
                 self.observe(self._queued_records)
             self.data_writes += len(self._queued_records)
-            if synced_waiters and (self._queued_records or self._queued_hints):
-                # This waiter comes first, so that the keys count as synced when the writes are acknowledged.
-                pending = self.unsynced.add(self.number, [*self._queued_records, *self._queued_hints])
-                synced_waiters.insert(0, (self.unsynced.on_synced, pending))
             batch: list[WriteOperation] = [(_DATA, key, stored) for key, stored in self._queued_records.items()]
             if derived:
                 batch += derived

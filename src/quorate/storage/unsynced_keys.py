@@ -22,6 +22,8 @@ class PendingSync:
         self.number: Final = number
         """The batch's sequence number. The fsync also covers all earlier batches."""
         self.keys: Final = keys
+        self.removed_entries: Final[list[tuple[bytes, bytes]]] = []
+        """The rows of indexes and change feeds that the batch has removed, and that a power cut would bring back."""
         self.readers: list[Reader] = []
         self.has_failed = False
 
@@ -31,13 +33,13 @@ class UnsyncedKeys:
 
     def __init__(self) -> None:
         self.sync_by_key: Final[dict[bytes, PendingSync]] = {}
-        self.batch_count = 0
+        self.sync_by_batch: Final[dict[int, PendingSync]] = {}
         self._reader_count = 0
 
     def add(self, number: int, keys: list[bytes]) -> PendingSync:
         """Track the keys of a batch, until `on_synced` is called with the result."""
         pending = PendingSync(number, keys)
-        self.batch_count += 1
+        self.sync_by_batch[number] = pending
         for key in keys:
             self.sync_by_key[key] = pending
         return pending
@@ -51,6 +53,10 @@ class UnsyncedKeys:
                 latest = pending
         return latest
 
+    def removed_entries(self, begin: bytes, end: bytes) -> list[tuple[bytes, bytes]]:
+        """Return the `PendingSync.removed_entries` with begin ≤ key < end, in no order."""
+        return [row for one in self.sync_by_batch.values() for row in one.removed_entries if begin <= row[0] < end]
+
     def wait(self, pending: PendingSync, reader: Reader) -> bool:
         """Call `reader` when `pending` ends. Returns False instead if it has failed, or if too many readers wait."""
         if pending.has_failed or self._reader_count >= IN_FLIGHT_REQUESTS_MAX:
@@ -62,7 +68,7 @@ class UnsyncedKeys:
     def on_synced(self, pending: PendingSync, durable: bool) -> None:
         """End `pending`, and call its readers. If any of them raises, the last exception is raised afterwards."""
         pending.has_failed = not durable
-        self.batch_count -= 1
+        del self.sync_by_batch[pending.number]
         if durable:
             for key in pending.keys:
                 if self.sync_by_key.get(key) is pending:

@@ -9,6 +9,7 @@ from quorate.dynamo.quorum.messages import ReadReply, Write
 from quorate.dynamo.requests import GetRequest, GetResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.net.messages import Status
+from quorate.node.queries.indexes.backfill import Backfill
 from tests.support.clusters.small_cluster import SmallCluster, messages_of, no_messages
 from tests.support.clusters.table_cluster import TABLE, TableCluster, index, item, values
 from tests.support.protocols.cluster_client import ClusterClient, call, server_of
@@ -218,6 +219,87 @@ def test_a_repeat_replicates_the_attempt_that_only_one_replica_has(command):
     cluster.drops = no_messages
     bodies = cluster.bodies(b"k")
     assert bodies.count(bodies[0]) >= 2
+
+
+REMOVALS = ["DEL b:k", "HSET b:k f new", "HDEL b:k f", "PEXPIRE b:k 1"]
+QUERY = "KV.QUERY b f EQ old"
+
+
+def indexed_cluster(conflicts="lww"):
+    cluster = new_cluster(conflicts)
+    call(cluster, "KV.INDEX", "CREATE", "b", "f", "f")
+    call(cluster, "HSET", "b:k", "f", "old", "g", "1")
+    call(cluster, "HSET", "b:kept", "f", "kept")
+    cluster.world.run(1_000)
+    return cluster
+
+
+def replies_to(cluster, lines, wait_ms=500):
+    clients = Clients(cluster).send({line: [line] for line in lines}, 1)
+    cluster.world.run(wait_ms)
+    return clients
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize("removal", REMOVALS)
+def test_a_query_waits_only_for_the_unsynced_writes_that_change_its_result(conflicts, removal):
+    cluster = indexed_cluster(conflicts)
+    hang_disks(cluster)
+    replies_to(cluster, [removal], 100)
+    unaffected = "KV.QUERY b f EQ kept"
+    lines = [QUERY, "KV.QUERY b f LIMIT 1 REV", "KV.QUERY b f", "DBSIZE", unaffected]
+    clients = replies_to(cluster, lines)
+    assert list(definite_replies(clients)) == [unaffected]
+    del clients[unaffected]
+    end_syncs(cluster)
+    cluster.world.run(500)
+    found = definite_replies(clients)
+    assert found[QUERY][1] == [] and b"kept" in found["KV.QUERY b f"][1]
+    assert not any(node.storage.commits.unsynced.sync_by_batch for node in cluster.nodes.values())
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize("hung", [1, 2, 3])
+def test_no_query_waits_for_one_hung_disk(hung):
+    cluster = indexed_cluster()
+    hang_disks(cluster, [hung])
+    assert call(cluster, "DEL", "b:k") == 1
+    clients = Clients(cluster).send({node: [QUERY] for node in cluster.nodes})
+    cluster.world.run(30)
+    assert [reply[1] for reply in definite_replies(clients).values()] == [[]] * 3
+
+
+def test_an_index_that_was_built_from_an_unsynced_record_waits_for_it(monkeypatch):
+    cluster = new_cluster()
+    call(cluster, "HSET", "b:k", "f", "old")
+    with monkeypatch.context() as paused:
+        paused.setattr(Backfill, "_index_next_records", lambda self, build: None)
+        call(cluster, "KV.INDEX", "CREATE", "b", "f", "f")
+        hang_disks(cluster)
+        replies_to(cluster, ["DEL b:k"], 100)
+    cluster.world.run(300)
+    clients = replies_to(cluster, [QUERY], 100)
+    assert definite_replies(clients) == {}
+    end_syncs(cluster)
+    cluster.world.run(100)
+    assert definite_replies(clients)[QUERY][1] == []
+
+
+def test_a_feeds_cursor_does_not_pass_a_change_that_an_unsynced_write_has_replaced():
+    cluster = new_cluster()
+    call(cluster, "KV.FEED", "ON", "b")
+    cluster.world.run(1_000)
+    for key in ("b:first", "b:second"):
+        call(cluster, "SET", key, "v")
+    hang_disks(cluster)
+    replies_to(cluster, ["SET b:first w"], 100)
+    clients = replies_to(cluster, ["KV.CHANGES b LIMIT 1"])
+    assert definite_replies(clients) == {}
+    end_syncs(cluster)
+    cluster.world.run(500)
+    ((_, changes, _),) = definite_replies(clients).values()
+    assert [change[0] for change in changes] == [b"first"]
 
 
 def table_writes():

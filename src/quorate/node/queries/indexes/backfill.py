@@ -16,6 +16,7 @@ from quorate.base.jobs import Walk
 from quorate.base.keyspace import bucket_prefixes, prefix_end, storage_key
 from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
 from quorate.base.ports import Space, WriteOperation
+from quorate.dynamo.quorum.synced_reads import sync_of_record
 from quorate.interface.index_queries import build_subject
 from quorate.net.waits import admission, pause
 from quorate.node.common.component import Component
@@ -123,6 +124,8 @@ class Backfill(Component):
                 position = key
                 break
             if stored is not None:
+                if (pending := sync_of_record(self._node.parts, key)) is not None:
+                    build.awaited_batch = max(build.awaited_batch, pending.number)
                 walk.records += 1
                 size_bytes += len(stored)
                 batch += self._index_entries.changes([build], key, stored, is_new=build.row_of(key) < indexed)

@@ -29,6 +29,9 @@ class IndexBuild:
         self.bucket = bucket
         self.index = index
         self.prefix = ROW_KEY_PREFIX + number
+        self.awaited_batch = 0
+        """The last batch that was unsynced when the backfill read its record. The entries of the record that it has
+        replaced are unknown, so queries wait for its sync."""
         self.position = position
         """The background scan (`backfill`) has indexed all records whose storage keys are smaller than this."""
 

@@ -17,6 +17,9 @@ key.
 A replica remembers the entries that it has removed in the last few seconds. One page of a query can take several
 requests, and a write may move a key's entry into the range that was already listed. So a later request also returns the
 entries that were removed since the first one (`data.indexes.IndexWalk`).
+
+An entry that an unsynced write has removed is listed until that write is synced. The query then reads the key, and that
+read waits for the sync (`dynamo.quorum.synced_reads`). So only queries that the write affects are delayed.
 """
 
 from __future__ import annotations
@@ -60,6 +63,7 @@ from quorate.replica.storage import NodeStorage
 from quorate.storage.documents import add_checksum, strip_checksum
 from quorate.storage.envelope import unpack
 from quorate.storage.scans import ScanSlice
+from quorate.storage.unsynced_keys import PendingSync
 from quorate.values.elements.elements import HASH
 from quorate.values.indexes.declarations import Index
 from quorate.values.indexes.terms import possible_terms
@@ -83,8 +87,14 @@ class IndexEntries:
     """Maintains and lists all index entries. Create it before any record is written. Methods raise `StorageError`."""
 
     def __init__(
-        self, ports: Ports, view: NodeView, storage: NodeStorage, on_disk_failed: Callable[[StorageError], None]
+        self,
+        ports: Ports,
+        view: NodeView,
+        storage: NodeStorage,
+        sync_of_record: Callable[[bytes], PendingSync | None],
+        on_disk_failed: Callable[[StorageError], None],
     ) -> None:
+        self._sync_of_record = sync_of_record
         self._on_disk_failed = on_disk_failed
         self._ports = ports
         self._engine = ports.engine
@@ -192,7 +202,7 @@ class IndexEntries:
             if indexes:
                 batch += self._of_indexes(indexes, key, record, body or b"", is_new=is_new)
             for build in builds:
-                batch += build.changes(key, record) if isinstance(build, Feed) else ()
+                batch += build.changes(key, record, self._sync_of_record(key)) if isinstance(build, Feed) else ()
         except StorageError:
             raise
         except Exception as error:  # Even after a bug, only indexing may fail: the record must still be written.
@@ -229,6 +239,7 @@ class IndexEntries:
         if record is not None:
             possible = possible_terms(indexes, key, record, pending_in(body), self._storage.pages.of(key))
         batch: list[WriteOperation] = []
+        pending = self._sync_of_record(key)
         olds = [None] * len(rows) if is_new else self._engine.get_many(Space.META, rows)
         for build, row, old, found in zip(builds, rows, olds, possible, strict=True):
             terms = {term for term in found if len(term) <= TERM_BYTES_MAX}
@@ -239,8 +250,11 @@ class IndexEntries:
                 prefix = build.entries_prefix(bucket)
                 for term in sorted(before - terms):
                     batch.append((Space.META, entry := prefix + term + name, None))
+                    value = _ENTRY_VALUE_FORMAT.pack(partition, len(term))
                     if remembers:
-                        self.removals.add(entry, _ENTRY_VALUE_FORMAT.pack(partition, len(term)))
+                        self.removals.add(entry, value)
+                    if pending is not None:
+                        pending.removed_entries.append((entry, value))
                 for term in sorted(terms - before):
                     batch.append((Space.META, prefix + term + name, _ENTRY_VALUE_FORMAT.pack(partition, len(term))))
                 batch.append((Space.META, row, add_checksum(msgspec.msgpack.encode(sorted(terms))) if terms else None))
@@ -259,6 +273,8 @@ class IndexEntries:
             key = storage_key(slot_of_name(canonical_name(bucket, name)) * partitions // SLOTS, bucket, name)
             if self._storage.cold_reads.uncached_rows_for([key], True):
                 continue  # Do not wait for the disk. This query loads the key, so the next query can check it.
+            if self._sync_of_record(key) is not None:
+                continue
             body = self._body_of(key, self._engine.get(Space.DATA, key))
             record = None if body is None or pending_in(body) is not None else self._decode_record(body)
             if record is not None and not got(record, 0, now_ms).found:
@@ -295,6 +311,8 @@ class IndexEntries:
         entries: list[Entry] = []
         place, size_bytes, time = b"", 0, ScanSlice(self._engine)
         rows = self._engine.scan(Space.META, begin, end, span.reverse) if begin < end else iter(())
+        if unsynced := self._storage.commits.unsynced.removed_entries(begin, end):
+            rows = merge(rows, sorted(set(unsynced), reverse=span.reverse), reverse=span.reverse)
         if removed_ms:
             # Add only the first removed entry of each key. One entry is enough to make the query read that key.
             removed = sorted(self.removals.between(begin, end, removed_ms), reverse=not span.reverse)

@@ -9,11 +9,15 @@
 A key has one entry, so the list grows with the bucket and not with its writes. After a record is removed, its entry
 stays for as long as tombstones are kept (`grace`). Otherwise readers could miss a delete whose tombstone arrived late
 and was removed soon after. Slow readers make it stay longer (`feed_retention`).
+
+A key's previous entry is also listed until the write that has replaced it is synced. Otherwise a cursor could pass its
+number, and a power cut could then move the key back behind the cursor.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from heapq import merge
 from typing import Final, NamedTuple
 
 import msgspec
@@ -31,6 +35,7 @@ from quorate.node.queries.indexes.feed_retention import FeedRetention
 from quorate.storage.documents import add_checksum, load_if_intact
 from quorate.storage.scans import ScanSlice
 from quorate.storage.timer_rows import TimerRows
+from quorate.storage.unsynced_keys import PendingSync, UnsyncedKeys
 from quorate.values.expiry.key_epochs import has_expired, holds_values
 from quorate.values.indexes.declarations import Index
 from quorate.values.plain.results import got
@@ -40,6 +45,8 @@ RESUMABLE_RUNS_MAX: Final = 8
 """A feed can resume cursors from this many earlier runs of the node. An older cursor reads the list from the start."""
 LISTED_BYTES_MAX: Final = MIB
 _REMOVED_CONTENT: Final = 0
+_UNKNOWN_TIME_MS: Final = 0
+"""An entry with this time does not advance `Cursor.complete_ms`."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_entry: Final = msgspec.msgpack.Decoder(FeedEntry).decode
@@ -109,8 +116,9 @@ class Feed(IndexBuild):
             add_checksum(_encode([*self._last_number_by_run.items(), (self._run_id, self._last_number)])),
         )
 
-    def changes(self, key: bytes, record: Record | None) -> list[WriteOperation]:
-        """The writes that bring the rows of `key` up to date with `record` and the current time."""
+    def changes(self, key: bytes, record: Record | None, pending: PendingSync | None) -> list[WriteOperation]:
+        """The writes that bring the rows of `key` up to date with `record` and the current time. `pending` is the sync
+        that the record waits for."""
         _, bucket, name = split_storage_key(key)
         if name.startswith(BATCH_KEY_PREFIX):
             return []
@@ -147,6 +155,9 @@ class Feed(IndexBuild):
             )
             entry = _encode(FeedEntry(new.number, now_ms, name, new.expired))
             batch += [(Space.META, entries + _encode_number(old.number), None)] if old.number else []
+            if old.number and pending is not None:
+                previous = FeedEntry(old.number, _UNKNOWN_TIME_MS, name, False)
+                pending.removed_entries.append((entries + _encode_number(old.number), _encode(previous)))
             batch += [(Space.META, entries + _encode_number(new.number), entry), self._head_row_write()]
         if new.due_ms:
             batch.append((Space.META, self.timers.add(new.due_ms, key), b"\0"))
@@ -161,7 +172,7 @@ class Feed(IndexBuild):
             self.retention.forget_before(self._ports.clock.wall_ms())
             return True
 
-    def list_entries(self, bucket: bytes, after: Position, limit: int) -> FeedList:
+    def list_entries(self, bucket: bytes, after: Position, limit: int, unsynced: UnsyncedKeys) -> FeedList:
         """Return up to `limit` entries of `bucket` that follow `after`. The caller must first flush the queued
         writes."""
         start = min(
@@ -170,9 +181,9 @@ class Feed(IndexBuild):
         prefix = self.entries_prefix(bucket)
         entries: list[FeedEntry] = []
         size_bytes, time = 0, ScanSlice(self._ports.engine)
-        for _, raw in (
-            self._ports.engine.scan(Space.META, prefix + _encode_number(start + 1), prefix_end(prefix)) if limit else ()
-        ):
+        begin, end = prefix + _encode_number(start + 1), prefix_end(prefix)
+        replaced = sorted(unsynced.removed_entries(begin, end))
+        for _, raw in merge(self._ports.engine.scan(Space.META, begin, end), replaced) if limit else ():
             if len(entries) >= limit or size_bytes >= LISTED_BYTES_MAX or time.ends_before_row():
                 return FeedList(entries, Position(self._run_id, entries[-1].number), True)
             size_bytes += len(raw)

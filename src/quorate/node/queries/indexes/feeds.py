@@ -105,7 +105,7 @@ class Feeds(Component):
         if not isinstance(feed, Feed) or not self._view.serves or node.read_only_mode.broken:
             return FeedReply(question.id, Status.NOT_READY)
         try:
-            listed = feed.list_entries(question.bucket, question.after, question.limit)
+            listed = feed.list_entries(question.bucket, question.after, question.limit, node.storage.commits.unsynced)
         except StorageError:
             return FeedReply(question.id, Status.FENCED)
         feed.watchers[member] = partial(self._notify_member, member, feed.bucket)

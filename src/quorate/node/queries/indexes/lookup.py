@@ -169,7 +169,17 @@ class IndexLookup(Component):
 
         build = self._index_entries.builds.get(question.index)
         is_wanted = self._unapplied_terms.filter_for(question, None if build is None else build.index)
-        self._scanner.when_ready(None if type(question) is LocalIndexAsk else is_wanted, answer)
+
+        def on_synced(durable: bool) -> None:
+            if durable:
+                self._scanner.when_ready(None if type(question) is LocalIndexAsk else is_wanted, answer)
+            else:
+                answer(Status.NOT_READY)
+
+        unsynced = self._storage.commits.unsynced
+        pending = None if build is None else unsynced.sync_by_batch.get(build.awaited_batch)
+        if pending is None or not unsynced.wait(pending, on_synced):
+            on_synced(pending is None)
 
     def _build_reply(self, question: IndexAsk) -> IndexReply:
         build, count = self._index_entries.builds.get(question.index), self._view.ring.partitions

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.dynamo.gossip.answers import answers
+from quorate.dynamo.quorum.synced_reads import sync_of_record
 from quorate.interface.feeds import FeedList, FeedRequest
 from quorate.interface.index_queries import EntriesPage, EntriesRequest, IndexDocument, IndexesDocument
 from quorate.metadata.contents import ClusterMetadata
@@ -44,7 +45,9 @@ class IndexService(Component):
         super().__init__(node)
         self._decisions = decisions
         self._on_disk_failed = on_disk_failed
-        self._index_entries = IndexEntries(self._ports, self._view, node.storage, on_disk_failed)
+        self._index_entries = IndexEntries(
+            self._ports, self._view, node.storage, lambda key: sync_of_record(node.parts, key), on_disk_failed
+        )
         self._lookup = IndexLookup(node, scanner, self._index_entries)
         self._feeds = Feeds(node, scanner, self._index_entries)
         self._expired_items = ExpiredItems(node, self._index_entries)
