@@ -14,21 +14,37 @@ pytestmark = pytest.mark.extended
 @pytest.fixture(scope="module")
 def cost_of():
     @cache
-    def application(workers, *kind):
-        return Application(SimulatedHosts(Shape(3, workers), *kind, is_timed=False))
+    def application(workers, as_redis, conflicts, setting):
+        hosts = SimulatedHosts(Shape(3, workers), as_redis, conflicts, is_timed=False)
+        created = Application(hosts)
+        if setting:
+            hosts.run(created.call(1, ("KV.DEFAULTS", setting)))
+            hosts.settle()
+        return created
 
-    def cost(name, workers):
+    def cost(name, workers, setting=""):
         workload = WORKLOADS[name]
         clients = workload.clients or 48 * workers
-        return measure([application(workers, workload.as_redis, workload.conflicts)], workload, 12 * clients, clients)
+        loaded = application(workers, workload.as_redis, workload.conflicts, setting)
+        return measure([loaded], workload, 12 * clients, clients)
 
     return cost
 
 
 @pytest.mark.parametrize("workers", [3, pytest.param(16, marks=pytest.mark.slow)])
-@pytest.mark.parametrize(("name", "messages_max"), [("SET", 1.3), ("GET", 0.7), ("none GET", 2.1), ("Celery job", 6.0)])
-def test_more_workers_add_few_messages(cost_of, name, messages_max, workers):
-    small, large = cost_of(name, 1), cost_of(name, workers)
+@pytest.mark.parametrize(
+    ("name", "setting", "messages_max"),
+    [
+        ("SET", "", 1.8),  # Syncs of varying length split the clients into smaller batches.
+        ("SET", "durability=os", 1.3),
+        ("GET", "", 0.7),
+        ("none GET", "", 2.1),
+        ("Celery job", "", 14.0),  # The leader asks a follower before it answers a read.
+        ("Celery job", "read_lease=true", 6.0),
+    ],
+)
+def test_more_workers_add_few_messages(cost_of, name, setting, messages_max, workers):
+    small, large = cost_of(name, 1, setting), cost_of(name, workers, setting)
     assert small.messages <= messages_max
     assert large.messages <= 1.5 * small.messages
 
