@@ -80,6 +80,22 @@ class UndoCluster(TableCluster):
         return client
 
 
+@pytest.mark.parametrize("count", [2, 20])
+def test_a_flush_just_after_a_power_cut_keeps_the_keys_that_are_still_in_the_log(count):
+    cluster = UndoCluster("none")
+    cluster.configure("KV.DEFAULTS", "durability=fsync")
+    before = cluster.fill("a", count)
+    for number, engine in cluster.engines.items():
+        cluster.kill(number)
+        engine.lose_power()
+    cluster.come_back(*cluster.nodes)
+    cluster.flush()
+    cluster.world.run(3_000)
+    assert cluster.names() == set() and len(cluster.undos()) == 1
+    cluster.undo_latest()
+    assert cluster.names() == before
+
+
 @BOTH_KINDS
 @pytest.mark.parametrize("count", [2, 20])
 def test_a_rollback_returns_exactly_the_flushed_keys_of_every_kind_of_bucket(conflicts, count):
