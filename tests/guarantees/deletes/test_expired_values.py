@@ -134,6 +134,22 @@ def test_a_key_survives_if_the_other_side_of_a_partition_has_extended_it(conflic
     cluster.run_until(lambda: cluster.counter("expired_values_deleted"))
 
 
+@each_always_writable_kind
+@pytest.mark.parametrize("write", WRITES[:2])
+def test_a_key_survives_if_it_crossed_a_partial_partition_and_was_extended_there(conflicts, write):
+    cluster = cluster_of(conflicts, 5, anti_entropy=False)
+    (first, *others), (far_fallback, _) = cluster.preference_list(b"{k}")
+    for other in (*others, far_fallback):
+        cluster.cut(first, other)
+    for key in ("b:{k}extended", "b:{k}other"):
+        cluster.call(first, f"wait 1000; {write}; PEXPIRE @ 5000".replace("@", key))
+    assert cluster.call(others[0], "EXPIRE b:{k}extended 60; wait 20000") == 1
+    deleted = cluster.nodes[first].ports.counters["expired_values_deleted"]
+    cluster.heal()
+    assert cluster.call(first, "wait 5000; EXISTS b:{k}extended") == 1
+    assert deleted == 1, "the other key does not wait for the partition's end"
+
+
 def test_a_replica_that_missed_an_extension_does_not_delete_the_key():
     cluster = cluster_of("lww", 3, anti_entropy=False)
     cluster.call(cluster.first, f"SET b:k {VALUE} PX 2000; wait 100")

@@ -25,7 +25,7 @@ from quorate.base.errors import StorageError
 from quorate.base.feature_level import LEVEL_0_16
 from quorate.base.limits import CATCH_UP_PAUSE_MS, PAGES_ASKED_MAX, PAGES_TIMEOUT_MS
 from quorate.base.node_ports import Ports
-from quorate.base.steps import run
+from quorate.base.steps import Wait, run
 from quorate.dynamo.gossip.answers import answer
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.messages import Conflict, Read, ReadReply, Write, WriteReply
@@ -89,6 +89,13 @@ class IndirectRequests:
         return (
             reply if is_usable and await self._fetch_pages(intermediary, request.key, reply.answer, storage) else None
         )
+
+    def ask_digest(self, intermediary: int, replica: int, key: bytes) -> Wait[IndirectReply | None]:
+        """Ask `replica` for a digest through `intermediary`, for background work. Gets and puts do not learn the
+        outcome, because they may choose an intermediary with better links."""
+        read = Read(0, self._ports.options.request_timeout_ms, self._view.version, key, False)
+        question = partial(IndirectRequest, replica=replica, request=read)
+        return answer(self._peers, intermediary, question, _PASSED_ON_MS_MAX)
 
     async def _fetch_pages(self, intermediary: int, key: bytes, found: Answer, storage: NodeStorage) -> bool:
         """Fetch the pages of a large collection in the replica's answer, also through the intermediary."""

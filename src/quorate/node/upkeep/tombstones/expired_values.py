@@ -9,8 +9,8 @@ With `conflicts=none`, a read deletes an expired key. In an always-writable buck
 
 If A emptied its copy, C's would win the merge. If A deleted the key, the acknowledged EXPIRE would be lost. So A first
 compares digests with all replicas that it can reach. If C is out of reach, A deletes only values that were written
-after C was lost, since C cannot have extended those. The delete spares concurrent writes
-(`node.common.conditional_delete`).
+after C was lost. C can have those only from a fallback that reaches both, so A also asks C through the fallbacks. The
+delete spares concurrent writes (`node.common.conditional_delete`).
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
+from itertools import islice
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -25,8 +26,10 @@ import msgspec
 from quorate.base.admission.limit import BACKGROUND, Limit
 from quorate.base.errors import Overloaded, StorageError
 from quorate.base.failure import Failure
+from quorate.base.feature_level import LEVEL_0_16
 from quorate.base.keyspace import bucket_name, split_storage_key
 from quorate.base.limits import HOLDS_ENTRIES_MAX, SWEEP_CHUNK_RECORDS
+from quorate.dynamo.quorum.messages import ReadReply
 from quorate.dynamo.requests import GetRequest, GetResult
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.store.hint import hint_key
@@ -37,6 +40,7 @@ from quorate.node.common.component import Component
 from quorate.node.common.conditional_delete import delete_if_unchanged
 from quorate.node.common.context import NodeContext
 from quorate.node.common.expired_fields import drop_expired_fields, hides_expired_fields
+from quorate.node.common.parts.messages import IndirectReply
 from quorate.node.common.requests.rules import rules_of
 from quorate.node.consistent.groups.service import Groups
 from quorate.replica.sizes.meter import earliest_expiry_ms
@@ -58,6 +62,16 @@ class _Expired(NamedTuple):
     key: bytes
     digest: int
     created_ms: int
+
+
+def _allows_delete(reply: IndirectReply | None, digest: int) -> bool:
+    """True if the intermediary does not reach the replica either, or the replica has this `digest` or no record."""
+    if reply is None:
+        return False
+    found = reply.answer
+    if found is None:
+        return True
+    return isinstance(found, ReadReply) and found.status == Status.OK and found.digest in (digest, ABSENT_DIGEST)
 
 
 class ExpiredValues(Component):
@@ -209,4 +223,16 @@ class ExpiredValues(Component):
             one.created_ms, rules_of(self._node, bucket, placement), all_agree
         ):
             return False
+        unreachable = [member for member in others if member not in reachable]
+        if unreachable and await self._may_differ_behind_fallbacks(one, placement, unreachable):
+            return False
         return await delete_if_unchanged(self._node, one.key, one.digest, cause_of)
+
+    async def _may_differ_behind_fallbacks(self, one: _Expired, placement: Placement, unreachable: list[int]) -> bool:
+        """False if the fallbacks that stand in for the `unreachable` replicas reach none that has another record."""
+        if self._view.level < LEVEL_0_16:
+            return False
+        fallbacks = list(islice(filter(self._peers.usable, placement.fallbacks), len(unreachable)))
+        ask_digest = self._peers.indirect.ask_digest
+        questions = [ask_digest(fallback, replica, one.key) for fallback in fallbacks for replica in unreachable]
+        return not all(_allows_delete(reply, one.digest) for reply in await together(questions))
