@@ -9,7 +9,7 @@ from typing import Final
 from quorate.base.failure import Code, Failure, FailureKind
 from quorate.base.limits import CATCH_UP_PAUSE_MS, RECONNECT_DELAY_MAX_MS
 from quorate.base.node_ports import Ports
-from quorate.base.read_only import ReadOnlyMode
+from quorate.base.read_only import Cause, ReadOnlyMode
 from quorate.dynamo.gossip.failure_detector import FailureDetector
 from quorate.dynamo.gossip.messages import Probe, ProbeReply
 from quorate.dynamo.gossip.silence import SILENCE_MS_MIN
@@ -24,6 +24,7 @@ TIMER_LATE_MS: Final = TICK_MS / 2
 """If the timer fires more than this late, skip the check for unresponsive peers: this node may be the slow one."""
 OPERATIONS_CHECKED_MAX: Final = 512
 """One check for unresponsive peers examines at most this many of the oldest requests in flight."""
+WITHDRAWN_ERROR: Final = "this node's disk hangs, so it has withdrawn from the cluster. Use another host"
 RETURN_MS: Final = 2 * RECONNECT_DELAY_MAX_MS
 """A member that has reconnected to this node may need this long to reach all others."""
 
@@ -159,8 +160,15 @@ class Peers:
         names = self._view.names
         return [names.get(number, f"#{number}") for number in numbers]
 
+    @property
+    def has_withdrawn(self) -> bool:
+        """True if this node's disk hangs. All peers then count as disconnected, through no fault of theirs."""
+        return self._read_only_mode.has_cause(Cause.DISK_HUNG)
+
     def failure(self, kind: FailureKind, message: str, missing: list[int]) -> Failure:
-        """Build a `Failure` that lists the members in `missing` by name."""
+        """Build a `Failure` that lists the members in `missing` by name, unless this node is the cause."""
+        if self.has_withdrawn:
+            return Failure(kind, WITHDRAWN_ERROR)
         return Failure(kind, message, self.names(sorted(missing)))
 
     def too_few_replicas_failure(

@@ -181,7 +181,7 @@ class Routing:
                 "no other replica accepted the write, and this node is read-only: "
                 f"{self.parts.read_only_mode.no_growth_reason}"
             )
-            return Failure("unavailable", why)
+            return self.peers.failure("unavailable", why, [])
         if not put.placement.may_act_as_fallback:
             return Failure("unavailable", STILL_JOINING_ERROR if self.view.is_member else LEFT)
         if put.partition in self.parts.bootstrap.held_back:

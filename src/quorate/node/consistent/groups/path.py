@@ -169,7 +169,7 @@ class GroupPath(Path):
 
     def _unreachable_failure(self, placement: Placement) -> Failure:
         missing = [voter for voter in placement.read_replicas if not self.peers.usable(voter)]
-        return Failure("unavailable", no_majority_text(self.node, missing), self.peers.names(missing))
+        return self.peers.failure("unavailable", no_majority_text(self.node, missing), missing)
 
     # --- writes ---
 
