@@ -11,7 +11,9 @@ import logging
 import os
 import signal
 import sys
-from collections.abc import Callable
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 STDIN = 0
 LINE_BYTES_MAX = 64 * 1024
@@ -66,6 +68,22 @@ def watch_stop(
         loop.add_signal_handler(number, stop, number.name)
     if attached:
         loop.add_reader(sys.stdin.fileno(), on_stdin)
+
+
+@contextmanager
+def exit_if_stuck(timeout_s: float, message: str) -> Iterator[None]:
+    """Log `message` and end the process like a crash, if the block takes longer than `timeout_s`."""
+
+    def give_up() -> None:
+        log.error("%s", message)
+        os._exit(1)
+
+    timer = threading.Timer(timeout_s, give_up)
+    timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
 
 
 def watch_terminal() -> Callable[[], bool]:
