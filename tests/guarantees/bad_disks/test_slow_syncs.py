@@ -8,6 +8,7 @@ import pytest
 
 from quorate.base.feature_level import LEVEL_0_16
 from quorate.cli.inspection.problems import problems_of
+from quorate.node.admin.reports.inspection import POSSIBLY_LOST_MS
 from quorate.node.common.disks.disk_health import HUNG_SYNC_MS, UNRESPONSIVE_MS
 from quorate.node.common.disks.messages import DiskNotice, SyncProbe
 from quorate.storage.sync_timer import SLOW_SYNC_MS
@@ -188,6 +189,24 @@ def test_status_names_the_disk_from_every_node():
     hang(cluster, disks, 3)
     for node in cluster.nodes:
         assert any("n3" in line and "disk" in line for line in problems_of(status(cluster, node)))
+
+
+@pytest.mark.parametrize("command", ["KV.BUCKET c ttl=60", "KV.BUCKET c conflicts=none", "CONFIG SET as_redis yes"])
+def test_a_withdrawn_node_blames_its_disk_for_a_refused_change_and_not_the_healthy_hosts(command):
+    cluster, disks = with_disks()
+    hang(cluster, disks, 3)
+    error = str(cluster.call(3, command))
+    assert "disk" in error and "another host" in error
+    assert not any(word in error for word in ("force", "n1", "n2"))
+
+
+def test_status_never_advises_removing_the_hosts_that_a_withdrawn_node_misses():
+    cluster, disks = with_disks()
+    hang(cluster, disks, 3)
+    cluster.nodes[3].upkeep.collector.waits_for = lambda: [1, 2]
+    cluster.world.run(POSSIBLY_LOST_MS + 5_000)
+    for node in cluster.nodes:
+        assert not any("will not come back" in line and "n1" in line for line in problems_of(status(cluster, node)))
 
 
 def test_no_work_piles_up_behind_a_hung_disk():

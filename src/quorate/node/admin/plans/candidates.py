@@ -33,7 +33,7 @@ from quorate.net.waits import run
 from quorate.node.admin.plans.reachable_members import find_reachable
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.node.common.ring.obstacles import removal_command
+from quorate.node.common.ring.obstacles import removal_command, withdrawal_advice
 
 log = logging.getLogger(__name__)
 
@@ -159,6 +159,8 @@ class Candidates(Component):
                 "Start a new node with another --name. To give that member an empty disk, stop it first"
             )
             return replace(reply, refused=text)
+        if advice := withdrawal_advice(self._node):
+            return replace(reply, waits_for=advice)
         if not self._rings.chain.votes.blocks_majority(witnesses):
             text = (
                 f"only {', '.join(names_for_command(members, witnesses))} can be reached, and at least half of the "

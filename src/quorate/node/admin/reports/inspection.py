@@ -330,7 +330,8 @@ class Inspection(Component):
         reached = {name: True for report in reports for name in report.connected_to}
         away_since_ms = self._ports.clock.monotonic_ms() - POSSIBLY_LOST_MS
         away = [number for number, since_ms in self._peers.disconnected.items() if since_ms <= away_since_ms]
-        names = {name: True for report in reports for name in [*report.sweep.waits_for, *report.filling_waits_for]}
+        witnesses = [report for report in reports if report.disk_state != "hung"]  # The others miss healthy members.
+        names = {name: True for report in witnesses for name in [*report.sweep.waits_for, *report.filling_waits_for]}
         names |= {name: True for name in self._peers.names(away) if name not in reached}
         lost = [member.number for member in members if member.name in names]
         # The remedy depends on whether a majority can vote on a ring change. A bootstrapping member does not count,
