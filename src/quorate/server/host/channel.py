@@ -22,6 +22,7 @@ class Heartbeat(msgspec.Struct, frozen=True, tag=True):
     """Why the worker is not ready, or empty."""
     has_left: bool = False
     """True if the worker is no longer a member, and only hands over its last data."""
+    has_hung_disk: bool = False
 
 
 class Stopping(msgspec.Struct, frozen=True, tag=True):
@@ -38,7 +39,7 @@ class HostHealth(msgspec.Struct, frozen=True, tag=True):
     """The supervisor sends this to all workers when it changes. Both reasons are empty on a healthy host."""
 
     unready: str = ""
-    """Why the host is not ready: it is still starting, or has no ready worker."""
+    """Why the host is not ready: it is still starting, has no ready worker, or its disk hangs."""
     degraded: str = ""
     """Describes the workers that keep failing, while the others serve."""
 

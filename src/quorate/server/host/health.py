@@ -3,7 +3,8 @@
 Time is counted in the supervisor's ticks, one a second. So if the whole machine is paused, no worker seems to hang.
 
 A host becomes ready once all its workers have been ready, which paces a rolling restart. It stays ready through a
-single crash: a load balancer would otherwise disconnect the clients of all other workers.
+single crash: a load balancer would otherwise disconnect the clients of all other workers. But one worker's hung disk
+makes it unready: the others share that disk, and notice nothing while they are idle.
 """
 
 from __future__ import annotations
@@ -84,6 +85,10 @@ class WorkerHealth:
         return self._silent_s >= (limits.WORKER_HUNG_S if self.is_serving else limits.WORKER_STALLED_S)
 
     @property
+    def has_hung_disk(self) -> bool:
+        return self.heartbeat is not None and self.heartbeat.has_hung_disk
+
+    @property
     def keeps_exiting(self) -> bool:
         return self.recent_exits >= limits.WORKER_FAILING_EXITS
 
@@ -119,4 +124,6 @@ def judge_host(workers: Sequence[WorkerHealth]) -> HostHealth:
         first = awaited[0]
         cause = first.fault() or f"{first.name}: {first.lacking()}"
         unready = f"waiting for {len(awaited)} of {len(workers)} workers. {cause}"
+    elif stuck := next((worker for worker in needed if worker.has_hung_disk), None):
+        unready = f"{stuck.name}: {stuck.lacking()}"
     return HostHealth(unready, "; ".join(fault for worker in needed if (fault := worker.fault())))

@@ -87,7 +87,9 @@ class WorkerLink:
         return None if text is None else (CONTENT_TYPE, text.encode())
 
     def _send_heartbeat(self) -> float:
-        self._channel.send(Heartbeat(self._node.lacking(), has_left=not self._node.view.is_member))
+        node = self._node
+        has_hung_disk = bool(node.disk_health.hang())
+        self._channel.send(Heartbeat(node.lacking(), has_left=not node.view.is_member, has_hung_disk=has_hung_disk))
         return _HEARTBEAT_MS
 
     def _on_notice(self, notice: Notice) -> None:

@@ -64,6 +64,14 @@ def test_only_a_member_that_stays_unready_degrades_its_host():
     assert "read-only" in judge_host([ready("h.1"), run(ready("h.2"), 100, Heartbeat("read-only"))]).degraded
 
 
+def test_one_workers_hung_disk_makes_its_host_unready_until_it_recovers():
+    busy = run(ready("h.2"), 1, Heartbeat("the disk hangs", has_hung_disk=True))
+    workers = [ready("h.1"), busy]
+    assert "disk" in judge_host(workers).unready
+    run(busy, 1, READY)
+    assert judge_host(workers) == HEALTHY
+
+
 def test_a_recovered_worker_is_healthy_and_may_briefly_be_unready_again():
     worker = run(ready("h.2"), limits.WORKER_UNREADY_S + 1, Heartbeat("read-only"))
     workers = [ready("h.1"), worker]
