@@ -11,6 +11,7 @@ from quorate.cli.inspection.problems import problems_of
 from quorate.node.admin.reports.inspection import POSSIBLY_LOST_MS
 from quorate.node.common.disks.disk_health import HUNG_SYNC_MS, UNRESPONSIVE_MS
 from quorate.node.common.disks.messages import DiskNotice, SyncProbe
+from quorate.node.common.disks.withdrawals import NOTICE_INTERVAL_MS
 from quorate.storage.sync_timer import SLOW_SYNC_MS
 from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.clusters.redis_cluster import RedisCluster
@@ -207,6 +208,27 @@ def test_status_never_advises_removing_the_hosts_that_a_withdrawn_node_misses():
     cluster.world.run(POSSIBLY_LOST_MS + 5_000)
     for node in cluster.nodes:
         assert not any("will not come back" in line and "n1" in line for line in problems_of(status(cluster, node)))
+
+
+@pytest.mark.parametrize("command", ["SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE"])
+def test_subscribers_are_disconnected_for_as_long_as_their_node_is_withdrawn(command):
+    cluster, disks = with_disks()
+    server = server_of(cluster, 3)
+    early, late, last, returned, other = (ClusterClient(cluster, server) for _ in range(5))
+    elsewhere = ClusterClient(cluster, server_of(cluster, 2))
+    early.call(command, "news")
+    elsewhere.call(command, "news")
+    hang(cluster, disks, 3)
+    assert early.transport.closed
+    late.call(command, "news")
+    cluster.run_until(lambda: late.transport.closed, limit_ms=2 * NOTICE_INTERVAL_MS)
+    last.call(command, "news")
+    disks[3].sync_ms = 1
+    cluster.run_until(lambda: is_whole(cluster), limit_ms=10_000)
+    assert last.transport.closed
+    returned.call(command, "news")
+    cluster.world.run(10_000)
+    assert not any(client.transport.closed for client in (returned, other, elsewhere))
 
 
 def test_no_work_piles_up_behind_a_hung_disk():

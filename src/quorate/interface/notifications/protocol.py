@@ -42,6 +42,9 @@ class FrontEnd(Protocol):
     def on_lost(self) -> None:
         """Called when reports of changes may have been lost, so any cached key may be stale."""
 
+    def disconnect_subscribers(self) -> None:
+        """Make the subscribers reconnect, because no messages reach this node."""
+
     def answer(self, question: list[bytes]) -> list[bytes]:
         """Answer another node's query about this node's clients."""
 

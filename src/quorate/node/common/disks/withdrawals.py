@@ -46,6 +46,8 @@ class Withdrawals(Component):
         self.own_state = DiskState.HEALTHY
         self.on_sibling_fault: Callable[[], None] = lambda: None
         """Called when another worker of this host reports a faulty disk."""
+        self.on_withdrawn: Callable[[], None] = lambda: None
+        """Called when this node withdraws, with each repeated notice, and when it returns."""
         self._task = node.ports.tasks.add("disk-notices", self._renew_notices)
         node.peers.dispatch.exempt.update([DiskNotice, *exempt])
         node.peers.dispatch.register({DiskNotice: self._on_notice})
@@ -57,6 +59,8 @@ class Withdrawals(Component):
 
     def announce(self, state: DiskState) -> None:
         """Set the state of this node's disk."""
+        if DiskState.HUNG in (self.own_state, state):
+            self.on_withdrawn()
         self.own_state = state
         self._send_notices()
         for member in [self._ports.number, *self._linked]:
@@ -119,6 +123,8 @@ class Withdrawals(Component):
         for member in [member for member, (_, ends_ms) in self._notices.items() if ends_ms <= now_ms]:
             del self._notices[member]
             self._apply(member)
+        if self.own_state is DiskState.HUNG:
+            self.on_withdrawn()
         if self.own_state is not DiskState.HEALTHY:
             self._send_notices()
         elif not self._notices:

@@ -126,6 +126,10 @@ class NotificationService:
         self.channels.on_disconnected(member)
         self.renew()
 
+    def disconnect_subscribers(self) -> None:
+        if self._front_end is not None:
+            self._front_end.disconnect_subscribers()
+
     def on_ring(self) -> None:
         self.channels.on_ring()
         before, self._previous_metadata = self._previous_metadata, self._view.metadata
