@@ -52,8 +52,8 @@ def test_a_host_with_a_hung_disk_is_left_out_and_returns(tmp_path):
             assert "disk" in faulty.get("/readyz")[1] and faulty.get("/healthz")[0] == 200
             assert faulty.metric("quorate_disk_hung") == {"h3.1": 1, "h3.2": 1}
             status = run("status")
-            assert status.returncode == ERROR and "h3 is fenced: its disk" in status.stdout.decode()
-            assert "its disk" in faulty.process.log()
+            assert status.returncode == ERROR and "h3 is fenced: the disk" in status.stdout.decode()
+            assert "the disk hangs" in faulty.process.log()
         finally:
             hang.unlink()
         faulty.wait_ready(workers=2)

@@ -231,6 +231,16 @@ def test_subscribers_are_disconnected_for_as_long_as_their_node_is_withdrawn(com
     assert not any(client.transport.closed for client in (returned, other, elsewhere))
 
 
+def test_repeated_withdrawals_are_not_blamed_on_the_network():
+    cluster, disks = with_disks()
+    for _ in range(3):
+        hang(cluster, disks, 3)
+        assert cluster.nodes[1].peers.unusable() == [3]
+        disks[3].sync_ms = 1
+        cluster.run_until(lambda: is_whole(cluster) and set(disk_states(cluster)) == {"healthy"}, limit_ms=15_000)
+    assert status(cluster, 1)["unstable_pairs"] == []
+
+
 def test_no_work_piles_up_behind_a_hung_disk():
     cluster, disks = with_disks("none")
     hang(cluster, disks, 3)

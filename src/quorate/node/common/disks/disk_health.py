@@ -42,8 +42,8 @@ COMPARISON_INTERVAL_MS: Final = 3_000.0
 _PROBE_TIMEOUT_MIN_MS: Final = 1_000.0
 _TEST_KEY: Final = b"sync_test"
 """A document that never exists. Deleting it gives a test sync something to write."""
-_HANG_TEXT: Final = "its disk hangs, or takes seconds to sync. Check the disk and the kernel's log"
-_SLOW_TEXT: Final = "its disk syncs far more slowly than those of the other hosts. Check the disk and its other users"
+_HANG_TEXT: Final = "the disk hangs, or takes seconds to sync. Check it and the kernel's log"
+_SLOW_TEXT: Final = "the disk syncs far more slowly than those of the other hosts. Check it and its other users"
 
 
 async def reveal_hung_disks(node: NodeContext, members: Sequence[int]) -> None:

@@ -96,8 +96,11 @@ class Links(BulkSender):
         """Call this after a deliberate cut, which is no sign of an unstable network."""
         self._losses_ms.clear()
 
-    def on_disconnected(self, member: int) -> None:
+    def count_lost_connection(self, member: int) -> None:
+        """This is separate from `on_disconnected`, which is also called for a withdrawal."""
         self._losses_ms.setdefault(member, deque(maxlen=_LOSSES_KEPT)).append(self._ports.clock.monotonic_ms())
+
+    def on_disconnected(self, member: int) -> None:
         for link in self.by_destination.values():
             link.on_disconnected(member)
         self.by_destination.pop(member, None)
