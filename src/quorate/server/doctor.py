@@ -1,8 +1,8 @@
 """The checks of `quorate doctor`, for a host before a node starts there or while it runs.
 
 They write only one temporary file, to measure the disk, and never join a cluster. They call the same functions that
-would refuse a start. They take only seconds, whatever is broken: names are resolved in threads that the process does
-not wait for.
+would refuse a start. They take only seconds, whatever is broken: the disk is measured, and names are resolved, in
+threads that the process does not wait for.
 """
 
 from __future__ import annotations
@@ -67,6 +67,7 @@ NODE_BASE_MEMORY_BYTES: Final = 300 * MIB
 """Memory that a node uses in addition to its caches: see docs/internals/performance.md."""
 FREE_DISK_WARNING_FRACTION: Final = 0.2
 SYNC_WARNING_MS: Final = 20
+DISK_CHECK_S_MAX: Final = 6.0
 _SYNC_SAMPLES_MAX: Final = 20
 _SYNC_SAMPLING_S_MAX: Final = 1.0
 _SYNC_TEST_PAGE: Final = bytes(4096)
@@ -217,8 +218,20 @@ def _check_ports(configuration: NodeConfiguration, listen: dict[str, str], worke
 
 def check_disk(path: Path) -> Finding:
     """Check the free space and sync latency of the disk for `path`, which need not exist. Writes one temporary file."""
-    folder = next(place for place in (path, *path.absolute().parents) if place.exists())
+    found: list[Finding] = []
+    thread = threading.Thread(target=lambda: found.append(_probe_disk(path)), daemon=True)
+    thread.start()
+    thread.join(DISK_CHECK_S_MAX)
+    if found:
+        return found[0]
+    text = f"the disk of {path} hangs: no sync within {DISK_CHECK_S_MAX:g} s. Check it and the kernel's log"
+    return Finding("disk", "problem", text)
+
+
+def _probe_disk(path: Path) -> Finding:
+    folder = path
     try:
+        folder = next(place for place in (path, *path.absolute().parents) if place.exists())
         disk = os.statvfs(folder)
         sync_ms = _measure_sync_ms(folder)
     except OSError as error:

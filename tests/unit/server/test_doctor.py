@@ -48,6 +48,17 @@ def test_the_doctor_reports_a_disk_that_cannot_be_written(tmp_path: Path) -> Non
     assert found.state == "problem" and f"cannot write to {tmp_path}/file" in found.text
 
 
+def test_the_doctor_reports_a_hung_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    recovered = threading.Event()
+    monkeypatch.setattr(doctor, "sync_data", lambda descriptor: recovered.wait(60))
+    monkeypatch.setattr(doctor, "DISK_CHECK_S_MAX", 0.05)
+    try:
+        found = check_disk(tmp_path)
+    finally:
+        recovered.set()
+    assert found.state == "problem" and f"{tmp_path} hangs" in found.text
+
+
 @pytest.mark.skipif(not Path("/dev/shm").is_dir(), reason="this system has no file system in memory")
 def test_the_doctor_warns_about_a_file_system_in_memory() -> None:
     assert "on tmpfs" in check_disk(Path("/dev/shm/quorate-doctor")).text
