@@ -22,6 +22,7 @@ from quorate.base.errors import CallerError
 from quorate.base.limits import MEMBER_TEXT_CHARACTERS_MAX, MEMBER_WEIGHT_MAX, WORKERS_MAX
 from quorate.base.members import Member
 from quorate.base.plain_text import quote_shell_word
+from quorate.dynamo.gossip.peers import WITHDRAWN_ERROR
 from quorate.metadata.client_settings import ClientSettings, differing_settings
 from quorate.metadata.contents import without_secrets
 from quorate.metadata.messages import Candidacy, CandidacyReply
@@ -33,7 +34,7 @@ from quorate.net.waits import run
 from quorate.node.admin.plans.reachable_members import find_reachable
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.node.common.ring.obstacles import removal_command, withdrawal_advice
+from quorate.node.common.ring.obstacles import removal_command
 
 log = logging.getLogger(__name__)
 
@@ -159,8 +160,8 @@ class Candidates(Component):
                 "Start a new node with another --name. To give that member an empty disk, stop it first"
             )
             return replace(reply, refused=text)
-        if advice := withdrawal_advice(self._node):
-            return replace(reply, waits_for=advice)
+        if self._peers.has_withdrawn:
+            return replace(reply, waits_for=WITHDRAWN_ERROR)
         if not self._rings.chain.votes.blocks_majority(witnesses):
             text = (
                 f"only {', '.join(names_for_command(members, witnesses))} can be reached, and at least half of the "

@@ -14,9 +14,8 @@ from msgspec.structs import replace
 from quorate.base.failure import Failure
 from quorate.base.members import Votes
 from quorate.base.plain_text import quote_shell_word
-from quorate.base.read_only import Cause
 from quorate.dynamo.gossip.answers import answers_until
-from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.gossip.peers import WITHDRAWN_ERROR, Peers
 from quorate.dynamo.ring.transition import Stage
 from quorate.metadata.contents import ClusterMetadata, quorums, ring_votes
 from quorate.metadata.messages import StandingAsk
@@ -42,8 +41,8 @@ async def wait_for_majority(node: NodeContext) -> Failure | None:
     ports, peers = node.ports, node.peers
     began_ms = ports.clock.monotonic_ms()
     while True:
-        if advice := withdrawal_advice(node):
-            return Failure("unavailable", f"nothing was changed: {advice}")
+        if peers.has_withdrawn:
+            return Failure("unavailable", f"nothing was changed: {WITHDRAWN_ERROR}")
         voters = node.rings.chain.ring.voters
         votes = node.rings.chain.votes
         present = [number for number in voters if number == ports.number or peers.connected(number)]
@@ -57,13 +56,6 @@ async def wait_for_majority(node: NodeContext) -> Failure | None:
             message = f"nothing was changed. {_format_members(node.view, away)}: not answering, {text}"
             return Failure("unavailable", message, peers.names(away))
         await pause(ports, POLL_INTERVAL_MS)
-
-
-def withdrawal_advice(node: NodeContext) -> str:
-    """Return the advice of a node that has withdrawn, and otherwise "". To such a node, all members seem down."""
-    if not node.read_only_mode.has_cause(Cause.DISK_HUNG):
-        return ""
-    return "this node has withdrawn from the cluster, because its disk hangs. Use another host"
 
 
 async def _answering(node: NodeContext, connected: list[int], votes: Votes, ends_ms: float) -> list[int]:
@@ -131,8 +123,8 @@ def advice_on_blockers(node: NodeContext, leavers_away: Collection[int], newcome
     view, peers, transition = node.view, node.peers, node.view.ring.transition
     if transition is None:
         return []
-    if advice := withdrawal_advice(node):
-        return [advice]
+    if peers.has_withdrawn:
+        return [WITHDRAWN_ERROR]
     found = []
     down, voters = peers.unusable(), node.rings.chain.ring.voters
     silent = [number for number in voters if number in down]
