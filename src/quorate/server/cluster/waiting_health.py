@@ -13,12 +13,14 @@ from functools import partial
 from typing import Final, cast
 
 from aiohttp import web
-from msgspec.structs import replace
 
 from quorate.adapters.runtime.system import LoopScheduler, SystemClock
-from quorate.api.http.call import Call, Handler
-from quorate.api.http.handlers.health import readyz
-from quorate.api.http.routes import HEALTH, ROUTES
+from quorate.api.http.call import problem_response
+from quorate.api.http.connection import HttpConnection
+from quorate.api.http.direct import DirectRequest
+from quorate.api.http.direct_run import DirectRun
+from quorate.api.http.problems import Problem
+from quorate.api.http.routes import HEALTH
 from quorate.api.http_server import HttpServer
 from quorate.interface.store import Store
 from quorate.server.network.certificates import CHECK_INTERVAL_MS, ClientTls
@@ -59,18 +61,23 @@ class _NoStore:
         """Ignore the event, because a waiting node has no metrics."""
 
 
-async def _answer_and_close(handler: Handler, call: Call) -> web.StreamResponse:
-    """Close the connection after each response, so that the client's next request can reach a node that serves."""
-    response = await handler(call)
-    assert isinstance(response, web.StreamResponse)
-    response.force_close()
-    return response
+class _WaitingServer(HttpServer):
+    """Closes the connection after each response, so that the client's next request can reach a node that serves."""
 
+    def answer_directly(self, connection: HttpConnection, request: DirectRequest) -> None:
+        DirectRun(connection, self._refuse()).start()
 
-_ROUTES: Final = tuple(
-    replace(route, handler=partial(_answer_and_close, route.handler if route in HEALTH else readyz), open=True)
-    for route in ROUTES
-)
+    async def _handle_request(self, request: web.BaseRequest) -> web.StreamResponse:
+        is_health_check = request.method in ("GET", "HEAD") and any(request.path == route.path for route in HEALTH)
+        response = await (super()._handle_request(request) if is_health_check else self._refuse())
+        response.force_close()
+        return response
+
+    async def _refuse(self) -> web.Response:
+        """Refuse a request without looking at it: an error about its method, path or fields would not be retried."""
+        request_id = self.next_request_id()
+        headers = {"Retry-After": "1", "Quorate-Request-Id": request_id, "Server": "Quorate"}
+        return problem_response(Problem("unavailable", self.store.lacking(), headers, close=True), request_id)
 
 
 @contextmanager
@@ -78,7 +85,7 @@ def health_server(tls: ClientTls | None, lacking: Callable[[], str]) -> Iterator
     """Provide an HTTP server that is alive, but not ready for the reason that `lacking` returns."""
     scheduler = LoopScheduler(asyncio.get_running_loop())
     store = cast(Store, _NoStore(lacking))
-    http = HttpServer(store, SystemClock(), scheduler, connections_max=CONNECTIONS_MAX, routes=_ROUTES)
+    http = _WaitingServer(store, SystemClock(), scheduler, connections_max=CONNECTIONS_MAX, routes=HEALTH)
     if tls is not None:
         # This starts a thread, so give a supervisor the time to fork its workers first.
         scheduler.call_later(CHECK_INTERVAL_MS, partial(tls.follow_files, http.tasks))
