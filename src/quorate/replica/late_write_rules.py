@@ -2,10 +2,10 @@
 bucket. They land in an outdated *epoch*, or generation, of the bucket (`metadata.bucket_epochs`).
 
 With w=1, a node accepts writes even while it is cut off, and the other members cannot distinguish it from a node that
-is down. A bucket may be deleted or replaced while one member of a region is away, so that member must rescue its own
-late writes.
+is down. A bucket may be deleted or replaced while one host of a region is away, so each of its members must rescue its
+own late writes.
 
-Before a write with w=1, a member checks for *contact*: a recent answer from another member of its region. The command
+Before a write with w=1, a member checks for *contact*: a recent answer from another host of its region. The command
 that deletes or replaces a bucket delays its reply until the absent member's contact has expired. So only writes without
 contact, or *lone* writes, can be late.
 
@@ -16,13 +16,13 @@ current ones, as concurrent writes (`node.upkeep.buckets.late_writes`).
 The member skips a span that certainly ended before the bucket changed. This test compares durations, so clocks need not
 agree. If the order is uncertain, the writes are copied, just as a write survives a concurrent DEL.
 
-Two absent members could acknowledge writes together, so in that case the bucket cannot be deleted or replaced
+Two absent hosts could acknowledge writes together, so in that case the bucket cannot be deleted or replaced
 (`could_acknowledge`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -94,10 +94,10 @@ def limit_spans(spans: list[LoneSpan]) -> list[LoneSpan]:
     return [*spans[:at], join_spans(spans[at : at + 2]), *spans[at + 2 :]]
 
 
-def could_acknowledge(away: Collection[int], groups: Iterable[tuple[Collection[int], int]]) -> bool:
-    """True if the members in `away` could acknowledge a write without any other member. Each of `groups` is (members,
-    acknowledgements needed)."""
-    return any(sum(member in away for member in members) >= needed for members, needed in groups)
+def could_acknowledge(away: Collection[int], groups: Iterable[tuple[Mapping[int, str], int]]) -> bool:
+    """True if the members in `away` could acknowledge a write without any other member. Each of `groups` is (what
+    each member counts as, acknowledgements needed). Members that count as the same give one acknowledgement."""
+    return any(len({units[one] for one in away if one in units}) >= needed for units, needed in groups)
 
 
 def written_in(span: LoneSpan, pages: PageSet, record: Record, bucket_epoch: int) -> Record | None:

@@ -17,8 +17,10 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
+from quorate.base.feature_level import LEVEL_0_17
 from quorate.base.keyspace import ALL_BUCKETS, check_bucket_name
 from quorate.base.limits import COMMAND_WAIT_MS_MAX
+from quorate.dynamo.quorum.put_tally import spans_hosts
 from quorate.dynamo.ring.buckets import DEFAULTS, majority, read_only_message
 from quorate.dynamo.ring.view import BucketView
 from quorate.interface.partial_transactions import LostDisks
@@ -369,8 +371,8 @@ def _replication_kinds(view: NodeView, buckets: Sequence[bytes], spared: Sequenc
     return list({(one.scheme, one.serialised, one.converting): one for one in map(view.bucket, names)}.values())
 
 
-def _write_quorums(view: NodeView, kinds: Sequence[BucketView]) -> Iterator[tuple[Sequence[int], int]]:
-    """Yield (members, acknowledgements needed) for each group of members that could accept a write to these buckets.
+def _write_quorums(view: NodeView, kinds: Sequence[BucketView]) -> Iterator[tuple[Mapping[int, str], int]]:
+    """Yield each group of members that could accept a write to these buckets, as `could_acknowledge` takes them.
 
     The bucket's w is ignored, because a request may ask for a lower one. An always-writable bucket is counted as
     needing 2, although one member can accept a write. That is safe, because a member that was cut off alone copies its
@@ -379,13 +381,23 @@ def _write_quorums(view: NodeView, kinds: Sequence[BucketView]) -> Iterator[tupl
     for bucket in kinds:
         if bucket.serialised:
             sides = dict.fromkeys([side for one in bucket.placements for side in one.sides or (one.read_replicas,)])
-            yield from [(side, majority(len(side))) for side in sides]
+            yield from [({member: str(member) for member in side}, majority(len(side))) for side in sides]
             continue
         # Count all members of each region, not only the replicas: any of them can acknowledge a write as a fallback.
         regions = [view.region_of.get(member) for one in bucket.placements for member in one.all_replicas]
         for region in dict.fromkeys(regions):
             members = [member for member in view.names if view.region_of.get(member) == region]
-            yield members, min(2, len(members))
+            units = view.hosts if _counts_hosts(view, bucket, region) else view.names
+            yield {member: units[member] for member in members}, min(2, len(members))
+
+
+def _counts_hosts(view: NodeView, bucket: BucketView, region: str | None) -> bool:
+    """True if the workers of a host in `region` can do no more than a single member: they count once towards w, and
+    rescue their writes with w=1. Before 0.17, a worker took an answer from its own host for contact."""
+    return view.level >= LEVEL_0_17 and all(
+        spans_hosts([member for member in replicas if view.region_of.get(member) == region], view.hosts)
+        for replicas in {one.all_replicas for one in bucket.placements}
+    )
 
 
 def _require_whole_transactions(present: ClusterMetadata, table: BucketEpochs, lost: LostDisks) -> BucketEpochs:

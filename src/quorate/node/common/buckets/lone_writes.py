@@ -1,6 +1,6 @@
 """Detects *lone* writes: w=1 writes that this node accepts while cut off, when it may have missed a bucket's deletion.
 
-A write is not lone if the node has *contact*: a recent answer from another member of its region
+A write is not lone if the node has *contact*: a recent answer from another host of its region
 (`replica.late_write_rules`). While w=1 writes arrive, the node keeps asking for such answers. After an idle period, a
 write waits for one, unless no member is reachable.
 """
@@ -45,8 +45,12 @@ class LoneWrites(Component):
         self.on_lone_write: Callable[[], None] = lambda: None
 
     def neighbours(self) -> tuple[int, ...]:
-        """The other members of this node's region."""
-        return tuple(filter(self._view.is_near, self._view.other_numbers))
+        """The members on the other hosts of this node's region, because the workers of a host are cut off together. If
+        the region has only this host, its other workers."""
+        hosts = self._view.hosts
+        near = tuple(filter(self._view.is_near, self._view.other_numbers))
+        own_host = hosts.get(self._ports.number)
+        return tuple([member for member in near if hosts.get(member) != own_host]) or near
 
     def members_to_ask(self) -> list[int]:
         peers = self._node.peers

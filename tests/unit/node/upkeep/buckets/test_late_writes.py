@@ -9,11 +9,13 @@ from typing import Any
 import pytest
 
 from quorate.base.failure import Failure
+from quorate.base.feature_level import LEVEL_0_16, LEVEL_0_17
 from quorate.base.keyspace import ALL_BUCKETS, storage_key, stored_bucket
 from quorate.base.ports import Space
 from quorate.dynamo.requests import PutResult
 from quorate.interface.membership import Leave
 from quorate.interface.store import Admin
+from quorate.node.admin.buckets.epoch_changes import WRITES_AT_RISK_TEXT
 from quorate.replica.late_write_rules import SPAN_MS, SPANS_MAX
 from quorate.replica.lone_spans import SPANS_KEY
 from quorate.values.elements.changes import ADD, ASSIGN, Change
@@ -115,6 +117,56 @@ def test_a_bucket_delete_keeps_only_the_later_writes_of_a_cut_off_node(
     heal_partition(cluster)
     assert [cluster.values(2, key) for key in (b"before", b"after", b"both")] == [[], [b"late"], [b"late"]]
     assert call(cluster, "GET", "b:replaced") == b"later"
+
+
+def hosts_with_two_workers(hosts: int = 3, level: int = LEVEL_0_17) -> MembershipCluster:
+    names = [f"h{host}.{worker}" for host in range(1, hosts + 1) for worker in (1, 2)]
+    return MembershipCluster(len(names), names=names, level=level)
+
+
+def test_a_flush_can_be_undone_while_one_host_with_workers_is_down() -> None:
+    cluster = hosts_with_two_workers()
+    client = session_of(cluster, 1)
+    client.pipeline("SELECT 1", "SET k v")
+    cluster.kill(5)
+    cluster.kill(6)
+    client.call("FLUSHDB")
+    assert client.call("GET", "k") is None
+    call(cluster, "KV.SWAP", "ROLLBACK", "redis-db-1")
+    assert client.call("GET", "k") == b"v"
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+def test_a_bucket_delete_loses_no_later_write_of_a_cut_off_host_with_workers(conflicts: str) -> None:
+    cluster = hosts_with_two_workers()
+    admin_document(cluster.call(partial(cluster.nodes[1].admin.set_bucket, b"b", {"conflicts": conflicts})))
+    cluster.until_steady()
+    write(cluster, b"b", b"before", b"old", 5, w=1)
+    partition_network(cluster, 5, 6)
+    delete_buckets(cluster, b"b")
+    keys = {b"%d-%d" % (worker, index): worker for worker in (5, 6) for index in range(8)}
+    for key, worker in keys.items():
+        assert isinstance(write(cluster, b"b", key, b"late", worker, w=1), PutResult)
+        assert isinstance(write(cluster, b"b", b"twice " + key, b"late", worker, w=2), Failure)
+    heal_partition(cluster)
+    assert [cluster.values(2, key) for key in keys] == [[b"late"]] * len(keys)
+    assert cluster.values(2, b"before") == []
+
+
+@pytest.mark.parametrize(
+    ("hosts", "level", "n", "away"),
+    [(5, LEVEL_0_17, 3, (8, 9)), (3, LEVEL_0_17, 4, (5, 6)), (3, LEVEL_0_17, 1, (5, 6)), (3, LEVEL_0_16, 3, (5, 6))],
+)
+def test_a_bucket_delete_is_refused_while_unreachable_workers_could_lose_a_write(
+    hosts: int, level: int, n: int, away: tuple[int, ...]
+) -> None:
+    cluster = hosts_with_two_workers(hosts, level)
+    admin = cluster.nodes[1].admin
+    admin_document(cluster.call(partial(admin.set_bucket, b"b", {"n": str(n)})))
+    cluster.until_steady()
+    partition_network(cluster, *away)
+    refusal = cluster.call(partial(admin.delete_buckets, [b"b"]))
+    assert isinstance(refusal, Failure) and WRITES_AT_RISK_TEXT in refusal.message
 
 
 @pytest.mark.parametrize(("count", "restores"), [(1, False), (1, True), (200, False)])
