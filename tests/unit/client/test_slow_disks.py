@@ -1,0 +1,78 @@
+"""The client's retry policy against real nodes in virtual time: it waits for slow disks, but not for a silent node."""
+
+import pytest
+from msgspec.structs import replace
+
+from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
+from quorate.client.policy.retries import Operation, RetryBudget
+from quorate.client.policy.routing import Node, Router
+from quorate.client.wire.commands import put_command
+from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply
+from quorate.dynamo.ring.ring import Ring
+from tests.support.clusters import slow_syncs
+from tests.support.clusters.slow_syncs import SlowSyncs
+
+
+def sample_put() -> Command:
+    return put_command(b"b", "k", b"v", 10**18, None, None, None, None, None, False)
+
+
+class Client:
+    """Runs the loop of both Python clients, with their default time limit."""
+
+    def __init__(self, cluster: SlowSyncs) -> None:
+        self.cluster = cluster
+        self.router: Router[Node] = Router(Node)
+        ring = cluster.ring
+        members = [replace(one, client_address=f"127.0.0.1:{one.number}") for one in ring.members]
+        self.router.install(Ring(ring.cluster_id, ring.version, members, ring.owners))
+
+    def put(self) -> float:
+        """Return how many milliseconds the put took. Raises the client's errors."""
+        world = self.cluster.world
+        command = sample_put()
+        began_ms = world.now_ms
+        operation = Operation(self.router, RetryBudget(), command, b"b", REQUEST_TIMEOUT_DEFAULT_MS, began_ms)
+        while True:
+            node, limit_ms = operation.next(world.now_ms)
+            if node is None:
+                world.run(limit_ms)
+            elif command.accepts(reply := self._attempt(node, command, limit_ms)):
+                return world.now_ms - began_ms
+            else:
+                operation.failed(node, reply, limit_ms, world.now_ms)
+
+    def _attempt(self, node: Node, command: Command, limit_ms: float) -> Reply:
+        world, number = self.cluster.world, node.port
+        session = self.cluster.client(number)
+        ends_ms = world.now_ms + limit_ms
+        if number not in self.cluster.muted:
+            session.connection.data_received(command.payload(limit_ms, world.now_ms))
+        while world.now_ms < ends_ms:
+            world.run(1)
+            if session.has_reply():
+                return session.replies()[0]
+        return AttemptFailure(FailureKind.TIMED_OUT, "no answer")
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww", "none"])
+@pytest.mark.parametrize("sync_ms", [200, 300])
+def test_a_put_succeeds_while_all_disks_are_slow(sync_ms: int, conflicts: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = SlowSyncs(conflicts)
+    monkeypatch.setattr(slow_syncs, "SYNC_MS", sync_ms)
+    cluster.client(1).send("SET b:other v")
+    cluster.world.run(25)
+    assert sync_ms <= Client(cluster).put() < REQUEST_TIMEOUT_DEFAULT_MS
+
+
+@pytest.mark.parametrize("is_cut_off", [False, True])
+def test_a_put_soon_leaves_a_node_that_is_silent_or_cut_off(is_cut_off: bool) -> None:
+    cluster = SlowSyncs("siblings")
+    client = Client(cluster)
+    first = client.router.choose(b"b", sample_put())
+    assert first is not None
+    if is_cut_off:
+        cluster.drops = lambda sender, target, message: first.port in (sender, target)
+    else:
+        cluster.muted.add(first.port)
+    assert 100 < client.put() < 200
