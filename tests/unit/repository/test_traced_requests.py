@@ -5,6 +5,7 @@ import sys
 
 import pytest
 
+from quorate.dynamo.ring.buckets import BucketProperties
 from tests.support.clusters.small_cluster import SmallCluster
 from tests.support.project.source_tree import ROOT
 from tests.support.protocols.cluster_client import session_of
@@ -59,7 +60,7 @@ def assert_documented(heading, traced):
     ],
 )
 def test_a_pipeline_runs_the_documented_steps_in_order(heading, conflicts, words, reply, messages):
-    cluster = SmallCluster()
+    cluster = SmallCluster(defaults=BucketProperties(durability="fsync"))
     if conflicts:
         admin = session_of(cluster, 1)
         admin.connection.data_received(command("KV.BUCKET", "b", f"conflicts={conflicts}"))
@@ -74,11 +75,12 @@ def test_a_pipeline_runs_the_documented_steps_in_order(heading, conflicts, words
     assert_documented(heading, traced)
 
 
-def test_jobs_take_the_documented_route():
-    cluster = group_cluster()
+@pytest.mark.parametrize(("durability", "messages"), [("fsync", 4), ("os", 2)])
+def test_jobs_take_the_documented_route(durability, messages):
+    cluster = group_cluster(durability=durability)
     clients = [cluster.client(2) for _ in range(32)]
     clients[0].call("LPUSH", "b:jobs", "first")  # Only a follower that has just answered gets replies with its entries.
     traced = trace(cluster, lambda: [client.send(("LPUSH", "b:jobs", "job")) for client in clients])
-    assert len(cluster.sent) == 2
+    assert len(cluster.sent) == messages
     assert [client.reply() for client in clients] == list(range(2, 34))
     assert_documented("A job", traced)
