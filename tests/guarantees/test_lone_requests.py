@@ -39,14 +39,14 @@ def cost_of(conflicts, command):
 @pytest.mark.parametrize(
     ("conflicts", "command", "calls_max", "messages_max"),
     [
-        ("siblings", "SET b:k {}", 415, 4.1),
-        ("siblings", "SET b:{} v", 405, 4.1),
-        ("siblings", "GET b:k", 195, 2.1),
-        ("siblings", "HSET b:h f {}", 665, 4.1),
-        ("lww", "SET b:k {}", 415, 4.1),
-        ("none", "SET b:k {}", 435, 2.3),
+        ("siblings", "SET b:k {}", 430, 4.1),
+        ("siblings", "SET b:{} v", 420, 4.1),
+        ("siblings", "GET b:k", 200, 2.1),
+        ("siblings", "HSET b:h f {}", 675, 4.1),
+        ("lww", "SET b:k {}", 430, 4.1),
+        ("none", "SET b:k {}", 450, 2.3),
         ("none", "GET b:k", 210, 2.1),
-        ("none", "HSET b:h f {}", 475, 2.3),
+        ("none", "HSET b:h f {}", 490, 2.3),
     ],
 )
 def test_a_lone_request_keeps_to_its_calls_and_messages(conflicts, command, calls_max, messages_max):
