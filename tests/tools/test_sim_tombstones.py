@@ -224,3 +224,13 @@ class TestListings:
 
     def test_a_key_that_was_never_written_must_not_be_listed(self) -> None:
         assert self.judge([b"other"], put(b"one", {A: 1})) == [Check.LISTING, Check.LISTING]
+
+
+def test_an_old_tombstone_that_a_put_replaces_with_a_live_value_does_not_count_as_collected():
+    newer = value(3 << 48 | 5, 1, b"new", at_ms=30)
+    clock = {A: 2, B: 1, newer.actor: 1}
+    for others, collected_ms in (([value(B, 1, b"old")], {}), ([], {b"carts": 20})):
+        tombstones = ThreeReplicas().tombstones
+        old = Record(clock, [tombstone(A, 2, 20), *others, newer])
+        tombstones.check_shrunk_record(1, KEY, old, Record(clock, [newer]), replaced={A: 2, B: 1})
+        assert (tombstones.latest_collected_ms, tombstones.violations) == (collected_ms, [])

@@ -136,7 +136,9 @@ class CollectedTombstones:
                 early = f"dead since {since_ms}, the horizon is {horizon_ms}" if since_ms else "which lives"
                 self.violations.append(Violation(Check.TOMBSTONES, f"n{member} dropped {sibling} of {key!r}, {early}"))
             # While a clock runs ahead, a sibling that a put has just replaced can seem old enough to be collected.
-            is_replaced = bool(replaced and covers(replaced, sibling.dot)) and not _is_latest_tombstone(sibling, new)
+            # A change that also drops a live sibling counts as such a put.
+            may_be_replaced = bool(replaced and covers(replaced, sibling.dot))
+            is_replaced = may_be_replaced and (alive or not _is_latest_tombstone(sibling, new))
             if since_ms <= horizon_ms and not is_replaced:
                 bucket = bucket_of_storage_key(key)
                 self.latest_collected_ms[bucket] = max(since_ms, self.latest_collected_ms.get(bucket, 0))
