@@ -22,6 +22,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 import quorate
+from quorate.adapters.storage.high_water_mark import high_water_mark_file
 from quorate.cli.connections.link import Link
 from quorate.interface.reports.documents import hints_document
 from tests.integration.running_up import UpProcess, wait_until_gone
@@ -73,6 +74,10 @@ class Rack:
 
     def reboot(self) -> None:
         self._disk.cut_power()
+        stores = list(self._data.glob("*/store"))
+        assert stores
+        for store in stores:  # A reboot empties the shared memory. A mark that survived would show a restored snapshot.
+            high_water_mark_file(store).unlink()
         self.start()
 
     def address(self, node: int) -> str:
@@ -221,7 +226,8 @@ def test_a_power_cut_during_a_repair_loses_no_acknowledged_write(start: Start) -
     missed = [f"missed:{number}" for number in range(MISSED_KEYS)]
     for first in range(0, MISSED_KEYS, 200):
         patiently(lambda first=first: rack.redis(1).mset(dict.fromkeys(missed[first : first + 200], "v" * 500)))
-    clients.write_until_power_cut()
+    rack.kill()  # No power cut yet: the nodes would compare their stores as they start, and leave nothing to repair.
+    rack.start()
 
     def is_half_repaired() -> bool:
         with Link(rack.address(1)) as link:
