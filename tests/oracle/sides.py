@@ -87,9 +87,9 @@ class RedisSide:
 class QuorateSide:
     """One connection to an empty node, which is a cluster of its own."""
 
-    def __init__(self, protocol: int, serialised: bool = False, as_redis: bool = False) -> None:
-        """With `serialised`, the node's buckets have `conflicts=none`."""
-        defaults = BucketProperties(1, 1, 1, "none", strict=True) if serialised and not as_redis else None
+    def __init__(self, protocol: int, uses_consensus: bool = False, as_redis: bool = False) -> None:
+        """With `uses_consensus`, the node's buckets have `conflicts=none`."""
+        defaults = BucketProperties(1, 1, 1, "none", strict=True) if uses_consensus and not as_redis else None
         self._cluster = SmallCluster(size=1, partitions=PARTITIONS, defaults=defaults, as_redis=as_redis)
         ports = self._cluster.ports[1]
         ports.skew_ms += int(1000 * time.time()) - ports.wall_ms()

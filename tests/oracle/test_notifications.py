@@ -51,8 +51,8 @@ def sides(redis: RedisProcess, caplog: pytest.LogCaptureFixture) -> Iterator[Sid
     caplog.set_level("WARNING", "quorate.audit")
     theirs = (redis.connect(3), redis.connect(3))
 
-    def subscribe(serialised: bool) -> tuple[Side, tuple[Side, Side]]:
-        ours, turn_on = QuorateSide(3, serialised), [b"CONFIG", b"SET", b"notify-keyspace-events", b"EA"]
+    def subscribe(uses_consensus: bool) -> tuple[Side, tuple[Side, Side]]:
+        ours, turn_on = QuorateSide(3, uses_consensus), [b"CONFIG", b"SET", b"notify-keyspace-events", b"EA"]
         for side in (ours, theirs[1]):
             events_of(side, side, turn_on, [b"PSUBSCRIBE", b"__keyevent*"])
         return ours, theirs
@@ -64,7 +64,7 @@ def sides(redis: RedisProcess, caplog: pytest.LogCaptureFixture) -> Iterator[Sid
 
 @pytest.mark.parametrize("how", ["always writable", "alone", "in MULTI"])
 def test_random_commands_publish_the_same_events_as_redis(sides: Sides, how: str) -> None:
-    random, (ours, theirs) = Random(how), sides(serialised=how != "always writable")
+    random, (ours, theirs) = Random(how), sides(uses_consensus=how != "always writable")
     lines = SUPPORTED_LINES if how == "always writable" else [*SUPPORTED_LINES, *CONDITIONAL_LINES, *REDIS_8]
     names = set()
     for _ in range(COMMANDS):
@@ -124,7 +124,7 @@ def test_the_keyspace_event_scenario_covers_every_write_command() -> None:
 @pytest.mark.parametrize("size", [3, 3_000])
 @pytest.mark.parametrize("how", ["alone", "in MULTI", "in a script"])
 def test_each_write_command_publishes_the_same_events_as_redis(sides: Sides, how: str, size: int) -> None:
-    ours, theirs = sides(serialised=True)
+    ours, theirs = sides(uses_consensus=True)
     restore = [b"EVAL", b"redis.call('RESTORE', 'r', 0, redis.call('DUMP', 's'))", b"0"]
     first, *others = scenario_commands(size)
     for command in (first, restore, *others):

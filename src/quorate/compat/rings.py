@@ -118,7 +118,7 @@ def misread_buckets(value: RingValue) -> list[bytes]:
     return [
         name
         for name, one in metadata.read_table().all_properties().items()
-        if one.serialised
+        if one.uses_consensus
         and regions_storing(sizes, regions, one.n, region_bits_of(one, regions))
         != regions_storing(sizes, regions, one.n, deciding_bits(one, sizes, regions))
     ]
@@ -130,7 +130,7 @@ def _untraced_fields(metadata: ClusterMetadata) -> tuple[dict[bytes, int], int]:
     if metadata.level != UNTRACED_LEVEL:
         return {}, 0
     tables = [table for table in (metadata.buckets, metadata.former) if table is not None]
-    names = [name for table in tables for name, one in table.all_properties().items() if one.serialised]
+    names = [name for table in tables for name, one in table.all_properties().items() if one.uses_consensus]
     epochs = metadata.bucket_epochs
     buckets = sorted(stored_bucket(name, id) for name in names for id in epochs.entry(name).kept())
     if DEFAULTS in names or len(set(buckets)) > TRACED_BUCKETS_MAX:

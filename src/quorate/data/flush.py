@@ -157,7 +157,7 @@ class Flush:
 
     def _is_transactional(self, bucket: bytes) -> bool:
         properties = self._session.store.bucket_properties
-        return properties(bucket).serialised or properties(bucket, True).serialised
+        return properties(bucket).uses_consensus or properties(bucket, True).uses_consensus
 
     async def _delete_in_one_commit(self, scope: _BucketScope) -> int | None:
         """Try to delete the `conflicts=none` keys in one commit. Returns their number, or None if nothing was done."""

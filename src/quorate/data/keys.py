@@ -39,7 +39,7 @@ def require_no_conflicts(store: KeyStore, keys: Iterable[Key], feature: str = "c
     """Raise `CallerError` unless all keys are in `conflicts=none` buckets, or `Failed` if this node is not serving."""
     checked: bytes | None = None
     for bucket, _ in keys:
-        if bucket != checked and not store.bucket_properties(bucket).serialised:
+        if bucket != checked and not store.bucket_properties(bucket).uses_consensus:
             raise needs_no_conflicts(bucket, feature) if store.serves else Failed(NOT_SERVING)
         checked = bucket
 
@@ -62,7 +62,7 @@ def condition_of_context(store: KeyStore, bucket: bytes, context: Context | None
     A `conflicts=none` bucket has no siblings in which to keep a value that the writer has not seen, so there the put
     succeeds only if the key is unchanged since the context was read.
     """
-    if context is None or not store.bucket_properties(bucket).serialised:
+    if context is None or not store.bucket_properties(bucket).uses_consensus:
         return ALWAYS
     names_a_state = context.clock or (context.key_hash and not context.time)  # Otherwise the context is empty.
     return IF_UNCHANGED if names_a_state else ALWAYS
@@ -74,8 +74,8 @@ def refuse_during_conversion(store: KeyStore, keys: Iterable[Key]) -> None:
     Other nodes may already use `conflicts=none`, and their clients must not see a half-finished write.
     """
     buckets = dict.fromkeys([bucket for bucket, _ in keys])
-    becoming = all(store.bucket_properties(bucket, True).serialised for bucket in buckets)
-    if becoming and not all(store.bucket_properties(bucket).serialised for bucket in buckets):
+    becoming = all(store.bucket_properties(bucket, True).uses_consensus for bucket in buckets)
+    if becoming and not all(store.bucket_properties(bucket).uses_consensus for bucket in buckets):
         raise Failed(BECOMING_CONFLICTS_NONE)
 
 

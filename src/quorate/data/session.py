@@ -312,7 +312,7 @@ class Session:
 
     def is_register(self, key: Key) -> bool:
         """True if the key is in a `conflicts=none` bucket."""
-        return self.store.bucket_properties(key[0]).serialised
+        return self.store.bucket_properties(key[0]).uses_consensus
 
     def coordinates_edits(self, key: Key) -> bool:
         """True if the key's coordinator can do a read-modify-write in one step.
@@ -329,7 +329,7 @@ class Session:
             return False
         store = self.database.store
         buckets = dict.fromkeys([bucket for bucket, _ in keys])
-        return all(store.bucket_properties(one).serialised for one in buckets)
+        return all(store.bucket_properties(one).uses_consensus for one in buckets)
 
     def get(self, key: Key, r: int = 0, by_name: bool = False) -> Operation[GetResult]:
         """Read a key. Pass `by_name` if only single members will be looked up in it."""

@@ -52,22 +52,22 @@ class Source(Enum):
     """The same bucket that the records are merged into, from a time when it had `conflicts=none`."""
 
 
-def may_merge(record: Record, source: Source, copies: Sequence[Record], serialised: bool) -> bool:
-    """True if the backed-up `record` may be merged into replicas that hold `copies`. `serialised` is True if the target
-    bucket has `conflicts=none`."""
+def may_merge(record: Record, source: Source, copies: Sequence[Record], uses_consensus: bool) -> bool:
+    """True if the backed-up `record` may be merged into replicas that hold `copies`. `uses_consensus` is about the
+    target bucket."""
     if not copies:
         return True
-    held = latest(copies, _merge_without_elements) if serialised else reduce(_merge_without_elements, copies)
+    held = latest(copies, _merge_without_elements) if uses_consensus else reduce(_merge_without_elements, copies)
     if pending_of(held) is not None or _have_dropped_each_other(record, held):
         return False
     if record.clock == held.clock:
         # The cluster has this version. Send it again, because an earlier restore may have reached too few replicas.
         return True
-    if source is Source.OWN_REGISTERS and (not serialised or _has_changed_ttl(held)):
+    if source is Source.OWN_REGISTERS and (not uses_consensus or _has_changed_ttl(held)):
         # The bucket has left `conflicts=none` since the backup. That change copied every decided write to all replicas,
         # so the backup has nothing to add.
         return False
-    if serialised or source is not Source.WRITABLE:
+    if uses_consensus or source is not Source.WRITABLE:
         return descends(record.clock, held.clock)
     return not (_may_have_dropped_actor(held.clock, record.clock) or _may_have_dropped_actor(record.clock, held.clock))
 

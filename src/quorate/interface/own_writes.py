@@ -77,7 +77,7 @@ class OwnWrites:
         if self._any_key_version != self._view.version:
             self._any_key_version = self._view.version
             for bucket in [DEFAULTS, *self._view.named()]:
-                if self._view.bucket(bucket).serialised:
+                if self._view.bucket(bucket).uses_consensus:
                     self._note_bucket(bucket)
 
     def note_any_key(self) -> None:
@@ -157,4 +157,4 @@ def replica_count_of(bucket: BucketView) -> int:
 def quorum_of(bucket: BucketView) -> int:
     """The nodes that store a write to `bucket` before it is acknowledged."""
     replicas = replica_count_of(bucket)
-    return replicas // 2 + 1 if bucket.serialised else min([replicas, *bucket.w_of_sides])
+    return replicas // 2 + 1 if bucket.uses_consensus else min([replicas, *bucket.w_of_sides])

@@ -146,7 +146,7 @@ def is_affected_bucket_moving(
     ):
         old, new = before.properties(name), after.properties(name)
         moves = (old.conflicts, old.n, old.regions, old.pin) != (new.conflicts, new.n, new.regions, new.pin)
-        if moves and old.serialised and min(table.entry(name).kept()) <= version:
+        if moves and old.uses_consensus and min(table.entry(name).kept()) <= version:
             return True
     return False
 
@@ -154,7 +154,7 @@ def is_affected_bucket_moving(
 def may_have_lost_writes(metadata: ClusterMetadata, emptied: Collection[int]) -> bool:
     """True if these members' lost disks may have held the only copies of a write to a `conflicts=none` bucket."""
     metadata = replace(metadata, buckets=metadata.read_table())
-    return any(metadata.buckets.properties(name).serialised for name in _losses_if_removed(metadata, emptied))
+    return any(metadata.buckets.properties(name).uses_consensus for name in _losses_if_removed(metadata, emptied))
 
 
 def _losses_if_removed(metadata: ClusterMetadata, members: Collection[int]) -> dict[bytes, LossExtent]:
@@ -173,7 +173,7 @@ def apply_remedy(begun: ClusterMetadata, remedy: Remedy) -> ClusterMetadata:
     if not names:
         return begun
     for name in names:
-        if not begun.read_table().properties(name).serialised:
+        if not begun.read_table().properties(name).uses_consensus:
             raise CallerError(f"{format_bucket_names([name])} has no transactions. Leave it out of --delete-bucket")
     return replace(begun, used_bucket_epochs=begun.bucket_epochs.deleted(names, begun.ring.version))
 
@@ -230,11 +230,11 @@ def _affected_if_exposed(
     """Return the buckets that may hold half a transaction if those in `exposed` have lost writes. `traces` shows which
     kinds of transaction each bucket has had."""
     table = metadata.buckets
-    if not any(table.properties(name).serialised for name in exposed):
+    if not any(table.properties(name).uses_consensus for name in exposed):
         return []
     found = []
     for name, trace in sorted(traces.items()):
-        if table.properties(name).serialised and (
+        if table.properties(name).uses_consensus and (
             _own_name_or_defaults(metadata, name) in exposed or trace & ACROSS_BUCKETS
         ):
             found.append(name)

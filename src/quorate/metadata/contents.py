@@ -205,7 +205,7 @@ def _quorum_of(properties: BucketProperties, regions: Sequence[str], sizes: Mapp
     """
     bits, n, r, w = region_bits_of(properties, regions), properties.n, properties.r, properties.w
     copied = False
-    if properties.serialised:
+    if properties.uses_consensus:
         bits = deciding_bits(properties, sizes, regions)
         copied = len(regions) > 1 and not properties.regions
     if bits & TOGETHER:

@@ -37,7 +37,7 @@ class LocalCopies:
         Buckets that are placed alike share the result, so take their other properties from `bucket`.
         """
         view = self._view
-        if not (view.has_regions and bucket.serialised and view.is_member):
+        if not (view.has_regions and bucket.uses_consensus and view.is_member):
             return None
         self._forget_if_moved()
         if bucket.scheme not in self._views:
@@ -77,7 +77,7 @@ class LocalCopies:
     def _consensus_buckets(self, name: bytes) -> list[BucketView]:
         view = self._view
         buckets = [view.bucket(DEFAULTS), *view.named().values()] if name == ALL_BUCKETS else [view.bucket(name)]
-        return [bucket for bucket in buckets if bucket.serialised]
+        return [bucket for bucket in buckets if bucket.uses_consensus]
 
     def _build_view(self, bucket: BucketView) -> BucketView | None:
         view = self._view

@@ -30,7 +30,7 @@ def table_buckets(buckets: BucketTable) -> dict[bytes, None]:
     found = [
         name
         for name, one in buckets.buckets.items()
-        if is_dynamodb_bucket(name) and (one.conflicts == "none" or buckets.properties(name).serialised)
+        if is_dynamodb_bucket(name) and (one.conflicts == "none" or buckets.properties(name).uses_consensus)
     ]
     return dict.fromkeys([*found, TOKEN_BUCKET] if found else [])
 

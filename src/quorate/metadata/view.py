@@ -121,7 +121,7 @@ class NodeView(ClusterView):
         self.changes.note(metadata, quorums, self._views)
         self.graces_ms = sorted({view.grace_ms for view in self._views.values()})
         """The distinct values of `BucketView.grace_ms`."""
-        self.has_registers = any(view.serialised for view in self._views.values())
+        self.has_registers = any(view.uses_consensus for view in self._views.values())
         """True if any bucket has `conflicts=none`."""
 
     def _apply_undo_of_caches(self, versions: KeptVersions) -> None:
@@ -170,8 +170,8 @@ class NodeView(ClusterView):
 
     def _note_conflicts_change(self) -> None:
         """Record the current ring version if any bucket has changed to or from `conflicts=none`."""
-        usual = self._default_view.serialised
-        now = {name: view.serialised for name, view in self._views.items() if view.serialised != usual}
+        usual = self._default_view.uses_consensus
+        now = {name: view.uses_consensus for name, view in self._views.items() if view.uses_consensus != usual}
         now[DEFAULTS] = usual
         before = self._is_consensus_by_bucket
         if before and any(before.get(name, before[DEFAULTS]) > now.get(name, usual) for name in (*before, *now)):
@@ -242,7 +242,7 @@ class NodeView(ClusterView):
         table, stored = self.bucket_epochs, bucket_of_storage_key(key)
         if not table.is_dropped(stored):
             return False
-        if not self.bucket(stored).serialised or table.entry(bucket_name(stored)).changed <= self.drained_version:
+        if not self.bucket(stored).uses_consensus or table.entry(bucket_name(stored)).changed <= self.drained_version:
             return True
         return self.drained_epochs.is_dropped(stored) and self.is_unchanged_since(self.drained_epochs.changed, key)
 

@@ -6,7 +6,7 @@ A bucket is either always writable, as in the Dynamo paper, or has `conflicts=no
 |---|---|---|
 | plain | whole values in always-writable buckets, and all gets there | `node.available.plain.path` |
 | merging | writes of counters and collections in always-writable buckets | `node.available.merging.path` |
-| group | everything in `conflicts=none` buckets (`bucket.serialised`) | `node.consistent.groups.path` |
+| group | everything in `conflicts=none` buckets (`bucket.uses_consensus`) | `node.consistent.groups.path` |
 
 Each path extends the paper's `Routing`, and passes writes through the same `Admission`.
 A change of a TTL becomes a put under `conflicts=none`, and otherwise runs in `node.available.expiry.operation`.
@@ -98,7 +98,7 @@ class Router(NodeContext):
         get = Get(bucket, request, reply, limit)
         if bucket.is_limited:
             self.key_uses.note(get.key)
-        if bucket.serialised:
+        if bucket.uses_consensus:
             self.group_path.get(get)
         else:
             self._plain_path.get(get)
@@ -137,7 +137,7 @@ class Router(NodeContext):
                 return
             request, reply = live
         bucket = self.view.bucket(request.bucket)
-        if bucket.serialised:
+        if bucket.uses_consensus:
             self.group_path.put(Put(bucket, request, reply, limit))
         elif request.changes:
             self._merging_path.put(Put(bucket, request, reply, limit))
@@ -166,26 +166,26 @@ class Router(NodeContext):
         bucket = self.view.bucket(request.bucket)
         refusal = self._plain_path.refusal("w", bucket.w, bucket.n_max)
         refusal = refusal or self.gate.expiry_refusal(bucket, request)
-        if request.conditions and not bucket.serialised:
+        if request.conditions and not bucket.uses_consensus:
             refusal = refusal or needs_consensus_failure(request.bucket)
         limit.start(self._plain_path.time_limit_ms(request.timeout_ms))
         if refusal is None and not limit.may_write(self.pressure):
             refusal = limit.failure()
         if refusal is not None:
             reply(self.load.count_failed_put(refusal))
-        elif bucket.serialised:
+        elif bucket.uses_consensus:
             change_register_expiry(partial(self.route_put, limit=limit.branch(CLIENT), caught_up=True), request, reply)
         else:
             ExpiryOperation(self, self.leases.grantor, request, limit, reply).start()
 
     def new_get(self, bucket: BucketView, placement: Placement, key: bytes, r: int, timeout_ms: int) -> GetOperation:
-        return (self.group_path if bucket.serialised else self._plain_path).new_get(
+        return (self.group_path if bucket.uses_consensus else self._plain_path).new_get(
             bucket, placement, key, r, timeout_ms
         )
 
     def _serve_queued(self, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]) -> None:
         """Serve a key's queued requests. Choose the path anew, as the bucket's `conflicts` may have changed since."""
-        if self.view.bucket_of(key).serialised:
+        if self.view.bucket_of(key).uses_consensus:
             self.group_path.serve_queued(key, requests, done)
         else:
             self._merging_path.serve_queued(key, requests, done)

@@ -92,7 +92,7 @@ class NodeStorage(Storage):
     def merge(self, key: bytes, body: bytes, bucket: BucketView, callback: CommitCallback, argument: Any) -> None:
         if self._view.discards(key):
             callback(argument, True)
-        elif bucket.serialised:
+        elif bucket.uses_consensus:
             self.registers.learn(key, body, bucket.synced, callback, argument)
         else:
             super().merge(key, body, bucket, callback, argument)
@@ -102,7 +102,7 @@ class NodeStorage(Storage):
                 self.on_merged(key)
 
     def _admit_new(self, key: bytes, body: bytes, bucket: BucketView) -> bool:
-        if not bucket.serialised:
+        if not bucket.uses_consensus:
             return self.recent.note_bare_string(key, body) or super()._admit_new(key, body, bucket)
         return self.on_merged is None and self.registers.admit_new(key, body)
 
@@ -110,7 +110,7 @@ class NodeStorage(Storage):
         return self.withheld.may_withhold_any()
 
     def must_sync_copy(self, bucket: BucketView, body: bytes) -> bool:
-        return super().must_sync_copy(bucket, body) or (bucket.serialised and self.registers.must_sync_copy(body))
+        return super().must_sync_copy(bucket, body) or (bucket.uses_consensus and self.registers.must_sync_copy(body))
 
     def note_deduplication_entries(self, key: bytes, new: Record) -> None:
         """Before writing `new`, record the ids of the writes that it overwrites, so that late retries are ignored."""

@@ -107,7 +107,9 @@ def test_a_pop_during_a_change_to_conflicts_none_removes_nothing() -> None:
     let_go = hold_back(cluster, cluster.second, ForwardPut)
     send(cluster, cluster.second, on_key("GETDEL @"))
     cluster.call(cluster.first, on_key("wait 1100; SET @ next; KV.BUCKET b conflicts=none"))
-    cluster.run_until(lambda: all(node.view.bucket(b"b").serialised for node in cluster.nodes.values()), "it changes")
+    cluster.run_until(
+        lambda: all(node.view.bucket(b"b").uses_consensus for node in cluster.nodes.values()), "it changes"
+    )
     let_go()
     assert cluster.call(cluster.first, on_key("wait 1000; GET @")) == b"next"
 

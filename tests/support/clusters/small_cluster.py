@@ -242,7 +242,7 @@ class SmallCluster:
         self.world.run(1_000 if self.places else 10)
         assert all(node.view.serves for node in self.nodes.values()), "new nodes tell each other that they are new"
         bucket = self.bucket_view()
-        if bucket.serialised and bucket.properties.read_lease:
+        if bucket.uses_consensus and bucket.properties.read_lease:
             self.world.run(GRANT_MS)  # After any start, a voter waits for the leases that it may have granted.
         self.sent.clear()
 
@@ -477,7 +477,7 @@ class SmallCluster:
         """Return the (replicas, fallbacks) of a key of bucket b. A replica group's preferred leader comes first."""
         placement = next(iter(self.nodes.values())).router.place(self.bucket_view(), b"b", key)[1]
         replicas = placement.read_replicas
-        if self.bucket_view().serialised:
+        if self.bucket_view().uses_consensus:
             replicas = next(iter(self.nodes.values())).view.leaders.in_order(tuple(sorted(replicas)))
         return list(replicas), list(placement.fallbacks)
 

@@ -85,7 +85,7 @@ class Call:
     @property
     def supports_conditions(self) -> bool:
         """True if the request's bucket supports conditional writes, which needs `conflicts=none`."""
-        return self.store.bucket_properties(self.path["bucket"]).serialised
+        return self.store.bucket_properties(self.path["bucket"]).uses_consensus
 
     @property
     def key(self) -> Key:

@@ -76,7 +76,7 @@ def check_queued(
             require_writable(store, written)
         if command.traits.get("grows"):
             require_room(store, written)
-        if written and len(writable) < _WRITABLE_MAX and store.bucket_properties(written[0][0]).serialised:
+        if written and len(writable) < _WRITABLE_MAX and store.bucket_properties(written[0][0]).uses_consensus:
             writable.add(written[0][0])
     return keys
 

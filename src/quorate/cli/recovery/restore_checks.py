@@ -217,7 +217,7 @@ class MergeSources:
 
     def had_registers(self, bucket: bytes) -> bool:
         """True if `bucket` had `conflicts=none` in any part of the backup."""
-        return any(table.properties(bucket).serialised for table in self._bucket_tables)
+        return any(table.properties(bucket).uses_consensus for table in self._bucket_tables)
 
     def of(self, source: bytes, target: bytes) -> Source | None:
         """Return the origin of the records of `source` when merged into `target`, or None if they need no checks."""

@@ -137,13 +137,13 @@ def _effective_settings(table: BucketTable, bucket: bytes, defaults: Mapping[str
     if table.defaults.durability is None:
         names = [name for name in names if name != "durability"]
     # With `conflicts=none`, `strict` is implied and cannot be set.
-    if had.serialised or defaults["conflicts"] == "none":
-        names = [name for name in names if name != "strict"] + ["strict"] * (had.strict and not had.serialised)
+    if had.uses_consensus or defaults["conflicts"] == "none":
+        names = [name for name in names if name != "strict"] + ["strict"] * (had.strict and not had.uses_consensus)
     changes = {name: getattr(had, name) for name in names}
     if had.grace and settings.own_grace is None and had.grace != defaults.get("grace"):
         changes["grace"] = had.grace
     # A quorum that followed the number of hosts in the old cluster should follow it in the new one too.
-    inherited = [] if settings.n is not None else ["n"] if had.serialised else _GROUPS["quorum"]
+    inherited = [] if settings.n is not None else ["n"] if had.uses_consensus else _GROUPS["quorum"]
     chosen = {name: getattr(table.defaults, name) for name in inherited if getattr(settings, name) is None}
     if any(value not in (None, defaults[name]) for name, value in chosen.items()):
         changes.update(chosen)

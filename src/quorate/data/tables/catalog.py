@@ -185,7 +185,7 @@ class Catalog:
         return True
 
     def _may_hold_table(self, bucket: bytes) -> bool:
-        return self.node.bucket_properties(bucket).serialised
+        return self.node.bucket_properties(bucket).uses_consensus
 
     async def _confirm_ring(self) -> None:
         """Check with a majority that this node's ring is current, so that it knows the bucket of every table."""

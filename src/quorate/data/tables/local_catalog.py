@@ -42,7 +42,7 @@ async def table_names(catalog: Catalog, session: Session, after: str, count: int
     buckets = [
         bucket
         for bucket in catalog.buckets()
-        if session.account.reads(bucket) and catalog.node.bucket_properties(bucket).serialised
+        if session.account.reads(bucket) and catalog.node.bucket_properties(bucket).uses_consensus
     ]
     names = await for_each(session, buckets, partial(_known_name, catalog, local_session(catalog, session)))
     return sorted([name for name in names if name > after])[:count]

@@ -239,7 +239,7 @@ def _fits_a_commit(session: Session, keys: Sequence[Key]) -> bool:
         return False
     if sum([len(bucket) + len(key) for bucket, key in keys]) > limits.COMMIT_NAMES_BYTES_MAX:
         return False
-    return all(session.store.bucket_properties(bucket, True).serialised for bucket in dict(keys))
+    return all(session.store.bucket_properties(bucket, True).uses_consensus for bucket in dict(keys))
 
 
 async def _retry_until_done(

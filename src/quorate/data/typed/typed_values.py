@@ -132,10 +132,10 @@ def is_within_size_limit(value: bytes, value_bytes_max: int) -> bool:
         return False
 
 
-def as_typed_put(request: PutRequest, now_ms: int, serialised: bool) -> Divided[PutRequest]:
+def as_typed_put(request: PutRequest, now_ms: int, uses_consensus: bool) -> Divided[PutRequest]:
     """Convert the typed value in `request` to a put that replaces the whole key. Raises `CallerError`.
 
-    `serialised` is true for a `conflicts=none` bucket, which lists and streams need.
+    `uses_consensus` is true for a `conflicts=none` bucket, which lists and streams need.
     """
     if request.condition and request.operation:
         raise CallerError(
@@ -148,7 +148,7 @@ def as_typed_put(request: PutRequest, now_ms: int, serialised: bool) -> Divided[
             "change single members"
         )
     kind = _KIND_BY_MEDIA_TYPE[request.content_type]
-    if kind in (LIST, STREAM) and not serialised:
+    if kind in (LIST, STREAM) and not uses_consensus:
         raise needs_no_conflicts(request.bucket, "lists need" if kind == LIST else STREAMS_NEED)
     try:
         document = yield from long_json.decoded(request.value, ELEMENTS_MAX)

@@ -37,4 +37,4 @@ def sync_of_hints(parts: Parts, replicas: Sequence[int], key: bytes) -> PendingS
 
 def _needs_sync(parts: Parts, key: bytes) -> bool:
     bucket = parts.view.bucket_of(key)
-    return bucket.synced and not bucket.serialised
+    return bucket.synced and not bucket.uses_consensus

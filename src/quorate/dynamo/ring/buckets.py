@@ -339,7 +339,7 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
                 raise CallerError(
                     f"{name}={value} is above n={self.n}, so no request could succeed. Lower it, or raise n"
                 )
-        if self.serialised:
+        if self.uses_consensus:
             self._refuse_custom_quorum()
 
     def _refuse_custom_quorum(self) -> None:
@@ -356,7 +356,7 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             )
 
     @property
-    def serialised(self) -> bool:
+    def uses_consensus(self) -> bool:
         """True for `conflicts=none`: consensus decides each write (`values.registers`)."""
         return self.conflicts == "none"
 
@@ -564,8 +564,8 @@ class BucketTable(msgspec.Struct, frozen=True):
             found = mine.with_quorum_of(theirs)
             before = other.properties(name)
             waits = name == other.converts or (
-                self.properties(name).serialised
-                and (not before.uses_majority_quorums or (several_regions and not before.serialised))
+                self.properties(name).uses_consensus
+                and (not before.uses_majority_quorums or (several_regions and not before.uses_consensus))
             )
             return msgspec.structs.replace(found, conflicts=theirs.conflicts, strict=theirs.strict) if waits else found
 

@@ -101,14 +101,14 @@ class BucketView:
         self.synced = properties.durability == "fsync"
         """True for `durability=fsync`: a write is acknowledged only after an fsync."""
         self.last_write_wins = properties.conflicts == "lww"
-        self.serialised = properties.serialised
+        self.uses_consensus = properties.uses_consensus
         """True for `conflicts=none`: consensus decides each write."""
         self.reads_latest_only = properties.conflicts != "siblings"
         """True if a read returns only the latest value, even where siblings remain from an earlier setting."""
         self.flags = (
             (FLAG_FSYNC if self.synced else 0)
             | (FLAG_LAST_WRITE_WINS if self.last_write_wins else 0)
-            | (FLAG_REGISTER if self.serialised else 0)
+            | (FLAG_REGISTER if self.uses_consensus else 0)
         )
 
     def placement_of(self, key: bytes) -> Placement:

@@ -40,7 +40,7 @@ class Replication(msgspec.Struct, frozen=True):
     level: int
     quorums: list[tuple[Quorum, bool]]
     """Each combination of a quorum and `strict` that a bucket has."""
-    is_default_serialised: bool
+    default_uses_consensus: bool = msgspec.field(name="is_default_serialised")  # The name in stored backups.
     """True if the default is `conflicts=none`."""
     exceptions: frozenset[bytes]
     """The buckets that differ from the default in that respect."""
@@ -48,16 +48,16 @@ class Replication(msgspec.Struct, frozen=True):
     def with_names(self, rename: Callable[[bytes], bytes]) -> Replication:
         return msgspec.structs.replace(self, exceptions=frozenset(map(rename, sorted(self.exceptions))))
 
-    def is_serialised(self, bucket: bytes) -> bool:
-        return self.is_default_serialised != (bucket in self.exceptions)
+    def uses_consensus(self, bucket: bytes) -> bool:
+        return self.default_uses_consensus != (bucket in self.exceptions)
 
 
 def replication_of(cluster: ClusterMetadata) -> Replication:
     properties = cluster.buckets.all_properties()
     quorums = [(one, properties.get(name, properties[DEFAULTS]).strict) for name, one in cluster.quorums().items()]
     in_use = cluster.read_table().all_properties()
-    default = in_use[DEFAULTS].serialised
-    exceptions = frozenset(name for name, one in in_use.items() if one.serialised != default)
+    default = in_use[DEFAULTS].uses_consensus
+    exceptions = frozenset(name for name, one in in_use.items() if one.uses_consensus != default)
     return Replication(cluster.ring, cluster.level, list(dict.fromkeys(quorums)), default, exceptions)
 
 
@@ -154,7 +154,7 @@ def straddles_conversion(parts: Collection[Replication]) -> bool:
     """
     newest = max(parts, key=lambda part: part.ring.version)
     return any(
-        before.is_serialised(name) and not newest.is_serialised(name)
+        before.uses_consensus(name) and not newest.uses_consensus(name)
         for before in parts
         if before.ring.version != newest.ring.version
         for name in [DEFAULTS, *sorted(before.exceptions | newest.exceptions)]

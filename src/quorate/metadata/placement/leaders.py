@@ -73,7 +73,7 @@ class Leaders:
         n = min(REPLICAS_MAX, max(counts.values()))
         if (regions, n) not in self._tables:
             rings = [in_region(self._ring, region) for region in regions]
-            pins = [one.pin for one in self._databases if one.pin is not None and one.serialised and one.n == n]
+            pins = [one.pin for one in self._databases if one.pin is not None and one.uses_consensus and one.n == n]
             self._tables[regions, n] = _choose_leaders(
                 tuple((tuple(ring.members), tuple(ring.owners)) for ring in rings), n, tuple(pins)
             )

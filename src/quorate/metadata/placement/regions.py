@@ -103,7 +103,7 @@ def region_bits_of(properties: BucketProperties, regions: Sequence[str]) -> int:
         return ALL
     named = properties.region_names
     bits = [1 << place for place, region in enumerate(regions) if region in named]
-    if not properties.serialised:
+    if not properties.uses_consensus:
         return sum(bits)
     return sum(bits) | TOGETHER if len(bits) > 1 else bits[0] if bits else 1
 

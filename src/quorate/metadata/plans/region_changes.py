@@ -49,7 +49,7 @@ def with_deciding_region(metadata: ClusterMetadata, before: Side, after: Side) -
     The first region decides the writes of `conflicts=none` buckets. It stays first unless it leaves, or shrinks below
     the n of those buckets. It is then replaced by the next region with enough nodes, or else by the largest.
     """
-    counts = [found.n for found in metadata.buckets.all_properties().values() if found.serialised]
+    counts = [found.n for found in metadata.buckets.all_properties().values() if found.uses_consensus]
     had, sizes = member_counts_by_region(before), member_counts_by_region(after)
     first = next(iter(had))
     if not counts or sizes.get(first, 0) >= had[first]:
@@ -161,5 +161,5 @@ def _regions_by_bucket(ring: Ring, table: BucketTable, with_copies: bool = False
     lists = RegionalLists(ring, regions)
     for name, properties in table.all_properties().items():
         n, bits = properties.n, region_bits_of(properties, regions)
-        copied = with_copies and properties.serialised and not properties.regions
+        copied = with_copies and properties.uses_consensus and not properties.regions
         yield name, properties, [*lists.storing_regions(n, bits), *(lists.copy_regions(n, bits) if copied else [])]

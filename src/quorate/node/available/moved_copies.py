@@ -44,7 +44,7 @@ def begin_move(node: NodeContext, source: _BucketAndKey, target: _BucketAndKey) 
     Returns None if no other region needs the copy, and a failure if a region that needs it is unreachable.
     """
     view = node.view
-    if not view.region_of or (view.bucket(source[0]).serialised and view.bucket(target[0]).serialised):
+    if not view.region_of or (view.bucket(source[0]).uses_consensus and view.bucket(target[0]).uses_consensus):
         return None
     copy = MovedCopy(node, _storage_key_of(node, source), _storage_key_of(node, target))
     return (copy.refusal() or copy) if copy.awaited() else None
@@ -64,7 +64,7 @@ class MovedCopy(Component):
         self._source, self._target = source, target
         view, placement = node.view, self._placement()
         bucket = view.bucket_of(target)
-        self.w = 0 if bucket.serialised else max(bucket.w, majority(bucket.n_max))
+        self.w = 0 if bucket.uses_consensus else max(bucket.w, majority(bucket.n_max))
         self._target_replicas = placement.read_replicas
         self._regions_with_copy = [] if placement.spans_regions else [view.region_of[placement.read_replicas[0]]]
         """The regions that are known to have the copy, once the move has written the target."""
@@ -143,7 +143,7 @@ class MovedCopy(Component):
             stored = storage.records.read_written(key)
         except StorageError:
             return ReadReply(0, Status.FENCED)
-        is_doubted = self._view.bucket_of(key).serialised and storage.registers.abstains(key)
+        is_doubted = self._view.bucket_of(key).uses_consensus and storage.registers.abstains(key)
         if is_doubted or key in storage.registers.syncing or storage.tails.has_key(key):
             return ReadReply(0, Status.NOT_READY)
         status = Status.NOT_READY if self._bootstrap.may_lack_writes(key) else Status.OK

@@ -201,7 +201,7 @@ class ExtendedReplica(Replica):
         view = self._node.view
         if not super()._may_answer(key):
             return False
-        if not (view.has_registers and view.bucket_of(key).serialised):
+        if not (view.has_registers and view.bucket_of(key).uses_consensus):
             return True
         return not (self._storage.registers.abstains(key) or self._storage.tails.grants.may_serve_replaced_keys())
 

@@ -40,7 +40,7 @@ async def delete_if_unchanged(node: NodeContext, key: bytes, digest: int, cause_
     context = _context_of_all(node, key, found.record)
     cause = cause_of(found.record)
     request = PutRequest(bucket_name(stored_bucket), name, b"", cause, context, delete=True, condition=IF_UNCHANGED)
-    limit = Limit(node.ports.clock, CLIENT if node.view.bucket(stored_bucket).serialised else BACKGROUND)
+    limit = Limit(node.ports.clock, CLIENT if node.view.bucket(stored_bucket).uses_consensus else BACKGROUND)
     node.on_conditional_delete(key, found.record)
     result = await Wait[PutResult | Failure](partial(node.route_put, request, limit=limit, caught_up=True))
     return isinstance(result, PutResult) and result.done
@@ -51,4 +51,4 @@ def _context_of_all(node: NodeContext, key: bytes, record: Record) -> Context:
 
     The context of an ordinary read would not do: while a member is unreachable, a delete with it spares expired values.
     """
-    return context_with_totals(record, key_hash(key), not node.view.bucket_of(key).serialised)
+    return context_with_totals(record, key_hash(key), not node.view.bucket_of(key).uses_consensus)

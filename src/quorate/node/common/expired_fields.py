@@ -27,7 +27,7 @@ async def drop_expired_fields(node: NodeContext, key: bytes) -> bool:
     """
     _, bucket, name = split_storage_key(key)
     request = PutRequest(bucket_name(bucket), name, changes=(Change(DROP_EXPIRED, HASH),))
-    while node.view.bucket(bucket).serialised and node.view.bucket_epochs.is_live(bucket):
+    while node.view.bucket(bucket).uses_consensus and node.view.bucket_epochs.is_live(bucket):
         result = await Wait[PutResult | Failure](partial(node.put, request))
         if isinstance(result, Failure) or cast(int, result.outcomes[0]) < EXPIRED_FIELDS_MAX:
             return not isinstance(result, Failure)

@@ -91,4 +91,4 @@ class Upkeep:
     def _record_for_merging(self, key: bytes) -> Record | None:
         """The local record of `key`, for merging with a peer's. None in `conflicts=none` buckets, which never merge."""
         node = self._node
-        return None if node.view.bucket_of(key).serialised else node.storage.records.previous(key).record
+        return None if node.view.bucket_of(key).uses_consensus else node.storage.records.previous(key).record

@@ -50,7 +50,7 @@ class LeaseGrants:
             return
         self._ring_version = view.version
         buckets = [view.bucket(DEFAULTS), *view.named().values()]
-        self._are_on = any(one.serialised and one.properties.read_lease is True for one in buckets)
+        self._are_on = any(one.uses_consensus and one.properties.read_lease is True for one in buckets)
         self._drop_ended()
 
     def _drop_ended(self) -> None:

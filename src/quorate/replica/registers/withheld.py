@@ -47,7 +47,7 @@ class WithheldRecords:
         if not self.given_up:
             return False
         bucket = bucket_of_storage_key(key)
-        return self._view.bucket(bucket).serialised and self._traced_buckets.may_have_traces(bucket)
+        return self._view.bucket(bucket).uses_consensus and self._traced_buckets.may_have_traces(bucket)
 
     def note(self, key: bytes) -> None:
         """Note the bucket of a withheld record, to report it to the operator."""

@@ -220,7 +220,7 @@ class BackupReader:
 
     def _is_register(self, key: bytes) -> bool:
         """True if the storage key belongs to a `conflicts=none` bucket."""
-        return self._newest_bucket_table.properties(bucket_name(bucket_of_storage_key(key))).serialised
+        return self._newest_bucket_table.properties(bucket_name(bucket_of_storage_key(key))).uses_consensus
 
     def _is_last_write_wins(self, bucket: bytes) -> bool:
         """True if `bucket` showed only the latest write, so that older concurrent values must not return as
@@ -343,7 +343,7 @@ def _buckets_sharing_transactions(backup: Backup, reader: BackupReader) -> set[b
     if any(one.all_before for one in notes):
         found.update(filter(_make_trace_lookup(backup), reader.bucket_names()))
     table = metadata.read_table()
-    return {name for name in found if table.properties(name).serialised}
+    return {name for name in found if table.properties(name).uses_consensus}
 
 
 def read_records(
@@ -398,7 +398,7 @@ def _count_records(backup: Backup, reader: BackupReader, on_progress: Callable[[
         if bucket in backup.buckets and has_live_value(record, now_ms) and not name.startswith(BATCH_KEY_PREFIX):
             backup.keys_by_bucket[bucket] = backup.keys_by_bucket.get(bucket, 0) + 1
         trace = trace_in(body) | trace_of(bucket)
-        if trace & ~backup.traces.get(bucket, 0) and table.properties(bucket).serialised:
+        if trace & ~backup.traces.get(bucket, 0) and table.properties(bucket).uses_consensus:
             backup.traces[bucket] = backup.traces.get(bucket, 0) | trace
         if partition != reached or walk.records % _RECORDS_PER_REPORT == 0:
             reached = partition

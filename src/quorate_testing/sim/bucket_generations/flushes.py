@@ -71,7 +71,7 @@ class FlushChecker:
     def switch_undo_on(self) -> None:
         self._operator.set_bucket("", undo="3600")
         self._orders.finish()
-        if not self._cluster.defaults.serialised and self._rng.chance(0.5):
+        if not self._cluster.defaults.uses_consensus and self._rng.chance(0.5):
             self._operator.convert(self._buckets[1].decode(), "none")
             self._orders.finish()
 

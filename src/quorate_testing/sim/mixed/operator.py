@@ -137,10 +137,10 @@ class Operator:
         as in `interface.backups.merged_records`.
         """
         metadata = self._cluster.rings.newest.metadata
-        serialised = metadata.buckets.properties(bucket.encode()).serialised
+        uses_consensus = metadata.buckets.properties(bucket.encode()).uses_consensus
         # Copy only the bucket's live epoch, because after a flush the disks still hold the former one too.
         stored_name = metadata.bucket_epochs.live(bucket.encode())
-        self._sources[bucket] = Source.OWN_REGISTERS if serialised else Source.WRITABLE
+        self._sources[bucket] = Source.OWN_REGISTERS if uses_consensus else Source.WRITABLE
         copies = [
             (split_storage_key(key)[2], unpack(key, stored)[2])
             for number in self._cluster.present_machines()

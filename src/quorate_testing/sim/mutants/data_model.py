@@ -336,4 +336,4 @@ def a_partial_command_is_not_done(patches: Patches) -> None:
     unseen_because="few seeds back up an undecided proposal and then convert its bucket; a scenario covers it",
 )
 def a_merge_revives_a_lost_proposal(patches: Patches) -> None:
-    patches.replace(restoring, "may_merge", lambda record, source, copies, serialised: True)
+    patches.replace(restoring, "may_merge", lambda record, source, copies, uses_consensus: True)

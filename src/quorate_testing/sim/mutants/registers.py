@@ -31,7 +31,7 @@ DETECTING_CHECKS: Final = ("register",)
 @mutant("One replica answers a read of a register.", DETECTING_CHECKS, WITH_FAILOVERS, WHY_THESE_OPTIONS)
 def one_replica_answers_a_read(patches: Patches) -> None:
     def made(self: Any, parts: Any, restart: Any, bucket: Any, placement: Any, key: bytes, r: int, *rest: Any) -> None:
-        genuine(self, parts, restart, bucket, placement, key, 1 if bucket.serialised else r, *rest)
+        genuine(self, parts, restart, bucket, placement, key, 1 if bucket.uses_consensus else r, *rest)
 
     genuine = patches.replace(GetOperation, "__init__", made)
 

@@ -181,7 +181,9 @@ class TransactionSimulation(Phases[Load]):
         assert node is not None, "the cluster is at rest"
         buckets = node.view.metadata.buckets.all_properties().items()
         others = [
-            name.decode() for name, one in buckets if one.serialised and not name.decode().endswith(FORCE_BUCKET_SUFFIX)
+            name.decode()
+            for name, one in buckets
+            if one.uses_consensus and not name.decode().endswith(FORCE_BUCKET_SUFFIX)
         ]
         node.admin.force([node.view.names[number] for number in lost], replies.append, remedy=Remedy(tuple(others)))
         self.wait(lambda: bool(replies), "a forced ring change was never answered")

@@ -14,7 +14,7 @@ from tests.support.scenarios.isolated_sessions import CONFLICTS_NONE, Clients
 def test_an_absolute_expiry_is_stored_exactly(defaults: BucketProperties) -> None:
     clients = Clients(4, defaults)
     commands = [("SET", "k", "v"), ("SET", "k", "v", "GET"), ("GETEX", "k")]
-    if defaults.serialised:
+    if defaults.uses_consensus:
         commands += [("SET", "k", "v", "XX"), ("SET", "k", "v", "IFEQ", "v"), ("SET", "k", "v", "IFEQ", "v", "GET")]
     expiry_s = clients.cluster.ports[1].wall_ms() // 1000 + 1000
     times = [("EXAT", expiry_s, 1000 * expiry_s), ("PXAT", 1000 * expiry_s + 7, 1000 * expiry_s + 7)]

@@ -283,7 +283,7 @@ def test_a_bucket_conversion_waits_until_an_undelivered_element_is_put_back() ->
     let_go()
     cluster.until_steady()
     assert size_after_pop_ends(cluster, client, "SCARD @") == 1
-    assert cluster.nodes[cluster.first].view.bucket(b"b").serialised
+    assert cluster.nodes[cluster.first].view.bucket(b"b").uses_consensus
 
 
 @pytest.mark.extended

@@ -35,7 +35,7 @@ def make_get_result(kind: bytes, found: dict[bytes, Any]) -> GetResult:
 
 
 def put_of(media_type: str, value: bytes, ttl_ms: int = -1) -> PutRequest:
-    return finished(as_typed_put(PutRequest(b"b", b"k", value, media_type, ttl_ms=ttl_ms), 1_000, serialised=True))
+    return finished(as_typed_put(PutRequest(b"b", b"k", value, media_type, ttl_ms=ttl_ms), 1_000, uses_consensus=True))
 
 
 @examples(30)
@@ -153,4 +153,4 @@ def test_the_json_of_a_hash_is_readable() -> None:
 def test_a_list_needs_a_bucket_without_conflicts() -> None:
     request = PutRequest(b"b", b"k", b"[]", "application/vnd.quorate.list+json")
     with pytest.raises(CallerError, match="lists need a conflicts=none bucket"):
-        finished(as_typed_put(request, 1_000, serialised=False))
+        finished(as_typed_put(request, 1_000, uses_consensus=False))

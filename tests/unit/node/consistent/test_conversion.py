@@ -143,7 +143,7 @@ def test_a_write_that_fails_during_a_conversion_names_the_conversion_as_the_caus
     cluster.world.run(3_000)
     node, answers = cluster.nodes[number], list[Any]()
     cluster.nodes[1].admin.set_bucket(b"b", {"conflicts": "lww"}, lambda result: None)
-    while node.view.bucket(b"b").serialised:
+    while node.view.bucket(b"b").uses_consensus:
         node.put(PutRequest(b"b", b"k", changes=(Change(ADD, COUNTER, 1),)), answers.append)
         cluster.world.run(1)
     cluster.world.run(3_000)

@@ -52,7 +52,7 @@ def _consensus_buckets(connection: RespConnection, command: Command, arguments: 
         buckets = {connection.state.key(name)[0] for name in command.keys(arguments)}
     except CallerError:
         return []
-    return [bucket for bucket in buckets if connection.store.bucket_properties(bucket).serialised]
+    return [bucket for bucket in buckets if connection.store.bucket_properties(bucket).uses_consensus]
 
 
 @cache

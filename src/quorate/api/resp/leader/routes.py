@@ -89,7 +89,7 @@ class Route:
             is_one_put = self._is_one_put
             if is_one_put if isinstance(is_one_put, bool) else is_one_put(arguments):
                 return is_busy and bool(connection.pipeline.sequence.outbox.batches.only_group_of(keys[0][0]))
-        return connection.store.bucket_properties(keys[0][0]).serialised
+        return connection.store.bucket_properties(keys[0][0]).uses_consensus
 
     def in_sequence(self, connection: RespConnection, arguments: list[bytes]) -> None:
         keys = [] if self._is_pop and connection.flow.writing_paused else self.keys_of(connection, arguments)
@@ -104,7 +104,7 @@ class Route:
             if self._command.on_one_key:
                 return [state.key(arguments[1])]
             for pattern in [] if self._find_patterns is None else self._find_patterns(arguments):
-                if not connection.store.bucket_properties(state.key(pattern)[0]).serialised:
+                if not connection.store.bucket_properties(state.key(pattern)[0]).uses_consensus:
                     return []
             names = self._command.keys(arguments)
             if not names and self._command.script is not None:

@@ -183,7 +183,7 @@ def _reads_may_reorder(connection: RespConnection, name: bytes) -> bool:
         bucket = connection.server.store.bucket_properties(connection.state.key(name)[0])
     except CallerError:
         return False
-    return not bucket.serialised or bool(bucket.read_only)
+    return not bucket.uses_consensus or bool(bucket.read_only)
 
 
 def _keyed_ticket(connection: RespConnection, command: Command, arguments: list[bytes]) -> Ticket:
@@ -235,7 +235,7 @@ def _group_to_join(connection: RespConnection, command: Command, arguments: list
         return ()
     try:
         keys = [split_name(name) for name in ticket.names]
-        if not connection.store.bucket_properties(keys[0][0]).serialised:
+        if not connection.store.bucket_properties(keys[0][0]).uses_consensus:
             return ()
     except CallerError:
         return ()
@@ -253,7 +253,7 @@ def _may_join_requests(connection: RespConnection, arguments: list[bytes], ticke
         bucket = connection.store.bucket_properties(split_name(ticket.names[0])[0])
     except CallerError:
         return False
-    return not bucket.serialised and argument_bytes_of(arguments) <= limits.PIPELINE_REQUEST_BYTES
+    return not bucket.uses_consensus and argument_bytes_of(arguments) <= limits.PIPELINE_REQUEST_BYTES
 
 
 def _join_sequence(connection: RespConnection, ticket: Ticket, group: Group) -> None:

@@ -106,7 +106,7 @@ class Topology:
         ring = read_ring(store.ring())
         regions = regions_of(ring)
         buckets = [store.bucket_properties(DEFAULTS), *store.buckets().values()]
-        kinds = sorted({(one.n, region_bits_of(one, regions)) for one in buckets if one.serialised})
+        kinds = sorted({(one.n, region_bits_of(one, regions)) for one in buckets if one.uses_consensus})
         if self._cached_groups is None or self._cached_groups[0] != (side_of(ring), kinds):
             lists = RegionalLists(ring, regions)
             groups = {
@@ -150,7 +150,7 @@ class Topology:
         for partition in range(partitions):
             preference = lists.of(placement_partition(bucket.pin, partition, ring.partitions), bucket.n)
             replicas = preference.replicas
-            if bucket.serialised:
+            if bucket.uses_consensus:
                 replicas = leaders.in_order(tuple(sorted(replicas)))
             candidates = replicas + preference.fallbacks
             number = next((member for member in candidates if member in reachable), candidates[0])
@@ -158,7 +158,7 @@ class Topology:
             if ranges and ranges[-1].coordinator.number == number:
                 first = ranges.pop().first
             ranges.append(SlotRange(first, (partition + 1) * slots_each - 1, members[number]))
-        if bucket.serialised and bucket.pin is None:
+        if bucket.uses_consensus and bucket.pin is None:
             last = lists.replicas(ring.partitions - 1, bucket.n)
             _list_standbys(ranges, [members[number] for number in last if number in reachable])
         return ranges

@@ -224,7 +224,7 @@ class BucketChanges(Component):
         self, bucket: bytes, changes: Mapping[str, str], wanted: BucketProperties, converts: bool, ends_ms: float
     ) -> Admin | Failure:
         """Wait until the other members use the ring with the decided change, and build the reply."""
-        if not (converts and wanted.serialised and self._view.bucket(bucket).serialised):
+        if not (converts and wanted.uses_consensus and self._view.bucket(bucket).uses_consensus):
             await wait_until_ring_spreads(self._node, self._view.version)
         elif lagging := await self._lagging_members(bucket, ends_ms):
             text = f"the change is decided, but {', '.join(lagging)} has not confirmed it"
@@ -309,7 +309,7 @@ async def survey_emptiness(node: NodeContext, scanner: Scanner, bucket: bytes) -
     table = view.bucket_epochs
     changed = table.changed if bucket == DEFAULTS else table.entry(bucket).changed
     has_unlisted = table.keeps_several(bucket) if bucket == DEFAULTS else table.entry(bucket).staged is not None
-    if has_unlisted or (view.bucket(bucket).serialised and changed > view.drained_version):
+    if has_unlisted or (view.bucket(bucket).uses_consensus and changed > view.drained_version):
         # Count the bucket as not empty: a running bulk load, or a recent replacement or deletion of its contents, may
         # have left records that the scan below would miss.
         return EmptinessSurvey(absent, False)
@@ -396,7 +396,7 @@ def _metadata_after(
         raise CallerError("another client changed conflicts at the same time; repeat the command")
     # Prefer a plan even if the bucket was found empty, because a write may have arrived since that check.
     if found.empty and (found.absent or present.ring.transition is not None):
-        merges = not (present.buckets.properties(bucket).serialised or table.properties(bucket).serialised)
+        merges = not (present.buckets.properties(bucket).uses_consensus or table.properties(bucket).uses_consensus)
         if merges or _is_new_table(present, bucket):
             return with_buckets(present, table)
     return begin_conversion(present, table, bucket)
@@ -419,7 +419,7 @@ def _metadata_after_switch(
 
 def _is_new_table(present: ClusterMetadata, bucket: bytes) -> bool:
     """True if the bucket belongs to the DynamoDB API, and does not have `conflicts=none` yet."""
-    return is_dynamodb_bucket(bucket) and not present.read_table().properties(bucket).serialised
+    return is_dynamodb_bucket(bucket) and not present.read_table().properties(bucket).uses_consensus
 
 
 def _changes_conflicts_mode(present: ClusterMetadata, table: BucketTable, bucket: bytes) -> bool:

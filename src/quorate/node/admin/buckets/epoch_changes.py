@@ -117,7 +117,7 @@ class BucketEpochChanges(Component):
         async def everywhere() -> Admin | Failure:
             undo = self._undo_for(buckets, spared, by, is_partial)
             kinds = _replication_kinds(self._view, buckets, spared)
-            may_delete_by_key = not all(one.serialised and not one.converting for one in kinds)
+            may_delete_by_key = not all(one.uses_consensus and not one.converting for one in kinds)
             needs_all = may_delete_by_key if undo is None else any(one.converting for one in kinds)
             away = await self._unreachable_members(kinds)
             if away and (needs_all or could_acknowledge(away, _write_quorums(self._view, kinds))):
@@ -343,13 +343,13 @@ class BucketEpochChanges(Component):
         reached = [member for member in view.other_numbers if member not in away]
         if prepare is not None:
             change = await prepare(away)
-        if any(one.serialised for one in replaced_kinds()):
+        if any(one.uses_consensus for one in replaced_kinds()):
             await self._node.pause_leaders(reached)
         if failure := await self._decisions.decided(following):
             return failure
         if behind := await self._members_behind(reached, decided.changed):
             return self._peers.failure("unknown", "the change is decided, but not in effect everywhere yet", behind)
-        if away and not all(one.serialised for one in replaced_kinds()):
+        if away and not all(one.uses_consensus for one in replaced_kinds()):
             await pause(self._ports, REPLY_DELAY_MS)
         elif away:  # A leader among them may still read the old keys under its lease.
             await pause(self._ports, GRANT_MS)
@@ -368,7 +368,7 @@ def _replication_kinds(view: NodeView, buckets: Sequence[bytes], spared: Sequenc
     exceptions = set(spared)
     names = [DEFAULTS if is_wildcard(name) else name for name in buckets]
     names += [name for name in names_matching(buckets, view.named()) if name not in exceptions]
-    return list({(one.scheme, one.serialised, one.converting): one for one in map(view.bucket, names)}.values())
+    return list({(one.scheme, one.uses_consensus, one.converting): one for one in map(view.bucket, names)}.values())
 
 
 def _write_quorums(view: NodeView, kinds: Sequence[BucketView]) -> Iterator[tuple[Mapping[int, str], int]]:
@@ -379,7 +379,7 @@ def _write_quorums(view: NodeView, kinds: Sequence[BucketView]) -> Iterator[tupl
     writes to the bucket's new contents when it reconnects, so none is lost.
     """
     for bucket in kinds:
-        if bucket.serialised:
+        if bucket.uses_consensus:
             sides = dict.fromkeys([side for one in bucket.placements for side in one.sides or (one.read_replicas,)])
             yield from [({member: str(member) for member in side}, majority(len(side))) for side in sides]
             continue

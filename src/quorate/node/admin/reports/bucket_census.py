@@ -345,7 +345,7 @@ class BucketCensus(Component):
         """The bucket `name`, or one bucket for each way in which the members share the counting."""
         view = self._view
         buckets = [view.bucket(name)] if name else [view.bucket(DEFAULTS), *view.named().values()]
-        return list({(one.scheme, one.serialised): one for one in buckets}.values())
+        return list({(one.scheme, one.uses_consensus): one for one in buckets}.values())
 
     def _counted_partitions(self, bucket: BucketView, ask: CensusAsk) -> list[int]:
         """Decide once for all partitions that have the same replicas."""
@@ -355,7 +355,7 @@ class BucketCensus(Component):
     def _is_counted_here(self, bucket: BucketView, partition: int, ask: CensusAsk) -> bool:
         placement = bucket.placements[partition]
         member = counting_member(placement, ask.members)
-        if bucket.serialised and not self._view.has_regions:
+        if bucket.uses_consensus and not self._view.has_regions:
             # Prefer the leader, because one follower gets each write only after a delay.
             leader = self._view.leaders.in_order(tuple(sorted(placement.read_replicas)))[0]
             if leader in ask.members:

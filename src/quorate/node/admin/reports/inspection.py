@@ -214,7 +214,7 @@ class Inspection(Component):
         return [
             None if name == DEFAULTS else text_of(name)
             for name, bucket in buckets.items()
-            if bucket.serialised
+            if bucket.uses_consensus
             and bucket.properties.placement
             and " ".join(self._peers.names(sorted(bucket.placements[0].read_replicas))) in groups.leading
         ][:NAMED_BUCKETS_MAX]

@@ -112,7 +112,7 @@ class Readiness(Component):
         is_comparing = bool(self._bootstrap.partitions) and not self._peers.disconnected
         if self._was_ready or not self._view.has_registers or (self._groups.can_vote() and not is_comparing):
             return False
-        serves_nothing = self._view.bucket(DEFAULTS).serialised and not self._groups.takes_part()
+        serves_nothing = self._view.bucket(DEFAULTS).uses_consensus and not self._groups.takes_part()
         return not self._read_only_mode.no_growth_reason and (serves_nothing or waited_ms < STARTUP_WAIT_MS)
 
     def _missed_writes_reason(self) -> str:
@@ -155,7 +155,7 @@ class Readiness(Component):
         reached = list(filter(connected, placement.read_replicas))
         if len(reached) >= bucket.r:
             return True
-        if bucket.serialised or bucket.is_strict(placement):
+        if bucket.uses_consensus or bucket.is_strict(placement):
             return False
         reached += filter(connected, placement.fallbacks)
         return len({hosts.get(member) for member in reached}) >= bucket.r

@@ -93,7 +93,7 @@ class ExpiryOperation:
     async def _read_and_change_ttl(self, key: bytes, lease: QuorumLease) -> ExpiryResult | Failure | None:
         """Read the key and change its TTL. Returns None if the ring has changed during the read."""
         node, bucket = self._node, self._node.view.bucket_of(key)
-        if bucket.serialised or node.view.is_retired(key):
+        if bucket.uses_consensus or node.view.is_retired(key):
             lease.release()
             return await self._route_again()
         get = self._new_get(key, bucket, lease)

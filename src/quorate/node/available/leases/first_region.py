@@ -171,7 +171,7 @@ class FirstRegionSession:
         if not sides:
             return True
         body = await self._read_majority(placement.read_replicas)
-        if not body or bucket.serialised:
+        if not body or bucket.uses_consensus:
             return None if version != view.version else body == b""
 
         for side in sides:

@@ -154,7 +154,7 @@ class InDoubtTake:
     async def _write_changes(self, changes: tuple[Change, ...]) -> PutResult | Failure:
         """Write `changes` to the key. Raises `_OutcomeUndecidable` if no retry can succeed."""
         view = self._node.view
-        if view.bucket_of(self._key).serialised or view.is_retired(self._key):
+        if view.bucket_of(self._key).uses_consensus or view.is_retired(self._key):
             raise _OutcomeUndecidable
         result = await self._send_put(changes)
         if isinstance(result, Failure) and result.kind == "caller":

@@ -220,7 +220,7 @@ class MoveLocks:
 
         def on_result(result: PutResult | Failure) -> None:
             bucket = view.bucket(request.bucket)
-            if result != _NO_RESULT or bucket.serialised:
+            if result != _NO_RESULT or bucket.uses_consensus:
                 reply(result)
                 return
             partition, placement = node.place(bucket, request.bucket, request.key)
@@ -324,7 +324,7 @@ class MoveLocks:
             else:
                 node.queues.do(key, queued_request, w, limit, reply)
 
-        if not node.view.bucket_of(key).serialised:
+        if not node.view.bucket_of(key).uses_consensus:
             lock.holds_ms += first_region_extra_ms(node, request, node.view.placement_of(key))
             run(lock.acquire(left_ms), on_acquired)
         else:

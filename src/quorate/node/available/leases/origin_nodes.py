@@ -126,7 +126,7 @@ class PendingTakes:
         return result
 
     def _needs_prepare(self, request: PutRequest) -> bool:
-        return takes_data(request.changes) and not self._node.view.bucket(request.bucket).serialised
+        return takes_data(request.changes) and not self._node.view.bucket(request.bucket).uses_consensus
 
     def _new_attempt_id(self) -> OriginNode:
         self._last_attempt_number += 1

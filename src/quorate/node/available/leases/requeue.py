@@ -66,7 +66,7 @@ class Requeuer:
 
     async def _put_part(self, key: bytes, request: PutRequest, began_ms: float) -> bool:
         view, body = self._node.view, b""
-        while view.serves and not (view.bucket_of(key).serialised or view.is_retired(key)):
+        while view.serves and not (view.bucket_of(key).uses_consensus or view.is_retired(key)):
             body = body or self._encode_record(request)
             placement = view.placement_of(key)
             if body and await self._send_to_majority(key, body, placement.other_read_replicas):

@@ -127,7 +127,7 @@ class ElementOperation(PendingWrite):
         key = self._key
         partition, name, _ = split_storage_key(key)
         bucket = node.view.bucket(name)
-        if bucket.serialised:  # The bucket has changed to `conflicts=none` since the requests were queued.
+        if bucket.uses_consensus:  # The bucket has changed to `conflicts=none` since the requests were queued.
             self._fail_requests(Failure("unavailable", NOW_CONFLICTS_NONE_ERROR))
             return False
         if node.view.has_bucket_epochs and self._path.live_buckets.ends(key, self._requests):

@@ -131,7 +131,7 @@ def begin_second_round(
     obstacle: Failure | None = None
     if partition in node.bootstrap.held_back:
         obstacle = Failure("unavailable", OUTDATED_DATA_ERROR)
-    elif bucket.serialised:
+    elif bucket.uses_consensus:
         obstacle = Failure("unavailable", NOW_CONFLICTS_NONE_ERROR)
     elif node.view.is_retired(key):
         obstacle = BUCKET_REPLACED

@@ -104,7 +104,7 @@ class RepeatAfterSilence(RepeatById):
 
     def _repeat(self, target: int) -> None:
         node = self._node
-        has_changed = node.view.bucket_of(self._key).serialised or node.view.is_retired(self._key)
+        has_changed = node.view.bucket_of(self._key).uses_consensus or node.view.is_retired(self._key)
         if has_changed or self._repeats == _REPEATS_MAX or self._limit.is_abandoned():
             return
         self._repeats += 1

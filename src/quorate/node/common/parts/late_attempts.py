@@ -214,7 +214,7 @@ class LateAttempts:
         """
         storage, view, version = self._storage, self._view, self._view.version
         record = storage.records.previous(key).record
-        if record is None or view.bucket_of(key).serialised:
+        if record is None or view.bucket_of(key).uses_consensus:
             storage.deduplication.clear_in_doubt(key)
             return True
         _, is_complete = await self.settled(key, record)

@@ -52,7 +52,7 @@ class Admission:
         `put` needs `conflicts=none` and the bucket is always writable.
         """
         node, request, bucket = self.node, request_of(put), put.bucket
-        if node.view.serves and not bucket.serialised:
+        if node.view.serves and not bucket.uses_consensus:
             refusal = _wrong_mode_failure(put, request) or refusal
         if refusal is not None:
             self._refuse(put, refusal)
@@ -70,7 +70,7 @@ class Admission:
         if changes:
             put.size_bytes = sum([len(change.value) for change in changes if isinstance(change.value, bytes)])
         put.timeout_ms = put.limit.start(node.pressure.put_limit_ms(request, put.size_bytes, len(changes)))
-        if put.w == 1 and node.view.other_numbers and not bucket.serialised:
+        if put.w == 1 and node.view.other_numbers and not bucket.uses_consensus:
             return not self._lone_writes.delays(request, put.reply, put.limit, has_caught_up)
         return True
 

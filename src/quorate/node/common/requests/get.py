@@ -26,10 +26,10 @@ from quorate.values.plain.results import got
 from quorate.values.plain.unread import context_without_unread
 
 
-def result_of(record: Record | None, key: bytes, now_ms: int, serialised: bool) -> GetResult:
-    """The result of a get of `record`. In a `conflicts=none` bucket (`serialised`), the context omits `Context.shown`,
+def result_of(record: Record | None, key: bytes, now_ms: int, uses_consensus: bool) -> GetResult:
+    """The result of a get of `record`. In a `conflicts=none` bucket, the context omits `Context.shown`,
     because clients compare contexts for equality there."""
-    return got(record, key_hash(key), now_ms, not serialised)
+    return got(record, key_hash(key), now_ms, not uses_consensus)
 
 
 def without_expired_in_context(
@@ -42,7 +42,7 @@ def without_expired_in_context(
         return result
     bucket = node.view.bucket_of(key)
     rules = rules_of(node, bucket, bucket.placement_of(key))
-    if bucket.serialised or not (rules.has_other_regions or rules.apart_since_ms):
+    if bucket.uses_consensus or not (rules.has_other_regions or rules.apart_since_ms):
         return result
     return GetResult(context_without_unread(result.context, record, now_ms, rules), result.siblings, result.collection)
 

@@ -62,7 +62,7 @@ class Path(Routing):
                 why = f"this key is stored in {names}, where no replica can be reached. Check `quorate status`"
                 return self.peers.failure("unavailable", why, list(placement.read_replicas))
         refusal = super()._refusal_as_fallback(put)
-        if refusal is None and not put.bucket.serialised and self.live_buckets.has_ended(put.request.bucket):
+        if refusal is None and not put.bucket.uses_consensus and self.live_buckets.has_ended(put.request.bucket):
             return BUCKET_REPLACED
         return refusal
 

@@ -251,10 +251,10 @@ class Group:
                 self._orphaned_replies.append((ballot, reply))
             elif fate is EntryFate.LOST:
                 self._requeue_request(reply)
-            elif fate is EntryFate.DECIDED and bucket.serialised and not self._may_still_be_lost(ballot, reply.key):
+            elif fate is EntryFate.DECIDED and bucket.uses_consensus and not self._may_still_be_lost(ballot, reply.key):
                 self._node.ports.scheduler.call_soon(lambda reply=reply: self._answer_all([reply]))  # type: ignore[misc]
             else:
-                why = _FATE_UNKNOWN if bucket.serialised else NOW_ALWAYS_WRITABLE_ERROR
+                why = _FATE_UNKNOWN if bucket.uses_consensus else NOW_ALWAYS_WRITABLE_ERROR
                 fail(self._node, [reply.request], "unknown", why)
 
     def _may_still_be_lost(self, ballot: Ballot, key: bytes) -> bool:

@@ -40,7 +40,7 @@ def former_voters(view: NodeView, placement: Placement) -> tuple[int, ...]:
 
 def former_groups(view: NodeView) -> list[tuple[int, ...]]:
     """Return the former groups that must hand over their log entries before the current plan ends."""
-    schemes = {one.scheme for one in [view.bucket(DEFAULTS), *view.named().values()] if one.serialised}
+    schemes = {one.scheme for one in [view.bucket(DEFAULTS), *view.named().values()] if one.uses_consensus}
     found = {former_voters(view, placement) for placement in view.distinct_placements(schemes)}
     return sorted(found - {()})
 

@@ -80,7 +80,7 @@ class Loads:
         """True if a partition still awaits its first comparison since startup, and enough voters are connected for
         it."""
         view, connected = self._node.view, self._node.peers.connected
-        schemes = [one.scheme for one in (view.bucket(DEFAULTS), *view.named().values()) if one.serialised]
+        schemes = [one.scheme for one in (view.bucket(DEFAULTS), *view.named().values()) if one.uses_consensus]
         for scheme in sorted(set(schemes)):
             for placement, partitions in view.partitions_by_placement(scheme).items():
                 if placement.coordinates and not self._ever_complete_partitions.issuperset(

@@ -133,7 +133,7 @@ class WriteRepeatPolicy(RepeatById):
 
     def to_restart(self, request: Any) -> Any:
         is_unsent = request.delivery is not None and not request.delivery.attempt
-        if is_unsent and not self._view.bucket(request.bucket).serialised:
+        if is_unsent and not self._view.bucket(request.bucket).uses_consensus:
             return replace(request, delivery=None)
         return request
 

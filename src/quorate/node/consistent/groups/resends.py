@@ -53,7 +53,7 @@ class ResentWrite:
             self._refusal = result
             self._request = replace(refused_put(request.bucket, request.key), delivery=request.delivery)
             may_pass = True
-        is_register = node.view.bucket(self._request.bucket).serialised
+        is_register = node.view.bucket(self._request.bucket).uses_consensus
         # Back off: with the usual limit, a slow leader would spend its time on attempts that are already abandoned.
         waited_ms = max(int(self._limit.waited_ms()), node.ports.options.request_timeout_ms)
         attempt_ms = max(RECHECK_MS, min(3 * waited_ms, COMMAND_WAIT_MS_MAX - waited_ms))

@@ -268,7 +268,7 @@ class Groups:
             job.requests = [one for one in job.requests if not one.answered]
         if not job.requests:
             return True
-        if not bucket.serialised:
+        if not bucket.uses_consensus:
             return self._refuse_job(job, NOW_ALWAYS_WRITABLE_ERROR)
         if view.has_bucket_epochs and self._live_buckets.ends(key, job.requests):
             return self._refuse_job(job, BUCKET_REPLACED.message, Code.BUCKET_REPLACED)
@@ -366,7 +366,7 @@ class Groups:
         """Send a record that the leader has applied to the non-voting copies in other regions."""
         bucket = self._view.bucket_of(key)
         # In the last stage of the plan that sets `conflicts=none`, the scheme does not show the copies yet.
-        has_copies = self._view.has_regions and bucket.serialised and not bucket.properties.regions
+        has_copies = self._view.has_regions and bucket.uses_consensus and not bucket.properties.regions
         if has_copies and tail.promised.proposer == self._node.ports.number:
             self._node.cross_region.send(key, body, bucket.flags, bucket.placement_of(key), None, previous)
 
@@ -467,10 +467,10 @@ class Groups:
         else:
             self._hurry_group(tail.voters)
 
-    def _own_groups(self, only_serialised: bool) -> set[tuple[int, ...]]:
+    def _own_groups(self, only_with_consensus: bool) -> set[tuple[int, ...]]:
         view = self._view
         buckets = [view.bucket(DEFAULTS), *view.named().values()]
-        schemes = {bucket.scheme for bucket in buckets if bucket.serialised or not only_serialised}
+        schemes = {bucket.scheme for bucket in buckets if bucket.uses_consensus or not only_with_consensus}
         return {self.voters_of(placement) for placement in view.distinct_placements(schemes) if placement.coordinates}
 
     def _forgotten_tails(self) -> list[Tail]:

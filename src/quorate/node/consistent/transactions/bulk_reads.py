@@ -77,7 +77,7 @@ class BulkReads:
         members = [node.ports.number] if node.ports.number in placement.read_replicas else []
         members += [one for one in others if peers.usable(one) and one not in peers.detector.silent]
         needed = len(placement.read_replicas) // 2 + 1
-        is_possible = bucket.serialised and not (bucket.converting or placement.sides) and len(members) >= needed
+        is_possible = bucket.uses_consensus and not (bucket.converting or placement.sides) and len(members) >= needed
         return storage_key(partition, stored, name[1]), members[:needed] if is_possible else []
 
     async def _ask(self, member: int, keys: dict[bytes, bool]) -> dict[bytes, StoredCopy]:

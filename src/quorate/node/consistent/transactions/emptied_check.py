@@ -182,7 +182,7 @@ class EmptiedCheck(Component):
     def _fellow_replicas(self) -> set[int]:
         """Return the members that share any `conflicts=none` key with this node."""
         view, me = self._view, self._ports.number
-        schemes = {one.scheme for one in [view.bucket(DEFAULTS), *view.named().values()] if one.serialised}
+        schemes = {one.scheme for one in [view.bucket(DEFAULTS), *view.named().values()] if one.uses_consensus}
         groups = {placement.write_replicas for placement in view.distinct_placements(schemes)}
         return {member for group in groups if me in group for member in group}
 

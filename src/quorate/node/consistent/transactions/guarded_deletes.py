@@ -57,7 +57,7 @@ class GuardedDeletes:
         buckets = [view.bucket(name) for name in names]
         if any(bucket.converting for bucket in buckets):
             return ()
-        schemes = {bucket.scheme for bucket in buckets if bucket.serialised}
+        schemes = {bucket.scheme for bucket in buckets if bucket.uses_consensus}
         groups = {self._groups.voters_of(placement) for placement in view.distinct_placements(schemes)}
         return groups.pop() if len(groups) == 1 else ()
 

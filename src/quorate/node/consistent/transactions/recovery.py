@@ -151,7 +151,7 @@ class TransactionRecovery:
         return self._ports.clock.monotonic_ms() - since_ms >= patience_ms
 
     async def _ask_for_verdict(self, intent: Intent, question: type[VerdictStep]) -> int | None:
-        if not self._node.view.bucket(intent.primary[0]).serialised:
+        if not self._node.view.bucket(intent.primary[0]).uses_consensus:
             # The primary's bucket has left `conflicts=none`. Every committed transaction was finished before that, so
             # this intent can be discarded.
             return ABORTED

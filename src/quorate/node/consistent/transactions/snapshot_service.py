@@ -62,7 +62,7 @@ class SnapshotService:
         view, clock = self._view, self._ports.clock
         if not view.serves:
             return _NO_RING
-        if not view.bucket(bucket).serialised:
+        if not view.bucket(bucket).uses_consensus:
             return 0
         began_ms = clock.monotonic_ms()
         if began_ms < self._next_snapshot_due_ms or len(self._open_readers) >= SNAPSHOTS_MAX:

@@ -26,7 +26,7 @@ def read_speculatively(node: NodeContext, groups: Groups, name: KeyName) -> GetR
     view, registers = node.view, node.storage.registers
     bucket = view.bucket(name[0])
     partition, placement = node.place(bucket, *name)
-    if not (view.serves and bucket.serialised and placement.coordinates) or node.read_only_mode.reason:
+    if not (view.serves and bucket.uses_consensus and placement.coordinates) or node.read_only_mode.reason:
         return None
     key = storage_key(partition, *name)
     if bucket.is_limited:

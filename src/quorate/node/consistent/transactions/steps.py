@@ -80,7 +80,7 @@ async def send_to_all(
     """Send a step to each key, and return True if none failed. Keys in always-writable buckets are skipped."""
     all_done = True
     for at in range(0, len(keys), chunk_keys):
-        names = [key for key in keys[at : at + chunk_keys] if node.view.bucket(key[0]).serialised]
+        names = [key for key in keys[at : at + chunk_keys] if node.view.bucket(key[0]).uses_consensus]
         chunk = [PutRequest(*key, timeout_ms=timeout_ms, step=step) for key in names]
         answers = await send_some(node, chunk, all_done and len(keys) > chunk_keys)
         all_done = all_done and Failure not in map(type, answers)

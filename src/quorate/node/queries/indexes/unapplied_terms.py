@@ -50,7 +50,7 @@ class UnappliedTerms:
             if bucket_of_storage_key(key) != question.bucket:
                 return False
             # After a change of `conflicts`, the record is merged with the stored one, which can give other terms.
-            if index is None or not self._view.bucket_of(key).serialised:
+            if index is None or not self._view.bucket_of(key).uses_consensus:
                 return True
             cache_key = index.id, xxh3_128_intdigest(body)
             terms = self._terms.get(cache_key)

@@ -356,7 +356,7 @@ class Listing:
         """
         node, name = self._node, self._request.bucket
         self._release_registers()
-        if not (self._request.values and name != ALL_BUCKETS and node.view.bucket(name).serialised):
+        if not (self._request.values and name != ALL_BUCKETS and node.view.bucket(name).uses_consensus):
             return
         kept = {}
         for listed in scanned:
@@ -455,7 +455,7 @@ class Listing:
             bucket = view.bucket(split_listed_key(self._request.bucket, item.key)[0])
             # Let a get decide if the replicas differ or the partition is moving. A moving partition needs a majority of
             # both its old and its new replicas, and the scan asked only one set.
-            if bucket.serialised and (item.digest == UNKNOWN_DIGEST or bucket.placements[partition].sides):
+            if bucket.uses_consensus and (item.digest == UNKNOWN_DIGEST or bucket.placements[partition].sides):
                 candidates.append((partition, item.key, UNKNOWN_DIGEST))
             elif item.live or self._request.deleted:
                 candidates.append((partition, item.key, item.digest))
@@ -490,7 +490,7 @@ class Listing:
         node = self._node
         name, key = split_listed_key(self._request.bucket, key)
         # In a listing of all buckets, this node may be no replica of this one, and hold a leftover copy.
-        needs_digest = self._request.bucket == ALL_BUCKETS or node.view.bucket(name).serialised
+        needs_digest = self._request.bucket == ALL_BUCKETS or node.view.bucket(name).uses_consensus
         if node.ports.number not in self._asked_replicas[partition]:
             return None
         stored_key = storage_key(partition, name, key)
@@ -509,7 +509,7 @@ class Listing:
         if bucket.reads_latest_only:
             record = resolve_last_write_wins(record)
         now_ms = node.ports.clock.wall_ms()
-        result = result_of(record, stored_key, now_ms, bucket.serialised)
+        result = result_of(record, stored_key, now_ms, bucket.uses_consensus)
         return without_expired_in_context(node, stored_key, record, result, now_ms)
 
     async def _read_with_quorum(self, keys: list[bytes], found: LiveKeys) -> Failure | None:

@@ -189,7 +189,7 @@ class Scanner:
             if not is_storage_key(stored_key, self._partitions):
                 continue  # Skip a malformed key stored by an earlier release: peers would refuse a reply with it.
             found, dead_ms = self._entry_for_record(bucket, stored_key, stored, now_ms, horizon_ms)
-            is_register = view.has_registers and view.bucket_of(stored_key).serialised
+            is_register = view.has_registers and view.bucket_of(stored_key).uses_consensus
             if mixed and not view.bucket_epochs.is_live(bucket_of_storage_key(stored_key)):
                 dead = ScannedKey(found.key, found.digest, False)
                 continue
@@ -261,7 +261,8 @@ class Scanner:
             return False
         names = [bucket] if bucket != ALL_BUCKETS else [DEFAULTS, *self._view.named()]
         return any(
-            self._view.bucket(name).serialised and self._storage.registers.abstains(storage_key(partition, name, b""))
+            self._view.bucket(name).uses_consensus
+            and self._storage.registers.abstains(storage_key(partition, name, b""))
             for name in names
         )
 

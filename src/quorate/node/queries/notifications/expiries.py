@@ -132,7 +132,7 @@ class ExpiryTimers:
             return {}  # Repair will write the record again.
         found = got(record, 0, self._ports.clock.wall_ms())
         found = found if found.found else got(record, 0, since_ms)
-        if not found.found and was_deleted_as_expired(record) and self._node.view.bucket_of(key).serialised:
+        if not found.found and was_deleted_as_expired(record) and self._node.view.bucket_of(key).uses_consensus:
             # A busy replica may store a value and its tombstone in one batch, and so see only the tombstone.
             return {one.expiry_ms: _KEY_EXPIRES for one in record.siblings if one.expiry_ms > since_ms}
         elements = () if found.collection is None else found.collection.elements

@@ -65,7 +65,7 @@ class ReplacedExpiries(Component):
     def before_store(self, key: bytes, replaced: bytes, stored: bytes) -> None:
         """Examine a write in an always-writable bucket."""
         running_ms = self._peers.detector.ms_since_last_stall(self._ports.clock.monotonic_ms())
-        if running_ms > _AFTER_STALL_MS and not self._view.bucket_of(key).serialised:
+        if running_ms > _AFTER_STALL_MS and not self._view.bucket_of(key).uses_consensus:
             with suppress(StorageError, msgspec.DecodeError):
                 self._compare(key, unpack(key, replaced)[2], unpack(key, stored)[2])
 

@@ -123,7 +123,7 @@ class Conversion(Component):
         if not self._large_count and self._conversion_rank is not None:
             return False
         buckets = [one for one in self._partitions.buckets().values() if one.converting]
-        return not any(one.serialised for one in buckets) and all(
+        return not any(one.uses_consensus for one in buckets) and all(
             len(set(placement.read_replicas).difference(away)) >= w
             for scheme, w in {(one.scheme, one.w) for one in buckets}
             for placement in view.placements_of(scheme)
@@ -325,7 +325,7 @@ class Conversion(Component):
         """Rewrite `body` so that every mode of `conflicts` reads the same value. Returns None for a `conflicts=none`
         record without concurrent versions, because a rewrite would drop its Paxos ballot."""
         bucket, record = self._view.bucket_of(key), decode_record(body)
-        if bucket.serialised and len(record.siblings) < 2:
+        if bucket.uses_consensus and len(record.siblings) < 2:
             return None
         return converted_record(record, bucket.properties.conflicts, now_ms)
 
@@ -372,7 +372,7 @@ class Conversion(Component):
         least one of them converts a record that includes both.
         """
         key, version, copy = copy.key, self._view.version, self._reread_if_paged(copy)
-        if self._view.bucket_of(key).serialised:
+        if self._view.bucket_of(key).uses_consensus:
             finished = await self._without_transactions(copy, version)
             return finished is not None and await self._write_settled(key, finished, version, rank)
         if (

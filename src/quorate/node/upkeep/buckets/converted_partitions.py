@@ -97,7 +97,7 @@ class ConvertedPartitions(Component):
         schemes = self._schemes()
         if not all(trees.ready(partition, scheme) for scheme in schemes):
             return 0
-        modes = sorted((name, one.converting, one.serialised) for name, one in self.buckets().items())
+        modes = sorted((name, one.converting, one.uses_consensus) for name, one in self.buckets().items())
         return xxh3_64_intdigest(msgspec.msgpack.encode((modes, [trees.root(partition, one) for one in schemes])))
 
     async def compare(self, partition: int, is_first: bool) -> Comparison | None:

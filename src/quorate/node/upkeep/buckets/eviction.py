@@ -208,7 +208,7 @@ class Eviction(Component):
         _, stored, key = split_storage_key(victim.key)
         name = bucket_name(stored)
         has_expired = self._has_expired(victim)
-        if (has_expired or limit.evicts_only_expiring) and not self._view.bucket(stored).serialised:
+        if (has_expired or limit.evicts_only_expiring) and not self._view.bucket(stored).uses_consensus:
             # This replica may have missed a PERSIST or EXPIRE, which creates no version.
             r = self._view.bucket(stored).properties.r_before_write
             found = await Wait[GetResult | Failure](partial(self._node.get, GetRequest(name, key, r)))

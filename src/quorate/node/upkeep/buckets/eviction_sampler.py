@@ -133,7 +133,7 @@ class Sampler(Component):
     def _can_delete_from(self, tally: Tally) -> bool:
         bucket = self._view.bucket(tally.bucket)
         replicas = bucket.placement_of(tally.prefix).read_replicas
-        needed = majority(len(replicas)) if bucket.serialised else 0
+        needed = majority(len(replicas)) if bucket.uses_consensus else 0
         return not bucket.converting and sum(map(self._peers.usable, replicas)) >= needed
 
     def _is_own(self, tally: Tally, own: set[Replicas]) -> bool:

@@ -168,7 +168,7 @@ class _RescuePass(Component):
     async def _late_span(self, stored: bytes) -> LoneSpan | None:
         """The period in which this node may have made late writes to `stored`, a bucket name with its epoch. None if it
         made none."""
-        if not self._bucket_epochs.is_retired(stored) or self._node.view.bucket(stored).serialised:
+        if not self._bucket_epochs.is_retired(stored) or self._node.view.bucket(stored).uses_consensus:
             return None
         if stored not in self._late_span_cache:
             name, number = bucket_name(stored), bucket_epoch_of(stored)

@@ -56,7 +56,7 @@ class PartitionWalk(Component):
                 if self._storage.commits.get(key) == stored:
                     self._storage.records.on_damaged(key)
                 continue
-            if not _is_always_final(meter, body, bucket.serialised):
+            if not _is_always_final(meter, body, bucket.uses_consensus):
                 self.is_plain = False
                 if self._needs_rewrite(Copy(key, digest, body)):
                     self.suspects.add(key, stored)
@@ -65,9 +65,9 @@ class PartitionWalk(Component):
                 self.suspects.add(key, stored)
 
 
-def _is_always_final(meter: Meter, body: bytes, serialised: bool) -> bool:
+def _is_always_final(meter: Meter, body: bytes, uses_consensus: bool) -> bool:
     """True if an encoded record needs no rewrite at any time. It is one string or one collection, and has no open
     transaction, nor a ballot from an earlier mode."""
-    if has_ballot(body) and (not serialised or may_have_pending(body)):
+    if has_ballot(body) and (not uses_consensus or may_have_pending(body)):
         return False
     return meter.read_encoded(b"", body) and (meter.is_string or not may_have_siblings(body))

@@ -267,7 +267,7 @@ class RestoreService(Component):
                 is_current = self._view.is_unchanged_since(version, write.key) and not self._view.is_retired(write.key)
                 if copies is None or not is_current:
                     return None
-                if not may_merge(write.record, source, copies, write.bucket.serialised):
+                if not may_merge(write.record, source, copies, write.bucket.uses_consensus):
                     continue
                 found.append(write)
                 if not await self._keep_extended_elements(write, copies, self._view.version, now_ms):
@@ -384,7 +384,7 @@ class RestoreService(Component):
     def _may_miss_leader(self, write: _RestoredWrite) -> bool:
         """True if a restored `conflicts=none` record missed a replica, which may be its group's leader. The leader must
         then confirm the record (`node.consistent.groups.path`)."""
-        return write.is_missed and write.bucket.serialised and self._view.bucket_epochs.is_live(write.name[0])
+        return write.is_missed and write.bucket.uses_consensus and self._view.bucket_epochs.is_live(write.name[0])
 
     async def _store_on_replicas(self, write: _RestoredWrite) -> bool:
         """Send the record to all its replicas. True if enough of them have stored it."""
@@ -445,11 +445,11 @@ class _RestoredWrite:
         reappear, and otherwise None. Those elements must be removed before the record is sent.
         """
         bucket = self.bucket
-        if len(record.siblings) > 1 and (bucket.last_write_wins or bucket.serialised or bucket.converting):
+        if len(record.siblings) > 1 and (bucket.last_write_wins or bucket.uses_consensus or bucket.converting):
             kept = converted_record(record, "siblings", now_ms)
             self.reviving_record = kept if revives_elements(kept, now_ms) else None
             body = encode_record(self._resolve_siblings(kept))
-        elif trace and self.bucket.serialised:
+        elif trace and self.bucket.uses_consensus:
             body = encode_register(record, NO_BALLOT, trace=trace)
         partition = view.ring.partition_of_slot(slot_of_name(canonical_name(name, key)))
         self.placement: Placement = self.bucket.placements[partition]

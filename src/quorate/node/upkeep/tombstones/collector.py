@@ -391,7 +391,7 @@ class TombstoneCollector(Component):
             if self._ports.number not in replicas:
                 continue
             found = self._unchanged_records(entries, run_of_places, bucket)
-            if whole and not bucket.serialised:
+            if whole and not bucket.uses_consensus:
                 # Deduplicate by key: removing a key twice would corrupt the hash tree.
                 for key, (place, stored) in {entries[one[0]][0]: one for one in found}.items():
                     remove(key, stored, no_waiter, None)
@@ -411,12 +411,12 @@ class TombstoneCollector(Component):
         if record is None:
             return False
         left = after_collection(record, horizon_ms)
-        if left is record or (left is not None and bucket.serialised):
+        if left is record or (left is not None and bucket.uses_consensus):
             return False  # A conflicts=none record is removed only as a whole.
         self._ports.count("siblings_collected", len(record.siblings) - (len(left.siblings) if left is not None else 0))
         if left is not None:
             storage.records.replace_collected(key, stored[0], encode_record(left), no_waiter, None)
-        elif (storage.registers if bucket.serialised else storage.records).remove(key, stored[0], no_waiter, None):
+        elif (storage.registers if bucket.uses_consensus else storage.records).remove(key, stored[0], no_waiter, None):
             self._ports.count("records_collected")
         return True
 
@@ -442,7 +442,7 @@ class TombstoneCollector(Component):
         found = [(place, one) for place, one in zip(places, read, strict=True) if one and one[0] == entries[place][1]]
         if self._storage.tails.busy:
             found = [one for one in found if not self._storage.tails.has_key(entries[one[0]][0])]
-        return [one for one in found if pending_in(one[1][2]) is None] if bucket.serialised else found
+        return [one for one in found if pending_in(one[1][2]) is None] if bucket.uses_consensus else found
 
 
 def _decode_if_readable(stored: Stored) -> Record | None:

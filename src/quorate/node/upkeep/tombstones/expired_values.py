@@ -126,7 +126,7 @@ class ExpiredValues(Component):
             record = decode_record(copy.body) if earliest_expiry_ms(copy.body) else None
         except msgspec.DecodeError:
             return 0  # The sweep reports it.
-        expiry_ms = 0 if record is None else expires_at_ms(record, horizon_ms, bucket.serialised)
+        expiry_ms = 0 if record is None else expires_at_ms(record, horizon_ms, bucket.uses_consensus)
         if record is None or not expiry_ms or not self._queue.is_worth_deleting(key, copy.body):
             self._update_hints(copy, bucket)
             return 0
@@ -146,14 +146,14 @@ class ExpiredValues(Component):
     def _update_hints(self, copy: Copy, bucket: BucketView) -> None:
         """Merge the record into this node's hints of its key, which may hold the value that a peer has deleted."""
         hints = self._storage.hints
-        for replica in [] if bucket.serialised else list(hints.backlog_by_replica):
+        for replica in [] if bucket.uses_consensus else list(hints.backlog_by_replica):
             if self._storage.commits.get_hint(hint_key(replica, copy.key)) is not None:
                 with suppress(Overloaded):
                     hints.keep(replica, copy.key, copy.body, bucket.flags, 0)
 
     def _deleting_replica(self, bucket: BucketView, placement: Placement) -> int:
         """The member that deletes the partition's expired keys. It may be 0 if that member is in another region."""
-        if bucket.serialised:
+        if bucket.uses_consensus:
             return next(iter(self._groups.route(self._groups.voters_of(placement))), 0)
         is_in_this_region = self._peers.first_usable(placement.all_replicas) in placement.write_replicas
         return self._peers.first_usable(placement.read_replicas) if is_in_this_region else 0
@@ -177,7 +177,7 @@ class ExpiredValues(Component):
         asked: dict[int, list[tuple[bytes, int]]] = {}
         for one in expired:
             bucket = self._view.bucket_of(one.key)
-            for member in () if bucket.serialised else bucket.placement_of(one.key).all_replicas:
+            for member in () if bucket.uses_consensus else bucket.placement_of(one.key).all_replicas:
                 if member != self._ports.number and self._peers.usable(member):
                     asked.setdefault(member, []).append((one.key, one.digest))
         version = self._view.version
@@ -190,7 +190,7 @@ class ExpiredValues(Component):
         return holders
 
     def _delete(self, one: _Expired, holders: set[int]) -> Coroutine[Any, Any, bool]:
-        if self._view.bucket_of(one.key).serialised:
+        if self._view.bucket_of(one.key).uses_consensus:
             return self._delete_by_reading(one.key)
         return self._delete_unless_extended(one, holders)
 
@@ -201,7 +201,7 @@ class ExpiredValues(Component):
         # A background get goes straight to the leader's queue, without a round of digests.
         get = partial(self._node.get, GetRequest(bucket_name(bucket), name), limit=Limit(self._ports.clock, BACKGROUND))
         found = await Wait[GetResult | Failure](get)
-        if isinstance(found, Failure) or not self._view.bucket(bucket).serialised:
+        if isinstance(found, Failure) or not self._view.bucket(bucket).uses_consensus:
             return False
         return await drop_expired_fields(self._node, key) if hides_expired_fields(found) else not found.found
 

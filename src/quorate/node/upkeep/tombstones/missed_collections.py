@@ -269,7 +269,7 @@ class MissedCollections(Component):
         precedes_plan = MISSED_PLAN_KEY in self._missed_flags and ballot.ring_version < (
             self._view.metadata.last_conversion or 0
         )
-        return ballot != NO_BALLOT and (precedes_plan or not self._view.bucket_of(key).serialised)
+        return ballot != NO_BALLOT and (precedes_plan or not self._view.bucket_of(key).uses_consensus)
 
     async def _remove_if_peers_lack(self, partition: int, old: list[Copy]) -> bool:
         """Remove the `old` copies that no other replica holds exactly. False if no replica can answer now."""

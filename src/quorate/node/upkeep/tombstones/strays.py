@@ -259,7 +259,7 @@ class Strays(Component):
         if placement.stores or stored is None or stored[0] != digest:
             return False
         body, version = stored[2], self._view.version
-        if not (self._view.is_member or bucket.serialised) and _has_ballot(body):
+        if not (self._view.is_member or bucket.uses_consensus) and _has_ballot(body):
             # This node has left, and the record dates from when the bucket had `conflicts=none`. It may be an undecided
             # Paxos proposal, which could win a merge. So send it only if the replicas have no record of the key.
             found = await self._streamer.fetch(replicas, key, version, COLLECT_TIMEOUT_MS, with_body=False)

@@ -124,7 +124,7 @@ class Sweep(Component):
             try:
                 bucket, record = self._view.bucket_of(copy.key), decode_record(copy.body)
                 horizon_ms, times, delay_ms = schedule_of(bucket)
-                is_pending = bucket.serialised and pending_in(copy.body) is not None
+                is_pending = bucket.uses_consensus and pending_in(copy.body) is not None
                 if (
                     is_pending
                     or _resolve_siblings(bucket, record) is not record
@@ -162,7 +162,7 @@ class Sweep(Component):
         for copy, record in due:
             bucket = self._view.bucket_of(copy.key)
             placement = bucket.placement_of(copy.key)
-            if placement.stores and bucket.serialised and pending_in(copy.body) is not None:
+            if placement.stores and bucket.uses_consensus and pending_in(copy.body) is not None:
                 self._storage.registers.note_pending(copy.key, copy.body)
             elif placement.all_replicas[0] != self._ports.number or self._view.is_in_plan(copy.key):
                 continue
@@ -210,7 +210,7 @@ def _resolve_siblings(bucket: BucketView, record: Record) -> Record:
 
 
 def _is_collectable(bucket: BucketView, record: Record, horizon_ms: int) -> bool:
-    if bucket.serialised:  # A conflicts=none record is removed only as a whole.
+    if bucket.uses_consensus:  # A conflicts=none record is removed only as a whole.
         return after_collection(record, horizon_ms) is None
     return is_collectable(record, horizon_ms)
 
@@ -219,4 +219,4 @@ def _has_garbage(bucket: BucketView, record: Record, horizon_ms: int) -> bool:
     """True if the sweep has something to remove from `record` once the horizon is at `horizon_ms`."""
     if _is_collectable(bucket, record, horizon_ms):
         return True
-    return bucket.serialised and bool(record.elements) and hides_expired_fields(got(record, 0, horizon_ms))
+    return bucket.uses_consensus and bool(record.elements) and hides_expired_fields(got(record, 0, horizon_ms))

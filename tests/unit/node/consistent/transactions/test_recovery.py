@@ -148,7 +148,7 @@ def test_a_bucket_conversion_finishes_open_transactions_first(
     cluster.run_until(lambda: bool(kept))
     client.call("KV.BUCKET", bucket, "conflicts=siblings")
     cluster.run_until(
-        lambda: not any(node.bucket_properties(bucket.encode()).serialised for node in cluster.nodes.values())
+        lambda: not any(node.bucket_properties(bucket.encode()).uses_consensus for node in cluster.nodes.values())
     )
     assert client.call("MGET", "b:x", "c:y") == values
 

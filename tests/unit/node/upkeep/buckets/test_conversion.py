@@ -184,7 +184,7 @@ def test_an_aborted_conversion_keeps_the_conflicts_setting_and_all_siblings() ->
     cluster.world.run(1_000)
     assert [reply.kind for reply in replies] == ["unknown"]
     assert (conflicts_at(cluster, 3), cluster.values(3, b"k")) == ("siblings", [b"1", b"2"])
-    assert cluster.nodes[3].view.bucket(b"empty").serialised
+    assert cluster.nodes[3].view.bucket(b"empty").uses_consensus
 
 
 @pytest.mark.extended

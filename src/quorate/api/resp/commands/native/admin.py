@@ -67,7 +67,7 @@ def kv_ring(connection: RespConnection, arguments: list[bytes]) -> None:
     pins = {name.decode(): connection.store.bucket_properties(name).pin for name in BUCKETS.values()}
     if separate := {name: pin for name, pin in pins.items() if pin not in (None, defaults.pin)}:
         told["database_pins"] = separate
-    if ring.further or defaults.placement or defaults.serialised:
+    if ring.further or defaults.placement or defaults.uses_consensus:
         told["defaults"] = defaults
     connection.reply(replies.json(told))
 

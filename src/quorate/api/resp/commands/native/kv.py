@@ -303,7 +303,7 @@ def _mark_as_retry(connection: RespConnection, request: PutRequest, limit_ms: in
 
 def _is_conditional(connection: RespConnection, request: PutRequest) -> bool:
     if request.context is not None and request.context.clock:
-        return connection.store.bucket_properties(request.bucket).serialised
+        return connection.store.bucket_properties(request.bucket).uses_consensus
     return bool(request.condition)
 
 
