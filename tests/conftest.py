@@ -16,7 +16,7 @@ from quorate._process import settle_garbage_collector
 from tests.support.processes.cluster import Cluster, MakeCluster, clusters
 from tests.support.processes.steady_clock import steady_time
 from tests.support.project.programs import require_programs
-from tests.support.project.sampling import SEED_VARIABLE, pin_sample_seed, unsampled_cases
+from tests.support.project.sampling import SEED_VARIABLE, sample_seed, unsampled_cases
 
 hypothesis.settings.register_profile("fixed", derandomize=True, deadline=None)
 hypothesis.settings.register_profile("explore", max_examples=2_000, deadline=None)
@@ -39,12 +39,8 @@ PROCESS_FOLDERS = EXTENDED_FOLDERS | {Path(__file__).with_name("releases")}
 """Tests in these folders get the marker `integration`, which divides the slow tier, as do those that use a cluster."""
 
 
-def pytest_configure() -> None:
-    pin_sample_seed()  # Pin it before the workers start, so that all select the same cases even if a file changes.
-
-
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    terminalreporter.write_line(f"To repeat this sample of the tables' cases, set {SEED_VARIABLE}={pin_sample_seed()}")
+    terminalreporter.write_line(f"To repeat this sample of the tables' cases, set {SEED_VARIABLE}={sample_seed()}")
 
 
 def pytest_sessionstart() -> None:
@@ -62,7 +58,7 @@ def pytest_itemcollected(item: pytest.Function) -> None:
 
 @pytest.hookimpl(tryfirst=True)  # Add the markers before `-m` selects tests by them.
 def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
-    for item in unsampled_cases(items, pin_sample_seed()):
+    for item in unsampled_cases(items, sample_seed()):
         item.add_marker("extended" if item.get_closest_marker("cheap_cases") else "slow")
     if COMPILED:  # Skip the tests that patch sources, because a compiled module cannot be patched.
         skip = pytest.mark.skip(reason="replaces what is compiled; run with QUORATE_PURE=1")

@@ -1,6 +1,6 @@
 """100,000 random commands get the same replies from Quorate and from Redis 7.
 
-Half of the commands come from a fixed seed. The rest come from a seed that changes with the source code.
+Half of the commands come from a fixed seed. The rest come from a seed that changes with `SAMPLE_SEED`.
 Half of the commands run on `conflicts=none` buckets, and include conditional commands.
 `make test` runs 4,000 other commands, and `make test-extended` 6,000 more.
 """
@@ -14,14 +14,14 @@ import pytest
 
 from tests.oracle.episodes import COMMANDS_PER_EPISODE, Connect, first_mismatch, random_episode, shrink_episode
 from tests.oracle.known import COMPARED, CONDITIONAL_LINES, REFUSED_ALWAYS, REFUSED_LINES, SUPPORTED_LINES
-from tests.support.project.sampling import seed_of_the_sources
+from tests.support.project.sampling import exploring_seed
 
 pytestmark = [pytest.mark.foreign, pytest.mark.needs("redis-server-7.4")]
 
 COMMANDS = int(os.environ.get("ORACLE_COMMANDS", "100000"))
 SAMPLE_SEED = 8
 KNOWN_SEED = 7
-NEW_SEED = int(os.environ.get("ORACLE_SEED", seed_of_the_sources()))
+NEW_SEED = int(os.environ.get("ORACLE_SEED", exploring_seed()))
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,7 @@
-"""Runs two hundred fixed seeds, and fifty that change with the code.
+"""Runs two hundred fixed seeds, and fifty that change with `SAMPLE_SEED`.
 
-The fixed seeds distinguish a regression from bad luck. The changing seeds add coverage over time. They are derived from
-the source code, so the same code gets the same seeds on every machine. A seed that fails belongs in `pinned.py`.
+The fixed seeds distinguish a regression from bad luck. The changing seeds add coverage over time. The nightly run sets
+another `SAMPLE_SEED` each time. A seed that fails belongs in `pinned.py`.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.run import run
 from quorate_testing.sim.runner.replay import replay_command
 from tests.simulation.tiers import tiers
-from tests.support.project.sampling import seed_of_the_sources
+from tests.support.project.sampling import exploring_seed
 
 FIRST_FIXED_SEED = 1_000_000
 FIXED_SEED_COUNT = 200
@@ -31,7 +31,7 @@ def test_simulations_with_fixed_seeds_find_no_violation(seed: int) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("part", range(NEW_SEED_COUNT // NEW_SEEDS_PER_TEST))
 def test_simulations_with_new_seeds_find_no_violation(part: int) -> None:
-    first = seed_of_the_sources() + part * NEW_SEEDS_PER_TEST
+    first = exploring_seed() + part * NEW_SEEDS_PER_TEST
     for seed in range(first, first + NEW_SEEDS_PER_TEST):
         outcome = run(seed, OPTIONS)
         assert outcome.violations == [], replay_command(seed, OPTIONS)

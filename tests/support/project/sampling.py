@@ -5,8 +5,6 @@ from __future__ import annotations
 import os
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
-from functools import cache
-from hashlib import sha256
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -14,10 +12,8 @@ from typing import Any
 import pytest
 from hypothesis import settings
 
-import quorate
-import quorate_testing
-
 SEED_VARIABLE = "SAMPLE_SEED"
+_DEFAULT_SEED = "1"
 _DEFAULT_EXAMPLES = 100
 _GUARANTEES_FOLDER = Path(__file__).parents[2] / "guarantees"
 
@@ -34,11 +30,14 @@ def first_of(cases: Iterable[Any], count: int = 1, rest: pytest.MarkDecorator = 
     return [case if place < count else pytest.param(case, marks=rest) for place, case in enumerate(cases)]
 
 
-def pin_sample_seed() -> str:
-    """Return the seed of this run's samples. It goes into the environment, so that parallel workers inherit it."""
-    if not os.environ.get(SEED_VARIABLE):
-        os.environ[SEED_VARIABLE] = str(seed_of_the_sources())
-    return os.environ[SEED_VARIABLE]
+def sample_seed() -> str:
+    """Return the seed of this run's samples. It is constant unless the environment sets it, as it does nightly."""
+    return os.environ.get(SEED_VARIABLE) or _DEFAULT_SEED
+
+
+def exploring_seed() -> int:
+    """Return a seed below 2³² for random tests. Each sample seed gives an unrelated one."""
+    return Random(sample_seed()).getrandbits(32)
 
 
 def unsampled_cases(items: list[pytest.Function], seed: str) -> Iterator[pytest.Function]:
@@ -73,15 +72,3 @@ def _pick_varied_cases(cases: list[pytest.Function], count: int, seed: str) -> l
         chosen.append(best)
         uses.update(arguments[best])
     return chosen
-
-
-@cache
-def seed_of_the_sources() -> int:
-    """A seed below 2³² that changes with the code. So each change explores new cases, but reruns of the same code
-    repeat them."""
-    digest = sha256()
-    for package in (quorate, quorate_testing):
-        folder = Path(package.__file__).parent
-        for path in sorted(folder.rglob("*.py")):
-            digest.update(path.relative_to(folder).as_posix().encode() + b"\0" + path.read_bytes())
-    return int.from_bytes(digest.digest()[:4], "big")

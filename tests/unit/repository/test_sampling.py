@@ -1,12 +1,11 @@
 """The sample of a parametrized test's cases depends on the seed, and the same seed gives the same sample."""
 
 import itertools
-import os
 from types import SimpleNamespace
 
 import pytest
 
-from tests.support.project.sampling import SEED_VARIABLE, pin_sample_seed, seed_of_the_sources, unsampled_cases
+from tests.support.project.sampling import SEED_VARIABLE, exploring_seed, sample_seed, unsampled_cases
 
 CASES = [
     SimpleNamespace(
@@ -35,11 +34,9 @@ def test_every_test_case_appears_in_some_sample():
     assert set().union(*map(sampled_case_indices, range(100))) == set(range(len(CASES)))
 
 
-def test_the_sample_seed_is_derived_from_the_source_files_and_passed_to_test_workers(monkeypatch):
-    monkeypatch.delenv(SEED_VARIABLE)
-    assert pin_sample_seed() == str(seed_of_the_sources()) == os.environ[SEED_VARIABLE]
-
-
-def test_an_explicit_seed_overrides_the_seed_derived_from_the_source_files(monkeypatch):
+def test_the_seeds_are_constant_unless_the_environment_sets_another(monkeypatch):
+    monkeypatch.delenv(SEED_VARIABLE, raising=False)
+    default = exploring_seed()
+    assert sample_seed() == "1" and exploring_seed() == default
     monkeypatch.setenv(SEED_VARIABLE, "7")
-    assert pin_sample_seed() == "7"
+    assert sample_seed() == "7" and exploring_seed() != default
