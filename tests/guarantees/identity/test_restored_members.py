@@ -12,6 +12,7 @@ from quorate.base.failure import Failure
 from quorate.base.limits import RECONNECT_DELAY_MAX_MS
 from quorate.base.ports import Witness
 from quorate.dynamo.requests import PutResult
+from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.interface.store import Admin
 from quorate.metadata.current_ring import AWAITING_RING_ERROR, RESTORED_HOST_WAIT_MS, WIPED_STORE_ERROR
 from quorate.node.admin.peers.known_incarnations import VOTE_DELAY_MS
@@ -126,6 +127,29 @@ def test_force_recovers_the_cluster_if_most_members_were_restored_from_snapshots
     cluster.join(3)
     cluster.world.run(30_000)
     assert cluster.ended == [3], "it has handed over what it held"
+
+
+@pytest.mark.extended
+def test_consensus_resumes_after_force_if_most_members_were_restored_from_snapshots() -> None:
+    cluster = SmallCluster(
+        anti_entropy=True, defaults=BucketProperties(conflicts="none", strict=True, read_lease=False)
+    )
+    assert isinstance(change_bucket_and_wait(cluster, 1, b"a", ttl="60"), Admin)
+    assert isinstance(cluster.put(1, b"k", b"old"), PutResult)
+    snapshots = {number: dict(cluster.engines[number].data) for number in (2, 3)}
+    assert isinstance(cluster.put(1, b"k", b"new"), PutResult)
+    cluster.world.run(1_000)
+    for number in (2, 3):
+        cluster.kill(number)
+        cluster.set_back(number, snapshots[number], False)
+    for number in (2, 3):
+        cluster.join(number)
+    cluster.world.run(10_000)
+    assert isinstance(cluster.get(1, b"k"), Failure)
+    cluster.kill(3)
+    cluster.nodes[1].admin.force(["n3"], lambda outcome: None)
+    cluster.world.run(30_000)
+    assert cluster.values(2, b"k") == [b"new"]
 
 
 @pytest.mark.every_case
