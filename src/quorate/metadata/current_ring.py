@@ -35,7 +35,7 @@ from quorate.metadata.plans.succession import count_hosts
 from quorate.metadata.ring_events import NEW_VERSION_MESSAGE, ring_events
 from quorate.metadata.view import NodeView
 from quorate.net.messages import PeerMessage
-from quorate.net.waits import Wait
+from quorate.net.waits import Wait, within
 from quorate.storage.documents import add_checksum, load
 
 log = logging.getLogger(__name__)
@@ -347,18 +347,8 @@ class CurrentRing(LocalRing):
 
     def newer(self, version: int, timeout_ms: float) -> Wait[bool]:
         """Wait until this node has a ring newer than `version`. False if it has none after `timeout_ms`."""
-
-        def start(resume: Callable[[bool], None]) -> None:
-            waiting = [resume]
-
-            def end(is_newer: bool) -> None:
-                if waiting:
-                    waiting.pop()(is_newer)
-
-            self.when_newer(version, lambda: end(True))
-            self._ports.scheduler.call_later(max(0.0, timeout_ms), lambda: end(False))
-
-        return Wait(start)
+        wait = Wait[bool](lambda resume: self.when_newer(version, lambda: resume(True)))
+        return within(self._ports, wait, max(0.0, timeout_ms))
 
     def _deliver_parked_messages(self) -> None:
         parked, self._parked_messages = self._parked_messages, []

@@ -45,6 +45,22 @@ def pause(ports: Ports, delay_ms: float) -> Wait[None]:
     return Wait(start)
 
 
+def within(ports: Ports, wait: Wait[bool], timeout_ms: float) -> Wait[bool]:
+    """Return the result of `wait`, or False if it has not ended after `timeout_ms`."""
+
+    def start(resume: Callable[[bool], None]) -> None:
+        waiting = [resume]
+
+        def end(result: bool) -> None:
+            if waiting:
+                waiting.pop()(result)
+
+        wait.start(end)
+        ports.scheduler.call_later(timeout_ms, lambda: end(False))
+
+    return Wait(start)
+
+
 def admission(ports: Ports, background: BackgroundAdmission, operations: int) -> Wait[None]:
     """Wait until the budget for background work admits this many `operations`."""
 

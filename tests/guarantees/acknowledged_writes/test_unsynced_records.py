@@ -5,6 +5,7 @@ import pytest
 from quorate.base.failure import Failure
 from quorate.base.feature_level import LEVEL_0_16
 from quorate.base.options import NodeOptions
+from quorate.data import listing
 from quorate.dynamo.quorum.messages import ReadReply, Write
 from quorate.dynamo.requests import GetRequest, GetResult
 from quorate.dynamo.ring.buckets import BucketProperties
@@ -268,6 +269,18 @@ def test_no_query_waits_for_one_hung_disk(hung):
     clients = Clients(cluster).send({node: [QUERY] for node in cluster.nodes})
     cluster.world.run(30)
     assert [reply[1] for reply in definite_replies(clients).values()] == [[]] * 3
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize(("hung", "wait_ms"), [([1, 2, 3], 3_000), ([1], 1_000), ([2], 1_000)])
+def test_the_counters_of_a_large_database_report_no_unsynced_write(monkeypatch, hung, wait_ms):
+    monkeypatch.setattr(listing, "LISTED_KEYS_MAX", 0)
+    cluster = indexed_cluster()
+    hang_disks(cluster, hung)
+    deleted = definite_replies(replies_to(cluster, ["DEL b:k"], 100))
+    clients = replies_to(cluster, ["DBSIZE"], wait_ms)
+    assert definite_replies(clients) == ({"DBSIZE": 1} if deleted else {})
+    assert bool(deleted) == (len(hung) == 1)
 
 
 def test_an_index_that_was_built_from_an_unsynced_record_waits_for_it(monkeypatch):

@@ -20,7 +20,7 @@ from quorate.interface.reports.bucket_sizes import EVERY_BUCKET, ClusterSizes, S
 from quorate.metadata.placement.pin_sizes import spreading_advice
 from quorate.metadata.view import NodeView
 from quorate.net.messages import Status
-from quorate.net.waits import pause, run
+from quorate.net.waits import pause, run, within
 from quorate.node.common.parts.messages import SizesAsk, SizesReply
 from quorate.node.common.parts.peers import NodePeers
 from quorate.replica.sizes.counters import OTHERS
@@ -32,6 +32,7 @@ REFRESH_MS: Final = 2_000
 EXPIRY_INTERVAL_MS: Final = 20_000
 """Sums are made on demand, and this often besides, because only they free the counters of TTLs that have ended."""
 TIMEOUT_MS: Final = 1_000
+SYNC_WAIT_MS: Final = 500
 TALLIES_PER_STEP: Final = 2_048
 ROUNDS_MAX: Final = 4
 OUTLIERS_MAX: Final = 16
@@ -165,11 +166,12 @@ class Sizes:
             sums = await self._sum(list(ask.members), ask.age_ms_max)
         else:
             sums = await self._sum_afresh(list(ask.members), ask.among)
+        is_synced = bool(ask.age_ms_max) or await self._sync_counted_writes()
         scale = 1.0 if sums.is_complete else sums.extrapolation() if ask.may_estimate else None
         if (
             scale is None
             or sums.is_ambiguous
-            or not (is_applied and self._view.serves)
+            or not (is_applied and is_synced and self._view.serves)
             or self._bootstrap.lacks_writes()
             or (self._storage.commits.failed and not ask.may_estimate)  # Its counters include the batch that failed.
         ):
@@ -178,6 +180,13 @@ class Sizes:
         held = [(list(replicas), keys) for replicas, keys in sums.keys_by_replicas.items()] if ask.compares else []
         is_writable = self._peers.usable(self._ports.number)
         return SizesReply(ask.id, Status.OK if is_writable else Status.FENCED, rows, held)
+
+    async def _sync_counted_writes(self) -> bool:
+        """The counters include writes that a power cut could undo. False if the disk takes too long to sync them."""
+        commits = self._storage.commits
+        if commits.failed or not commits.unsynced_waiters():
+            return True
+        return not self._peers.has_withdrawn and await within(self._ports, commits.committed(True), SYNC_WAIT_MS)
 
 
 def _outliers(replies: dict[int, SizesReply]) -> list[int]:
