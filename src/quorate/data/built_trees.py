@@ -18,6 +18,7 @@ from quorate.base.limits import MIB, PAGES_KEPT_MS
 from quorate.data import paged_reads, slices
 from quorate.data.keys import Key
 from quorate.data.rights import Need, require
+from quorate.data.run_command import outcome_of
 from quorate.data.session import Failed, Session, stop_if_abandoned
 from quorate.dynamo.requests import Collection, GetResult
 from quorate.dynamo.versions.record_types import VersionVector
@@ -190,7 +191,7 @@ async def begin_copy(session: Session, source: Key, target: Key, overwrite: bool
         outside.store = session.database.store
         outside.workspace = None
         early = CollectionCopy(outside, source, target)
-        await outside.outcome(early.follow(overwrite))  # After a failure, the next run tries again, and reports it.
+        await outcome_of(outside, early.follow(overwrite))  # After a failure, the next run tries again, and reports it.
         return early
 
     prepared = workspace.take_prepared((source, target), copy_between_runs)

@@ -47,7 +47,7 @@ async def get_each(session: Session, keys: Sequence[Key], take: Callable[[Key, G
     async def get(key: Key) -> None:
         take(key, await session.get(key))
 
-    asks_voters = session.workspace is None and session.local_reader is None
+    asks_voters = session.workspace is None and session.settings.local_reader is None
     if len(keys) < _BULK_KEYS_MIN or not asks_voters or not session.is_register(keys[0]):
         await for_each(session, keys, get)
         return
@@ -57,7 +57,7 @@ async def get_each(session: Session, keys: Sequence[Key], take: Callable[[Key, G
         some = keys[begin : begin + BULK_READ_KEYS_MAX]
         for bucket in dict(some):
             require(session.account, Need.READ, bucket)
-        decided = await session.store.transactions().read_decided(some, session.reads_internally)
+        decided = await session.store.transactions().read_decided(some, session.settings.reads_internally)
         for key, found in decided.items():
             take(key, found)
         await for_each(session, [key for key in some if key not in decided], get)

@@ -29,6 +29,7 @@ from quorate.data.fan_out import for_each
 from quorate.data.key_patterns import KeyPattern
 from quorate.data.keys import Key
 from quorate.data.listing import NamePages, list_writable_if_few
+from quorate.data.run_command import outcome_of
 from quorate.data.session import Failed, Session
 from quorate.data.types import generic
 from quorate.dynamo.ring.buckets import DEFAULTS
@@ -198,7 +199,9 @@ class Flush:
         only = [] if any(map(is_wildcard, scope.buckets)) else scope.buckets
         session = self._session.fork()
         has_undo = self._cluster.admin.undo.versions().keeps_any(*scope)
-        sizes = await session.outcome(list_writable_if_few(session, self._pattern, COMMITTED_KEYS_MAX, only, has_undo))
+        sizes = await outcome_of(
+            session, list_writable_if_few(session, self._pattern, COMMITTED_KEYS_MAX, only, has_undo)
+        )
         if sizes is None or isinstance(sizes, Failure):
             return None
         return {key: size_bytes for key, size_bytes in sizes.items() if self._should_flush(key[0])}

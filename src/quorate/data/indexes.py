@@ -154,7 +154,7 @@ def _number_search(
         found, _ = await _collect_page(session, walk, 1, False)
         return found[0].result.siblings if found else None
 
-    is_local = session.local_reader is not None
+    is_local = session.settings.local_reader is not None
     entries = EntriesRequest(request.bucket, numbers.declared.id, span, 1, partial=request.partial, local=is_local)
     return NumberSearch(session, node, entries, numbers, read_first)
 
@@ -277,7 +277,14 @@ class IndexWalk:
         self._session = session
         self._node = node
         self._request = EntriesRequest(
-            bucket, index.id, span, 1, slot, partial=is_partial, segment=segment, local=session.local_reader is not None
+            bucket,
+            index.id,
+            span,
+            1,
+            slot,
+            partial=is_partial,
+            segment=segment,
+            local=session.settings.local_reader is not None,
         )
         self.incomplete = False
         self._index = index

@@ -23,6 +23,7 @@ from quorate.base.admission.limit import never_gives_up
 from quorate.base.failure import Code, Failure
 from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
 from quorate.data.keys import Key, refuse_during_conversion, require_writable
+from quorate.data.run_command import outcome_of
 from quorate.data.session import Failed, Operation, Session, raise_if_failure
 from quorate.data.transactions.runner import atomically_if_possible
 from quorate.dynamo.requests import GetResult, PutResult
@@ -67,7 +68,7 @@ async def with_lock(session: Session, key: Key, body: Callable[[Session], Operat
     exclude every writer. The write must therefore be able to merge with concurrent writes.
     """
     token = _new_lock_token(session)
-    session.move = session.move._replace(lock_token=token)
+    session.adjust(lock_token=token)
     try:
         await lock_target(session, key, ends_ms)
         result = await body(session)
@@ -82,7 +83,7 @@ async def with_lock(session: Session, key: Key, body: Callable[[Session], Operat
 
 async def lock_target(session: Session, key: Key, ends_ms: float = 0) -> None:
     """Take or renew the session's lock on `key`. If the lock had expired, others may have written the key since."""
-    await _acquire_lock(session, key, Change(LOCK_TARGET, b"", session.move.lock_token), ends_ms)
+    await _acquire_lock(session, key, Change(LOCK_TARGET, b"", session.settings.lock_token), ends_ms)
 
 
 def _new_lock_token(session: Session) -> int:
@@ -98,7 +99,7 @@ async def _with_locks(session: Session, source: Key, keys: list[Key], body: Call
             request = Change(LOCK_SOURCE if key == source else LOCK_TARGET, b"", token)
             answer = await _acquire_lock(session, key, request)
             if key == source and session.coordinates_edits(key):
-                session.move = session.move._replace(locked_source=(key, answer.context.clock))
+                session.adjust(locked_source=(key, answer.context.clock))
         result = await body(session)
     except Exception:
         await _release_locks(session, asked, token)
@@ -123,15 +124,15 @@ async def _acquire_lock(session: Session, key: Key, request: Change, ends_ms: fl
 async def _send_lock_request(session: Session, key: Key, change: Change) -> PutResult | Failure:
     """Send a lock request. It uses a separate session, because it does not count as a write of the command."""
     apart = session.fork()
-    apart.move = session.move._replace(lock_token=0)
+    apart.adjust(lock_token=0)
     if change.action == RELEASE:
         apart.gave_up = never_gives_up
-    return await apart.outcome(apart.put(PutRequest(*key, changes=(change,))))
+    return await outcome_of(apart, apart.put(PutRequest(*key, changes=(change,))))
 
 
 async def _release_locks(session: Session, keys: list[Key], token: int) -> list[Key]:
     """Release the locks, and return the keys whose locks had not expired."""
-    session.move = session.move._replace(locked_source=None, lock_token=0)
+    session.adjust(locked_source=None, lock_token=0)
     answers = {key: await _send_lock_request(session, key, Change(RELEASE, b"", token)) for key in reversed(keys)}
     return [key for key, answer in answers.items() if isinstance(answer, PutResult) and answer.outcomes[0]]
 
@@ -139,7 +140,7 @@ async def _release_locks(session: Session, keys: list[Key], token: int) -> list[
 def begin(session: Session, source: Key, target: Key) -> None:
     """Prepare a move. Raises `Failed` if another region must store the target key, but is unreachable."""
     copy = raise_if_failure(session.store.begin_move(source, target))
-    session.move = session.move._replace(target=None if copy is None else (target, copy))
+    session.adjust(move_target=None if copy is None else (target, copy))
 
 
 async def remove(session: Session, source: Key, read: GetResult | Elements) -> None:
@@ -155,10 +156,10 @@ async def _wait_for_other_regions(session: Session, patience_ms: int = 0) -> Non
     It retries for `patience_ms`. A region keeps the pages that it has received, so each attempt makes progress.
     """
     session.progress = _MAYBE_IN_BOTH_KEYS_ERROR
-    if session.move.target is None:
+    if session.settings.move_target is None:
         return
-    _, copy = session.move.target
-    session.move = session.move._replace(target=None)
+    _, copy = session.settings.move_target
+    session.adjust(move_target=None)
     clock = session.database.clock
     ends_ms = clock.monotonic_ms() + min(patience_ms, session.left_ms() or patience_ms)
     while (failure := await steps.Wait[Failure | None](partial(copy.store, session.left_ms()))) is not None:

@@ -1,11 +1,10 @@
-"""A session runs one command of one user. All the command's reads and writes pass through it.
+"""A session serves one command of one user. All the command's reads and writes pass through it.
 
 It applies the rules that are the same for every command and protocol:
 - Rights: each read and write is checked against the user's account.
 - Deadline: each request to the store gets the time that is left.
 - Memory: values are charged to the client while the command holds them.
-- Outcome: a command that fails after one of its writes reports "unknown", never "not done".
-- Notifications: its writes are announced when it ends (`events`).
+- Notifications: its writes are recorded, for `run_command` to announce.
 """
 
 from __future__ import annotations
@@ -13,15 +12,15 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from functools import partial
 from math import ceil
-from typing import Any, Final, NamedTuple, Self, TypeVar, cast
+from typing import Any, Final, Self, TypeVar, cast
 
 from msgspec.structs import replace
 
 from quorate.base import steps
 from quorate.base.admission.limit import ABANDONED, GaveUp, never_gives_up
-from quorate.base.admission.presence import ALWAYS_PRESENT, Presence
-from quorate.base.errors import CallerError, WrongType
-from quorate.base.failure import Code, Failure, error_code
+from quorate.base.admission.presence import Presence
+from quorate.base.errors import CallerError
+from quorate.base.failure import Code, Failure
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.base.limits import (
     EXPIRED_FIELDS_MAX,
@@ -35,19 +34,18 @@ from quorate.data.failures import BECAME_CONFLICTS_NONE, Abandoned
 from quorate.data.failures import Failed as Failed  # noqa: PLC0414
 from quorate.data.keys import Key, require_field_ttls, require_streams
 from quorate.data.rights import Need, require
+from quorate.data.session_settings import DEFAULTS, USUAL, Options, Settings, never
 from quorate.data.workspaces import publications
 from quorate.data.workspaces.operations import done
 from quorate.data.workspaces.publications import Message
 from quorate.data.workspaces.workspace import Workspace
 from quorate.dynamo.requests import GetRequest, GetResult, PutReply, PutResult
 from quorate.dynamo.ring.buckets import majority
-from quorate.dynamo.versions.record import VersionVector
 from quorate.dynamo.versions.version_vectors import descends
 from quorate.interface.feeds import FeedRequest
 from quorate.interface.index_queries import EntriesRequest
-from quorate.interface.local_reads import LocalReader
 from quorate.interface.notifications.protocol import SUBSCRIBES
-from quorate.interface.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest, KeyStore, MovedCopy
+from quorate.interface.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest, KeyStore
 from quorate.metadata.users import ADMIN_ACCOUNT, Account
 from quorate.values.collections.open_value import OpenValue
 from quorate.values.elements.changes import (
@@ -78,165 +76,64 @@ _REPLICAS_OUTDATED: Final = Failure(
 )
 
 
-class Options(NamedTuple):
-    """The quorums and timeout that a client has chosen for a command. Zero selects the default."""
-
-    r: int = 0
-    w: int = 0
-    strict: bool = False
-    timeout_ms: int = 0
-
-
-DEFAULTS: Final = Options()
-
-
-def _always_false() -> bool:
-    return False
-
-
-_ALWAYS_FALSE: Final = _always_false
-
-
-class Patience:
-    """How long a command waits for an outcome that is in doubt.
-
-    By default, a commit that gets no answer ends as "unknown". A front end asks for more where that would do harm,
-    as in a pop, whose element would be lost."""
-
-    def __init__(self) -> None:
-        self.resolve_ms = 0
-        """How long a transaction keeps trying to learn the outcome of a commit that got no answer."""
-        self.keeps_resolving: Callable[[], bool] = _ALWAYS_FALSE
-        """While this returns True, a transaction keeps asking for its commit's outcome even after `resolve_ms`. It
-        releases its key locks first."""
-        self.has_left: Callable[[], bool] = _ALWAYS_FALSE
-        """Returns True once the client of a pop or GETDEL has given up. The store then removes nothing for it."""
-        self.commit_record_suffices = False
-        """True if a multi-key commit need not store its reply for retries, because the transaction's commit record
-        shows the outcome for long enough."""
-
-    def has_own_rule(self) -> bool:
-        """True if the front end has set `keeps_resolving`."""
-        return self.keeps_resolving is not _ALWAYS_FALSE
-
-    def copy_from(self, other: Patience) -> None:
-        self.resolve_ms = other.resolve_ms
-        self.keeps_resolving = other.keeps_resolving
-        self.has_left = other.has_left
-        self.commit_record_suffices = other.commit_record_suffices
-
-
-class Move(NamedTuple):
-    """What a running move, such as RENAME, requires of its session's reads and writes (`moves`)."""
-
-    locked_source: tuple[Key, VersionVector] | None = None
-    """The source key, and its version when it was locked. A read of that key must be at least as recent."""
-    lock_token: int = 0
-    """The token of the lock that writes require, or 0."""
-    target: tuple[Key, MovedCopy] | None = None
-    """The target key, and the value copied to it, if other regions must store that before the source is removed."""
-
-
-_NO_MOVE: Final = Move()
-
-
 class Session:
     """The context of one command. A front end overrides `hold`, `reserve`, `back_off` and `renew_rights`.
 
-    If you add an attribute, copy it in `fork` or `twin`. A compiled object has no `__dict__` that they could copy as a
-    whole.
+    Whatever forks inherit belongs in `settings`. The other attributes are the command's changing state.
     """
 
     def __init__(self, database: Database, account: Account = ADMIN_ACCOUNT, options: Options = DEFAULTS) -> None:
         self.database = database
+        self.settings = USUAL
+        if options is not DEFAULTS:
+            deadline_ms = database.clock.monotonic_ms() + options.timeout_ms if options.timeout_ms else 0.0
+            self.settings = Settings(options=options, deadline_ms=deadline_ms)
         self.account = account
         self.command: Sequence[bytes] = ()
         """The arguments of the Redis command that is running, if any. It determines the names of keyspace events."""
-        self.client = 0
-        """The id of the Redis client, or 0."""
-        self.announces = True
-        """False if this session publishes no keyspace events, because other sessions have recorded its writes."""
         self.store: KeyStore = database.store
         self.workspace: Workspace | None = None
         """The transaction's private copies of its keys, or None outside a transaction. If set, it also serves as
         `store`."""
-        self.local_reader: LocalReader | None = None
-        """A front end sets this if the command only reads, and accepts old values from this region's copies."""
         self.in_script = False
         """True while Lua is waiting for this command, which therefore cannot pause."""
-        self.script_is_late: Callable[[], bool] = _ALWAYS_FALSE
-        """Returns True once the running script has used up its time."""
-        self.presence: Presence = ALWAYS_PRESENT
-        self.only_reads = False
-        """True if the command may stop once no reply can reach its client."""
         self.gave_up: GaveUp = never_gives_up
         """While this returns True, no write begins. It is `presence.gave_up`, except in a step that must finish."""
         self.is_transaction_abandoned: GaveUp = never_gives_up
         """In a step of a transaction, `is_write_abandoned` of the session that began the transaction."""
-        self.may_use_lease = True
-        """False if gets decide a transaction's outcome, and so must not rely on a leader's read lease."""
-        self.reads_internally = False
-        """True if its gets serve a transaction, which may repeat them. Its commands count their hits themselves."""
         self.has_written = False
         self.progress = ""
         """Describes the part of the command that is done, for the error message if the rest fails."""
-        self.patience = Patience()
-        self.move = _NO_MOVE
         self.read_before_write: GetResult | None = None
         """The result of the latest `get_before_write`. A pop takes the key's TTL from it."""
         self.pushed: dict[Key, None] = {}
         """The keys that this command has pushed to while clients were blocked on them. Shared with the session's
         forks. A leader notes every push, and looks for blocked clients once, after the program."""
-        self._writes: list[events.Write] = []
+        self.unannounced: list[events.Write] = []
         """The committed writes that are not announced yet. Forks share the list."""
-        self._options = options
-        self._deadline_ms = database.clock.monotonic_ms() + options.timeout_ms if options.timeout_ms else 0.0
+
+    def adjust(self, **changes: object) -> None:
+        """Change some of the `Settings`, for this session and its later forks."""
+        self.settings = replace(self.settings, **changes)
 
     # Methods for front ends.
 
     def serve(self, presence: Presence, only_reads: bool) -> None:
         """Tie the command to its client."""
-        self.presence = presence
-        self.only_reads = only_reads
+        self.adjust(presence=presence, only_reads=only_reads)
         self.gave_up = presence.gave_up
 
-    def run(self, operation: Operation[T], reply: Callable[[T | Failure], None]) -> None:
-        """Start an operation. `reply` is called once, possibly before this returns."""
-        steps.run(self.outcome(operation), reply)
-
-    async def outcome(self, operation: Operation[T]) -> T | Failure:
-        """Await an operation, and return its result or failure. In a transaction, a failed operation is rolled back."""
-        try:
-            if self.workspace is None:
-                result = await operation
-                if self._writes:
-                    self._announce_writes()
-                return result
-            with self.workspace.savepoint():
-                return await operation
-        except Failed as error:
-            failure = error.failure
-        except CallerError as error:
-            failure = failure_of(error)
-        if self.workspace is None:
-            self._announce_writes()
-            if failure.kind == "unknown":
-                self.database.store.notifications.doubt()
-        if self.has_written and self.workspace is None:
-            return failure.after(self.progress or "part of the command was applied")
-        return failure
-
-    def _announce_writes(self) -> None:
-        writes = self._writes[:]
-        self._writes[:] = []
+    def announce_writes(self) -> None:
+        writes = self.unannounced[:]
+        self.unannounced[:] = []
         notifications = self.database.store.notifications
         if writes and notifications.interest:
-            events.announce(notifications, writes, self.client, self.events_of)
+            events.announce(notifications, writes, self.settings.client, self.events_of)
 
     def on_committed(self, what: events.Write | Message) -> None:
         """Take an effect of a committed transaction that no leader publishes."""
         assert not isinstance(what, Message), "only Redis commands publish messages"
-        self._writes.append(what)
+        self.unannounced.append(what)
 
     def events_of(self, command: Sequence[bytes]) -> events.Events:
         """Return the keyspace events that a Redis command has declared."""
@@ -259,45 +156,34 @@ class Session:
     @property
     def connected(self) -> bool:
         """False if the client has left, and no longer needs the command to go on."""
-        return self.presence.may_read if self.only_reads else self.presence.is_served
+        return self.settings.presence.may_read if self.settings.only_reads else self.settings.presence.is_served
 
     def is_abandoned(self) -> bool:
         """True if the client has left, and the command can stop without a trace: it is a read or a transaction."""
-        return not self.presence.may_read if self.only_reads else self.is_transaction_abandoned()
+        return not self.settings.presence.may_read if self.settings.only_reads else self.is_transaction_abandoned()
 
     def is_write_abandoned(self) -> bool:
         """True if the command has written nothing, and any write that it prepares would be refused."""
-        return not (self.only_reads or self.has_written) and self.gave_up()
+        return not (self.settings.only_reads or self.has_written) and self.gave_up()
 
     def fork(self, workspace: Workspace | None = None) -> Self:
         """Copy this session for a step with a separate outcome, optionally inside a transaction's `workspace`."""
         session = self.twin()
+        session.settings = self.settings
         session.account = self.account
         session.command = self.command
-        session.client = self.client
         session.store = self.store if workspace is None else workspace
         session.workspace = self.workspace if workspace is None else workspace
-        session.local_reader = self.local_reader
         session.in_script = self.in_script
-        session.script_is_late = self.script_is_late
-        session.presence = self.presence
-        session.only_reads = self.only_reads
         # A transaction is abandoned as a whole, and never between its commands.
         session.gave_up = self._gave_up_before_writing() if workspace is None else never_gives_up
         begins_transaction = workspace is not None and self.workspace is None
         session.is_transaction_abandoned = (
             self.is_write_abandoned if begins_transaction else self.is_transaction_abandoned
         )
-        session.patience.copy_from(self.patience)
-        session.move = self.move
-        session.may_use_lease = self.may_use_lease
-        session.reads_internally = self.reads_internally
         session.read_before_write = self.read_before_write
         session.pushed = self.pushed
-        session.announces = self.announces
-        session._writes = self._writes
-        session._options = self._options
-        session._deadline_ms = self._deadline_ms
+        session.unannounced = self.unannounced
         return cast(Self, session)
 
     def twin(self) -> Session:
@@ -325,7 +211,7 @@ class Session:
     def spans(self, keys: Iterable[Key]) -> bool:
         """True if all keys are in `conflicts=none` buckets, so that one transaction can change them together. Local
         reads use no transactions."""
-        if self.local_reader is not None:
+        if self.settings.local_reader is not None:
             return False
         store = self.database.store
         buckets = dict.fromkeys([bucket for bucket, _ in keys])
@@ -340,18 +226,18 @@ class Session:
 
     async def _get(self, key: Key, r: int, by_name: bool) -> GetResult:
         require(self.account, Need.READ, key[0])
-        r = r or self._options.r
-        avoids_lease = not (r or self.may_use_lease)
+        r = r or self.settings.options.r
+        avoids_lease = not (r or self.settings.may_use_lease)
         if avoids_lease:
             r = r_without_lease(self.store.bucket_properties(key[0]))
-        request = GetRequest(*key, r, self.left_ms(), self.reads_internally)
+        request = GetRequest(*key, r, self.left_ms(), self.settings.reads_internally)
         answer: GetResult | Failure
         # Call the workspace directly. It answers immediately, and a needless `await` is slow in deeply nested
         # coroutines.
         if self.workspace is not None:
             answer = self.workspace.apply(request)
-        elif self.local_reader is not None:
-            answer = await self.ask(self.local_reader.get, request)
+        elif (local_reader := self.settings.local_reader) is not None:
+            answer = await self.ask(local_reader.get, request)
         else:
             answer = await steps.Wait(partial(self.store.get, request))
             if type(answer) is GetResult and answer.collection is not None and answer.collection.fields_expired_ms:
@@ -365,7 +251,7 @@ class Session:
     async def get_before_write(self, key: Key) -> GetResult:
         """Read from enough replicas that a write can be based on the result."""
         properties = self.store.bucket_properties(key[0])
-        source = self.move.locked_source
+        source = self.settings.locked_source
         if source is None or source[0] != key:
             self.read_before_write = found = await self.get(key, properties.r_before_write)
             return found
@@ -398,7 +284,7 @@ class Session:
             for _ in () if self.workspace is None or self.in_script else self.workspace.preparing(request):
                 await self.pause()
         request = self._with_options(request)
-        announces = self.announces
+        announces = self.settings.announces
         if self.workspace is None and (publication := _publication_for(self, request)):
             request = replace(request, publication=publication)
             announces = False
@@ -436,14 +322,15 @@ class Session:
         return never_gives_up if self.has_written else self.gave_up
 
     def _with_options(self, request: PutRequest) -> PutRequest:
-        options = self._options
+        settings = self.settings
+        options = settings.options
         if options is not DEFAULTS:
             request = replace(request, w=options.w, strict=options.strict, timeout_ms=self.left_ms())
-        target = self.move.target
+        target = settings.move_target
         if target is not None and target[0] == (request.bucket, request.key) and target[1].w:
             request = replace(request, w=max(request.w, target[1].w), strict=True)
-        if self.move.lock_token:
-            request = replace(request, lock_token=self.move.lock_token)
+        if settings.lock_token:
+            request = replace(request, lock_token=settings.lock_token)
         return request
 
     async def await_waiters(self) -> None:
@@ -467,14 +354,14 @@ class Session:
         if effects and self.workspace is not None:
             self.workspace.after_commit.append((self, (key, effects, self.command)))
         elif effects:
-            self._writes.append((key, effects, self.command))
-            if len(self._writes) >= events.ANNOUNCED_WRITES_MAX:
-                self._announce_writes()
+            self.unannounced.append((key, effects, self.command))
+            if len(self.unannounced) >= events.ANNOUNCED_WRITES_MAX:
+                self.announce_writes()
 
     def _send_put(self, gave_up: GaveUp, request: PutRequest, reply: PutReply) -> None:
-        is_pop = self.patience.has_left is not _ALWAYS_FALSE and bool(request.changes)
+        is_pop = self.settings.has_left is not never and bool(request.changes)
         if is_pop and not self.is_register((request.bucket, request.key)):
-            request, reply = self.store.attend(request, reply, self.patience.has_left)
+            request, reply = self.store.attend(request, reply, self.settings.has_left)
         send_write(self.store.put, gave_up, request, reply)
 
     async def change_expiry(self, request: ExpiryRequest) -> ExpiryResult:
@@ -517,14 +404,15 @@ class Session:
         script that holds the key."""
         is_preparing = failure.code in (Code.PREPARING, Code.KEY_HELD)
         limit_ms = REQUEST_TIMEOUT_MAX_MS if is_preparing else REQUEST_TIMEOUT_DEFAULT_MS
-        left_ms = (self._deadline_ms or began_ms + (0 if timeout_ms else limit_ms)) - self.database.clock.monotonic_ms()
+        deadline_ms = self.settings.deadline_ms or began_ms + (0 if timeout_ms else limit_ms)
+        left_ms = deadline_ms - self.database.clock.monotonic_ms()
         return failure.retry_after_ms < left_ms if is_preparing else failure.is_worth_retrying_within(left_ms)
 
     async def keys(self, request: KeysRequest) -> KeysPage:
         """List a page of keys. For `ALL_BUCKETS`, the caller must drop those that the user may not read."""
         if request.bucket != ALL_BUCKETS:
             require(self.account, Need.READ, request.bucket)
-        if self.local_reader is not None:
+        if self.settings.local_reader is not None:
             request = replace(request, local=True)
         return await self.ask(self.store.keys, request)
 
@@ -535,7 +423,7 @@ class Session:
         Without a delay, this separates the steps of long work, and raises `Abandoned` if nobody waits for that.
         """
         if self.in_script:
-            if self.script_is_late():
+            if self.settings.script_is_late():
                 raise CallerError("the script has run for too long")
             return
         scheduler = self.database.scheduler
@@ -552,7 +440,8 @@ class Session:
 
     def left_ms(self) -> int:
         """Return the milliseconds left of the client's time limit, or 0 if it has set none."""
-        return max(1, ceil(self._deadline_ms - self.database.clock.monotonic_ms() - 1e-6)) if self._deadline_ms else 0
+        deadline_ms = self.settings.deadline_ms
+        return max(1, ceil(deadline_ms - self.database.clock.monotonic_ms() - 1e-6)) if deadline_ms else 0
 
 
 def stop_if_abandoned(session: Session) -> None:
@@ -584,7 +473,7 @@ def put_at_leader(session: Session, request: PutRequest) -> PutResult:
     if type(answer) is not PutResult:
         raise Failed(answer)
     key = (request.bucket, request.key)
-    if session.announces:
+    if session.settings.announces:
         session.note(key, _effects_at_leader(session, workspace, request, answer))
     for change in request.changes:
         if change.name[:1] in _QUEUE_KINDS and adds_data(change) and not request.condition:
@@ -620,10 +509,6 @@ def _require_support(store: KeyStore, request: PutRequest) -> None:
 def _adds_to_awaited_key(store: KeyStore, request: PutRequest) -> bool:
     is_awaited = store.transactions().watches.is_awaited((request.bucket, request.key))
     return is_awaited and any(map(adds_data, request.changes))
-
-
-def failure_of(error: CallerError) -> Failure:
-    return Failure("wrong type" if isinstance(error, WrongType) else "caller", str(error), code=error_code(error))
 
 
 def send_write(send: Callable[[Any, Any, GaveUp], None], gave_up: GaveUp, request: Any, reply: Any) -> None:
@@ -693,6 +578,6 @@ def _may_have_changed(request: PutRequest, result: PutResult) -> bool:
 
 def _publication_for(session: Session, request: PutRequest | ExpiryRequest) -> bytes:
     store = session.database.store
-    if not session.announces or not store.notifications.interest:
+    if not session.settings.announces or not store.notifications.interest:
         return b""
-    return publications.for_write(store, request, session.client, session.events_of(session.command))
+    return publications.for_write(store, request, session.settings.client, session.events_of(session.command))

@@ -9,6 +9,7 @@ import pytest
 
 from quorate.base.admission.limit import never_gives_up
 from quorate.base.failure import Failure
+from quorate.data.run_command import outcome_of, run_command
 from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically
 from quorate.data.types import strings
@@ -114,13 +115,13 @@ def test_a_stopped_transaction_commits_nothing_with_those_that_share_its_batch()
     async def body(name, inside):
         await strings.append(inside, key, b"<" + name)
         departed.append(name)
-        await inside.outcome(inside.pause())  # Like `redis.pcall`, this goes on after an error.
+        await outcome_of(inside, inside.pause())  # Like `redis.pcall`, this goes on after an error.
         await strings.append(inside, key, b">")
 
     for name in (b"first", b"patient", b"leaving"):
         session = Session(node.servers[1].database)
         session.gave_up = partial(contains, departed, name) if name == b"leaving" else never_gives_up
-        session.run(atomically(session, [key], partial(body, name)), partial(outcomes.__setitem__, name))
+        run_command(session, atomically(session, [key], partial(body, name)), partial(outcomes.__setitem__, name))
     node.cluster.world.run(100)
     assert [name for name, outcome in outcomes.items() if isinstance(outcome, Failure)] == [b"leaving"]
     assert node.client().call("GET", "b:k") == b"<first><patient>"

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from quorate.data.run_command import run_command
 from quorate.data.session import Session
 from quorate.data.types import counters
 from quorate.dynamo.quorum.messages import Write
@@ -336,7 +337,7 @@ def test_the_ttl_of_an_increment_does_not_apply_to_a_later_put(conflicts: str) -
     put = node.put
     node.put = lambda request, reply, gave_up=None: put(request, lambda result: held.append(partial(reply, result)))
     session = Session(server_of(cluster, cluster.second).database)
-    session.run(counters.add(session, (b"b", b"{k}0"), 1, session.now_ms() + 100_000), totals.append)
+    run_command(session, counters.add(session, (b"b", b"{k}0"), 1, session.now_ms() + 100_000), totals.append)
     cluster.world.run(100)
     assert cluster.call(cluster.first, on_numbered_key(0, "TTL @")) == 100
     cluster.call(cluster.first, on_numbered_key(0, "SET @ new"))

@@ -12,6 +12,7 @@ import pytest
 from quorate.api.http.handlers.entries import SetEdit, _apply_edit
 from quorate.data import entries
 from quorate.data.database import Database
+from quorate.data.run_command import run_command
 from quorate.data.session import Operation, Session
 from quorate.values.elements.elements import HASH
 from tests.support.clusters.redis_cluster import (
@@ -205,7 +206,7 @@ def test_only_one_of_two_concurrent_console_saves_creates_a_new_string() -> None
         ports = cluster.ports[number]
         session = Session(Database(cluster.nodes[number], ports, ports, lambda: 0.5))
         saving = entries.save_string(session, (b"b", b"{k}"), b"x", content_type, None)
-        session.run(saving, partial(saved.__setitem__, content_type))
+        run_command(session, saving, partial(saved.__setitem__, content_type))
     cluster.world.run(100)
     assert saved == {"text/csv": True, "text/plain": False}
     assert [one.content_type for one in cluster.get(cluster.first, b"{k}").siblings] == ["text/csv"]
@@ -241,7 +242,7 @@ def start_edit(
     """Start `edit` at `node` after `delay_ms`. Returns a list that will receive its result."""
     ports, results = cluster.ports[node], list[Any]()
     session = Session(Database(cluster.nodes[node], ports, ports, lambda: 0.5))
-    cluster.world.at(delay_ms, lambda: session.run(edit(session), results.append))
+    cluster.world.at(delay_ms, lambda: run_command(session, edit(session), results.append))
     return results
 
 

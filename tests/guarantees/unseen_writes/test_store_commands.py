@@ -9,6 +9,7 @@ import pytest
 
 from quorate.api.resp.server import RespServer
 from quorate.data.database import Database
+from quorate.data.run_command import run_command
 from quorate.data.session import Session
 from quorate.data.types import in_place
 from quorate.node.available.leases import move_locks
@@ -389,7 +390,7 @@ def test_a_restarted_store_command_does_not_grow_the_version_vector() -> None:
         race(cluster, (3, cluster.second, store), (delay_ms, cluster.first, on_numbered_key(0, "SADD @ m")))
     results: list[Any] = []
     session = Session(Database(cluster.nodes[1], cluster.ports[1], cluster.ports[1], lambda: 0.5))
-    session.run(session.get((b"b", b"{k}0")), results.append)
+    run_command(session, session.get((b"b", b"{k}0")), results.append)
     cluster.world.run(50)
     assert sum(map(is_builder, results[0].context.clock)) == 1
 

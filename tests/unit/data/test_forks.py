@@ -1,4 +1,4 @@
-"""A fork of a session copies each attribute by name, so this test checks that no new attribute is left out."""
+"""A fork of a session copies its state by name, so this test checks that no new attribute is left out."""
 
 from __future__ import annotations
 
@@ -24,8 +24,7 @@ def test_a_forked_session_shares_all_attributes_except_its_progress_and_write_fl
     fork = session.fork()
     assert type(fork) is kind
     differing = {name for name in names if getattr(fork, name) is not getattr(session, name)}
-    assert differing - {"database", "server", "state"} == {"has_written", "progress", "patience"}
-    assert vars(fork.patience) == {name: getattr(session.patience, name) for name in vars(fork.patience)}
+    assert differing - {"database", "server", "state"} == {"has_written", "progress"}
 
 
 def _is_default(kind, name):

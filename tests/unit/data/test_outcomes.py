@@ -10,7 +10,9 @@ import pytest
 
 from quorate.base.failure import Failure
 from quorate.data.database import Database
-from quorate.data.session import Options, Session
+from quorate.data.run_command import run_command
+from quorate.data.session import Session
+from quorate.data.session_settings import Options
 from quorate.data.types import generic, strings
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.metadata.users import Account, User
@@ -100,8 +102,8 @@ def test_a_data_session_checks_rights_even_if_its_front_end_has_not() -> None:
     data, store, _ = make_database()
     results: list[Any] = []
     session = Session(data, Account("shop", User(write=("carts",))))
-    session.run(strings.get(session, (b"staff", b"k")), results.append)
-    session.run(generic.delete(session, [(b"staff", b"k")]), results.append)
+    run_command(session, strings.get(session, (b"staff", b"k")), results.append)
+    run_command(session, generic.delete(session, [(b"staff", b"k")]), results.append)
     assert [result.kind for result in results] == ["caller", "caller"] and not store.requests
 
 
@@ -109,5 +111,5 @@ def test_each_request_of_a_command_gets_the_remaining_time() -> None:
     data, store, clock = make_database()
     session = Session(data, options=Options(timeout_ms=100))
     clock.monotonic += 30
-    session.run(session.put(PutRequest(b"b", b"k", b"v")), lambda _: None)
+    run_command(session, session.put(PutRequest(b"b", b"k", b"v")), lambda _: None)
     assert store.requests[-1].timeout_ms == 70

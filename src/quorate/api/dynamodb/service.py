@@ -12,6 +12,7 @@ from quorate.api.dynamodb.echoed_options import recovery_advice
 from quorate.base.admission.limit import ABANDONED
 from quorate.base.errors import Forbidden
 from quorate.base.failure import Failure
+from quorate.data.run_command import outcome_of
 from quorate.data.tables.errors import TableError
 from quorate.data.tables.limits import LONG_JSON_BYTES
 
@@ -73,7 +74,7 @@ def error_reply(error: TableError, status: int = 400) -> Reply:
 
 async def respond(call: Call, target: str, body: bytes) -> Reply:
     """Run the operation named `target`, and turn a failure of the store into a DynamoDB error."""
-    outcome = await call.session.outcome(_decode_and_run(call, target, body))
+    outcome = await outcome_of(call.session, _decode_and_run(call, target, body))
     if isinstance(outcome, Failure):
         if outcome.kind == "caller" and call.session.is_write_abandoned():
             outcome = ABANDONED  # The client's retry may be waiting for this reply, and must be able to try again.

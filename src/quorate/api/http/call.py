@@ -24,7 +24,9 @@ from quorate.base.errors import Forbidden
 from quorate.base.failure import Failure
 from quorate.data.keys import Key
 from quorate.data.rights import Need, require
-from quorate.data.session import DEFAULTS, Operation, Options, Session
+from quorate.data.run_command import outcome_of
+from quorate.data.session import Operation, Session
+from quorate.data.session_settings import DEFAULTS, Options
 from quorate.data.tables.internal_keys import check_plain_write
 from quorate.interface.store import Store
 from quorate.metadata.users import Account
@@ -134,9 +136,9 @@ class Call:
         """Run an operation of the data layer with this call's rights and options. Raises a `Problem` if it fails."""
         session = Session(self.server.database, self.account, self._session_options())
         if self.options.get("local"):
-            session.local_reader = self.store.local_reader
+            session.adjust(local_reader=self.store.local_reader)
         session.serve(self.connection.presence, self.request.method in ("GET", "HEAD"))
-        outcome = session.outcome(operation(session))
+        outcome = outcome_of(session, operation(session))
         result: Result | Failure
         if isinstance(self.request, DirectRequest):
             result = await outcome

@@ -36,6 +36,7 @@ from quorate.base.failure import Failure
 from quorate.data.failures import NOT_SERVING, Failed
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key, require_no_conflicts
+from quorate.data.run_command import outcome_of, run_command
 from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import atomically
 from quorate.data.types import queues
@@ -321,7 +322,7 @@ class BlockedClient:
             return None
         session = self._call.fork()
         earlier = keys[: keys.index(key)]
-        found = await session.outcome(for_each(session, earlier, partial(offers, session)))
+        found = await outcome_of(session, for_each(session, earlier, partial(offers, session)))
         return None if isinstance(found, Failure) or True not in found else earlier[found.index(True)]
 
     def _on_attempt(self, result: Taken | Failure | None) -> None:
@@ -532,7 +533,7 @@ def blocking_command(
         if request.timeout_ms is not None:
             BlockedClient(call, command, given, request).advance()
         elif request.wanted is None:
-            call.run(until_served(call, _run_without_waiting, request), call.reply)
+            run_command(call, until_served(call, _run_without_waiting, request), call.reply)
         else:
             route.new_program(connection, call.pending, route.keys_of(connection, given), given).send(False)
 

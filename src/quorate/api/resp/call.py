@@ -29,6 +29,7 @@ from quorate.base.keyspace import split_name
 from quorate.data import events, slices
 from quorate.data.failures import Failed
 from quorate.data.keys import Key
+from quorate.data.run_command import outcome_of, run_command
 from quorate.data.session import Operation, Session
 from quorate.data.transactions.at_leader import LeaderWorkspace
 from quorate.data.types.queues import Moved, Popped
@@ -84,7 +85,7 @@ class Call(Session):
 
     def on_committed(self, what: events.Write | Message) -> None:
         if isinstance(what, Message):
-            self._announce_writes()  # Send the events of a script's earlier writes before its message.
+            self.announce_writes()  # Send the events of a script's earlier writes before its message.
             self.server.publish(what.channel, what.body, what.sharded)
             self.state.has_published = True
         else:
@@ -112,8 +113,7 @@ class ClientCall(Call):
 
     def __init__(self, connection: RespConnection, pending: PendingReply | None = None) -> None:
         super().__init__(connection.state)
-        self.client = connection.number
-        self.presence = connection.presence
+        self.settings = connection.session_settings
         self.gave_up = connection.gave_up
         self._connection = connection
         self._pending = connection.pending_reply() if pending is None else pending
@@ -189,7 +189,7 @@ async def until_served(call: Call, run: Callable[[Call, A], Operation[T]], argum
             return await run(call, arguments)
         except Failed as error:
             failure = error.failure
-        if call.has_written or call.left_ms() or call.patience.has_left():
+        if call.has_written or call.left_ms() or call.settings.has_left():
             raise Failed(failure)
         call.hold(held_bytes - call.pending.held_bytes)
         if not await call.back_off(failure, began_ms, attempt_began_ms):
@@ -205,7 +205,7 @@ def handler_of(run: DataCommand, retries: bool = False) -> Handler:
     def handler(connection: RespConnection, arguments: list[bytes]) -> None:
         call = ClientCall(connection)
         call.command = arguments
-        call.run(until_served(call, run, arguments) if retries else started(run, call, arguments), call.reply)
+        run_command(call, until_served(call, run, arguments) if retries else started(run, call, arguments), call.reply)
 
     return handler
 
@@ -303,7 +303,7 @@ async def execute(call: Call, command: Command, arguments: list[bytes]) -> bytes
     assert command.run is not None
     call.command = arguments
     started_ms = call.database.clock.monotonic_ms()
-    result = await call.outcome(started(command.run, call, arguments))
+    result = await outcome_of(call, started(command.run, call, arguments))
     workspace = call.workspace
     if command.reads_keys and workspace is not None and not workspace.at_leader and isinstance(result, bytes):
         reads = [workspace.reads.get(call.key(name)) for name in command.keys(arguments)]

@@ -43,6 +43,7 @@ from quorate.base.admission.limit import GaveUp
 from quorate.base.failure import Failure
 from quorate.base.ports import Cancellable
 from quorate.data.keys import Key
+from quorate.data.session_settings import Settings
 from quorate.data.transactions.outbox import Outbox
 from quorate.dynamo.versions.record import Context
 from quorate.interface.reports.command_log import Usage
@@ -82,6 +83,7 @@ class RespConnection(Client):
         """The replies of a finished transaction, which `batches` sends in order among the other replies of its MULTI.
         An entry can also be a function that starts the transaction."""
         self.presence = presence
+        self.session_settings = Settings(client=self.number, presence=presence)
         self.gave_up: GaveUp = presence.gave_up  # Bound once, to save an allocation for each write.
         self._pressure = server.store.pressure
         self._turn = Turn(server.queue, pipeline, flow)

@@ -18,7 +18,8 @@ from quorate.api.resp.traffic.pipeline import PendingReply
 from quorate.base import steps
 from quorate.base.admission.pressure import retry_delay_ms
 from quorate.base.failure import Failure
-from quorate.data.session import DEFAULTS, Operation, Options, Session, send_write
+from quorate.data.session import Operation, Session, send_write
+from quorate.data.session_settings import DEFAULTS, Options
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.metadata.users import ADMIN_ACCOUNT, Account
 from quorate.values.requests import PutRequest

@@ -25,6 +25,7 @@ from quorate.base.admission.limit import ABANDONED
 from quorate.base.failure import Failure
 from quorate.data.failures import Failed
 from quorate.data.keys import Key
+from quorate.data.run_command import run_command
 from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import atomically
 from quorate.data.types import queues, strings
@@ -79,7 +80,7 @@ class Pop(Generic[R]):
 
         self.is_at_leader = False
         call = self._enable_resolving(call.fork())
-        call.run(atomically(call, self.keys, body), then)
+        run_command(call, atomically(call, self.keys, body), then)
 
     def record(self, result: R | Failure | None) -> None:
         """Take note of the attempt's result, wherever it ran."""
@@ -98,15 +99,14 @@ class Pop(Generic[R]):
         assert self.taken is not None, "the pop is done"
         # Use a new session, because the command may have ended, or its user may have lost its rights.
         session = self._enable_resolving(Session(self._server.database))
-        session.run(self.taken.requeue(session), on_result)
+        run_command(session, self.taken.requeue(session), on_result)
 
     def end(self) -> None:
         self._server.pops_in_flight -= 1
         self._dismiss_client = None  # Break the reference cycle.
 
     def _enable_resolving(self, session: S) -> S:
-        session.patience.resolve_ms = LOCKED_IN_DOUBT_MS
-        session.patience.keeps_resolving = self.keeps_resolving
+        session.adjust(resolve_ms=LOCKED_IN_DOUBT_MS, keeps_resolving=self.keeps_resolving)
         return session
 
     def keeps_resolving(self) -> bool:
@@ -189,10 +189,10 @@ async def _take_always_writable(call: Call, keys: Sequence[Key], take: PopFuncti
     began_ms = call.database.clock.monotonic_ms()
     with _counted_in_flight(call):
         taken = await take(call)
-        if taken is None or not call.patience.has_left():
+        if taken is None or not call.settings.has_left():
             return taken
         session = Session(call.server.database)
-        session.patience.keeps_resolving = partial(_may_continue_without_client, call.state, began_ms)
+        session.adjust(keeps_resolving=partial(_may_continue_without_client, call.state, began_ms))
         if failure := await taken.requeue(session):
             _report_loss(call.state, keys, failure)
         raise Failed(POP_IN_DOUBT)
@@ -236,9 +236,9 @@ async def _wait_until_reply_is_next(call: Call) -> None:
     if call.workspace is not None or call.in_script:
         return
     began_ms = call.pending.started_ms or call.database.clock.monotonic_ms()  # It may have waited for a leader.
-    call.patience.has_left = partial(may_miss_reply, call.connection, began_ms)
+    call.adjust(has_left=partial(may_miss_reply, call.connection, began_ms))
     await steps.Wait[None](partial(call.connection.when_reply_is_next, call.pending))
-    if call.patience.has_left():
+    if call.settings.has_left():
         raise Failed(ABANDONED)
     call.renew_rights()
 
@@ -251,7 +251,7 @@ async def run_nonblocking_pop(call: Call, keys: Sequence[Key], take: PopFunction
     if not can_requeue(call, keys):
         return await _take_without_undo(call, take)
     result: R | Failure | None = await steps.Wait(
-        lambda resume: NonBlockingPop(call.state, list(keys), call.patience.has_left, resume).run_here(call, take)
+        lambda resume: NonBlockingPop(call.state, list(keys), call.settings.has_left, resume).run_here(call, take)
     )
     if isinstance(result, Failure):
         raise Failed(result)
@@ -288,7 +288,7 @@ async def run_getdel(call: Call, key: Key) -> bytes | None:
 
     async def unless_left(inside: Call) -> bytes | None:
         """Take the value unless the client has gone, which it may have while the transaction waited or retried."""
-        if call.patience.has_left():
+        if call.settings.has_left():
             raise Failed(ABANDONED)
         return await take(inside)
 
@@ -335,15 +335,13 @@ def _resolving_outcome(call: Call) -> Iterator[Call]:
         nonlocal wait_ms
         # Wait longer: the popped element is lost unless the client gets the reply.
         wait_ms = limits.ABANDONED_POP_MS_MAX
-        call.patience.commit_record_suffices = False
+        call.adjust(commit_record_suffices=False)
 
     def keeps_resolving() -> bool:
         return awaits_outcome(connection, began_ms, wait_ms)
 
-    call.patience.resolve_ms = LOCKED_IN_DOUBT_MS
     call.on_pop = on_pop
-    call.patience.commit_record_suffices = True
-    call.patience.keeps_resolving = keeps_resolving
+    call.adjust(resolve_ms=LOCKED_IN_DOUBT_MS, commit_record_suffices=True, keeps_resolving=keeps_resolving)
     server.pops_in_flight += 1
     try:
         yield call

@@ -24,6 +24,7 @@ from typing import Final
 from quorate.base.failure import Failure
 from quorate.data.database import Database
 from quorate.data.keys import Key
+from quorate.data.run_command import outcome_of
 from quorate.data.session import Failed, Session
 from quorate.data.tables import limits, streams
 from quorate.data.tables.catalog import Catalog
@@ -57,7 +58,7 @@ async def resolve_in_doubt(database: Database, catalog: Catalog) -> None:
     stop."""
     for _ in range(len(catalog.in_doubt)):
         session, (table, key) = Session(database), catalog.in_doubt.popleft()
-        failure = await session.outcome(_resolve_write(session, catalog, table, key))
+        failure = await outcome_of(session, _resolve_write(session, catalog, table, key))
         if failure is not None and failure.kind != "caller":
             catalog.in_doubt.append((table, key))
             return

@@ -17,7 +17,7 @@ from quorate.metadata.table_names import BUCKET_PREFIX
 def local_session(catalog: Catalog, session: Session) -> Session:
     """Return a fork of `session` that reads this region's copies."""
     local = session.fork()
-    local.local_reader = catalog.node.local_reader
+    local.adjust(local_reader=catalog.node.local_reader)
     return local
 
 

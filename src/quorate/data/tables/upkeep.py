@@ -19,6 +19,7 @@ from xxhash import xxh3_64_intdigest
 from quorate.base.failure import Failure
 from quorate.base.limits import SCRUB_INTERVAL_MS
 from quorate.data.database import Database
+from quorate.data.run_command import outcome_of
 from quorate.data.session import Session
 from quorate.data.tables import expiry, indexes, late_writes, limits, reads
 from quorate.data.tables.catalog import Catalog
@@ -94,7 +95,7 @@ class TableUpkeep:
             for job in due:
                 session = Session(self._database)
                 step = self._expiries[job].step(session) if job.share else self._work_on_table(session, job.bucket)
-                outcome = await session.outcome(step)
+                outcome = await outcome_of(session, step)
                 if isinstance(outcome, Failure):
                     self._failures[job] = outcome.message
                     wait_ms = self._expiries[job].back_off() if job.share else _PASS_INTERVAL_MS

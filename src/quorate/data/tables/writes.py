@@ -221,7 +221,7 @@ async def write_all(
 ) -> list[Written] | None:
     """Apply all writes or none. They must be of different items. Returns None if the guard has stopped them. Raises
     `TableError`."""
-    session.patience.resolve_ms = limits.RESOLVE_MS
+    session.adjust(resolve_ms=limits.RESOLVE_MS)
     for _ in range(_WRITE_ATTEMPTS_MAX):
         try:
             return await _Transaction(catalog, writes, guard).run(session)
@@ -283,7 +283,7 @@ class _Transaction:
         key, guard = self._item_keys[0], self._guard
         require(session.account, Need.READ, key[0])
         require(session.account, Need.WRITE, key[0])
-        session.patience.resolve_ms = limits.RESOLVE_MS
+        session.adjust(resolve_ms=limits.RESOLVE_MS)
         outcome: list[Written] | TransactionCancelled = []
 
         async def plan(found: list[GetResult]) -> list[PutRequest] | None:

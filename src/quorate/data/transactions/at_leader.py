@@ -14,7 +14,8 @@ from quorate.base.failure import Failure
 from quorate.base.steps import WouldWait, run_synchronously
 from quorate.data.failures import Failed
 from quorate.data.keys import Key
-from quorate.data.session import Operation, failure_of
+from quorate.data.run_command import failure_of
+from quorate.data.session import Operation
 from quorate.data.workspaces.operations import Done
 from quorate.data.workspaces.publications import Effect
 from quorate.data.workspaces.workspace import RerunState, Workspace

@@ -19,6 +19,7 @@ from quorate.base.failure import Code, Failure
 from quorate.data.failures import BECAME_ALWAYS_WRITABLE
 from quorate.data.fan_out import for_each, get_each
 from quorate.data.keys import Key, is_same_version
+from quorate.data.run_command import outcome_of
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.in_doubt import InDoubtCommit
 from quorate.data.transactions.quotas import admit_transaction
@@ -51,9 +52,8 @@ class Attempts:
     """
 
     def __init__(self, session: Session, began_ms: float, speculates: bool = False, reserves: bool = True) -> None:
-        self._session, session.announces = session, False
-        session.may_use_lease = False
-        session.reads_internally = True
+        self._session = session
+        session.adjust(announces=False, may_use_lease=False, reads_internally=True)
         self._database = session.database
         self._began_ms = began_ms
         self._queued_ms = 0
@@ -215,7 +215,7 @@ class Attempts:
             workspace.after_commit.clear()
         result = await self.commit_writes(writes, workspace.versions(), publication)
         if result.done:
-            if self._session.only_reads and not workspace.lookups:  # A lone command, such as SINTER.
+            if self._session.settings.only_reads and not workspace.lookups:  # A lone command, such as SINTER.
                 workspace.lookups = [found.found for found in workspace.reads.values()]
             self._database.transaction_reads.update(workspace.lookups)
             for author, what in workspace.after_commit:
@@ -247,7 +247,7 @@ class Attempts:
         # The store does not check a transaction's step against quotas again.
         if key in self._locked_keys or self._database.store.quotas.full:
             request = replace(request, step=LockedWrite(ticket=self._ticket))
-        if session.patience.resolve_ms:
+        if session.settings.resolve_ms:
             request, close = self._transactions.label(request)
             result = await self._await_commit_outcome(session.put(request), request, close)
         else:
@@ -261,7 +261,7 @@ class Attempts:
         """Commit a transaction that has used several keys (`values.transactions.protocol`)."""
         if self._session.gave_up():
             raise Failed(ABANDONED)
-        is_labelled = self._session.patience.resolve_ms and not self._session.patience.commit_record_suffices
+        is_labelled = self._session.settings.resolve_ms and not self._session.settings.commit_record_suffices
         request = CommitRequest(writes, reads, self._ticket, self._waited_ms(), publication=publication)
         result = await (self._commit_labelled if is_labelled else self._commit)(request)
         if result.done:
@@ -299,10 +299,10 @@ class Attempts:
         """Await `commit`. If its outcome is unknown, ask the replicas for its stored reply, for up to `resolve_ms`."""
         session, clock = self._session, self._database.clock
         sent_ms = clock.monotonic_ms()
-        result: T | PutResult | Failure | None = await session.fork().outcome(commit)
+        result: T | PutResult | Failure | None = await outcome_of(session.fork(), commit)
         if isinstance(result, Failure) and result.kind == "unknown":
             in_doubt = InDoubtCommit(self._database, labelled, sent_ms, close, result)
-            result = await in_doubt.resolve(lambda: clock.monotonic_ms() - sent_ms <= session.patience.resolve_ms)
+            result = await in_doubt.resolve(lambda: clock.monotonic_ms() - sent_ms <= session.settings.resolve_ms)
             if result is None:
                 self.in_doubt = in_doubt
                 raise Failed(in_doubt.failure)

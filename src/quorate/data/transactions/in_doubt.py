@@ -14,6 +14,7 @@ from typing import Final
 
 from quorate.base.failure import Failure
 from quorate.data.database import Database
+from quorate.data.run_command import outcome_of
 from quorate.data.session import Session
 from quorate.dynamo.requests import PutResult
 from quorate.values.requests import PutRequest
@@ -39,11 +40,11 @@ class InDoubtCommit:
         or None if it is still unknown."""
         transactions = self._database.store.transactions()
         session = Session(self._database)  # Use a new session, because the commit's own session may end first.
-        session.announces = False  # An inquiry looks like a delete, but changes nothing.
+        session.adjust(announces=False)  # An inquiry looks like a delete, but changes nothing.
         while is_wanted():
             await session.pause(min(max(self._age_ms() / 4, _INQUIRY_DELAY_MS), _INQUIRY_DELAY_MS_MAX))
             self._request = transactions.inquiry(self._request)
-            result = await session.outcome(session.put(self._request))
+            result = await outcome_of(session, session.put(self._request))
             if isinstance(result, PutResult):
                 return (
                     result

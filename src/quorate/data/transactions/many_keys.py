@@ -27,6 +27,7 @@ from quorate.data.events import effects_of
 from quorate.data.fan_out import for_each, get_each
 from quorate.data.keys import Key, is_same_version, refuse_during_conversion, require_accepted
 from quorate.data.rights import Need, require
+from quorate.data.run_command import outcome_of
 from quorate.data.session import Failed, Operation, Session, put_at_leader, raise_if_failure
 from quorate.data.transactions.at_leader import LeaderWorkspace
 from quorate.data.transactions.attempts import CONTENDED, Attempts
@@ -78,9 +79,9 @@ async def _read_at_one_moment(session: Session, keys: Sequence[Key], take: OnKey
         exists[key] = found.found
         take(key, found)
 
-    session.reads_internally = True
+    session.adjust(reads_internally=True)
     await (_read_many_keys if _is_large(keys) else _read_in_transaction)(session, keys, note)
-    session.reads_internally = False
+    session.adjust(reads_internally=False)
     session.database.transaction_reads.update(exists.values())
 
 
@@ -155,7 +156,7 @@ async def write_all(session: Session, writes: Sequence[PutRequest]) -> int:
         session.database.check_key_count(len(keys))
         return await _write_in_transaction(session, writes)
     elif _fits_a_commit(session, keys):
-        existed = await session.outcome(_write_in_transaction(session, writes, _LARGE_DELETE_MS))
+        existed = await outcome_of(session, _write_in_transaction(session, writes, _LARGE_DELETE_MS))
         if not isinstance(existed, Failure):
             return existed
         if existed.kind != "overloaded":
@@ -261,7 +262,7 @@ async def _retry_until_done(
                 return result
             await attempts.back_off_after_lost_race()
 
-    outcome = await inner.outcome(repeat())
+    outcome = await outcome_of(inner, repeat())
     attempts.end()
     session.store.count("transaction_aborts" if isinstance(outcome, Failure) else "transaction_commits")
     if isinstance(outcome, Failure):

@@ -19,6 +19,7 @@ from quorate.data.database import TransactionTooLarge
 from quorate.data.failures import Abandoned
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key, is_same_version, refuse_during_conversion, require_no_conflicts
+from quorate.data.run_command import outcome_of
 from quorate.data.session import Failed, Operation, Session, size_of
 from quorate.data.transactions.attempts import Attempts
 from quorate.data.transactions.in_doubt import InDoubtCommit
@@ -56,7 +57,7 @@ class WatchedKeyChanged(Exception):
 async def watch(session: Session, keys: Sequence[Key]) -> dict[Key, Context]:
     """Read the current versions of these keys, to pass to `atomically` as `watched`."""
     require_no_conflicts(session.store, keys, "WATCH needs")
-    session.reads_internally = True
+    session.adjust(reads_internally=True)
     return {key: found.context for key, found in zip(keys, await for_each(session, keys, session.get), strict=True)}
 
 
@@ -197,14 +198,14 @@ class _Batch:
             if self._database.batch_waiting_for_key.get(key) is self:
                 del self._database.batch_waiting_for_key[key]
         self._was_shared = len(self._transactions) > 1
-        self._session.patience.resolve_ms = max([one.session.patience.resolve_ms for one in self._transactions])
+        self._session.adjust(resolve_ms=max([one.session.settings.resolve_ms for one in self._transactions]))
         if self._was_shared:
             self._session.gave_up = partial(_have_all_given_up, self._transactions)
         else:
             self._session.is_transaction_abandoned = self._transactions[0].session.is_write_abandoned
         self._attempts = Attempts(self._session, self._began_ms, speculates=True)
         try:
-            return await self._session.outcome(self._attempt_until_committed())
+            return await outcome_of(self._session, self._attempt_until_committed())
         except WatchedKeyChanged as changed:
             return [changed]
         except Exception:  # A bug must not leave the keys locked.
@@ -231,9 +232,8 @@ class _Batch:
             reads = {}
             workspace, outcomes, writes = ran
             self._outcomes, self._after_commit = outcomes, workspace.after_commit
-            self._session.patience.commit_record_suffices = all(
-                one.session.patience.commit_record_suffices for one in self._transactions
-            )
+            suffices = all(one.session.settings.commit_record_suffices for one in self._transactions)
+            self._session.adjust(commit_record_suffices=suffices)
             result = await attempts.commit(workspace, writes)
             if result.done:
                 return outcomes
@@ -421,7 +421,7 @@ class _Batch:
                 outcomes.append(ABANDONED)
                 continue
             inside = transaction.session.fork(workspace)
-            outcomes.append(await inside.outcome(transaction.body(inside)))
+            outcomes.append(await outcome_of(inside, transaction.body(inside)))
             if workspace.has_stopped_command:  # A MULTI or `redis.pcall` takes that for one command's error.
                 raise Abandoned
         self._last_run_ms = clock.monotonic_ms() - began_ms
@@ -469,7 +469,7 @@ class _Batch:
         waiting = list(zip(self._transactions, self._outcomes, strict=True))
 
         def is_wanted() -> bool:
-            asked = [(one, one[0].session.patience.keeps_resolving()) for one in waiting]
+            asked = [(one, one[0].session.settings.keeps_resolving()) for one in waiting]
             waiting[:] = [one for one, waits in asked if waits]
             for (transaction, _), waits in asked:
                 if not waits:

@@ -16,6 +16,7 @@ from quorate.base.failure import Failure
 from quorate.data import events
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key
+from quorate.data.run_command import outcome_of
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.attempts import Attempts
 from quorate.dynamo.requests import GetResult
@@ -38,7 +39,7 @@ async def commit_if_uncontended(session: Session, keys: Sequence[Key], plan: Pla
     inner.account = ADMIN_ACCOUNT
     attempts = Attempts(inner, database.clock.monotonic_ms(), speculates=True)
     try:
-        outcome = await inner.outcome(_attempt(session, inner, attempts, keys, plan))
+        outcome = await outcome_of(inner, _attempt(session, inner, attempts, keys, plan))
     except Exception:  # A bug must not leave the keys locked.
         database.locks.release(keys)
         raise

@@ -15,6 +15,7 @@ from quorate.base.failure import Code, Failure
 from quorate.base.limits import ELEMENTS_MAX
 from quorate.data import slices
 from quorate.data.keys import Key
+from quorate.data.run_command import outcome_of
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.runner import atomically_if_possible
 from quorate.data.types import elements
@@ -100,7 +101,7 @@ async def _remove(
     others = taken.get(key, frozenset())
     own = frozenset(names) - others
     taken[key] = others | own
-    outcomes = await session.outcome(elements.change(session, key, [Change(action, name) for name in names]))
+    outcomes = await outcome_of(session, elements.change(session, key, [Change(action, name) for name in names]))
     if left := taken.pop(key, frozenset()) - own:
         taken[key] = left
     if isinstance(outcomes, Failure):

@@ -20,6 +20,7 @@ from quorate.base.failure import Failure
 from quorate.base.limits import FAN_OUT_REQUESTS_MAX, REQUEUE_MS_MAX
 from quorate.data import slices
 from quorate.data.keys import Key
+from quorate.data.run_command import outcome_of
 from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import WatchedKeyChanged, atomically, atomically_if_possible
 from quorate.data.ttls import BUCKET
@@ -242,7 +243,7 @@ def _popped_from_list(key: Key, last: bool, found: Sequence[Element], expiry_ms:
 
 async def retry_undo(session: Session, keys: list[Key], undo: Callable[[Session], Operation[None]]) -> Failure | None:
     """Run `undo` until it succeeds, or return its last failure. Retries continue for `REQUEUE_MS_MAX`, and after that
-    for as long as `session.patience.keeps_resolving` returns True."""
+    for as long as `session.settings.keeps_resolving` returns True."""
     clock, is_register = session.database.clock, session.is_register(keys[0])
     ends_ms = clock.monotonic_ms() + REQUEUE_MS_MAX
     seen: dict[Key, Context] = {}
@@ -258,14 +259,14 @@ async def retry_undo(session: Session, keys: list[Key], undo: Callable[[Session]
         # After an unknown outcome, expect the same versions again, so that at most one of the two writes is applied.
         attempt = atomically(session, keys, body, dict(seen) if unknown else None) if is_register else undo(session)
         try:
-            failure = await session.outcome(attempt)
+            failure = await outcome_of(session, attempt)
         except WatchedKeyChanged:
             return unknown
         if failure is None or (failure.kind in ("caller", "wrong type") and not _is_read_only(session, keys)):
             return failure
         if failure.kind == "unknown" and not is_register:
             return failure
-        if clock.monotonic_ms() >= ends_ms and not session.patience.keeps_resolving():
+        if clock.monotonic_ms() >= ends_ms and not session.settings.keeps_resolving():
             return failure
         unknown = failure if failure.kind == "unknown" else unknown
         await session.pause(_REQUEUE_RETRY_MS)

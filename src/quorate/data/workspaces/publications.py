@@ -17,6 +17,7 @@ from quorate.base.keyspace import bucket_name
 from quorate.base.limits import ONE_ROUND_WRITES_BYTES_MAX
 from quorate.data import events
 from quorate.data.keys import Key
+from quorate.data.session_settings import Settings
 from quorate.dynamo.requests import PutResult
 from quorate.interface.notifications.protocol import SUBSCRIBES, Event
 from quorate.interface.store import ExpiryRequest, ExpiryResult, KeyStore
@@ -51,7 +52,7 @@ class _PutEvents(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):
 class Author(Protocol):
     """The session of a command in a transaction."""
 
-    client: int
+    settings: Settings
 
     def events_of(self, command: Sequence[bytes]) -> events.Events: ...
 
@@ -73,7 +74,7 @@ def needs_order(store: KeyStore, effects: Sequence[Effect]) -> bool:
 
 def encode_effects(effects: Sequence[Effect]) -> bytes:
     items: list[Message | KeyEvents] = []
-    for (client, _), group in groupby(effects, lambda effect: (effect[0].client, type(effect[1]))):
+    for (client, _), group in groupby(effects, lambda effect: (effect[0].settings.client, type(effect[1]))):
         run = list(group)
         writes = [what for _, what in run if not isinstance(what, Message)]
         items += [KeyEvents(key, named, client) for key, named in events.named(writes, run[0][0].events_of)]

@@ -18,6 +18,7 @@ from quorate.data.database import Database
 from quorate.data.flush import Flush, Flushed
 from quorate.data.key_patterns import KeyPattern
 from quorate.data.keys import Key
+from quorate.data.run_command import run_command
 from quorate.data.session import Session
 from quorate.dynamo.requests import GetRequest
 from quorate.interface.store import Admin
@@ -155,7 +156,7 @@ class FlushChecker:
 
             session = Session(Database(node, node.ports.clock, node.ports.scheduler, self._rng.random), self._account)
             self._flushes.append(_WatchedFlush(session, node, KeyPattern(b"*", None), Author("FLUSHALL", "team")))
-            session.run(self._flushes[-1].run(), end)
+            run_command(session, self._flushes[-1].run(), end)
 
         self._flushes = []
         self._orders.give(flush)

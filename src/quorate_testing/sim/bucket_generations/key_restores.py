@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from quorate.base.keyspace import stored_bucket
 from quorate.data.database import Database
+from quorate.data.run_command import run_command
 from quorate.data.session import Session
 from quorate.data.types.restored_keys import delete_key, restore_key
 from quorate.interface.store import Admin
@@ -88,6 +89,6 @@ class KeyRestoreChecker:
     def _give(self, work: Callable[[Session], Coroutine[Any, Any, None]]) -> None:
         def attempt(node: Node, reply: Reply) -> None:
             session = Session(Database(node, node.ports.clock, node.ports.scheduler, self._rng.random))
-            session.run(work(session), lambda failure: reply(failure or Admin({})))
+            run_command(session, work(session), lambda failure: reply(failure or Admin({})))
 
         self._orders.give(attempt)

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
+from quorate.data import run_command
 from quorate.data.session import Session
 from quorate.dynamo import requests
 from quorate.metadata import contents as metadata
@@ -321,11 +322,11 @@ def a_repeat_resets_later_increments(patches: Patches) -> None:
     unseen_because="a fault must begin between two writes of one command; a scenario covers it",
 )
 def a_partial_command_is_not_done(patches: Patches) -> None:
-    async def outcome(self: Session, operation: Any) -> Any:
-        result = await genuine(self, operation)
-        return Failure("unavailable", result.message) if self.has_written and isinstance(result, Failure) else result
+    def end(session: Session, failure: Failure) -> Any:
+        result = genuine(session, failure)
+        return Failure("unavailable", result.message) if session.has_written else result
 
-    genuine = patches.replace(Session, "outcome", outcome)
+    genuine = patches.replace(run_command, "_end_failed_command", end)
 
 
 @mutant(

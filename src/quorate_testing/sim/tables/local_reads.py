@@ -61,7 +61,7 @@ class LocalReads:
 
 
 async def _scan_locally(session: Session, node: Node) -> dict[str, Document]:
-    session.local_reader = node.local_reader
+    session.adjust(local_reader=node.local_reader)
     items: dict[str, Document] = {}
     cursor = None
     while cursor != "":

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from quorate.data.run_command import outcome_of
 from quorate.data.session import Session
 from quorate.data.tables.expiry import Expiry, Share
 from quorate_testing.sim.base.random_streams import SeededRng
@@ -58,7 +59,7 @@ class Offers:
     async def _expire(self, rng: SeededRng) -> None:
         async def step(server: Server) -> object:
             session = Session(server.database)
-            return await session.outcome(Expiry(server.catalog, BUCKET, Share(0, 1)).step(session))
+            return await outcome_of(session, Expiry(server.catalog, BUCKET, Share(0, 1)).step(session))
 
         await self._ports.run_at(self._ports.any_node(rng), rng, "delete expired items", step)
 

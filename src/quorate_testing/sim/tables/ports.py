@@ -14,6 +14,7 @@ from quorate.base import steps
 from quorate.base.failure import Failure
 from quorate.data import feeds
 from quorate.data.database import Database
+from quorate.data.run_command import outcome_of
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.completions import Attempt
@@ -104,7 +105,7 @@ class TablePorts:
     ) -> T | None:
         async def run(server: Server) -> T | Failure:
             session = Session(server.database)
-            return await session.outcome(operation(session, server.node))
+            return await outcome_of(session, operation(session, server.node))
 
         result = await self.run_at(number, rng, what, run)
         return None if isinstance(result, Failure) else result

@@ -9,6 +9,7 @@ import pytest
 from quorate.api.dynamodb import service
 from quorate.base.failure import Failure
 from quorate.data import listing
+from quorate.data.run_command import outcome_of
 from quorate.data.tables import reads
 from quorate.interface.store import KeysPage, KeysRequest
 from tests.support.protocols.http_session import run
@@ -27,7 +28,7 @@ def test_an_endless_listing_ends_with_its_connection(monkeypatch, request_bytes)
 
     async def read(session, *arguments):
         source = reads.Listing(session, KeysRequest(b"b"))
-        outcomes.append(await session.outcome(reads.read_page(session, source, None, None, 1)))
+        outcomes.append(await outcome_of(session, reads.read_page(session, source, None, None, 1)))
         return [], ""
 
     async def respond(call, target, body):

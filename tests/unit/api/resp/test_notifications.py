@@ -11,6 +11,7 @@ from quorate.base.keyspace import prefix_end
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.data.database import Database
+from quorate.data.run_command import run_command
 from quorate.data.session import Session
 from quorate.data.types import strings
 from quorate.interface.membership import Join
@@ -63,7 +64,7 @@ def test_writes_through_other_protocols_and_databases_publish_keyspace_events() 
     cluster = RedisServers()
     listener = cluster.client(2, "CONFIG SET notify-keyspace-events K$", "PSUBSCRIBE *")
     session = Session(Database(cluster.nodes[3], cluster.ports[3], cluster.ports[3], lambda: 0.5))
-    cluster.call(lambda reply: session.run(strings.put(session, (b"b", b"k"), b"1"), reply))
+    cluster.call(lambda reply: run_command(session, strings.put(session, (b"b", b"k"), b"1"), reply))
     cluster.client(1, "SELECT 4", "SET b:k 1", "DEL b:k")
     assert [one[2:] for one in listener.pushes()] == [[b"__keyspace@%d__:b:k" % number, b"set"] for number in (0, 4)]
 

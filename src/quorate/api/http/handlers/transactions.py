@@ -18,11 +18,11 @@ from quorate.api.http.problems import Problem
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import check_bucket_name, check_key
 from quorate.base.limits import HTTP_DOCUMENT_BYTES_MAX, ISOLATED_KEYS_MAX
-from quorate.data.conditional_writes import Condition, write_if
 from quorate.data.keys import Key
 from quorate.data.rights import Need
 from quorate.data.tables.internal_keys import check_plain_write
 from quorate.data.ttls import BUCKET
+from quorate.data.typed.conditional_writes import Condition, write_if
 from quorate.data.typed.json_check import check_json
 from quorate.values.elements.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
 from quorate.values.requests import PutRequest

@@ -30,6 +30,7 @@ from quorate.data.events import Events
 from quorate.data.flush import Flush
 from quorate.data.key_patterns import KeyPattern
 from quorate.data.rights import Need
+from quorate.data.run_command import outcome_of
 from quorate.metadata.bucket_epochs import Author
 
 _OWN_SLOTS_SUFFIX: Final = b"@slots"
@@ -104,7 +105,7 @@ async def flush(call: Call, arguments: list[bytes]) -> bytes:
     by = Author("FLUSHALL" if arguments[0].upper() == b"FLUSHALL" else "FLUSHDB", user, call.state.address)
     database = None if by.command == "FLUSHALL" else _selected_database(call)
     pattern = KeyPattern(b"*", database, call.server.store.gate.table_buckets())
-    deleted = await call.outcome(Flush(call, call.server.store, pattern, by).run())
+    deleted = await outcome_of(call, Flush(call, call.server.store, pattern, by).run())
     result = deleted.message if isinstance(deleted, Failure) else f"ok: {deleted.keys} keys deleted"
     if not isinstance(deleted, Failure) and deleted.buckets:
         result += " one by one, and all keys of the buckets " + ", ".join(

@@ -89,7 +89,7 @@ async def _read_after_failure(command: Command, call: Call, arguments: list[byte
 def _read_locally(command: Command, call: Call, arguments: list[bytes]) -> Operation[bytes]:
     assert command.run is not None
     if _may_be_old(call):
-        call.local_reader = call.server.store.local_reader
+        call.adjust(local_reader=call.server.store.local_reader)
     return command.run(call, arguments)
 
 

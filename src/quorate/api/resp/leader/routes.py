@@ -29,6 +29,7 @@ from quorate.base import limits, steps
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.data.keys import Key
+from quorate.data.run_command import run_command
 from quorate.data.session import Operation
 
 _ROUTING_KEYS_MAX: Final = 16
@@ -154,7 +155,7 @@ class _SentCommand(SentProgram):
             super().on_failed(failure)
         else:
             call = self.new_call()
-            call.run(recovery(call, self._arguments, failure), call.reply)
+            run_command(call, recovery(call, self._arguments, failure), call.reply)
 
 
 class _SentPop(SentProgram):

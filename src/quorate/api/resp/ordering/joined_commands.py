@@ -20,6 +20,7 @@ from quorate.base.admission.limit import ABANDONED, GaveUp
 from quorate.base.failure import Failure
 from quorate.data.keys import Key
 from quorate.data.rights import Need, require
+from quorate.data.run_command import run_command
 from quorate.data.session import Operation, raise_if_failure, send_write
 from quorate.data.types.joins import Joiner, Request
 from quorate.data.workspaces.operations import done
@@ -36,7 +37,7 @@ def joined_handler(run: DataCommand) -> Handler:
     def handler(connection: RespConnection, arguments: list[bytes]) -> None:
         call = _JoinedCall(connection)
         call.command = arguments
-        call.run(started(run, call, arguments), call.reply)
+        run_command(call, started(run, call, arguments), call.reply)
 
     return handler
 

@@ -25,6 +25,7 @@ from quorate.base.failure import Failure
 from quorate.base.limits import MIB, SCRIPTS_BYTES_MAX
 from quorate.data.database import Database
 from quorate.data.failures import Failed
+from quorate.data.run_command import run_command
 from quorate.data.session import Session
 from quorate.data.tables.catalog import Catalog
 from quorate.data.transactions.runner import atomically
@@ -168,7 +169,7 @@ class Libraries:
 
         reading = self._reading = (self._database.clock.monotonic_ms(), waiting)
         session = Session(self._database)
-        session.run(self._read(session, reading[0]), on_read)
+        run_command(session, self._read(session, reading[0]), on_read)
 
     async def _read(self, session: Session, began_ms: float) -> None:
         version = (await session.get(_LIBRARIES_KEY)).context

@@ -8,6 +8,7 @@ import pytest
 
 from quorate.data import entries
 from quorate.data.database import Database
+from quorate.data.run_command import run_command
 from quorate.data.session import Session as DataSession
 from quorate.values.elements.changes import (
     DELETE,
@@ -104,7 +105,7 @@ def test_saving_a_value_in_the_console_keeps_a_concurrent_ttl_change() -> None:
     cluster.part(cluster.first, cluster.fallback)
     session = DataSession(Database(node, ports, ports, lambda: 0.5))
     saving = entries.save_string(session, (b"b", b"{k}"), b"b", "text/csv", seen)
-    assert MembershipCluster.call(cluster, lambda reply: session.run(saving, reply)) is True
+    assert MembershipCluster.call(cluster, lambda reply: run_command(session, saving, reply)) is True
     assert cluster.call(cluster.first, "TTL b:{k}") == 500
     cluster.on_both_sides("PERSIST b:{k}", "GET b:{k}")
     assert [cluster.call(cluster.second, read) for read in ("GET b:{k}", "TTL b:{k}")] == [b"b", -1]

@@ -22,6 +22,7 @@ from quorate.base.errors import CallerError
 from quorate.base.keyspace import check_bucket_name
 from quorate.compat import first_release
 from quorate.data.rights import Need
+from quorate.data.run_command import run_command
 from quorate.data.tables import protection
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.interface.store import Admin, RotationStep
@@ -123,7 +124,7 @@ def _show_or_set_properties(connection: RespConnection, bucket: bytes, arguments
         changes[name] = value
     call = ClientCall(connection)
     change = call.pending.unless_failed(lambda _: store.admin.set_bucket(bucket, changes, call.pending.tell))
-    call.run(protection.check_properties(call, bucket, changes), change)
+    run_command(call, protection.check_properties(call, bucket, changes), change)
 
 
 def kv_repair(connection: Requester, arguments: list[bytes]) -> None:

@@ -25,6 +25,7 @@ from quorate.base.limits import RESTORE_BATCH_RECORDS_MAX
 from quorate.base.ranges import COUNT_MAX
 from quorate.data.fan_out import for_each
 from quorate.data.rights import Need
+from quorate.data.run_command import run_command
 from quorate.data.typed.typed_values import is_typed
 from quorate.dynamo.versions.actor import EPOCH_MASK
 from quorate.interface.backups.backups import KEPT_BACKUPS_MAX, PAUSE_STAGES, Backups
@@ -142,7 +143,7 @@ def kv_restore(connection: RespConnection, arguments: list[bytes]) -> None:
         connection.store.admin.note_restore_progress(backup_id, done, total or None, connection.pending_reply().tell)
     elif action in KEY_SUBCOMMANDS:
         call = ClientCall(connection)
-        call.run(run_key_subcommand(call, arguments), call.reply)
+        run_command(call, run_key_subcommand(call, arguments), call.reply)
     elif action == b"ROWS" and len(rest) == 5:
         _store_rows(connection, arguments)
     elif action == b"CHECK" and len(rest) == 3:
@@ -234,7 +235,7 @@ def _check_rows(connection: RespConnection, arguments: list[bytes]) -> None:
         stored = await for_each(call, rows, is_stored)
         return replies.json({"differing": [place for place, key_exists in enumerate(stored) if not key_exists]})
 
-    call.run(check(), call.reply)
+    run_command(call, check(), call.reply)
 
 
 def _parse_staged_bucket(arguments: list[bytes]) -> bytes:

@@ -19,6 +19,7 @@ from quorate.base.errors import CallerError
 from quorate.base.keyspace import check_bucket_name
 from quorate.base.ranges import COUNT_MAX
 from quorate.data.rights import Need
+from quorate.data.run_command import run_command
 from quorate.data.tables import protection
 from quorate.data.tables.catalog import Catalog
 from quorate.interface.reports.bucket_sizes import BUCKETS_PER_PAGE_MAX, SizesPage, SizesRequest
@@ -81,7 +82,7 @@ def kv_drop(connection: RespConnection, arguments: list[bytes]) -> None:
     delete = call.pending.unless_failed(
         lambda _: store.admin.delete_buckets(buckets, call.pending.tell, force=force, by=by)
     )
-    call.run(protection.check_deletion(call, buckets), delete)
+    run_command(call, protection.check_deletion(call, buckets), delete)
 
 
 def kv_swap(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -115,13 +116,13 @@ def _roll_back(connection: RespConnection, bucket: bytes, undo_id: int, force: b
 
     def on_decided(result: Admin) -> None:
         # The rollback has succeeded even if this fails: the next use of a table, or its upkeep, does the same.
-        call.run(Catalog(store).revive_tables(call, version), lambda _: call.pending.tell(result))
+        run_command(call, Catalog(store).revive_tables(call, version), lambda _: call.pending.tell(result))
 
     by = Author("rollback", call.account.name, connection.state.address)
     roll_back = call.pending.unless_failed(
         lambda _: store.admin.undo.roll_back(bucket, undo_id, by, call.pending.unless_failed(on_decided), force)
     )
-    call.run(protection.check_rollback(call, store, bucket, undo_id), roll_back)
+    run_command(call, protection.check_rollback(call, store, bucket, undo_id), roll_back)
 
 
 def kv_undo(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -144,7 +145,7 @@ def kv_undo(connection: RespConnection, arguments: list[bytes]) -> None:
     if arguments[1]:  # Other commands use this form to learn what a bucket keeps.
         preview(None)
     else:
-        call.run(protection.check_rollback(call, connection.store, arguments[1], number), preview)
+        run_command(call, protection.check_rollback(call, connection.store, arguments[1], number), preview)
 
 
 def _split_force_option(arguments: list[bytes], required: int) -> tuple[list[bytes], bool]:

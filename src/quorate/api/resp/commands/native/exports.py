@@ -37,11 +37,11 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS, check_bucket_name, check_key, stored_bucket
 from quorate.base.limits import KEY_BYTES_MAX, LIST_PAGE_KEYS_MAX
 from quorate.base.ranges import COUNT_MAX
-from quorate.data import paged_reads, snapshots
+from quorate.data import paged_reads
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed
 from quorate.data.ttls import uses_bucket_ttl
-from quorate.data.typed import typed_parts
+from quorate.data.typed import snapshots, typed_parts
 from quorate.data.typed.typed_values import siblings_of
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.dynamo.versions.record import Context

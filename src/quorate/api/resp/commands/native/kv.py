@@ -41,7 +41,8 @@ from quorate.base.ranges import COUNT_MAX
 from quorate.compat import first_release
 from quorate.data import paged_reads
 from quorate.data.keys import Key, condition_of_context
-from quorate.data.session import Options
+from quorate.data.run_command import run_command
+from quorate.data.session_settings import Options
 from quorate.data.tables.protection import context_of_kept_description
 from quorate.data.ttls import TTL_MS_MAX, expiring_at, uses_bucket_ttl
 from quorate.data.typed import typed_puts, typed_reads
@@ -63,8 +64,10 @@ class PendingKvGet(PendingRead):
     def on_result(self, result: GetResult | Failure) -> None:
         if isinstance(result, GetResult) and result.collection is not None and result.collection.is_paged:
             session = FastPathSession(self)
-            session.run(
-                typed_reads.as_typed_value(session, (self.request.bucket, self.request.key), result), self.on_whole
+            run_command(
+                session,
+                typed_reads.as_typed_value(session, (self.request.bucket, self.request.key), result),
+                self.on_whole,
             )
         else:
             self.on_whole(result)
@@ -104,7 +107,7 @@ class PendingKvPut(PendingWrite):
         elif paged_reads.size_in_pages(result.before):
             session = FastPathSession(self)
             key = (self.request.bucket, self.request.key)
-            session.run(typed_reads.with_whole_before(session, key, result), self.on_result)
+            run_command(session, typed_reads.with_whole_before(session, key, result), self.on_result)
         else:
             self.fill(encode_get_reply(result.before))
 
@@ -184,8 +187,8 @@ def _start_local_get(connection: RespConnection, request: GetRequest, has_lifeti
     pending.request = request
     connection.pipeline.pending.append(pending)
     session = FastPathSession(pending, options=Options(request.r, timeout_ms=request.timeout_ms))
-    session.local_reader = connection.store.local_reader
-    session.run(session.get((request.bucket, request.key)), pending.on_result)
+    session.adjust(local_reader=connection.store.local_reader)
+    run_command(session, session.get((request.bucket, request.key)), pending.on_result)
 
 
 def kv_put(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -236,7 +239,7 @@ def _put_typed(connection: RespConnection, request: PutRequest) -> None:
     connection.pipeline.pending.append(pending)
     pending.hold(len(request.value))
     session = FastPathSession(pending)
-    session.run(typed_puts.put(session, request), pending.on_result)
+    run_command(session, typed_puts.put(session, request), pending.on_result)
 
 
 def _put_description(connection: RespConnection, request: PutRequest) -> None:
@@ -246,7 +249,9 @@ def _put_description(connection: RespConnection, request: PutRequest) -> None:
     connection.pipeline.pending.append(pending)
     pending.hold(len(request.value))
     session = FastPathSession(pending)
-    session.run(context_of_kept_description(session, request.bucket, request.value), pending.on_kept_description)
+    run_command(
+        session, context_of_kept_description(session, request.bucket, request.value), pending.on_kept_description
+    )
 
 
 def kv_del(connection: RespConnection, arguments: list[bytes]) -> None:

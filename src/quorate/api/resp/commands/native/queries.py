@@ -36,7 +36,8 @@ from quorate.base.keyspace import canonical_name, check_bucket_name, check_tag
 from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.data import feeds, indexes, paged_reads
 from quorate.data.rights import Need
-from quorate.data.session import Options
+from quorate.data.run_command import run_command
+from quorate.data.session_settings import Options
 from quorate.data.typed import typed_reads
 from quorate.interface.feeds import WAIT_MS_MAX
 from quorate.interface.index_queries import IndexesDocument
@@ -88,7 +89,7 @@ def _keys_request(connection: RespConnection, bucket: bytes, begin: bytes, optio
 
 def _list_keys(pending: PendingReply, request: KeysRequest, on_page: Callable[[KeysPage], None]) -> None:
     session = FastPathSession(pending, options=Options(timeout_ms=request.timeout_ms))
-    session.run(session.keys(request), pending.unless_failed(on_page))
+    run_command(session, session.keys(request), pending.unless_failed(on_page))
 
 
 def _encode_keys_page(
@@ -124,7 +125,7 @@ def kv_range(connection: RespConnection, arguments: list[bytes]) -> None:
     def on_keys(page: KeysPage) -> None:
         if any(map(paged_reads.size_in_pages, page.results)):
             session = FastPathSession(pending)
-            session.run(typed_reads.with_whole_values(session, bucket, page), pending.unless_failed(on_page))
+            run_command(session, typed_reads.with_whole_values(session, bucket, page), pending.unless_failed(on_page))
         else:
             on_page(page)
 
@@ -195,12 +196,12 @@ def kv_query(connection: RespConnection, arguments: list[bytes]) -> None:
     pending = connection.pending_reply()
     session = FastPathSession(pending, connection.state.account, Options(timeout_ms=timeout_ms))
     if b"LOCAL" in options:
-        session.local_reader = server.store.local_reader
+        session.adjust(local_reader=server.store.local_reader)
 
     def on_page(page: KeysPage) -> None:
         pending.fill(_encode_keys_page(page, page.keys, request.values, request.partial, b"WARN" in options))
 
-    session.run(indexes.query(session, server.store, request), pending.unless_failed(on_page))
+    run_command(session, indexes.query(session, server.store, request), pending.unless_failed(on_page))
 
 
 def kv_feed(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -238,7 +239,7 @@ def kv_changes(connection: RespConnection, arguments: list[bytes]) -> None:
         mark = [b":%d\r\n" % page.incomplete] * is_partial
         pending.fill(replies.array([replies.bulk(page.cursor.encode()), changes, b":%d\r\n" % page.more, *mark]))
 
-    session.run(read(), pending.unless_failed(on_page))
+    run_command(session, read(), pending.unless_failed(on_page))
 
 
 COMMANDS = [

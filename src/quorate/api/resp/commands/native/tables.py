@@ -11,6 +11,7 @@ from quorate.api.resp.connection import RespConnection
 from quorate.data.failures import NOT_SERVING, Failed
 from quorate.data.fan_out import for_each
 from quorate.data.rights import Need
+from quorate.data.run_command import run_command
 from quorate.data.session import Session
 from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.table import ENCRYPTION_SETTING, Table
@@ -19,7 +20,7 @@ from quorate.data.tables.table import ENCRYPTION_SETTING, Table
 def kv_echoed(connection: RespConnection, arguments: list[bytes]) -> None:
     call = ClientCall(connection)
     reply = call.pending.unless_failed(lambda found: call.pending.fill(replies.json({"tables": found})))
-    call.run(_tables_by_option(call, Catalog(connection.store)), reply)
+    run_command(call, _tables_by_option(call, Catalog(connection.store)), reply)
 
 
 async def _tables_by_option(session: Session, catalog: Catalog) -> dict[str, list[str]]:

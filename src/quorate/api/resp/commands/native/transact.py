@@ -22,10 +22,10 @@ from quorate.base.databases import PREFIXES
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import split_name
 from quorate.base.ranges import COUNT_MAX
-from quorate.data.conditional_writes import Condition, snapshot, write_if
 from quorate.data.rights import Need
 from quorate.data.tables.internal_keys import check_plain_write
 from quorate.data.ttls import BUCKET, expiring_at
+from quorate.data.typed.conditional_writes import Condition, snapshot, write_if
 from quorate.data.typed.json_check import check_json
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.values.elements.changes import IF_UNCHANGED
