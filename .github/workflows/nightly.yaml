@@ -13,9 +13,11 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [test-slow-virtual, test-slow-processes, foreign, lowest]
+        target: [test, test-extended, test-slow-virtual, test-slow-processes, foreign, lowest]
     runs-on: ubuntu-24.04
     timeout-minutes: 300
+    env:
+      SAMPLE_SEED: ${{ github.run_id }} # Another sample of cases, and new seeds for the random tests.
     steps:
       - uses: actions/checkout@v5
         with: {fetch-depth: 0} # The tests install earlier releases from the history.
