@@ -70,7 +70,6 @@ CONSTANTS: Final = (
     "quorate/base/limits.py",
     "quorate/base/ranges.py",
     "quorate/base/reply_codes.py",
-    "quorate/compat/first_release.py",
     "quorate/data/events.py",
     "quorate/data/failures.py",
     "quorate/data/tables/errors.py",

@@ -79,7 +79,7 @@ def test_a_region_hands_over_deciding_and_still_reads_alone(regions):
     with ExitStack() as stack:
         client, http, _ = addresses["eu"]
         bucket = stack.enter_context(quorate.connect(client, region="eu")).bucket("b")
-        bucket.set(conflicts="none")
+        bucket.configure(conflicts="none")
         bucket.index("city").create("city")
         bucket.put("{a}1", {"city": "rome"})
 

@@ -35,6 +35,8 @@ class Deployment:
         self.path = path
         self.port = free_base_port()
         self.environment = {**ENVIRONMENT, "QUORATE_PASSWORD": PASSWORD}
+        self.founder: Release | None = None
+        """The release with which `found` created the cluster."""
         self._process_by_node: dict[int, subprocess.Popen[bytes]] = {}
         path.mkdir()
 
@@ -65,6 +67,7 @@ class Deployment:
     def found(self, release: Release, nodes: int, founder: Release | None = None) -> None:
         """Create a cluster with `founder` (None: `release`), and then run each node as a separate process of
         `release`."""
+        self.founder = founder or release
         if nodes > 1:
             self.up(founder or release, nodes, "--nodes", nodes)
         else:

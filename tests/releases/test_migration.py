@@ -29,8 +29,8 @@ def check_keys(nodes, node):
 
 @pytest.mark.parametrize(
     ("release", "founder"),
-    [(FOURTH, THIRD), (FOURTH, FOURTH), (FIFTH, FIFTH), (SIXTH, SIXTH), (SEVENTH, SEVENTH)],
-    ids=["level 9", "level 10", "level 11", "level 12", "level 13"],
+    [(FOURTH, THIRD), (FOURTH, FOURTH), (FIFTH, FIFTH), (SIXTH, SIXTH), (SEVENTH, SEVENTH), (PREVIOUS, EIGHTH)],
+    ids=["level 9", "level 10", "level 11", "level 12", "level 13", "level 14"],
 )
 def test_overwrites_and_locks_survive_the_migration(nodes, release, founder):
     nodes.found(release, 3, founder=founder)
@@ -79,9 +79,9 @@ def test_a_plan_that_adds_a_region_finishes_after_the_migration(nodes):
     assert nodes.level() == FEATURE_LEVEL_MIN
 
 
-@pytest.mark.parametrize("release", RELEASES[: RELEASES.index(EIGHTH) + 1], ids=str)
+@pytest.mark.parametrize("release", RELEASES, ids=str)
 def test_a_node_of_this_version_refuses_to_join_a_cluster_at_too_low_a_feature_level(nodes, release):
-    nodes.found(release, 1, founder=THIRD if release == EIGHTH else release)
+    nodes.found(release, 1, founder=EIGHTH if release == PREVIOUS else release)
     assert nodes.launch_candidate(CURRENT, 2).wait(60) == 1
     assert UPGRADE_ADVICE in nodes.log(2) and not nodes.files(2)
     assert not nodes.ask("KV.MEMBERS")["candidates"]

@@ -181,7 +181,7 @@ def test_this_version_reads_the_data_directories_exports_and_backups_of_each_rel
         contents.check_backup(nodes, nodes.path / "backups")
         nodes.run(CURRENT, "restore", nodes.path / "backups")
         check_safe_defaults(nodes)
-        contents.check_data(nodes, prefix="" if origin.founder == FIRST else "default:")
+        contents.check_data(nodes)
         contents.check_changes(nodes)
 
 

@@ -37,6 +37,10 @@ ANNOUNCED_CHANGES = [
     r"setting / sync_(commits|transactions)",
     r".*run / quorate bucket set B ttl=900( / .*)?",  # It needs --yes, because the bucket has keys.
     r"openapi / .* / warning( / .*)?",  # An index query is refused instead.
+    r"setting / kv_get_elements",
+    r"metric / quorate_(writes_stood_in|hints_expired|trees_unready).*",
+    r"python / .*Bucket / set / .*",  # It no longer stands for `configure`.
+    r"(call|await) / bucket\.set\(ttl=900\).*",
 ]
 """Patterns for the names of the facts that the changelog's required actions change. Empty this after a release."""
 SELF_DESCRIBING_KINDS = ("openapi", "exit code")

@@ -49,7 +49,7 @@ _SAMPLE_HEAD = """\
 """
 _FIXED_DEFAULTS: Final = {"engine", "partitions", "grace_s", "conflicts"}
 """Settings that are empty by default. Their effective default is the word after "Default:" in the docstring."""
-_EXAMPLES: Final = {"weight": 2, "workers": 4, "cache_bytes_max": 512 << 20, "kv_get_elements": 3}
+_EXAMPLES: Final = {"weight": 2, "workers": 4, "cache_bytes_max": 512 << 20}
 """Example values for the sample file, for settings whose default depends on the node."""
 
 

@@ -432,12 +432,6 @@ SERIES: tuple[Series, ...] = (
     _counter("quorate_stalls_total", "own_stalls", "Times that this process was suspended for long enough to notice."),
     _gauge("quorate_time_seconds", "The clock of the machine, in seconds since 1970.", lambda _: time.time()),
     _report_gauge("quorate_uptime_seconds", "uptime_s", "Time since this process started."),
-    # These metrics keep the names that the first release exported.
-    _counter("quorate_writes_stood_in_total", "writes_to_fallbacks",
-             "Earlier name of `quorate_writes_to_fallbacks_total`."),
-    _gauge("quorate_trees_unready", "Earlier name of `quorate_trees_being_built`.", _trees_being_built),
-    Series("quorate_hints_expired_total", "counter", "Always 0: hints do not expire.",
-           _single_sample_reader(lambda _: 0)),
     # One labelled metric exports all of the node's counters.
     Series("quorate_events_total", "counter", "All counters in `quorate status --json`, by name.",
            lambda facts: [((event,), count) for event, count in facts.report["counters"].items()], ("event",)),

@@ -16,7 +16,7 @@ the highest.
     15   Quorate 0.16
     16   Quorate 0.17
 
-A cluster below level 14 migrates when all its nodes are stopped and started (`server.cluster.upgrading`).
+A cluster below level 15 migrates when all its nodes are stopped and started (`server.cluster.upgrading`).
 
 To change a stored or sent format: add a level, write the new form only if `ClusterMetadata.level` has reached it, and
 keep reading the old form. In the handshake, a program's wire version is the range of levels that it accepts.
@@ -31,26 +31,24 @@ FIRST_LEVEL: Final = 1
 MIGRATING_LEVEL: Final = 9
 """The level that a ring gets when it is migrated from an old release. The members then vote to raise it to
 `FEATURE_LEVEL_MIN`."""
-FEATURE_LEVEL_MIN: Final = 14
+FEATURE_LEVEL_MIN: Final = 15
 """The lowest level whose formats this version writes."""
 LEVEL_0_12: Final = 11
 """A store or backup below this level may have been written by Quorate 0.11, and has fewer guarantees."""
 LEVEL_0_13: Final = 12
 """A cluster that was created below this level keeps its old defaults, and its first ring keeps its bytes."""
 LEVEL_0_14: Final = 13
-"""A cluster that was created below this level has `undo`, `read_lease` and `local_reads` off by default. The command
-line can also meet nodes that still run below it."""
+"""The first ring of a cluster that was created below this level stores neither `undo` nor `read_lease`."""
 LEVEL_0_15: Final = 14
-"""Below this level, each member has a vote on the ring, instead of each host. The command line can also meet nodes
-that still run below it."""
+"""Below this level, each member has a vote on the ring, instead of each host. A migration votes by that rule."""
 LEVEL_0_16: Final = 15
-"""The feature level from which nodes may use the messages and formats of Quorate 0.16."""
+"""The feature level of Quorate 0.16, which also names the format of a history's files."""
 LEVEL_0_17: Final = 16
 """The feature level from which nodes may use the messages and formats of Quorate 0.17."""
 FEATURE_LEVEL_MAX: Final = 16
 
 UPGRADE_ADVICE: Final = (
-    "Stop all nodes, then start them with Quorate 0.16 or later. Or upgrade them to 0.15 first, and run `quorate level "
-    "raise`"
+    "Stop all nodes, then start them with this version. To avoid the full stop, first run all nodes with Quorate 0.16, "
+    "and run `quorate level raise`"
 )
 """The advice in the error for a cluster below `FEATURE_LEVEL_MIN`."""

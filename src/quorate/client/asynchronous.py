@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Generator, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
@@ -680,22 +680,10 @@ class Bucket(Generic[Written, Read]):
         """Return the map of fields and values under `key`, which Redis calls a hash."""
         return Map(self._calls, self._name, key, codec or self._codec)
 
-    @overload
-    def set(self, key: Key) -> Set: ...
-
-    @overload
-    def set(self, key: None = None, **changes: Any) -> Coroutine[Any, Any, dict[str, Any]]: ...
-
-    def set(
-        self, key: Key | None = None, *mistaken: object, **changes: Any
-    ) -> Set | Coroutine[Any, Any, dict[str, Any]]:
-        """Return the set under `key`. Without a key, `set(ttl=60)` is the former name of `configure(ttl=60)`."""
+    def set(self, key: Key, *mistaken: object) -> Set:
+        """Return the set under `key`."""
         if mistaken:
             raise TypeError("set(key) returns the set under a key. To store a value, call put(key, value)")
-        if key is None:
-            return self.configure(**changes)
-        if changes:
-            raise CallerError("set takes a key or properties of the bucket, not both; change properties with configure")
         return Set(self._calls, self._name, key)
 
     def sorted_set(self, key: Key) -> SortedSet:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import json
 import re
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -246,20 +246,10 @@ class Index:
         arguments += [b"REV"] * bool(reverse) + [b"PARTIAL"] * bool(partial)
         for name, bound in ((b"EQ", value), (b"FROM", start), (b"TO", stop)):
             arguments += [] if bound is None or bound is ... else [name, _encode_query_value(bound)]
-
-        def ask(*options: bytes) -> Awaitable[Any]:
-            command = listing_command("KV.QUERY", [*arguments, *options], size, cursor, local=local)
-            return execute_cluster_wide(self._calls, command, self._bucket)
-
-        reply = None
-        bounds = [bound for bound in (value, start, stop) if bound is not None and bound is not ...]
-        if option := _meaning_of(bounds):
-            try:
-                reply = await ask(option)
-            except CallerError as error:  # Nodes before 0.16.0 lack the option, and always compare text.
-                if "unknown option" not in str(error):
-                    raise
-        reply = reply or await ask()
+        if option := _meaning_of([bound for bound in (value, start, stop) if bound is not None and bound is not ...]):
+            arguments.append(option)
+        command = listing_command("KV.QUERY", arguments, size, cursor, local=local)
+        reply = await execute_cluster_wide(self._calls, command, self._bucket)
         if reply[1:2] == [[]] and not cursor:
             if isinstance(value, bytes) and not _BASE64.fullmatch(value):
                 await self._refuse_base64_field()
@@ -421,7 +411,7 @@ class Changes:
             ) from None
 
     async def _wait_for_change(self, waiter: Calls) -> bool:
-        """Long-poll a node until the next change. Returns False if that fails, as it always does with Quorate 0.10."""
+        """Long-poll a node until the next change. Returns False if that fails."""
         arguments = [self._bucket, b"WAIT", b"%d" % _LONG_POLL_MS, *[b"PARTIAL"] * self._partial]
         try:
             # Use a long time limit: one attempt gets only an eighth of it (`Router.attempt_ms`), and must outlast the

@@ -9,7 +9,7 @@ import json
 from time import monotonic
 from typing import Final
 
-from quorate.base.errors import CallerError, Forbidden, Unavailable
+from quorate.base.errors import Unavailable
 from quorate.client.calls import Calls
 from quorate.client.typed import typed_codec_in
 from quorate.client.values import Codec
@@ -43,8 +43,4 @@ async def codec_for_write(calls: Calls, bucket: bytes, codec: Codec | None, time
 
 
 async def _fetch_fields(calls: Calls, bucket: bytes, timeout_ms: float | None) -> list[str]:
-    try:
-        return list(json.loads(await calls.execute(read_command("KV.INDEX", b"FIELDS", bucket), b"", timeout_ms)))
-    except (CallerError, Forbidden):  # Before 0.14, there is only LIST, which waits for every node.
-        reply = await calls.execute(read_command("KV.INDEX", b"LIST", bucket), b"", timeout_ms)
-        return [index["field"] for index in json.loads(reply)["indexes"]]
+    return list(json.loads(await calls.execute(read_command("KV.INDEX", b"FIELDS", bucket), b"", timeout_ms)))

@@ -23,7 +23,6 @@ from quorate.client.indexed_writes import codec_for_write
 from quorate.client.options import SEEDS_DEFAULT, connection_options, traced
 from quorate.client.running_transaction import RUNNING_TRANSACTION
 from quorate.client.synchronous_collections import Counter, Map, Set, SortedSet
-from quorate.client.synchronous_collections import Lifetime as Lifetime  # noqa: PLC0414 - releases have had it here
 from quorate.client.synchronous_locks import Lock
 from quorate.client.type_variables import Read, Written
 from quorate.client.typed import codec_of
@@ -282,16 +281,8 @@ class Bucket(Blocking[aio.Bucket], Generic[Written, Read]):
         """Return a lock on the key `name`, which expires after `ttl` seconds. The bucket must have `conflicts=none`."""
         return Lock(self._inner.lock(name, ttl, timeout))
 
-    @overload
-    def set(self, key: Key) -> Set: ...
-
-    @overload
-    def set(self, key: None = None, **changes: Any) -> dict[str, Any]: ...
-
-    def set(self, key: Key | None = None, *mistaken: object, **changes: Any) -> Set | dict[str, Any]:
-        if key is None and not mistaken:
-            return self.configure(**changes)
-        return Set(self._inner.set(key, *mistaken, **changes))  # type: ignore[arg-type]
+    def set(self, key: Key, *mistaken: object) -> Set:
+        return Set(self._inner.set(key, *mistaken))
 
 
 TypedBucket: TypeAlias = Bucket[Written, Written | None]

@@ -11,7 +11,6 @@ from typing import Any, Final
 
 from quorate.client import asynchronous_collections as aio
 from quorate.client.blocking import Blocking, blocking
-from quorate.client.calls import Calls
 from quorate.client.wire.commands import Key
 
 _ABSENT: Final = object()
@@ -23,14 +22,6 @@ class _ComparedByIdentity:
         return NotImplemented
 
     __hash__ = object.__hash__
-
-
-class Lifetime(Blocking[aio.Lifetime]):
-    def __init__(self, calls: Calls, bucket: bytes, key: Key) -> None:
-        super().__init__(aio.Lifetime(calls, bucket, key))
-
-    change = blocking(aio.Lifetime.change)
-    left = blocking(aio.Lifetime.left)
 
 
 class Counter(Blocking[aio.Counter], _ComparedByIdentity):

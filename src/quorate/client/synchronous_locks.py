@@ -1,4 +1,4 @@
-"""Locks of the synchronous client. Programs for 0.10 may import them from here."""
+"""Locks of the synchronous client."""
 
 from __future__ import annotations
 

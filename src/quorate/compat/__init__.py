@@ -2,7 +2,6 @@
 format.
 
     levels          the feature levels at which no node runs any more
-    first_release   the key names and replies that the first release's clients expect
     format_1        records, rings and stores of the first release
     rings           the migration of a ring from a lower level to `MIGRATING_LEVEL`
 

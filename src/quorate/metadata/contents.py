@@ -79,7 +79,7 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
     raised_level: Small | msgspec.UnsetType = msgspec.UNSET
     """The feature level (`base.feature_level`). Rings stored by old releases lack it, which means `FIRST_LEVEL`."""
     from_first_release: bool | msgspec.UnsetType = msgspec.UNSET
-    """True if the cluster was upgraded from the first release's data format. Otherwise the field is not encoded."""
+    """Unused. Rings that were converted from the first release's format have it, and their digests include it."""
     used_bucket_epochs: BucketEpochs | msgspec.UnsetType = msgspec.field(
         default=msgspec.UNSET, name="used_bucket_generations"
     )
@@ -137,11 +137,6 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
     @property
     def bucket_epochs(self) -> BucketEpochs:
         return NO_BUCKET_EPOCHS if self.used_bucket_epochs is msgspec.UNSET else self.used_bucket_epochs
-
-    @property
-    def first_release_names(self) -> bool:
-        """True if the key `default:x` is another name for the key `x`, as it was in the first release."""
-        return self.from_first_release is True
 
     @property
     def level(self) -> int:

@@ -32,9 +32,7 @@ def founding_presets(level: int, as_redis: bool) -> BucketSettings:
 
 def presets_of(metadata: ClusterMetadata) -> BucketSettings:
     """Return the values to which the word `default` resets the cluster's defaults."""
-    if metadata.level >= LEVEL_0_17:
-        return _PRESETS_0_17
-    return founding_presets(metadata.founding_level or 0, as_redis=False)
+    return founding_presets(metadata.level, as_redis=False)
 
 
 def safer_defaults(metadata: ClusterMetadata) -> dict[str, str]:

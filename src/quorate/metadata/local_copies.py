@@ -9,10 +9,8 @@ usual.
 
 from __future__ import annotations
 
-from msgspec import UNSET
 from msgspec.structs import replace
 
-from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.schemes import TOGETHER, Scheme, is_copied, placement_partition
@@ -51,12 +49,10 @@ class LocalCopies:
         return bool(buckets) and all(self.view_of(bucket) is not None for bucket in buckets)
 
     def is_enabled(self, name: bytes) -> bool:
-        """Like `covers`, but the property `local_reads` must be true too."""
-        if not self.covers(name):
-            return False
-        is_default = (self._view.metadata.founding_level or 0) >= LEVEL_0_14
-        settings = [bucket.properties.local_reads for bucket in self._consensus_buckets(name)]
-        return all(is_default if setting is UNSET else setting for setting in settings)
+        """Like `covers`, but the property `local_reads` must not be false."""
+        return self.covers(name) and all(
+            one.properties.local_reads is not False for one in self._consensus_buckets(name)
+        )
 
     def voters_of(self, name: bytes) -> set[frozenset[int]]:
         """Return the members that vote on the bucket's writes. `ALL_BUCKETS` may have several such sets."""

@@ -185,9 +185,6 @@ class NodeConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
     cache_bytes_max: int = 0
     """Limit of the caches, in bytes. If set, each worker has this much. Default: 1/24 of the memory, from 96 to 768
     MiB, divided among the workers (at least 24 MiB each)."""
-    kv_get_elements: Literal[0, 3, 4] = 0
-    """Elements in each row of `KV.GET` for clients that do not identify themselves, 3 or 4. Only old command lines need
-    it: see docs/operate/upgrades.md. Default: 4, or 3 after some upgrades."""
     log_format: Literal["text", "json"] = "text"
     """`text` or `json`."""
     log_level: Literal["debug", "info", "warning", "error"] = "info"

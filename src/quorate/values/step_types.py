@@ -138,8 +138,6 @@ class RunBatch(_Step, frozen=True, tag=15):
 
     batch: Body
     """The encoded `values.transactions.protocol.Batch`."""
-    may_wait: bool = False
-    """Unused. Nodes of 0.15 still send it, so no other field may take its place."""
 
 
 VerdictStep = Check | Abort | Conclude

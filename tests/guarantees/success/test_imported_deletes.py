@@ -8,11 +8,8 @@ import json
 
 import pytest
 
-from quorate.base.errors import CallerError
 from quorate.cli.common.retry import RetryWindow
-from quorate.cli.import_export.bulk_client import NodeTooOld
 from quorate.cli.import_export.dynamodb_items import PlainRows
-from quorate.cli.import_export.export_format import DELETION
 from quorate.cli.import_export.importer import Importer
 from quorate.cli.import_export.journal import Journal, Progress
 from tests.support.clusters.table_cluster import TABLE, TableCluster, item
@@ -49,12 +46,3 @@ def test_only_an_import_deletes_an_item_and_it_cannot_delete_the_description():
         assert "reserved" in str(client.call(*command))
     client.call("KV.DEL", name, "IMPORT")
     assert cluster.items() == []
-
-
-def test_a_node_of_the_last_release_stops_the_import_instead_of_rejecting_each_delete():
-    class OldNode:
-        async def execute(self, *_):
-            raise CallerError("syntax error: unknown option 'IMPORT'. Supported options: CTX, W, OP")
-
-    with pytest.raises(NodeTooOld, match="Upgrade"):
-        asyncio.run(sink_of(OldNode(), b"dynamodb.orders").put(b"key", DELETION, 10**18, None, 0))

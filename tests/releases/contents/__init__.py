@@ -20,7 +20,7 @@ from tests.releases.contents.level_15 import History
 from tests.releases.contents.tables import RetriedUpdates, Table
 from tests.releases.contents.takes import Edits, Pops
 from tests.releases.deployment import COMMAND_TIMEOUT_S, Deployment
-from tests.releases.installed import CURRENT, Release
+from tests.releases.installed import CURRENT, FIRST, Release
 
 STORED_FEATURES = (
     Pages,
@@ -75,6 +75,8 @@ class Contents:
         self._contexts = run_application(nodes, release, "store")
         self._expected_values = run_application(nodes, release, "read")
         assert len(self._expected_values) == 59 and len(self._expected_values["carts/'siblings'"]) == 2
+        self._prefixed_key = "default:prefixed" if nodes.founder != FIRST else "prefixed"
+        """In a cluster that the first release created, `default:` was not part of the key."""
         with nodes.redis(1) as db:
             db.set("default:prefixed", "named with its bucket")
         if self.has_types:
@@ -117,12 +119,10 @@ class Contents:
                 assert db.ttl("carts:mortal") == -1
             assert db.ttl("carts:text") == -1 and db.get("carts:deleted") is None
 
-    def check_data(self, nodes: Deployment, client: Release = CURRENT, node: int = 1, prefix: str = "default:") -> None:
-        """Check all sample data. Pass an empty `prefix` if the data comes from a cluster of the first release, where
-        `default:` was not part of the key."""
+    def check_data(self, nodes: Deployment, client: Release = CURRENT, node: int = 1) -> None:
         self.check_plain_values(nodes, client, node)
         with nodes.redis(node) as db:
-            assert db.get(f"{prefix}prefixed") == b"named with its bucket"
+            assert db.get(self._prefixed_key) == b"named with its bucket"
             properties = json.loads(db.execute_command("KV.BUCKET", "sessions"))
             assert {name: properties[name] for name in SESSION_BUCKET_PROPERTIES} == SESSION_BUCKET_PROPERTIES
             for key, (writes, read, reply) in self._typed().items() if self.has_types else ():

@@ -66,8 +66,8 @@ def test_the_first_ring_of_an_older_cluster_keeps_its_bytes(as_redis, digest):
     "origin",
     [
         {"level": LEVEL_0_16, "as_redis": True},
-        {"level": LEVEL_0_15, "read_lease": False},
-        {"level": LEVEL_0_15, "read_lease": False, "is_upgraded": True},
+        {"level": LEVEL_0_16, "read_lease": False},
+        {"level": LEVEL_0_16, "read_lease": False, "is_upgraded": True},
     ],
     ids=str,
 )

@@ -34,7 +34,7 @@ def test_the_sample_configuration_has_every_setting_with_its_default(tmp_path: P
     file.write_text(re.sub(r"^#(?=\w)", "", configuration.sample(), flags=re.MULTILINE))
     assert load_configuration(file, {}) == NodeConfiguration(
         engine="rocksdb", partitions=PARTITIONS_DEFAULT, grace_s=GRACE_DEFAULT_MS // 1000, conflicts="siblings",
-        weight=2, workers=4, cache_bytes_max=512 << 20, kv_get_elements=3,
+        weight=2, workers=4, cache_bytes_max=512 << 20,
     )  # fmt: skip
     only_flags = {"new_cluster", "accept_partial_transactions", "restored"}
     assert tomllib.loads(file.read_text()).keys() == {*NodeConfiguration.__struct_fields__} - only_flags

@@ -16,7 +16,6 @@ from quorate.base import databases
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import is_bucket_name, split_name
 from quorate.base.members import Member
-from quorate.compat import first_release
 from quorate.data.keys import Key
 from quorate.interface.own_writes import OwnWrites
 from quorate.interface.reports.user_counts import UserCounts
@@ -44,8 +43,6 @@ class ClientState:
         self.failed_logins = 0
         self.resp3 = False
         self.database = 0  # The number chosen with SELECT.
-        self.client_release = server.presumed_release
-        self.has_former_names = server.first_release_names
         self.expects_replica = False  # True if a Sentinel has sent the client here to read (`peers.replica_roles`).
         self.reads = CONSISTENT_READS
         self.has_listed_masters = False
@@ -95,15 +92,11 @@ class ClientState:
 
     def canonical_name_of(self, name: bytes) -> bytes:
         """Return the canonical name of the key that this client calls `name`."""
-        if self.database:
-            return databases.PREFIXES[self.database] + name
-        return first_release.to_canonical_name(name) if self.has_former_names else name
+        return databases.PREFIXES[self.database] + name if self.database else name
 
     def name_in(self, database: int, name: bytes) -> bytes:
         """Return the canonical name of the key `name` in `database`, which a script may have selected."""
-        if database:
-            return databases.PREFIXES[database] + name
-        return first_release.to_canonical_name(name) if self.has_former_names else name
+        return databases.PREFIXES[database] + name if database else name
 
     def key(self, name: bytes) -> Key:
         """Return the bucket and key that this client calls `name`. Raises `CallerError`."""
@@ -116,7 +109,7 @@ class ClientState:
         """
         given = command.keys(arguments)
         own = self.database if selected is None else selected
-        names = [self.name_in(own, name) for name in given] if own or self.has_former_names else given
+        names = [self.name_in(own, name) for name in given] if own else given
         database = None if command.target_database is None else command.target_database(arguments)
         if database is not None and database != own:
             names[-1] = databases.PREFIXES[database] + given[-1]
@@ -124,9 +117,7 @@ class ClientState:
 
     def shown(self, names: list[bytes], database: int) -> list[bytes]:
         """Convert canonical names to the names that this client uses in `database`."""
-        if database:
-            return [name.removeprefix(databases.PREFIXES[database]) for name in names]
-        return [first_release.to_first_release_name(name) for name in names] if self.has_former_names else names
+        return [name.removeprefix(databases.PREFIXES[database]) for name in names] if database else names
 
     def sample_command(self, counts: UserCounts, weight: int, arguments: list[bytes]) -> None:
         """Charge the bucket of a command's first key with `weight` such commands."""

@@ -315,8 +315,6 @@ class RespConnection(Client):
         commands that an overloaded node has refused."""
         self.pipeline.unordered = unordered
         self.pipeline.is_ordered = self.pipeline.is_ordered and not unordered
-        # Clients of the first release never send UNORDERED.
-        self.state.has_former_names = self.server.first_release_names and not unordered
         self.pipeline.in_flight_max = limits.PIPELINE_COMMANDS_MAX if unordered else limits.PIPELINE_REQUESTS_MAX
 
     def hold(self, why: str, commands: dict[bytes, Command]) -> None:

@@ -28,7 +28,6 @@ from quorate.base.errors import (
     QuorateError,
     Unavailable,
 )
-from quorate.base.keyspace import DEFAULT_BUCKET
 from quorate.base.limits import LIST_PAGE_KEYS_MAX, REQUEST_TIMEOUT_MAX_MS
 from quorate.base.plain_text import printable
 from quorate.base.reply_codes import ReplyCode, code_of
@@ -115,10 +114,6 @@ class Link:
         if self._connection is not None and not self._connection.usable():
             self.close()
         connection = self._connection or self._connect()
-        if len(arguments) > 1 and isinstance(arguments[1], bytes) and arguments[1].startswith(DEFAULT_BUCKET + b":"):
-            # Identify this client as a current one. Otherwise a cluster that was upgraded from the first release keeps
-            # that release's rule, and reads the name `default:x` as the key `x`.
-            self._ask(connection, ("KV.CLUSTER", "UNORDERED"))
         return self._ask(connection, arguments, write)
 
     def _ask(self, connection: Connection, arguments: tuple[bytes | str | int, ...], write: bool = False) -> Any:

@@ -75,13 +75,7 @@ def watch_command(
     with cluster.link(patience_ms=RETRY_WINDOW_MS) as link:
         while more or not once:
             time.sleep(0 if more else POLL_MS / 1000)
-            try:
-                cursor, rows, more, *mark = link.command(*command, cursor, *([] if more else wait))
-            except CallerError:
-                if more or not wait:
-                    raise
-                wait = []  # Quorate 0.10 does not support WAIT, so continue without it.
-                continue
+            cursor, rows, more, *mark = link.command(*command, cursor, *([] if more else wait))
             if mark[:1] == [1] and not link.incomplete:
                 warn_of_partial_result()
             link.incomplete = mark[:1] == [1]

@@ -262,7 +262,6 @@ def _listing_command(bucket: bytes, prefix: str, start: str, stop: str, reverse:
 
 def _get_siblings(link: Link, name: bytes, r: int | None, timeout_ms: int | None) -> tuple[str, list[list[Any]]]:
     """Read a key, and return its context and one row for each sibling, as `sibling_fields` takes them."""
-    # With LIFETIMES, every node returns rows of the same shape, whatever its `kv_get_elements` setting.
     context, rows, *_ = link.command("KV.GET", name, "LIFETIMES", *_option_arguments(R=r, TIMEOUT=timeout_ms))
     return context.decode(), rows
 

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
-from quorate.base.errors import CallerError, OutcomeUnknown, QuorateError, Unavailable
+from quorate.base.errors import CallerError, OutcomeUnknown, Unavailable
 from quorate.base.keyspace import canonical_name, slot_of_name
 from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.base.reply_codes import ReplyCode, code_of
@@ -33,33 +31,6 @@ _MEMBERS_MISSING_TEXT = (
     "the key has fewer members than were imported: it has expired, or clients have removed members or replaced it. "
     "Import the whole collection again to replace it"
 )
-_OLD_NODE_REPLY_CODES = (
-    ReplyCode.UNKNOWN_OPTION,
-    ReplyCode.UNKNOWN_COMMAND,
-    ReplyCode.WRONG_ARGUMENT_COUNT,
-    ReplyCode.SNAPSHOT_USAGE,
-)
-
-
-class NodeTooOld(QuorateError):
-    """A node is too old for this command.
-
-    This is not a `CallerError`, because an import would then reject the current row and continue, instead of stopping.
-    """
-
-
-@contextmanager
-def old_nodes_refused() -> Iterator[None]:
-    """Raise `NodeTooOld` if a node does not understand a request. Continuing without that request would give keys wrong
-    TTLs."""
-    try:
-        yield
-    except CallerError as error:
-        if code_of(error) not in _OLD_NODE_REPLY_CODES:
-            raise
-        raise NodeTooOld(
-            f"a node is too old for this command ({error}). Upgrade the cluster, or use the `quorate` of its release"
-        ) from None
 
 
 class ClusterAccess:
@@ -122,10 +93,8 @@ class BucketSource:
         head = encode(b"KV.SNAPSHOT", self.bucket, b"ROWS", cursor.encode())
         command = Command("KV.SNAPSHOT", head, list, Safety.READ, slot)
         try:
-            with old_nodes_refused():
-                following, rows, *_ = await self.access.calls.execute(command, self.bucket, None)
-        # Fall back to listing only the keys, which is faster and works with every release.
-        except (NodeTooOld, Unavailable):
+            following, rows, *_ = await self.access.calls.execute(command, self.bucket, None)
+        except Unavailable:  # Fall back to listing only the keys, which is faster.
             keys, cursor = await self.access.bucket(self.bucket).keys_page("", LIST_PAGE_KEYS_MAX, cursor)
             return [(key, []) for key in keys], cursor
         self._last_key = rows[-1][0] if rows else self._last_key
@@ -136,15 +105,13 @@ class BucketSource:
 
     async def get(self, key: str) -> list[Value]:
         command = _with_arguments(commands.get_command(self.bucket, key, None), b"LIFETIMES")
-        with old_nodes_refused():
-            _, rows, *_ = await self.access.calls.execute(command, self.bucket, None)
+        _, rows, *_ = await self.access.calls.execute(command, self.bucket, None)
         return [read_value(data, content_type, *rest) for data, content_type, _, *rest in rows]
 
     async def part(self, key: bytes, cursor: bytes) -> list[Any]:
         """Read the part of a large collection that begins at `cursor`."""
         command = _key_command(b"KV.GETPART", self.bucket, key, list, cursor, b"LIFETIMES")
-        with old_nodes_refused():
-            return list(await self.access.calls.execute(command, self.bucket, None) or ())
+        return list(await self.access.calls.execute(command, self.bucket, None) or ())
 
 
 class BucketSink:
@@ -163,11 +130,10 @@ class BucketSink:
         """
         if value.deletes:
             return await self._send_delete(key, operation, age_ms)
-        with old_nodes_refused():
-            if not value.members_before:
-                return await self._send_put(key, value, operation, context, age_ms)
-            await self._put_part(key, value, context, is_retry=bool(age_ms))
-            return ""
+        if not value.members_before:
+            return await self._send_put(key, value, operation, context, age_ms)
+        await self._put_part(key, value, context, is_retry=bool(age_ms))
+        return ""
 
     async def _send_put(self, key: bytes, value: Value, operation: int, context: str | None, age_ms: float) -> str:
         command = commands.put_command(
@@ -189,15 +155,7 @@ class BucketSink:
         command.age_ms = age_ms
         if self._bucket.startswith(BUCKET_PREFIX):
             command = _with_arguments(command, b"IMPORT")
-        try:
-            reply: bytes = await self._calls.execute(command, self._bucket, None)
-        except CallerError as error:
-            if code_of(error) is not ReplyCode.UNKNOWN_OPTION:
-                raise
-            raise NodeTooOld(
-                "a node is older than Quorate 0.15, and cannot import deletes into a table. Upgrade it, and run the "
-                "same command again"
-            ) from None
+        reply: bytes = await self._calls.execute(command, self._bucket, None)
         return reply.decode("ascii")
 
     async def _put_part(self, key: bytes, part: Value, context: str | None, is_retry: bool) -> None:

@@ -26,7 +26,7 @@ from quorate.base.errors import CallerError, Forbidden, Overloaded, QuorateError
 from quorate.base.reply_codes import ReplyCode, code_of
 from quorate.cli.common.retry import RetryWindow
 from quorate.cli.connections.link import Link
-from quorate.cli.import_export.bulk_client import BucketSource, ClusterAccess, old_nodes_refused
+from quorate.cli.import_export.bulk_client import BucketSource, ClusterAccess
 from quorate.cli.import_export.export_format import Value, read_value, with_format_marker, write_line
 from quorate.cli.import_export.importer import CONCURRENCY_DEFAULT
 from quorate.server.directory.json_files import reason
@@ -201,8 +201,7 @@ class SnapshotExport:
     async def _send_snapshot_command(self, *arguments: bytes | str | int) -> Any:
         # The link's calls never yield, so yield to the event loop here to let Ctrl-C take effect.
         await asyncio.sleep(0)
-        with old_nodes_refused():
-            return self._command("KV.SNAPSHOT", self.bucket, *arguments)
+        return self._command("KV.SNAPSHOT", self.bucket, *arguments)
 
     def _command(self, *arguments: bytes | str | int) -> Any:
         """Send a command to the node that has the snapshot. Without a connection, use the first node that answers."""

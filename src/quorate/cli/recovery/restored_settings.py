@@ -35,5 +35,3 @@ def restore_settings(metadata: ClusterMetadata, link: Link, applies: bool) -> No
             click.echo(printable(f"{name}={value} was not set: {error}"), err=True)
     if delay_s := metadata.auto_replace.delay_s:
         click.echo(f"auto-replace: not changed. To take the backup's value: quorate auto-replace {delay_s}s", err=True)
-    if metadata.first_release_names:
-        click.echo("Not restored: `default:x` as another name of the key `x`, for clients of 0.1.0", err=True)

@@ -246,7 +246,6 @@ def _encode_key_part(text: object) -> bytes:
         return text.encode("utf-8", "surrogateescape")
     if isinstance(text, bytes | bytearray | memoryview):
         return bytes(text)
-    # Not a `CallerError`, because programs written for earlier releases catch this one.
     raise TypeError(f"a prefix, start, stop or cursor must be str or bytes, not {type(text).__name__}")
 
 

@@ -26,7 +26,7 @@ class RingReply(StagedRing, frozen=True):
     defaults: Placement = Placement()
     """The placement of buckets without properties, if more than their n affects routing."""
     groups: list[Annotated[tuple[int, ...], msgspec.Meta(min_length=1)]] = []
-    """The replica groups of the `conflicts=none` buckets, each with its leader first. Nodes before 0.14 report none."""
+    """The replica groups of the `conflicts=none` buckets, each with its leader first."""
     database_pins: dict[str, Partition] = {}
     """The partitions of the Redis databases that are stored apart from database 0."""
 

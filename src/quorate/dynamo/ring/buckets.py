@@ -314,8 +314,7 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     read_lease: bool | UnsetType = UNSET
     """True if, with `conflicts=none`, a leader that holds a lease serves reads without asking other replicas."""
     local_reads: bool | UnsetType = UNSET
-    """True if clients that accept old values read their own region. If unset, true in clusters founded at level 13 or
-    later."""
+    """True if clients that accept old values read their own region. Unset means true."""
     undo: int | UnsetType = UNSET
     """The seconds for which a flush or deletion keeps the keys for a rollback. Unset means 0."""
     echo_aws: bool | UnsetType = UNSET

@@ -19,7 +19,7 @@ from quorate import __version__
 from quorate.adapters.runtime.system import LoopScheduler
 from quorate.base.errors import CallerError, QuorateError, StartupError
 from quorate.base.failure import Failure
-from quorate.base.feature_level import FEATURE_LEVEL_MIN, LEVEL_0_16
+from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.base.read_only import Cause
 from quorate.interface.backups.backups import HISTORY_KEY_CONTEXT, ID_FORMAT
 from quorate.interface.backups.history import Base, Position
@@ -196,7 +196,6 @@ class BackupService:
     ) -> None:
         """Turn the history on, unless a backup to `folder` would be refused."""
         try:
-            self._node.view.metadata.require_level(LEVEL_0_16, "a history")
             if not (Path(folder).is_absolute() or folder.startswith(SCHEME)) or not folder.isprintable():
                 raise CallerError("a history needs an absolute path in UTF-8, or an S3 URL")
             store = ObjectStore(folder) if folder.startswith(SCHEME) else None

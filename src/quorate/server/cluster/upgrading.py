@@ -24,7 +24,6 @@ from pathlib import Path
 from typing import Final
 
 import msgspec
-from msgspec.structs import replace
 
 from quorate.adapters.transport.candidate import fetch_hello
 from quorate.adapters.transport.candidate_proof import public_key
@@ -98,7 +97,7 @@ def _upgrade_member(configuration: NodeConfiguration, directory: DataDirectory, 
     identity = directory.identity()
     assert identity is not None
     log.info("migrating %s to feature level %d; earlier releases cannot open it", directory.path, FEATURE_LEVEL_MIN)
-    directory.reassign(identity if conversion is None else replace(identity, from_first_release=True))
+    directory.reassign(identity)
     if conversion is not None:
         format_1.convert(directory, conversion)
     elif (cluster := read_cluster_file(directory.cluster_path)) is not None:

@@ -67,8 +67,6 @@ class Identity(msgspec.Struct, frozen=True):
     engine: str
     feature_level: int = FIRST_LEVEL
     """The highest feature level that the node has used. Programs that do not support it refuse the directory."""
-    from_first_release: bool | msgspec.UnsetType = msgspec.UNSET
-    """Set if the node was upgraded straight from the first release to 0.11 or later, so its clients are old too."""
 
 
 class Candidate(msgspec.Struct, frozen=True):

@@ -54,7 +54,7 @@ def encode_context(context: Context, wanted_bytes_max: int = CONTEXT_TOKEN_BYTES
 
 
 def encode_compressed_context(context: Context, wanted_bytes_max: int) -> str:
-    """Like `encode_context`, but compress the token before leaving out totals. Only nodes from 0.16 can decode that.
+    """Like `encode_context`, but compress the token before leaving out totals.
 
     Equal contexts may have different tokens on hosts with different versions of zlib.
     """

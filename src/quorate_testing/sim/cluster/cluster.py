@@ -486,8 +486,6 @@ class Cluster:
                 found[number] = max(1, len(node.bootstrap.partitions))
         return found
 
-    filling = bootstrap  # The former name of `bootstrap`, which an example of release 0.10 uses.
-
     # Clocks.
 
     def jump(self, number: int, by_ms: float) -> None:

@@ -259,7 +259,7 @@ class MembershipChanges:
         return True
 
     def _raise_level(self, fault: FaultInstance) -> None:
-        """Switch the ring from the votes of members to those of hosts."""
+        """Raise the feature level, while plans and faults go on."""
         number, node = self._any_ready_node(fault)
         if node is None:
             return

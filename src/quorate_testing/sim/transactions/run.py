@@ -7,7 +7,6 @@ from functools import partial
 from typing import Final
 
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_16
 from quorate.base.keyspace import split_name
 from quorate.interface.membership import Remedy
 from quorate.interface.store import Admin
@@ -46,7 +45,7 @@ class TransactionSimulation(Phases[Load]):
         self._backups: list[BackupRun] = []
         rng = self.cluster.streams.stream("keeps a history")
         is_wanted = HISTORY in options.features or (not options.features and rng.chance(HISTORY_SHARE))
-        can_keep = self.cluster.level >= LEVEL_0_16 and not self._has_blackouts and not options.leaks
+        can_keep = not self._has_blackouts and not options.leaks
         self._history = HistoryRun(self.cluster, self.load, rng) if is_wanted and can_keep else None
 
     def _has_feature(self, feature: str) -> bool:

@@ -40,6 +40,16 @@ def test_an_absent_key_has_no_siblings_and_an_empty_context() -> None:
         assert (decode_context(context).clock, siblings) == ({}, [])
 
 
+@pytest.mark.parametrize("greeting", ["PING", "KV.CLUSTER", "KV.RING", "HELLO 3"])
+def test_a_row_has_its_expiry_whatever_the_greeting_and_the_timeout(greeting: str) -> None:
+    session = Session()
+    session.call("KV.PUT", "k", "v", "TTL", 60)
+    session.call(*greeting.split())
+    for timeout_ms in (112, 900, 1000):
+        (row,) = session.call("KV.GET", "k", "TIMEOUT", timeout_ms)[1]
+        assert len(row) == 4 and row[3] > row[2]
+
+
 def test_kv_command_options_are_passed_to_the_store() -> None:
     session = Session()
     session.call("kv.get", "b:k", "r", 1, "timeout", 250)

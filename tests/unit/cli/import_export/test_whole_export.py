@@ -14,7 +14,6 @@ from quorate.base.errors import Overloaded, Unavailable
 from quorate.cli.common.retry import RetryWindow
 from quorate.cli.connections.link import reply_error
 from quorate.cli.import_export import exporter
-from quorate.cli.import_export.bulk_client import NodeTooOld
 from quorate.cli.import_export.export_format import read_line
 from tests.support.clusters.transaction_cluster import TransactionCluster
 
@@ -112,17 +111,4 @@ def test_an_export_is_refused_if_the_cluster_cannot_take_snapshots(monkeypatch: 
     scene = SimulatedAccess(monkeypatch)
     monkeypatch.setattr(scene, "call", lambda *_: 0)
     with pytest.raises(Unavailable, match="--accept-partial-transactions"):
-        scene.export()
-
-
-@pytest.mark.parametrize("reply", ["ERR unknown command 'KV.SNAPSHOT'", "ERR KV.SNAPSHOT takes a bucket, and OPEN"])
-def test_a_snapshot_export_fails_if_the_node_is_too_old_for_snapshots(
-    monkeypatch: pytest.MonkeyPatch, reply: str
-) -> None:
-    def refuse(words: tuple[Any, ...]) -> None:
-        raise reply_error(reply)
-
-    scene = SimulatedAccess(monkeypatch)
-    scene.before_each_command = refuse
-    with pytest.raises(NodeTooOld):
         scene.export()

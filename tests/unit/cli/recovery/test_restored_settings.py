@@ -29,7 +29,7 @@ EXEMPT_FIELDS_BY_TYPE = {
         "former used_switching last_conversion grace_marks": "They describe changes of the old cluster.",
         "used_bucket_epochs migration": "They decide how the backup's records are read.",
         "used_auto_replace": "It depends on the cluster's hosts and spares. The restore names it.",
-        "from_first_release": "Only an upgrade sets it. The restore names it.",
+        "from_first_release": "Nothing reads it.",
         "used_history": "Its destination belongs to the old cluster.",
     },
     BucketTable: {

@@ -94,7 +94,3 @@ def test_without_a_history_no_mark_is_written_or_sent(cluster):
     cluster.world.run(3_000)
     assert cluster.count_sent(MarkReached) == sent
     assert not any(engine.get(Space.META, MARK_KEY) for engine in cluster.engines.values())
-
-
-def test_a_history_waits_for_the_feature_level():
-    assert "level raise" in turn_on(SmallCluster(level=14)).message

@@ -106,12 +106,8 @@ def test_a_new_table_is_found_before_its_copy_arrives():
     assert cluster.ask("GetItem", 2, Key=item(pk="a")) == {}
 
 
-def test_an_upgraded_cluster_reads_tables_consistently_until_it_opts_in():
+def test_an_upgraded_cluster_reads_tables_locally_like_a_new_one():
     cluster = with_table(is_upgraded=True)
-    cluster.ask("DeleteItem", Key=KEY)
-    assert cluster.ask("GetItem", 2, Key=KEY) == {}
-    cluster.ask("PutItem", Item=ITEMS[0])
-    cluster.configure(DEFAULTS, local_reads="true")
     cluster.replicate()
     check_table_reads(cluster, 2)
 

@@ -266,9 +266,8 @@ def test_an_upgraded_cluster_remembers_the_release_that_created_it(tmp_path, det
     cluster = read_cluster_file(path / "cluster.json")
     assert cluster.feature_level == MIGRATING_LEVEL
     assert upgrading.needs_upgrade(DataDirectory.open_read_only(path)[0]) == detached
-    assert DataDirectory.open_read_only(path)[0].identity().from_first_release
     for metadata in map(decode_ring_value, (cluster.founding(), read_ledger(path).ring)):
-        assert (metadata.level, metadata.first_release_names) == (MIGRATING_LEVEL, True)
+        assert (metadata.level, metadata.from_first_release) == (MIGRATING_LEVEL, True)
 
 
 def test_a_node_that_is_waiting_to_join_gets_a_verifiable_id_in_an_upgrade(tmp_path):
@@ -342,7 +341,7 @@ def test_earlier_releases_cannot_open_a_directory_until_its_migration_is_complet
     assert upgrading.needs_upgrade(directory) and stored_cluster_file(path / "cluster.json") == before
     upgrade_directory(path)
     assert json.loads(directory.identity_path.read_text())["format"] == FEATURE_LEVEL_MIN
-    assert not upgrading.needs_upgrade(directory) and not directory.identity().from_first_release
+    assert not upgrading.needs_upgrade(directory)
 
 
 @pytest.mark.parametrize("start", ["member", "cluster", "join"])

@@ -25,7 +25,6 @@ from quorate.api.http.call import JSON_TYPE, Call, Response, ShortResponse
 from quorate.api.http.documents import SiblingDocument, SiblingsDocument
 from quorate.api.http.preconditions import is_unchanged, parse_byte_range
 from quorate.api.http.problems import Problem
-from quorate.base.feature_level import LEVEL_0_16
 from quorate.base.limits import HTTP_PIECE_BYTES
 from quorate.data.typed.typed_values import siblings_of
 from quorate.dynamo.requests import GetResult
@@ -46,7 +45,7 @@ VALUE_SECURITY_HEADERS: Final = {
 
 def header_token(call: Call, context: Context) -> str:
     """Encode a context for a response's headers. Only the totals of counters can make it too long for a proxy."""
-    if not context.marks or call.store.level() < LEVEL_0_16:
+    if not context.marks:
         return encode_context(context)
     if call.supports_conditions:  # It is also the ETag, which all hosts must agree on. A condition needs no totals.
         return encode_context(context, _HEADER_TOKENS_BYTES_MAX // 2)

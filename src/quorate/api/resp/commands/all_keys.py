@@ -79,7 +79,7 @@ async def keys(call: Call, arguments: list[bytes]) -> bytes:
     async def read() -> bytes:
         return replies.bulks(_names_for_client(call, await listing.names(call, _key_pattern(call, arguments[1]))))
 
-    name = ("keys", _selected_database(call), arguments[1], call.state.has_former_names)
+    name = ("keys", _selected_database(call), arguments[1])
     return await call.server.shared_reads.run(call, name, read)
 
 

@@ -27,7 +27,6 @@ from quorate.base import limits, steps
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.limits import CLIENT_NAME_BYTES_MAX
-from quorate.compat import first_release
 from quorate.data.rights import Need
 from quorate.interface.notifications.protocol import TRACKS
 from quorate.net.address import unmapped
@@ -47,7 +46,6 @@ _DISABLE_TRACKING_FIRST: Final = (
 
 
 def client(connection: RespConnection, arguments: list[bytes]) -> None:
-    connection.state.client_release = first_release.LATER_RELEASE
     account = connection.state.account
     match [arguments[1].upper(), *arguments[2:]]:
         case [b"TRACKING", mode, *options] if mode.upper() == b"ON":

@@ -19,7 +19,6 @@ from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import parse_database_number
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
-from quorate.compat import first_release
 from quorate.data.rights import Need
 
 REDIS_VERSION = "7.4.0"
@@ -33,7 +32,6 @@ busy."""
 
 def hello(connection: RespConnection, arguments: list[bytes]) -> None:
     """HELLO [2|3 [AUTH user password] [SETNAME name]]. If any part fails, nothing changes."""
-    connection.state.client_release = first_release.LATER_RELEASE
     resp3 = connection.state.resp3
     if len(arguments) > 1:
         if arguments[1] not in (b"2", b"3"):

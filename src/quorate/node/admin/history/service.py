@@ -14,7 +14,6 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError, PeerError, StorageError
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_16
 from quorate.interface.backups.history import Interval, Span, intervals
 from quorate.interface.reports.node_report import HistoryReport
 from quorate.interface.store import Admin
@@ -58,7 +57,6 @@ class History(Component):
 
     def turn_on(self, destination: str, key_id: str, key: bytes, reply: Reply) -> None:
         def change(present: ClusterMetadata) -> ClusterMetadata:
-            present.require_level(LEVEL_0_16, "a history")
             after, before = present.next_version(), present.history
             if before is None or before.destination != destination:
                 return replace(after, used_history=HistorySetting(after.ring.version, destination, key_id, key))

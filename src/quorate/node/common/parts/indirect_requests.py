@@ -22,7 +22,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.base.errors import StorageError
-from quorate.base.feature_level import LEVEL_0_16
 from quorate.base.limits import CATCH_UP_PAUSE_MS, PAGES_ASKED_MAX, PAGES_TIMEOUT_MS
 from quorate.base.node_ports import Ports
 from quorate.base.steps import Wait, run
@@ -58,7 +57,7 @@ class IndirectRequests:
     def is_confirmed_gone(self, member: int, began_ms: float) -> bool:
         """True if a request that began at `began_ms` need not try `member` indirectly. A recent report serves all
         requests, so that a partition does not cost each of them a round trip."""
-        return self._confirmed_ms.get(member, -inf) > began_ms - QUIET_MS or self._view.level < LEVEL_0_16
+        return self._confirmed_ms.get(member, -inf) > began_ms - QUIET_MS
 
     def on_reconnected(self, member: int) -> None:
         self._confirmed_ms.pop(member, None)

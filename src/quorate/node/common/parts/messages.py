@@ -63,13 +63,12 @@ class WaitingReply(PeerReply, frozen=True, tag=169):
     """The writes of a `WaitingAsk` whose clients still wait."""
 
     numbers: Annotated[list[Count], Meta(max_length=1 << 16)]
-    left_ms: Annotated[list[WaitMs], Meta(max_length=1 << 16)] = []
-    """What is left of each one's time limit. Nodes before 0.16 omit it."""
+    left_ms: Annotated[list[WaitMs], Meta(max_length=1 << 16)]
+    """What is left of each one's time limit."""
 
 
 class WaitingAsk(PeerMessage, frozen=True, tag=168):
-    """Asks the sender of forwarded writes about their clients (`node.common.parts.waiting_clients`). Since level
-    14."""
+    """Asks the sender of forwarded writes about their clients (`node.common.parts.waiting_clients`)."""
 
     id: Count
     numbers: Annotated[list[Count], Meta(max_length=1 << 16)]

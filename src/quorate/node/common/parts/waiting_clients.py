@@ -15,7 +15,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from itertools import zip_longest
 from typing import Final
 
 from quorate.base.admission.limit import Limit
@@ -85,7 +84,7 @@ def _on_answers(limits: list[Limit], then: Callable[[], None], answers: Answers)
     left_ms = {
         (sender, number): left
         for sender, reply in answers.items()
-        for number, left in zip_longest(reply.numbers, reply.left_ms, fillvalue=0)
+        for number, left in zip(reply.numbers, reply.left_ms, strict=False)
     }
     for limit in limits:
         if limit.sender in answers:

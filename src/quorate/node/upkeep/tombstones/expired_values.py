@@ -26,7 +26,6 @@ import msgspec
 from quorate.base.admission.limit import BACKGROUND, Limit
 from quorate.base.errors import Overloaded, StorageError
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_16
 from quorate.base.keyspace import bucket_name, split_storage_key
 from quorate.base.limits import HOLDS_ENTRIES_MAX, SWEEP_CHUNK_RECORDS
 from quorate.dynamo.quorum.messages import ReadReply
@@ -230,8 +229,6 @@ class ExpiredValues(Component):
 
     async def _may_differ_behind_fallbacks(self, one: _Expired, placement: Placement, unreachable: list[int]) -> bool:
         """False if the fallbacks that stand in for the `unreachable` replicas reach none that has another record."""
-        if self._view.level < LEVEL_0_16:
-            return False
         fallbacks = list(islice(filter(self._peers.usable, placement.fallbacks), len(unreachable)))
         ask_digest = self._peers.indirect.ask_digest
         questions = [ask_digest(fallback, replica, one.key) for fallback in fallbacks for replica in unreachable]

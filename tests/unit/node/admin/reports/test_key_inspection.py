@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.base.feature_level import LEVEL_0_15
+from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.base.limits import PREVIEW_BYTES_MAX
 from quorate.cli.inspection.where import print_replicas
 from quorate.interface.reports.key_copies import compare_copies, join_sides
@@ -20,7 +20,7 @@ def written(copy):
 
 
 def test_both_sides_of_a_partition_are_shown_with_their_hints_even_during_an_upgrade():
-    cluster = SmallCluster(size=5, level=LEVEL_0_15)
+    cluster = SmallCluster(size=5, level=FEATURE_LEVEL_MIN)
     (a, b, c), (fallback, outsider) = cluster.preference_list(b"k")
     context = cluster.put(a, b"k", b"milk", w=3).context
     cluster.isolate(c)

@@ -20,7 +20,6 @@ from quorate.api.resp.traits import by_subcommand
 from quorate.base.databases import BUCKETS
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import check_bucket_name
-from quorate.compat import first_release
 from quorate.data.rights import Need
 from quorate.data.run_command import run_command
 from quorate.data.tables import protection
@@ -55,8 +54,6 @@ def kv_ring(connection: RespConnection, arguments: list[bytes]) -> None:
     includes all default bucket properties, and the `groups` of `conflicts=none` buckets, each with its leader first.
     """
     known = parse_integer(arguments[1], "the version", 0, INTEGER_MAX) if len(arguments) == 2 else -1
-    if len(arguments) == 1:
-        connection.state.client_release = first_release.guess_after_handshake(connection.state.client_release)
     ring = connection.store.ring()
     if ring.version <= known:
         connection.reply(replies.null(connection.state.resp3))
@@ -82,10 +79,6 @@ def kv_cluster(connection: RespConnection, arguments: list[bytes]) -> None:
     """
     options = parse_options(arguments, 1, _CLUSTER_OPTIONS)
     connection.flow.time_left(options.get(b"TIMEOUT", NO_LIMIT))
-    known = connection.state.client_release
-    connection.state.client_release = (
-        first_release.LATER_RELEASE if options else first_release.guess_after_handshake(known)
-    )
     if _UNORDERED in options:
         connection.set_unordered(True)
     connection.reply(replies.bulk(connection.store.ring().cluster_id.encode()))

@@ -29,7 +29,7 @@ from quorate.api.resp.bucket_refusals import ERROR_PREFIXES_BY_MEDIA_TYPE, is_ta
 from quorate.api.resp.call import announce_put, with_publication
 from quorate.api.resp.command import READ, USUAL_ARGUMENTS_MAX, WRITE, direct_command
 from quorate.api.resp.connection import RespConnection
-from quorate.api.resp.options import NO_LIMIT, NOT_GIVEN, flag, parse_options, parse_time_limit
+from quorate.api.resp.options import NO_LIMIT, flag, parse_options, parse_time_limit
 from quorate.api.resp.overload_retries import FastPathSession, PendingRead, PendingWrite
 from quorate.api.resp.replies import bulk_header
 from quorate.api.resp.traits import CONDITIONS_NEED, has_option, only_if
@@ -38,7 +38,6 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import stored_bucket
 from quorate.base.limits import REPLICAS_MAX
 from quorate.base.ranges import COUNT_MAX
-from quorate.compat import first_release
 from quorate.data import paged_reads
 from quorate.data.keys import Key, condition_of_context
 from quorate.data.run_command import run_command
@@ -85,11 +84,6 @@ def _encode_with_lifetimes(result: GetResult) -> bytes:
         [one.value, one.content_type.encode(), one.time >> 16, one.expiry_ms, int(uses_bucket_ttl(one))]
         for one in siblings_of(result)
     ]
-    return replies.encode([context_token(result.context), rows], False)
-
-
-def _encode_for_first_release(result: GetResult) -> bytes:
-    rows = [[sibling.value, sibling.content_type.encode(), sibling.time >> 16] for sibling in siblings_of(result)]
     return replies.encode([context_token(result.context), rows], False)
 
 
@@ -147,7 +141,6 @@ def kv_get(connection: RespConnection, arguments: list[bytes]) -> None:
     bucket, key = connection.state.key(arguments[1])
     if len(arguments) == 2:
         request = GetRequest(bucket, key)
-        limit = NO_LIMIT
     else:
         options = parse_options(arguments, 2, _GET_OPTIONS)
         limit = options.get(b"TIMEOUT", NO_LIMIT)
@@ -161,14 +154,6 @@ def kv_get(connection: RespConnection, arguments: list[bytes]) -> None:
             return
         if b"LIFETIMES" in options:
             _start_get(connection, request, _encode_with_lifetimes)
-            return
-    if connection.state.client_release >= first_release.POSSIBLY_FIRST:
-        limit_ms, sent_ms, _ = limit
-        connection.state.client_release = first_release.guess_after_get(
-            connection.state.client_release, limit_ms, sent_ms != NOT_GIVEN
-        )
-        if connection.state.client_release >= first_release.FIRST_RELEASE:
-            _start_get(connection, request, _encode_for_first_release)
             return
     _start_get(connection, request, None)
 
@@ -243,7 +228,7 @@ def _put_typed(connection: RespConnection, request: PutRequest) -> None:
 
 
 def _put_description(connection: RespConnection, request: PutRequest) -> None:
-    """Skip the put if the table exists. A refusal would fail the import commands of earlier releases."""
+    """Skip the put of a table's description if the table exists, so that an import into it goes on."""
     pending = PendingKvPut(connection, connection.state.resp3)
     pending.request = request
     connection.pipeline.pending.append(pending)
