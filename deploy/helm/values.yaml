@@ -87,6 +87,7 @@ tolerations: []
 # Further options of `quorate start`.
 extraArgs: []
 # For nodes and jobs, in the format of Kubernetes. Settings such as tls_client_ca can name files in these volumes.
+# A Secret with a private key needs `defaultMode: 288`, which is 0440.
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []

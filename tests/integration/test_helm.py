@@ -108,6 +108,13 @@ def test_scaling_restarts_no_pod_and_clients_reach_only_ready_nodes() -> None:
     assert not service.get("publishNotReadyAddresses")
 
 
+def test_only_the_nodes_user_and_group_can_read_the_tls_key() -> None:
+    pod = render_chart(**ALL_FEATURES).objects["StatefulSet", "quorate"]["spec"]["template"]["spec"]
+    (volume,) = [one for one in pod["volumes"] if one["name"] == "tls"]
+    assert volume["secret"]["defaultMode"] == 0o440
+    assert pod["securityContext"]["fsGroup"] == pod["securityContext"]["runAsGroup"]
+
+
 def test_only_the_backup_job_gets_the_backup_key() -> None:
     chart = render_chart(**ALL_FEATURES | {"backup": ALL_FEATURES["backup"] | {"keySecret": "our-key"}})
     assert [kind for (kind, _), one in chart.objects.items() if "our-key" in json.dumps(one)] == ["CronJob"]

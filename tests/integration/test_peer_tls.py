@@ -48,6 +48,7 @@ class Authority:
         private.write_bytes(
             key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, no_password)
         )
+        private.chmod(0o600)
         return CertificateFiles(certificate, private, self.path)
 
     def _sign(self, subject: x509.Name, key: Any, authority: bool = False) -> bytes:

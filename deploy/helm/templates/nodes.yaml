@@ -173,7 +173,7 @@ spec:
         - {{ toJson . }}
         {{- end }}
         {{- with .Values.tls.secret }}
-        - {name: tls, secret: {secretName: {{ . }}}}
+        - {name: tls, secret: {secretName: {{ . }}, defaultMode: 288}}
         {{- end }}
   volumeClaimTemplates:
     - metadata:

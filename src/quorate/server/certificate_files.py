@@ -11,8 +11,9 @@ from typing import Final, NamedTuple
 from cryptography import x509
 
 from quorate.base.errors import StartupError
+from quorate.base.plain_text import quote_shell_word
 from quorate.server.configuration import NodeConfiguration
-from quorate.server.directory.json_files import raise_os_errors_as
+from quorate.server.directory.json_files import is_readable_by_all, raise_os_errors_as
 
 EXPIRES_SOON_S: Final = 7 * 86_400
 """The node warns about a certificate that expires within this time."""
@@ -61,7 +62,7 @@ def read_certificate(configuration: NodeConfiguration) -> Certificate:
         leaf = x509.load_pem_x509_certificates(_read_setting_file(path, "tls_certificate"))[0]
     except ValueError as error:
         raise StartupError(f"tls_certificate {path} is not a certificate in PEM format: {error}") from None
-    _read_setting_file(key, "tls_key")
+    check_private_key(key, "tls_key")
     if authority is not None:
         _read_setting_file(authority, "tls_client_ca")
     return Certificate(
@@ -71,6 +72,17 @@ def read_certificate(configuration: NodeConfiguration) -> Certificate:
         leaf.not_valid_before_utc.timestamp(),
         leaf.not_valid_after_utc.timestamp(),
     )
+
+
+def check_private_key(path: Path, setting: str) -> None:
+    """Raise `StartupError` if the node cannot read the file, or if all users can."""
+    with raise_os_errors_as(StartupError, f"cannot read {setting} {path}"), path.open("rb") as file:
+        is_public = is_readable_by_all(file.fileno())
+    if is_public:
+        raise StartupError(
+            f"all users of this machine can read the private key in {path}. Let only the node's user or group read the "
+            f"file, and run `chmod o-r {quote_shell_word(path)}`. In Kubernetes, mount it with defaultMode 0440"
+        )
 
 
 def _make_server_context(path: Path, key: Path, authority: Path | None) -> ssl.SSLContext:

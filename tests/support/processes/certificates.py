@@ -44,6 +44,7 @@ class Authority:
         private = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
         whole = path.with_suffix(".new")
         whole.write_bytes(certificate.public_bytes(Encoding.PEM) + private)
+        whole.chmod(0o600)
         whole.replace(path)
         return certificate.serial_number
 

@@ -55,11 +55,17 @@ def test_unusable_certificate_and_key_files_are_refused_with_the_reason(
     empty.write_text("")
     other = tmp_path / "other.pem"
     authority.issue(other, "10.0.0.1")
+    authority.path.chmod(0o640)
+    public = tmp_path / "public.pem"
+    authority.issue(public, "10.0.0.1")
+    public.chmod(0o644)
     for changes, reason in (
         ({"tls_certificate": "/nowhere"}, "cannot read tls_certificate /nowhere: no such file"),
         ({"tls_certificate": str(empty)}, "is not a certificate in PEM format"),
         ({"tls_key": "/nowhere"}, "cannot read tls_key /nowhere"),
         ({"tls_key": str(authority.path)}, "the key must not be encrypted"),
+        ({"tls_certificate": str(public)}, "chmod o-r"),
+        ({"tls_key": str(public)}, "chmod o-r"),
         ({"tls_key": str(other)}, "does not match the certificate"),
         ({"tls_client_ca": str(empty)}, "holds no CA certificate"),
     ):
