@@ -65,6 +65,22 @@ def test_a_put_succeeds_while_all_disks_are_slow(sync_ms: int, conflicts: str, m
     assert sync_ms <= Client(cluster).put() < REQUEST_TIMEOUT_DEFAULT_MS
 
 
+def test_only_the_first_put_gives_up_an_attempt_while_all_disks_are_slow(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = SlowSyncs("siblings")
+    monkeypatch.setattr(slow_syncs, "SYNC_MS", 300)
+    client = Client(cluster)
+    client.put()
+
+    def first_limit_ms() -> float:
+        now_ms = cluster.world.now_ms
+        client.router.decay_latencies(now_ms)
+        return Operation(client.router, RetryBudget(), sample_put(), b"b", 1_000, now_ms).next(now_ms)[1]
+
+    assert first_limit_ms() == 1_000
+    cluster.world.run(11_000)
+    assert first_limit_ms() <= 500
+
+
 @pytest.mark.parametrize("is_cut_off", [False, True])
 def test_a_put_soon_leaves_a_node_that_is_silent_or_cut_off(is_cut_off: bool) -> None:
     cluster = SlowSyncs("siblings")

@@ -15,8 +15,8 @@ The policy:
   such as wrong arguments, ends it immediately.
 - Reads are retried on any node. A retried write has the same operation id, so it takes effect only once. A write
   without an id is retried only if it was certainly not done, so it waits for its reply until the deadline.
-- If a node answers that not even its own disk has stored a write in time, the disks are slow. The retry then gets all
-  the remaining time: several short attempts would each wait for new syncs, and none would finish.
+- If a node answers that not even its own disk has stored a write in time, the disks are slow. For a while, each attempt
+  at a write then gets all the remaining time: several short ones would each wait for new syncs, and none would finish.
 - After an overload reply, nothing is retried before `retry_after_ms`.
 - Each retry costs a token, which is refunded if it succeeds. Each call earns a tenth of a token. This keeps retries
   from multiplying the load on a broken cluster.
@@ -62,9 +62,6 @@ _ERRORS_BY_PERMANENT_FAILURE: Final = {
 _REFUSAL_MARGIN: Final = 2
 """A change of settings is retried only if this many times the duration of its refusal is left. Every node takes about
 as long to refuse it, and an attempt that the deadline interrupts would make the outcome unknown."""
-_NO_COPY_STORED: Final = "only 0 of "
-"""How a node's error begins if no disk has stored the write (`dynamo.quorum.put_decision.TOO_FEW_COPIES`). A node whose
-peers are silent reports its own copy."""
 _TIMER_ERROR_MS: Final = 1
 """How early a timer may fire, since uvloop rounds its timers to milliseconds."""
 
@@ -178,8 +175,6 @@ class Operation(Generic[NodeT]):
             limit_ms = self._router.attempt_ms(
                 node, self._command, self._timeout_ms, remaining_ms, self._attempt_count, far_ms
             )
-            if self._last_failure is not None and self._last_failure.message.startswith(_NO_COPY_STORED):
-                limit_ms = remaining_ms
             self._command.address = node.address
             self._attempt_began_ms = now_ms
             return node, limit_ms

@@ -57,6 +57,11 @@ _LEADER_SILENCE_MS: Final = 50
 """After this much silence, the next replica gets a leader's requests, so that it can take over."""
 _PROBE_TIMEOUT_DOUBLINGS: Final = 2
 """How many times the time limit of a probe doubles while a node keeps failing."""
+_NO_COPY_STORED: Final = "only 0 of "
+"""How a node's error begins if no disk has stored the write (`dynamo.quorum.put_decision.TOO_FEW_COPIES`). A node whose
+peers are silent reports its own copy."""
+_SLOW_DISKS_MS: Final = 10_000
+"""How long the disks count as slow after such an error. In that time, a silent node costs a write all its time."""
 _DECAY_INTERVAL_MS: Final = 1_000
 """How often the latency estimate of an unused node is halved."""
 _LATENCY_SAMPLE_WEIGHT: Final = 1 / 16
@@ -249,6 +254,8 @@ class Router(Generic[NodeT]):
         self._farthest_ms = 0.0
         """The distance of the farthest region, or 0 if there is only one."""
         self._last_decay_ms = 0.0
+        self._slow_disks_until_ms = 0.0
+        """Not 0 while the cluster's disks count as slow."""
 
     def unconnected_copy(self) -> Router[NodeT]:
         """Return a router with the same ring and unconnected nodes, for another process or event loop."""
@@ -447,7 +454,7 @@ class Router(Generic[NodeT]):
 
         For a command that `is_sent_once`, this limits only the wait for a connection.
         """
-        if len(self.nodes) == 1:
+        if len(self.nodes) == 1 or (self._slow_disks_until_ms and command.safety is not Safety.READ):
             return remaining_ms
         if far_ms and not command.timed:
             return remaining_ms  # A change of bucket properties cannot be retried, so it gets all the time.
@@ -468,6 +475,8 @@ class Router(Generic[NodeT]):
 
     def failed(self, node: Node, failure: AttemptFailure, attempt_ms: float, now_ms: float) -> None:
         """Record a failed attempt: suspect `node` if it is to blame, or else count the wasted time as its latency."""
+        if failure.message.startswith(_NO_COPY_STORED):
+            self._slow_disks_until_ms = now_ms + _SLOW_DISKS_MS
         if failure.kind in SUSPECTS_NODE:
             node.avoid(now_ms)
             self.ring_wanted = True
@@ -493,6 +502,8 @@ class Router(Generic[NodeT]):
         if now_ms - self._last_decay_ms < _DECAY_INTERVAL_MS:
             return
         self._last_decay_ms = now_ms
+        if now_ms >= self._slow_disks_until_ms:
+            self._slow_disks_until_ms = 0.0
         for node in self.nodes.values():
             if node.samples == 0:
                 far = node.abroad or node.distance_ms >= FAR_MS
