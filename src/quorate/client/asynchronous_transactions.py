@@ -48,6 +48,7 @@ class Transaction:
         self._has_read_past_snapshot = False
         """True if the function has read a key of the snapshot directly, and so may have seen a later state."""
         self._is_open = True
+        self._has_committed = False
 
     @overload
     def bucket(
@@ -302,6 +303,7 @@ async def run_transaction(calls: Calls, function: Function[T], timeout_ms: float
         else:
             snapshot = await transaction._commit()
             if snapshot is None:
+                transaction._has_committed = True
                 return result
         pause_ms = time.pause_ms(monotonic() * 1000, bool(transaction._clauses_by_key))
         if pause_ms:

@@ -13,7 +13,7 @@ from quorate.base.errors import CallerError
 
 
 class _Transaction(Protocol):
-    _is_open: bool
+    _has_committed: bool
 
     async def _join_read(self, calls: object, bucket: bytes, key: object, reply: list[Any]) -> list[Any]: ...
 
@@ -25,9 +25,10 @@ RUNNING_TRANSACTION: Final[ContextVar[_Transaction | None]] = ContextVar("quorat
 
 
 def refuse_write_in_transaction() -> None:
-    """Raise `CallerError` if a transaction's function is running. A transaction sends its own writes afterwards."""
+    """Raise `CallerError` in a transaction's function, and in the tasks that it has started, unless that run has
+    committed. The commit itself is sent outside the function."""
     transaction = RUNNING_TRANSACTION.get()
-    if transaction is not None and transaction._is_open:
+    if transaction is not None and not transaction._has_committed:
         raise CallerError(
             "nothing was written, because this write is not part of the transaction whose function makes it. Write "
             "through tx.bucket(name), or after the transaction"

@@ -150,6 +150,24 @@ def test_a_task_that_a_transaction_has_started_can_write_after_it(cluster):
     assert len(cluster.sent(b"KV.PUT")) == 1
 
 
+def test_a_task_that_a_failed_transaction_has_started_cannot_write(cluster):
+    async def main():
+        async with quorate.aio.connect(cluster.seeds, timeout_ms=20_000) as db:
+            tasks = []
+
+            async def start_task_and_fail(_):
+                tasks.append(asyncio.create_task(db.bucket("stock").put("tea", 1)))
+                raise ValueError
+
+            with pytest.raises(ValueError):
+                await db.transaction(start_task_and_fail)
+            with pytest.raises(quorate.CallerError, match=r"tx\.bucket"):
+                await tasks[0]
+
+    asyncio.run(main())
+    assert not sent_writes(cluster)
+
+
 @pytest.mark.parametrize("call", [("put", "tea", 1), ("add", 1), ("update", "tea", str), ("delete", "tea")])
 def test_a_transaction_with_a_write_that_was_not_awaited_writes_nothing(cluster, call):
     forgotten = []
