@@ -233,7 +233,7 @@ SERIES: tuple[Series, ...] = (
              "Replicas that did not answer a write, so that a fallback took it."),
     _counter("quorate_requests_begun_again_total", "requests_begun_again", "Requests restarted by a new ring."),
     _counter("quorate_get_conflicts_total", "resp_get_conflict",
-             "Redis GETs that found siblings and returned the newest.",
+             "Redis reads that found siblings, and returned the newest or failed.",
              "Growing: merge siblings with KV.GET, or set `conflicts=lww`."),
     # Metrics of buckets and users.
     _bucket_gauge("quorate_bucket_keys", "keys", "Live keys in the whole cluster."),

@@ -41,6 +41,8 @@ class Code(IntEnum):
     TAKEN_BY_ANOTHER = 11
     UNTRACEABLE = 12
     """The evidence of what an earlier attempt did is gone."""
+    SIBLINGS = 13
+    """The command would hide or destroy a sibling. Since level 16."""
     RING_FULL = 20
     """A change would exceed a limit of the ring's contents. Only the proposing node sees this code."""
     BUCKET_FULL = 21

@@ -171,11 +171,13 @@ def quotable_text(name: bytes) -> str:
 def _caller_error_prefix(code: Code | None) -> str:
     if code is Code.FORBIDDEN:
         return "NOPERM"
+    if code is Code.SIBLINGS:
+        return "SIBLINGS"
     return "OOM" if code is Code.BUCKET_FULL else "ERR"
 
 
 def caller_error(problem: Exception) -> bytes:
-    """Encode the client's mistake as an `ERR`, `NOPERM` or `OOM` reply."""
+    """Encode the client's mistake as an `ERR`, `NOPERM`, `SIBLINGS` or `OOM` reply."""
     return error(_caller_error_prefix(error_code(problem)), str(problem))
 
 

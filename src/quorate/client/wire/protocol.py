@@ -248,6 +248,7 @@ FULL: Final = "ERR max number of clients reached"
 """The error with which a node at its connection limit refuses a new connection, without reading from it."""
 _FAILURE_KINDS_BY_PREFIX: Final = {
     "ERR": FailureKind.REFUSED,
+    "SIBLINGS": FailureKind.REFUSED,
     "WRONGTYPE": FailureKind.WRONG_TYPE,
     "OOM": FailureKind.BUCKET_FULL,
     "UNAVAILABLE": FailureKind.UNAVAILABLE,

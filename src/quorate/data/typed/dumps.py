@@ -27,8 +27,7 @@ _INVALID_PAYLOAD_ERROR: Final = "DUMP payload version or checksum are wrong. For
 
 
 async def dump(session: Session, key: Key) -> bytes | None:
-    """Return the key's payload, or None if the key is absent. If there are several siblings, it holds the latest one,
-    as GET would return."""
+    """Return the key's payload, or None if the key is absent. It treats siblings as GET does."""
     value = strings.latest(session.store, siblings_of(await typed_reads.get_whole(session, key)))
     if value is None:
         return None

@@ -19,7 +19,7 @@ from quorate.values.requests import PutRequest
 async def get(session: Session, key: Key) -> int | None:
     """Return the key's expiry in Unix milliseconds, `NEVER`, or None if the key is absent."""
     found = await session.get(key)
-    value = found.collection or strings.latest(session.store, found.siblings)
+    value = found.collection or (found.siblings[-1] if found.siblings else None)
     return None if value is None else value.expiry_ms
 
 

@@ -9,7 +9,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
-from quorate.base.failure import Code
+from quorate.base.failure import Code, CodedError
 from quorate.base.limits import ISOLATED_KEYS_MAX
 from quorate.data import moves, paged_reads, slices
 from quorate.data.built_trees import CollectionCopy, begin_copy, builder_to_copy
@@ -30,6 +30,7 @@ from quorate.values.expiry.fields import assignments
 from quorate.values.pages.adoption import Builder
 from quorate.values.pages.layout import roots_of
 from quorate.values.requests import PutRequest
+from quorate.values.versions.conflicts import must_be_merged
 
 _DELETE_ATTEMPTS_MAX: Final = 100
 _DELETE_RETRY_MS: Final = 50
@@ -260,13 +261,14 @@ async def _rename(
 
 
 def _split_by_sibling(session: Session, found: GetResult, target: Key) -> list[GetResult]:
-    """Split `found` into one result per sibling, oldest first, because a put writes only one value."""
-    if len(found.siblings) < 2:
+    """Split `found` into one result for each sibling that must move, oldest first, as a put writes only one value."""
+    if not must_be_merged(found.siblings):
         return [found]
     if session.workspace or session.store.bucket_properties(target[0]).conflicts != "siblings":
-        raise CallerError(
+        raise CodedError(
             f"the key has {len(found.siblings)} siblings, which can move only to a conflicts=siblings bucket, and not "
-            "in a transaction; read them with KV.GET, and write one value first"
+            "in a transaction; read them with KV.GET, and write one value first",
+            Code.SIBLINGS,
         )
     return [replace(found, siblings=[one]) for one in found.siblings]
 

@@ -1,4 +1,4 @@
-"""Strings. A reader that wants a single value gets the latest sibling, which is the same on every node.
+"""Strings. A command that needs a single value takes the latest sibling, or refuses (`values.versions.conflicts`).
 
 Conditions need a `conflicts=none` bucket, because elsewhere two concurrent writers could both succeed. In an
 always-writable bucket, the key's coordinator applies APPEND, SETRANGE and KEEPTTL in one step.
@@ -41,6 +41,7 @@ from quorate.values.elements.changes import (
 )
 from quorate.values.elements.elements import COUNTER, EXPIRY, NUMBER_TYPE
 from quorate.values.requests import PutRequest
+from quorate.values.versions.conflicts import must_be_merged, siblings_error
 
 _GETDEL_ATTEMPTS_MAX: Final = 10
 """The most attempts that GETDEL makes if other clients keep taking the value first."""
@@ -50,9 +51,11 @@ ValueCondition = Callable[[bytes | None], bool]
 
 
 def latest(store: KeyStore, siblings: list[Sibling]) -> Sibling | None:
-    """Return the latest sibling, and count a conflict in the metrics if there are several."""
+    """Return the latest sibling. Raises `CallerError` if the others must not be hidden."""
     if len(siblings) > 1:
         store.count("resp_get_conflict")
+        if must_be_merged(siblings):
+            raise siblings_error()
     return siblings[-1] if siblings else None
 
 

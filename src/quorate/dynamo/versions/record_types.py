@@ -50,6 +50,11 @@ TOMBSTONE: Final = 1
 _HIDES_OLDER: Final = (0,)
 """Marks a value whose expiry also expires its older siblings (`Sibling.hides_older`). It is stored in
 `Sibling.deleted`."""
+NO_EDIT: Final = 0
+ORDERED_EDIT: Final = 1
+"""The coordinator derived the value from the one before, as APPEND does, and could read all acknowledged writes."""
+UNORDERED_EDIT: Final = 2
+"""The same, but another region, or the other side of a partition, may have edited that value too."""
 KIND_MAX: Final = 1 << 62
 """The upper bound of `Sibling.kind`. No real value reaches it."""
 
@@ -79,7 +84,7 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The ids of the operations that this write ends: those of the writes that it has replaced, directly or indirectly,
     and its own if it is a retry. Some entries are flags, not ids (`values.versions.ended_entries`)."""
     deleted: Operations = ()
-    """In a tombstone: the operation ids of the deleted values. In a value: the data of `origin`, `stamp` and
+    """In a tombstone: the operation ids of the deleted values. In a value: the data of `origin`, `stamp`, `edit` and
     `hides_older`. They share this field because adding another would change the encoding of every record."""
 
     @property
@@ -96,7 +101,16 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
     def stamp(self) -> tuple[int, ...]:
         """For a value written by an edit such as APPEND: two timestamps that order concurrent changes of its TTL
         (`values.versions.expiry_origins.Stamp`)."""
-        return self.deleted[2:] if self.kind != TOMBSTONE and len(self.deleted) == 4 else ()
+        return self.deleted[2:4] if self.kind != TOMBSTONE and len(self.deleted) >= 4 else ()
+
+    @property
+    def edit(self) -> int:
+        """`ORDERED_EDIT`, `UNORDERED_EDIT` or `NO_EDIT` (`values.versions.conflicts`). Stored since level 16."""
+        return self.deleted[-1] if self.kind != TOMBSTONE and len(self.deleted) % 2 else NO_EDIT
+
+    def as_edit(self, edit: int) -> Sibling:
+        """Return a copy of this value, which is not marked yet, with this `edit`."""
+        return msgspec.structs.replace(self, deleted=(*self.deleted, edit)) if edit else self
 
     @property
     def hides_older(self) -> bool:
@@ -116,7 +130,7 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
     def with_origin(self, origin: tuple[int, ...], stamp: tuple[int, ...]) -> Sibling:
         """Return a copy of this value with a new `origin` (the write that set its TTL) and `stamp` (the timestamps that
         order changes of that TTL)."""
-        return msgspec.structs.replace(self, deleted=(*origin, *stamp))
+        return msgspec.structs.replace(self, deleted=(*origin, *stamp)).as_edit(self.edit)
 
     @property
     def ends(self) -> tuple[int, ...]:

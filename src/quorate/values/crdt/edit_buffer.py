@@ -11,6 +11,7 @@ from quorate.values.crdt.sums import observed_resets_for, without_reset_incremen
 from quorate.values.elements import elements as read
 from quorate.values.elements.merge import element_sort_key
 from quorate.values.expiry.key_epochs import holds_values
+from quorate.values.versions.conflicts import must_be_merged, siblings_error
 
 
 class EditBuffer:
@@ -99,6 +100,14 @@ class EditBuffer:
     def visible_strings(self) -> list[Sibling]:
         """The key's strings as readers see them, with any increments added."""
         return read.with_counter(self.siblings, self.without_reset_sums(self.versions_of(read.COUNTER)))
+
+    def only_string(self) -> Sibling | None:
+        """The key's string, for a command that returns or edits it. Raises `CallerError` if that would lose a
+        sibling."""
+        strings, rules = self.visible_strings(), self.event.rules
+        if self.event.merges and not rules.last_write_wins and must_be_merged(strings):
+            raise siblings_error(rules.feature_level)
+        return strings[-1] if strings else None
 
     def written_string(self) -> Sibling | None:
         """The string that this event has written, if any."""

@@ -285,7 +285,9 @@ class ElementEvent:
         blind = has_blind_flag(string.kind)
         kind = kept.kind(self.expiry_ms, self.own, blind and self.merges)
         new = self._new_sibling(string.value, string.content_type, kind, self.expiry_ms)
-        siblings = [new.with_origin(kept.origin, kept.stamp or ()) if kept.origin else new]
+        if kept.origin:
+            new = new.with_origin(kept.origin, kept.stamp or ())
+        siblings = [new if has_blind_flag(kind) else new.as_edit(self.rules.edit)]
         if not blind:
             siblings += self.kept_expired
         return sorted(siblings, key=lambda one: one.dot)

@@ -33,10 +33,10 @@ def swap_expiry(buffer: EditBuffer, change: Change) -> Outcome:
     found: Outcome = event.expiry_after_write() if buffer.changed else event.expiry_ms
     if change.action == GET_AND_EXPIRE:
         buffer.refuse_other_type(read.COUNTER)
-        strings = buffer.visible_strings()
-        if not strings:
+        string = buffer.only_string()
+        if string is None:
             return None
-        found = strings[-1].value
+        found = string.value
     set_expiry(buffer, change.value)
     return found
 

@@ -33,9 +33,9 @@ def save_string(buffer: EditBuffer, change: Change) -> bytes | None:
 
 
 def _take_previous(buffer: EditBuffer) -> bytes | None:
-    strings = buffer.visible_strings()
+    string = buffer.only_string()
     buffer.event.taken += map(name_of_put, buffer.siblings[-1:])
-    return strings[-1].value if strings else None
+    return None if string is None else string.value
 
 
 def _replace_string(buffer: EditBuffer, value: bytes, content_type: str, blind: bool) -> None:
@@ -54,8 +54,8 @@ def _replace_string(buffer: EditBuffer, value: bytes, content_type: str, blind: 
 
 
 def patch_string(buffer: EditBuffer, change: Change) -> int:
-    strings = buffer.visible_strings()
-    old, content_type = (strings[-1].value, strings[-1].content_type) if strings else (b"", "")
+    string = buffer.only_string()
+    old, content_type = (b"", "") if string is None else (string.value, string.content_type)
     patch = patch_in(change)
     part = patch.part
     offset = len(old) if patch.offset < 0 else patch.offset

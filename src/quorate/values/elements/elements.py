@@ -22,6 +22,8 @@ from operator import attrgetter
 from struct import Struct
 from typing import Final
 
+from msgspec.structs import replace
+
 from quorate.base.hyperloglog import REGISTER_COUNT
 from quorate.base.numbers import number_of, text_of, total
 from quorate.dynamo.versions.record_types import Sibling
@@ -283,7 +285,10 @@ def with_counter(siblings: list[Sibling], elements: Elements) -> list[Sibling]:
     last = max(sums, key=_time_and_dot)
     value = number_text_plus_sums(None if base is None else base.value, numbers)
     others = [one for one in siblings if base is not None and one.value != base.value]
-    return [*others, Sibling(last.actor, last.counter, latest, value, NUMBER_TYPE)]
+    shown = Sibling(last.actor, last.counter, latest, value, NUMBER_TYPE)
+    if base is not None and others:  # How the number was written decides whether it conflicts with the others.
+        shown = replace(shown, kind=base.kind).as_edit(base.edit)
+    return [*others, shown]
 
 
 def values(elements: Elements) -> list[tuple[bytes, ElementValue]]:

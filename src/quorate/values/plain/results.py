@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from quorate.dynamo.requests import Collection, GetResult
-from quorate.dynamo.versions.kinds import kind_of
+from quorate.dynamo.versions.kinds import has_blind_flag, kind_of, with_blind_flag
 from quorate.dynamo.versions.record import Context, Element, Record
 from quorate.storage.element_types import Expiry
 from quorate.values.crdt.sums import (
@@ -55,7 +55,12 @@ def got(record: Record | None, name: int, now_ms: int, shows: bool = False) -> G
         return GetResult(context_with_totals(record, name, shows), [], collection)
     siblings = with_counter(found.siblings, elements)
     if found.since or siblings is not found.siblings or found.expiry_ms:
-        siblings = [replace(one, kind=kind, expiry_ms=found.expiry_ms) for one in siblings]
+        # Only siblings need the flag (`values.versions.conflicts`).
+        blind = with_blind_flag(kind) if len(siblings) > 1 else kind
+        siblings = [
+            replace(one, kind=blind if has_blind_flag(one.kind) else kind, expiry_ms=found.expiry_ms)
+            for one in siblings
+        ]
     return GetResult(context_with_totals(record, name, shows), siblings)
 
 

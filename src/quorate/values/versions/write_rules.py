@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from quorate.base.feature_level import FIRST_LEVEL, LEVEL_0_17
+from quorate.dynamo.versions.record_types import NO_EDIT, ORDERED_EDIT, UNORDERED_EDIT
 from quorate.values.versions.lost_contacts import ContactLoss
 
 EXPIRED_KEPT_MS: Final = 600_000
@@ -31,6 +33,9 @@ class WriteRules:
         That replica may hold changes, such as a longer TTL, that have not arrived here."""
         self.misses_member = False
         """True if any member is unreachable, even one that is not a replica of the key."""
+        self.lacks_majority = False
+        """True if most of the key's replicas in this region are unreachable."""
+        self.feature_level = FIRST_LEVEL
         self.has_other_regions = False
         """True if the key has replicas in other regions, whose acknowledged TTL changes may still be in flight."""
         self.contact_changed_ms = 0
@@ -40,6 +45,13 @@ class WriteRules:
         self.losses: Callable[[], list[ContactLoss]] = list
         """Returns the recent losses of contact with the key's replicas. It is a function because few writes need the
         list."""
+
+    @property
+    def edit(self) -> int:
+        """The `Sibling.edit` of a string that the coordinator derives from the one before."""
+        if self.feature_level < LEVEL_0_17:
+            return NO_EDIT
+        return UNORDERED_EDIT if self.lacks_majority or self.has_other_regions else ORDERED_EDIT
 
     @property
     def in_flight_max_ms(self) -> int:

@@ -26,6 +26,7 @@ from quorate.base.steps import Wait, run
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.put_operation import NewRecord, PutOperation
 from quorate.dynamo.quorum.put_plan import plan_put, plan_record, shortage_text
+from quorate.dynamo.quorum.quorum_put import failure_of
 from quorate.dynamo.requests import GetReply, GetRequest, GetResult, PutReply, PutResult
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
@@ -40,6 +41,7 @@ from quorate.values.elements.changes import GET_AND_EXPIRE, IF_KEY_PRESENT, SWAP
 from quorate.values.elements.elements import EXPIRY, has_data_elements
 from quorate.values.expiry.strings import change_expiry
 from quorate.values.requests import PutRequest
+from quorate.values.versions.conflicts import must_be_merged, siblings_error
 from quorate.values.versions.contexts import context_of
 from quorate.values.versions.losers import without_losers
 
@@ -103,8 +105,8 @@ class ExpiryOperation:
             return read
         if not read.found:
             return await self._finish_unchanged(get, ExpiryResult([]))
-        if self._request.strings_only and read.collection is not None:
-            return ExpiryResult([], read.collection)
+        if self._request.strings_only and (refusal := _refusal_of_getex(read, node.view.level)) is not None:
+            return refusal
         if not get.merged or node.view.version != get.version:
             return None
         record, found = decode_record(get.merged), ExpiryResult(read.siblings, read.collection)
@@ -206,6 +208,13 @@ class ExpiryOperation:
 
     def _left_ms(self) -> int:
         return max(1, self._limit.left_ms())
+
+
+def _refusal_of_getex(read: GetResult, feature_level: int) -> ExpiryResult | Failure | None:
+    """The result of a GETEX that must leave the key unchanged, because it does not hold one string."""
+    if read.collection is not None:
+        return ExpiryResult([], read.collection)
+    return failure_of(siblings_error(feature_level)) if must_be_merged(read.siblings) else None
 
 
 def _acts_as_fallback(node: NodeContext, bucket: BucketView, placement: Placement, quorum: int) -> bool:
