@@ -39,7 +39,7 @@ from quorate.client.values import Codec, Got, Merging, got_of_reply, merged_valu
 from quorate.client.wire import commands
 from quorate.client.wire.commands import Context, Key, Seconds
 from quorate.client.wire.protocol import Command
-from quorate.dynamo.ring.buckets import ALL_REGIONS, EMPTY_SETTINGS
+from quorate.dynamo.ring.buckets import ALL_REGIONS, DROP_SIBLINGS, EMPTY_SETTINGS
 from quorate.dynamo.ring.ring import Ring
 
 if TYPE_CHECKING:
@@ -707,6 +707,9 @@ class Bucket(Generic[Written, Read]):
 
         `conflicts` is "siblings", "lww" or "none". A property that is None follows the cluster's defaults again.
 
+        A change of `conflicts` raises `CallerError` if a key has siblings. Merge them, or pass `drop_siblings=True` to
+        keep only the latest sibling of each key.
+
         The call waits until the change applies, which takes longer in a large bucket. After ten minutes, or if the
         change has to wait for a node that is down, the result has the pending values in its field "becomes". Raises
         `Unavailable` if the change is aborted.
@@ -742,6 +745,9 @@ class Bucket(Generic[Written, Read]):
                 await self._wait_for_other_nodes()
                 break
             if "becomes" not in found:
+                transfers = await document(self._calls, commands.read_command("KV.TRANSFERS"))
+                if "abort_reason" in transfers:
+                    raise CallerError(transfers["abort_reason"])
                 raise Unavailable(
                     "the change was aborted by an operator, or because a member is down. Check `quorate status`, and "
                     "try again"
@@ -772,6 +778,7 @@ def _has_properties(found: dict[str, Any], changes: dict[str, Any]) -> bool:
     """True if a bucket with the properties `found` already has all values in `changes`, and is not being changed."""
     if "becomes" in found or None in changes.values():
         return False
+    changes = {name: value for name, value in changes.items() if name != DROP_SIBLINGS}
     wanted = EMPTY_SETTINGS.changed({name: str(commands.whole_seconds(value)) for name, value in changes.items()})
     present = _OMITTED_PROPERTY_DEFAULTS | {"read_only": False} | found
     if found.get("every_region"):

@@ -22,7 +22,7 @@ from quorate.base.failure import Code, CodedError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, FIRST_LEVEL, LEVEL_0_13, LEVEL_0_15, MIGRATING_LEVEL
 from quorate.base.limits import SLOTS
 from quorate.base.members import Votes, equal_votes, host_votes
-from quorate.base.ranges import BucketOrAll, Count, Hash, Small, Text
+from quorate.base.ranges import BucketOrAll, Count, Hash, Reason, Small, Text
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties, BucketTable, majority
 from quorate.dynamo.ring.schemes import TOGETHER, Quorum
 from quorate.dynamo.ring.transition import Side, StagedRing, side_of
@@ -108,6 +108,8 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
     """The state of automatic replacement, which the property `auto_replace` returns. Since level 14."""
     used_history: HistorySetting | msgspec.UnsetType = msgspec.UNSET
     """Where the nodes archive their changes, which the property `history` returns. Since level 15."""
+    abort_reason: Reason | msgspec.UnsetType = msgspec.UNSET
+    """Names the key whose siblings have aborted the last plan. The next plan removes it. Since level 16."""
 
     @property
     def history(self) -> HistorySetting | None:
@@ -160,9 +162,10 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
         return replace(self, ring=replace(self.ring, version=self.ring.version + 1))
 
     def public(self) -> ClusterMetadata:
-        """Return a copy without secrets and password hashes, for nodes that are not members."""
+        """Return a copy without secrets, password hashes and names of keys, for nodes that are not members."""
         history = msgspec.UNSET if self.history is None else replace(self.history, key=b"")
-        return replace(self, secrets=[], users=without_passwords(self.users), used_history=history)
+        users = without_passwords(self.users)
+        return replace(self, secrets=[], users=users, used_history=history, abort_reason=msgspec.UNSET)
 
     def quorums(self) -> dict[bytes, Quorum]:
         """Return the quorum of `DEFAULTS`, followed by that of each bucket with settings of its own."""

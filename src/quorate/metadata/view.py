@@ -157,10 +157,12 @@ class NodeView(ClusterView):
         """Make writes need a majority of replicas, without fallbacks, in buckets whose `conflicts` is changing."""
         table, switching, usual = self.metadata.buckets, self.metadata.switching, quorums[DEFAULTS]
         if self.converting is not None:
+            refuses_siblings = (self.metadata.former or table).refuses_siblings is True
             for name, view in self._views.items():
                 differs = view.properties.conflicts != table.properties(name).conflicts
                 if differs and self.converting in (name, DEFAULTS):
                     _begin_conversion(view, quorums[name])
+                    view.refuses_siblings = refuses_siblings and not view.reads_latest_only
         for name in switching:
             if name not in self._views:
                 self._views[name] = self._build_bucket_view(self._default_view.properties, usual)

@@ -1,8 +1,11 @@
 """The rules of a *conversion*, which changes the `conflicts` mode of a bucket that holds data.
 
-Each key keeps the value that a plain read returned before: the latest live sibling. A tombstone or an expired value
-never wins over that sibling, even with a later timestamp. Each mode resolves differing copies in its own way, so a
-*plan* (a ring change in stages) makes all copies equal before the mode changes:
+A key whose live siblings differ aborts the conversion, and puts add no sibling while it runs. Only if the operator
+allows it, such a key keeps its latest live sibling. A tombstone or an expired value never wins over a live sibling,
+even with a later timestamp.
+
+Each mode resolves differing copies in its own way, so a *plan* (a ring change in stages) makes all copies equal before
+the mode changes:
 
 1. READ_OLD. The bucket keeps its mode, but writes need a majority without fallbacks, or all replicas in a
    `conflicts=none` bucket. In a *walk*, each member sends its records and hints to all their replicas
@@ -53,6 +56,7 @@ from quorate.values.expiry.strings import with_bucket_expiry
 from quorate.values.pages.layout import hidden_before, is_paged
 from quorate.values.versions.algebra import resolve_last_write_wins
 from quorate.values.versions.attempts import representatives
+from quorate.values.versions.conflicts import have_different_values
 
 
 def converted_record(record: Record, conflicts: Conflicts, now_ms: int) -> Record:
@@ -63,6 +67,11 @@ def converted_record(record: Record, conflicts: Conflicts, now_ms: int) -> Recor
     if conflicts != "siblings":
         return resolve_last_write_wins(record)
     return _with_one_ttl(_with_latest_winning(record, now_ms), now_ms)
+
+
+def would_drop_siblings(record: Record, now_ms: int) -> bool:
+    """True if a mode that keeps one sibling would lose a live value of `record`."""
+    return len(record.siblings) > 1 and have_different_values(key_epoch_of(record, now_ms).siblings)
 
 
 def _with_latest_winning(record: Record, now_ms: int) -> Record:

@@ -34,7 +34,8 @@ def begin_conversion(
     cluster: MembershipCluster, node: int, conflicts: str, bucket: bytes = b"b", **more: str
 ) -> list[Any]:
     replies: list[Any] = []
-    cluster.nodes[node].admin.set_bucket(bucket, {"conflicts": conflicts, **more}, replies.append)
+    changes = {"conflicts": conflicts, "drop_siblings": "true", **more}
+    cluster.nodes[node].admin.set_bucket(bucket, changes, replies.append)
     return replies
 
 

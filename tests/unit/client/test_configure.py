@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from quorate.base.errors import Unavailable
+from quorate.base.errors import CallerError, Unavailable
 from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.client import synchronous
 from quorate.client.wire.protocol import Command
@@ -87,7 +87,8 @@ def test_configure_waits_longer_than_the_node_does() -> None:
     assert attempts_ms[0] > PLAN_WAIT_MS + CONVERSION_WAIT_MS + CONFIRMATION_MS_MIN
 
 
-def test_configure_reports_an_aborted_change() -> None:
-    bucket = bucket_with_replies([PENDING_CONVERSION, {"conflicts": "siblings"}])
-    with pytest.raises(Unavailable):
+@pytest.mark.parametrize(("transfers", "error"), [({}, Unavailable), ({"abort_reason": "siblings"}, CallerError)])
+def test_configure_reports_an_aborted_change(transfers: dict[str, str], error: type[Exception]) -> None:
+    bucket = bucket_with_replies([PENDING_CONVERSION, {"conflicts": "siblings"}, transfers])
+    with pytest.raises(error):
         bucket.configure(conflicts="none")

@@ -1,19 +1,20 @@
-"""Warns about limits on size: those that look mistaken, and those that an import or a restore may exceed."""
+"""Describes what a limit on size would lose, and the limits that an import or a restore may exceed."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator
 from contextlib import suppress
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import click
 
-from quorate.base.errors import QuorateError
+from quorate.base.errors import CallerError, QuorateError
 from quorate.base.plain_text import printable
 from quorate.cli.connections.bucket_sizes import fetch_sizes
 from quorate.cli.connections.link import Cluster, Link
 from quorate.cli.connections.undos import fetch_undos, undo_text
 from quorate.cli.output.tables import size_text
+from quorate.dynamo.ring.buckets import USE_DEFAULT
 from quorate.metadata.redis_settings import NO_EVICTION, RedisSettings, describe_excess
 from quorate.metadata.size_limits import is_in_database
 
@@ -26,16 +27,12 @@ class _Room(NamedTuple):
     evicts: bool
 
 
-def likely_mistakes(bucket: str, changes: Mapping[str, str], properties: Mapping[str, Any]) -> Iterator[str]:
-    """Describe the `changes` that are valid, but probably do not limit the bucket as its operator expects."""
-    size_bytes = properties.get("max_size", 0)
-    if changes.get("when_full") == "evict" and not size_bytes:
-        yield "this bucket has no limit of its own yet. Set one too, such as max_size=1GB"
-    if size_bytes and "max_size" in changes:
-        if changes["max_size"].isdecimal() and size_bytes < _PLAUSIBLE_LIMIT_BYTES_MIN:
-            yield f"the limit is only {size_bytes} bytes. Add a unit, as in max_size={size_bytes}MB"
-        if bucket.endswith("*"):
-            yield "* is no wildcard here, so only the bucket with exactly this name is limited"
+def check_max_size(bucket: bytes, text: str) -> None:
+    """Raise `CallerError` for a `max_size` that is valid, but would not limit the bucket as its operator expects."""
+    if text.isdecimal() and 0 < float(text) < _PLAUSIBLE_LIMIT_BYTES_MIN:
+        raise CallerError(f"max_size={text} is only {text} bytes. Add a unit, as in max_size={text}MB or {text}B")
+    if bucket.endswith(b"*") and text not in ("0", USE_DEFAULT):
+        raise CallerError("* is no wildcard here. Set max_size for each bucket, or use `quorate maxmemory`")
 
 
 def losses_by_maxmemory(link: Link, maxmemory: int, policy: str) -> Iterator[str]:

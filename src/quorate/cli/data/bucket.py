@@ -22,7 +22,7 @@ from quorate.cli.common.data_loss import warn_and_confirm
 from quorate.cli.common.options import bucket_bytes, duration_in_seconds, yes_option
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, Link, node_options
-from quorate.cli.connections.size_limits import likely_mistakes
+from quorate.cli.connections.size_limits import check_max_size
 from quorate.cli.connections.undos import ask_about_undo, print_undos
 from quorate.cli.data.bucket_epochs import delete_command, prune_command, rollback_command
 from quorate.cli.data.bucket_load import load_command
@@ -30,7 +30,7 @@ from quorate.cli.data.bucket_losses import losses_of
 from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.membership.transfers import plan_text, quorum_text, watch_plan
 from quorate.cli.output.tables import names_text, printable_document, show_document, show_line, show_message, size_text
-from quorate.dynamo.ring.buckets import ALL_REGIONS, DEFAULTS, PROPERTIES, W_EACH_REGION
+from quorate.dynamo.ring.buckets import ALL_REGIONS, DEFAULTS, DROP_SIBLINGS, PROPERTIES, W_EACH_REGION
 
 PLANS_MAX = 20
 """A command gives up after waiting for this many changes that other operators have started."""
@@ -39,9 +39,8 @@ CONFIRMATION_S = 10.0
 _OMITTED_PROPERTY_DEFAULTS = {"regions": ALL_REGIONS, "placement": "spread"}
 """Default values of properties. A node omits a property from its reply if it has this value."""
 NOTES_BY_CONFLICTS = {
-    "lww": "Keys that have several siblings keep only the latest one.",
     "siblings": "Concurrent values are kept from now on. Values that were overwritten earlier are not restored.",
-    "none": "Conditions, locks and scripts work now. Keys that have several siblings keep only the latest one.",
+    "none": "Conditions, locks and scripts work now.",
 }
 
 defaults_option = click.option("--defaults", is_flag=True, help="Use the cluster's defaults instead of BUCKET.")
@@ -160,10 +159,17 @@ def _describe_properties() -> str:
 @click.argument("arguments", nargs=-1, required=True, metavar="[BUCKET] NAME=VALUE...")
 @defaults_option
 @click.option("--no-wait", is_flag=True, help="Do not wait until data has moved.")
+@click.option("--drop-siblings", is_flag=True, help="Let a change of conflicts keep only each key's latest sibling.")
 @yes_option
 @node_options
 def set_command(
-    arguments: tuple[str, ...], defaults: bool, no_wait: bool, yes: bool, cluster: Cluster, as_json: bool
+    arguments: tuple[str, ...],
+    defaults: bool,
+    no_wait: bool,
+    drop_siblings: bool,
+    yes: bool,
+    cluster: Cluster,
+    as_json: bool,
 ) -> int:
     """Change properties of BUCKET, or with --defaults of all buckets that do not set them.
 
@@ -172,21 +178,26 @@ def set_command(
 
     A new n, r, w, placement or conflicts takes effect once the replicas have the data, so no read misses a write.
     The command waits until then. Ctrl-C stops the wait, not the change; `quorate transfers` shows its progress.
-    Changing conflicts needs every member.
+    Changing conflicts needs every member, and fails if a key has siblings.
 
-    The command first warns if the change would drop siblings, evict keys, make them expire sooner, or prune the keys
+    The command first warns if the change would evict keys, make them expire sooner, or prune the keys
     that are kept for a rollback. It then asks, or needs --yes.
     """
     bucket, properties = _parse_arguments(arguments, defaults)
     changes = dict(text.split("=", 1) for text in properties)
+    if bucket is not None and "max_size" in changes:
+        check_max_size(bucket_bytes(bucket), changes["max_size"])
     with ClusterLink(*cluster) as link:
         asked = _properties_request(bucket, defaults)
         losses = losses_of(link, DEFAULTS if bucket is None else bucket_bytes(bucket), changes)
         warn_and_confirm(losses, yes, as_json)
-        document = send_bucket_change(link, [*asked, *properties], patient=not no_wait)
+        options = [f"{DROP_SIBLINGS}=true"] if drop_siblings else []
+        document = send_bucket_change(link, [*asked, *properties, *options], patient=not no_wait)
         wanted = document.get("becomes")
         if wanted is not None and not no_wait:
             ended = watch_plan(link, link.ask_any_member("KV.TRANSFERS"))
+            if ended.get("abort_reason"):
+                raise CallerError(ended["abort_reason"])
             before, document = document, link.ask_any_member(*asked)
             if before["conflicts"] != "none" and document["conflicts"] == "none":
                 _wait_for_every_member(link, ended["ring_version"])
@@ -203,8 +214,8 @@ def set_command(
         return ERROR
     if "becomes" not in document and (note := NOTES_BY_CONFLICTS.get(changes.get("conflicts", ""))):
         show_message(note, err=True)
-    for mistake in likely_mistakes(bucket or "", changes, document):
-        show_message(f"warning: {mistake}", err=True)
+    if changes.get("when_full") == "evict" and not document.get("max_size"):
+        show_message("This bucket evicts once it has a limit, such as max_size=1GB.", err=True)
     return OK
 
 

@@ -17,7 +17,7 @@ from quorate.dynamo.ring.buckets import DEFAULTS, EMPTY_SETTINGS, NEW_CLUSTER_UN
 from quorate.metadata.redis_settings import NO_EVICTION
 from quorate.metadata.size_limits import SizeLimit
 
-_HARMFUL_PROPERTIES: Final = ("conflicts", "ttl", "max_size", "when_full", "undo")
+_HARMFUL_PROPERTIES: Final = ("ttl", "max_size", "when_full", "undo")
 
 
 def losses_of(link: Link, bucket: bytes, changes: Mapping[str, str]) -> list[str]:
@@ -47,9 +47,6 @@ class _PropertyChange:
     def losses(self) -> Iterator[str]:
         before = self._before
         after = self._after
-        drops_siblings = before["conflicts"] == "siblings" and after["conflicts"] in ("lww", "none")
-        if drops_siblings and (keys := self._affected_keys("conflicts")):
-            yield f"{keys}: each keeps only its latest sibling. The others are dropped for good"
         if 0 < (after["ttl"] or 0) < (before["ttl"] or inf) and (keys := self._affected_keys("ttl")):
             ttl = duration_text(after["ttl"])
             yield f"{keys}: each will expire {ttl} after its next write, unless it has its own TTL"

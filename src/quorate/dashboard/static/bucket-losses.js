@@ -21,9 +21,6 @@ export async function lossesOf(bucket, before, changes) {
   const after = { ...before };
   for (const [name, value] of Object.entries(changes)) after[name] = value ?? page.defaults[name];
   const losses = [];
-  if (changes.conflicts && before.conflicts === "siblings") {
-    losses.push("Each key keeps only its latest sibling. The others are lost for good.");
-  }
   if (after.ttl && after.ttl < (before.ttl || Infinity) && (keys || isUnknown)) {
     losses.push(`Each key will expire ${duration(after.ttl)} after its next write, unless it has its own TTL.`);
   }

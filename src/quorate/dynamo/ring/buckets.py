@@ -479,6 +479,8 @@ class BucketSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
 
 
 EMPTY_SETTINGS = BucketSettings()
+DROP_SIBLINGS: Final = "drop_siblings"
+"""An option that a request may give beside the properties. If it is "true", a change of `conflicts` drops siblings."""
 
 
 class BucketTable(msgspec.Struct, frozen=True):
@@ -493,6 +495,8 @@ class BucketTable(msgspec.Struct, frozen=True):
     converts: bytes | UnsetType = UNSET
     """The bucket (or `DEFAULTS`) whose `conflicts` setting is being changed. During that change the ring holds an old
     and a new `BucketTable`, and only the old one has this field set."""
+    refuses_siblings: bool | UnsetType = UNSET
+    """Set beside `converts` if the change must be aborted rather than drop a sibling. Since level 16."""
     pins: Pins | UnsetType = UNSET
     """Where the buckets with `placement=together` are stored. Only changes of members and `align` change it."""
 

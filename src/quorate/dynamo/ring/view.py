@@ -90,6 +90,8 @@ class BucketView:
         self.strict = properties.strict
         self.converting = False
         """True while a change of the bucket's `conflicts` setting is in progress (`node.upkeep.buckets.conversion`)."""
+        self.refuses_siblings = False
+        """True while that change would have to drop a new sibling, and may not."""
         self.read_only = properties.read_only is True
         self.is_limited = isinstance(properties.max_size, int)
         """True if `max_size` or `maxmemory` may refuse writes (`metadata.size_limits`)."""

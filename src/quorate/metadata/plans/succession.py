@@ -115,8 +115,9 @@ def started(present: ClusterMetadata, plan: Plan, buckets: BucketTable) -> Clust
     ring = with_connect_stage(
         start(present.ring, plan, staged=_changes_any_quorum(begun) or _changes_first_region(begun))
     )
+    former = present.buckets if changes else None
     return _mark_first_region_bootstrap(
-        replace(present, ring=ring, buckets=buckets, former=present.buckets if changes else None)
+        replace(present, ring=ring, buckets=buckets, former=former, abort_reason=msgspec.UNSET)
     )
 
 
@@ -152,9 +153,19 @@ def with_buckets(present: ClusterMetadata, buckets: BucketTable) -> ClusterMetad
     return _begin_bucket_plan(present, buckets, present.buckets) if _have_different_quorums(present, wanted) else wanted
 
 
-def begin_conversion(present: ClusterMetadata, buckets: BucketTable, bucket: bytes) -> ClusterMetadata:
+def begin_conversion(
+    present: ClusterMetadata, buckets: BucketTable, bucket: bytes, refuses_siblings: bool
+) -> ClusterMetadata:
     """Return the metadata that begins a plan to change the `conflicts` mode of `bucket`. Raises `CallerError`."""
-    return _begin_bucket_plan(present, buckets, replace(present.buckets, converts=bucket))
+    former = replace(present.buckets, converts=bucket, refuses_siblings=refuses_siblings or msgspec.UNSET)
+    return _begin_bucket_plan(present, buckets, former)
+
+
+def abort_conversion(present: ClusterMetadata, began: int, reason: str) -> ClusterMetadata:
+    """Return the metadata that aborts the conversion of ring version `began`. Raises `CallerError` if it has ended."""
+    if present.ring.transition is None or present.ring.transition.began != began:
+        raise CallerError("the change of conflicts has already ended")
+    return replace(abort_plan(present), abort_reason=reason)
 
 
 def begin_conflicts_switch(present: ClusterMetadata, bucket: bytes) -> ClusterMetadata:
@@ -217,7 +228,9 @@ def _begin_bucket_plan(present: ClusterMetadata, buckets: BucketTable, former: B
     planned = msgspec.msgpack.encode([ring.cluster_id, ring.version, buckets])
     plan = hashlib.sha256(planned).hexdigest()[:PLAN_ID_DIGITS]
     begun = begin_plan(ring, plan, side_of(ring), [])
-    return _mark_first_region_bootstrap(replace(present, ring=begun, buckets=buckets, former=former))
+    return _mark_first_region_bootstrap(
+        replace(present, ring=begun, buckets=buckets, former=former, abort_reason=msgspec.UNSET)
+    )
 
 
 def advance_stage(present: ClusterMetadata, away: Collection[int] = (), wall_ms: int = 1) -> ClusterMetadata:

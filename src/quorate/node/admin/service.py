@@ -72,7 +72,7 @@ class RingService(Component):
         gossip = GossipRounds(node.ports, node.rings, own, software, lacks_writes, node.peers.clocks.on_time)
         self.gossip = gossip
         self.plan_bootstrap = PlanBootstrap(node, self._on_bootstrapped)
-        self.conversion = Conversion(node, self.plan_bootstrap)
+        self.conversion = Conversion(node, self.plan_bootstrap, decisions)
         self.plan_driver = driver = PlanDriver(node, decisions, gossip, self.plan_bootstrap)
         driver.may_conversion_wait = self.conversion.may_wait_for
         self.candidates = Candidates(node)

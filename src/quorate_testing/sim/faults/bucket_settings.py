@@ -93,7 +93,7 @@ class BucketChanges:
         metadata = self._cluster.rings.newest.metadata
         if rng.chance(0.4):
             one_kept = metadata.buckets.properties(BUCKET_CHANGING).conflicts == "lww"
-            return {"conflicts": "siblings" if one_kept else "lww"}
+            return {"conflicts": "siblings" if one_kept else "lww", "drop_siblings": "true"}
         n = 1 + rng.below(min(N_MAX, len(metadata.ring.members)))
         r = 1 + rng.below(n)
         w = n - r + 1 + rng.below(r)

@@ -98,7 +98,7 @@ class Operator:
         The change counts as done only when no running node has an unanswered attempt. Such an attempt could still take
         effect, and would undo the next conversion.
         """
-        changes = {"conflicts": conflicts, "strict": "default"}
+        changes = {"conflicts": conflicts, "strict": "default", "drop_siblings": "true"}
         unanswered: list[Node] = []
 
         def give(node: Node, reply: Reply) -> None:

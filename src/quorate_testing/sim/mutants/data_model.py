@@ -201,7 +201,7 @@ def a_conversion_drops_a_live_value(patches: Patches) -> None:
     *("siblings", "context", "conversion"),
 )
 def a_conversion_has_no_plan(patches: Patches) -> None:
-    patches.replace(bucket_changes, "begin_conversion", lambda present, table, bucket: with_buckets(present, table))
+    patches.replace(bucket_changes, "begin_conversion", lambda present, table, *rest: with_buckets(present, table))
 
 
 @mutant(

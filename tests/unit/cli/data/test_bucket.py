@@ -69,28 +69,21 @@ def test_an_applied_bucket_change_is_shown(cluster: ScriptedBuckets, capfd: pyte
     assert capfd.readouterr().out.splitlines()[:3] == ["n=3", "r=2", "w=2"]
 
 
-@pytest.mark.parametrize(
-    ("value", "text"),
-    [("lww", "keep only the latest one"), ("siblings", "are kept from now on"), ("none", "keep only the latest one")],
-)
-def test_a_bucket_change_explains_its_effect_on_siblings(
-    value: str, text: str, cluster: ScriptedBuckets, capfd: pytest.CaptureFixture[str]
-) -> None:
-    assert run_bucket_command(cluster, "set", "carts", f"conflicts={value}", "--yes") == 0
-    assert text in capfd.readouterr().err
+@pytest.mark.parametrize("options", [[], ["--yes"], ["--drop-siblings"]])
+def test_only_its_own_option_lets_a_change_drop_siblings(options: list[str], cluster: ScriptedBuckets) -> None:
+    assert run_bucket_command(cluster, "set", "carts", "conflicts=lww", *options) == 0
+    assert (b"drop_siblings=true" in cluster.nodes[0].commands[-1]) == ("--drop-siblings" in options)
 
 
 @pytest.mark.parametrize(
     ("arguments", "answers", "changes"),
     [
-        (["carts", "conflicts=lww"], ["n"], False),
-        (["--defaults", "conflicts=none"], ["n"], False),
-        (["carts", "conflicts=none"], ["y"], True),
-        (["carts", "conflicts=none", "--yes"], [], True),
-        (["empty", "conflicts=none"], [], True),
+        (["carts", "ttl=60"], ["y"], True),
+        (["carts", "ttl=60", "--yes"], [], True),
+        (["empty", "ttl=60"], [], True),
         (["carts", "ttl=60"], ["n"], False),
         (["--defaults", "ttl=60"], ["n"], False),
-        (["carts", "max_size=200", "when_full=evict"], ["n"], False),
+        (["carts", "max_size=200B", "when_full=evict"], ["n"], False),
         (["carts", "max_size=105KB", "when_full=evict"], ["n"], False),
         (["carts", "max_size=105KB"], [], True),
     ],

@@ -22,6 +22,7 @@ from quorate.data.typed import typed_reads
 from quorate.data.typed.typed_values import siblings_of
 from quorate.dynamo.ring.buckets import (
     DEFAULTS,
+    DROP_SIBLINGS,
     PROPERTIES,
     USE_DEFAULT,
     BucketProperties,
@@ -118,10 +119,14 @@ def _json_type(declared: Property) -> Any:
 
 BucketChanges = msgspec.defstruct(
     "BucketChanges",
-    [(name, _json_type(declared), msgspec.UNSET) for name, declared in PROPERTIES.items()],
+    [
+        *[(name, _json_type(declared), msgspec.UNSET) for name, declared in PROPERTIES.items()],
+        (DROP_SIBLINGS, bool | msgspec.UnsetType, msgspec.UNSET),
+    ],
     module=__name__,
     namespace={
-        "__doc__": "The properties to change. Omitted ones stay as they are, and `null` resets one to the default."
+        "__doc__": "The properties to change. Omitted ones stay as they are, and `null` resets one to the default. "
+        "With `drop_siblings`, a change of `conflicts` keeps only the latest sibling of each key, instead of failing."
     },
     frozen=True,
     forbid_unknown_fields=True,

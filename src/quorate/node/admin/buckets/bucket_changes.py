@@ -3,7 +3,7 @@
 Most properties apply from the next ring version. A change of n, r, w or placement needs a *plan*, a staged change that
 may copy data (`node.admin.plans`). The reply comes when all reachable members use the new properties, or after
 `PLAN_WAIT_MS` with the pending properties. Of two concurrent changes, the second waits for the first, and is refused if
-that takes too long.
+that takes too long. A plan that could not finish without an unreachable member does not begin.
 
 A change of `conflicts` needs every member, and normally a plan that converts the records (`values.conversion_rules`).
 While another plan runs, an empty bucket can still change. If that bucket enters or leaves `conflicts=none`, the change
@@ -24,10 +24,11 @@ import msgspec
 
 from quorate.base.errors import CallerError, StorageError
 from quorate.base.failure import Code, Failure
+from quorate.base.feature_level import LEVEL_0_17
 from quorate.base.keyspace import ALL_BUCKETS, check_bucket_name
 from quorate.base.limits import SCAN_PARTITIONS_MAX
 from quorate.dynamo.gossip.answers import answers, with_request_id
-from quorate.dynamo.ring.buckets import DEFAULTS, USE_DEFAULT, BucketProperties, BucketTable
+from quorate.dynamo.ring.buckets import DEFAULTS, DROP_SIBLINGS, USE_DEFAULT, BucketProperties, BucketTable
 from quorate.dynamo.ring.schemes import Quorum
 from quorate.interface.partial_transactions import is_affected_bucket_moving
 from quorate.interface.store import Admin
@@ -51,7 +52,7 @@ from quorate.node.common.component import Component, Reply, run_command
 from quorate.node.common.context import NodeContext
 from quorate.node.common.ring.confirmation import members_behind, wait_until_ring_spreads
 from quorate.node.common.ring.decisions import RingDecisions
-from quorate.node.common.ring.obstacles import host_names, removal_command, wait_for_majority
+from quorate.node.common.ring.obstacles import host_names, plan_obstacles, removal_command, wait_for_majority
 from quorate.node.consistent.transactions.trace_survey import TraceSurvey
 from quorate.node.queries.listing.messages import Scan, ScannedPartition, ScanPosition
 from quorate.node.queries.listing.scanner import Scanner
@@ -126,8 +127,12 @@ class BucketChanges(Component):
         partition. It still tries to reach one, because this node's ring may be outdated."""
         if bucket != DEFAULTS:
             check_bucket_name(bucket)
+        changes = dict(changes)
+        drop_siblings = changes.pop(DROP_SIBLINGS, "false").lower()
+        if drop_siblings not in ("true", "false"):
+            raise CallerError(f"{DROP_SIBLINGS} must be true or false")
         was_unchanged = self._changes_nothing(bucket, changes)
-        result = await self._set_properties(bucket, changes)
+        result = await self._set_properties(bucket, changes, drop_siblings == "true")
         is_undecided = isinstance(result, Failure) and result.kind != "caller"
         if is_undecided and was_unchanged and self._changes_nothing(bucket, changes):
             return Admin(self.document(bucket))
@@ -142,7 +147,7 @@ class BucketChanges(Component):
         """True if no change of a bucket is under way, whose end a repeated request may have to wait for."""
         return self._view.ring.transition is None and not self._view.metadata.switching
 
-    async def _set_properties(self, bucket: bytes, changes: Mapping[str, str]) -> Admin | Failure:
+    async def _set_properties(self, bucket: bytes, changes: Mapping[str, str], drops_siblings: bool) -> Admin | Failure:
         if not self._view.serves:
             return Failure("unavailable", self._rings.why_not_serving)
         round_trip_ms = self._peers.patience_ms(self._view.other_numbers)
@@ -160,7 +165,7 @@ class BucketChanges(Component):
             found = await self._survey_if_conversion(bucket, changes)
             if found is not None and (refusal := self._absent_members_failure(bucket, changes, found)):
                 return refusal
-            failure = await self._decide_change(bucket, changes, found, ends_ms)
+            failure = await self._decide_change(bucket, changes, found, drops_siblings, ends_ms)
             if failure is None:
                 break
             is_final = failure.kind != "caller" or failure.code is Code.RING_FULL
@@ -194,16 +199,28 @@ class BucketChanges(Component):
         return Failure("caller", f"nothing was changed: {lost.notice(present)}")
 
     async def _decide_change(
-        self, bucket: bytes, changes: Mapping[str, str], found: EmptinessSurvey | None, ends_ms: float
+        self,
+        bucket: bytes,
+        changes: Mapping[str, str],
+        found: EmptinessSurvey | None,
+        drops_siblings: bool,
+        ends_ms: float,
     ) -> Failure | None:
-        changed = partial(_metadata_after, bucket, changes, found)
+        changed = partial(_metadata_after, bucket, changes, found, drops_siblings)
         refusal = self._decisions.refusal(changed)
         if refusal is None:
-            return await self._decisions.decided(changed)
+            return self._blocked_plan_failure(changed(self._view.metadata)) or await self._decisions.decided(changed)
         is_empty, in_time = found is not None and found.empty, self._ports.clock.monotonic_ms() < ends_ms
         if is_empty and in_time and self._decisions.refusal(partial(_metadata_without_plan, bucket, changes)) is None:
             return await self._switch_without_plan(bucket, changes, refusal)
         return refusal
+
+    def _blocked_plan_failure(self, after: ClusterMetadata) -> Failure | None:
+        """Return a failure if `after` begins a plan that would wait for an unreachable member."""
+        if self._view.ring.transition is not None:
+            return None
+        obstacles = plan_obstacles(self._view, self._peers, after, False)
+        return Failure("unavailable", f"nothing was changed. {obstacles[0]}") if obstacles else None
 
     async def _switch_without_plan(self, bucket: bytes, changes: Mapping[str, str], refusal: Failure) -> Failure | None:
         """Change `conflicts` without a plan: first make the bucket's writes need a majority, then change the mode.
@@ -233,6 +250,8 @@ class BucketChanges(Component):
             )
         decided = self._view.metadata.buckets.properties(bucket)
         if any(getattr(decided, name) != getattr(wanted, name) for name in changes):
+            if converts and isinstance(reason := self._view.metadata.abort_reason, str):
+                return Failure("caller", reason)
             return Failure(
                 "unknown", "the change was made, but has since been aborted or overridden. Check `quorate bucket show`"
             )
@@ -385,7 +404,11 @@ def _describe_quorum(quorum: Quorum, other: Quorum, regions: Sequence[str]) -> d
 
 
 def _metadata_after(
-    bucket: bytes, changes: Mapping[str, str], found: EmptinessSurvey | None, present: ClusterMetadata
+    bucket: bytes,
+    changes: Mapping[str, str],
+    found: EmptinessSurvey | None,
+    drops_siblings: bool,
+    present: ClusterMetadata,
 ) -> ClusterMetadata:
     """The metadata after `changes`, which may begin a plan. Raises `CallerError`."""
     table = _table_after(present, bucket, changes)
@@ -399,7 +422,10 @@ def _metadata_after(
         merges = not (present.buckets.properties(bucket).uses_consensus or table.properties(bucket).uses_consensus)
         if merges or _is_new_table(present, bucket):
             return with_buckets(present, table)
-    return begin_conversion(present, table, bucket)
+    refuses_siblings = present.buckets.properties(bucket).conflicts == "siblings" and not drops_siblings
+    if refuses_siblings and not found.empty and not _is_new_table(present, bucket):
+        present.require_level(LEVEL_0_17, "without --drop-siblings, changing conflicts of a bucket with keys")
+    return begin_conversion(present, table, bucket, refuses_siblings and present.level >= LEVEL_0_17)
 
 
 def _metadata_without_plan(bucket: bytes, changes: Mapping[str, str], present: ClusterMetadata) -> ClusterMetadata:

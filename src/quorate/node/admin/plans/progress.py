@@ -53,6 +53,8 @@ class ProgressReports:
             "forced": self._rings.chain.confirmed.forced,
             "plan": transition.plan if transition is not None else None,
         }
+        if view.metadata.abort_reason:
+            document["abort_reason"] = view.metadata.abort_reason
         if transition is None:
             return Admin(document)
         names = view.names

@@ -7,9 +7,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.base.errors import Overloaded
+from quorate.base.errors import CallerError, Overloaded
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
-from quorate.values.conversion_rules import converted_record, revives_elements
+from quorate.values.conversion_rules import converted_record, revives_elements, would_drop_siblings
 from quorate.values.elements.changes import ASSIGN, CLEAR, EXCHANGE, Change
 from quorate.values.elements.elements import EXPIRY, has_data_elements
 from quorate.values.expiry.strings import resolve_expiry
@@ -18,6 +18,10 @@ from quorate.values.requests import PutRequest
 _WOULD_REVIVE_TEXT: Final = (
     "the bucket's conflicts setting is changing, and one more sibling would bring back expired data of this key; "
     "retry later"
+)
+_WOULD_ADD_SIBLING_TEXT: Final = (
+    "the key has changed since it was read, and can get no sibling while the bucket's conflicts setting is changing; "
+    "read the key again"
 )
 
 
@@ -50,6 +54,12 @@ def hiding_older(body: bytes) -> bytes:
     record = decode_record(body)
     siblings = [one.hiding_older() for one in record.siblings]
     return encode_record(replace(record, siblings=siblings)) if len(siblings) == 1 else body
+
+
+def refuse_new_sibling(old: Record | None, body: bytes, now_ms: int) -> None:
+    """Raise `CallerError` if a put's record `body` has siblings that a conversion would drop, and `old` had none."""
+    if would_drop_siblings(decode_record(body), now_ms) and not (old and would_drop_siblings(old, now_ms)):
+        raise CallerError(_WOULD_ADD_SIBLING_TEXT)
 
 
 def convert_record(body: bytes, now_ms: int) -> bytes:

@@ -21,7 +21,7 @@ import msgspec
 
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
-from quorate.base.keyspace import ALL_BUCKETS, bucket_prefixes, is_storage_key
+from quorate.base.keyspace import ALL_BUCKETS, bucket_name, bucket_prefixes, is_storage_key, split_storage_key
 from quorate.base.limits import (
     BYTES_PER_MS_MIN,
     EXCHANGE_RECORDS_HELD_MAX_MS,
@@ -29,13 +29,16 @@ from quorate.base.limits import (
     SCAN_PARTITIONS_MAX,
     SCAN_RECORDS_PER_OPERATION,
 )
+from quorate.base.plain_text import printable
 from quorate.dynamo.gossip.gossip import RingRank
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
+from quorate.metadata.plans.succession import abort_conversion
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, admission, pause, run, together
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
+from quorate.node.common.ring.decisions import RingDecisions
 from quorate.node.upkeep.buckets.converted_partitions import REPLICA_TIMEOUT_MS, ConvertedPartitions
 from quorate.node.upkeep.buckets.partition_walk import PartitionWalk
 from quorate.node.upkeep.repair.bootstrap import PlanBootstrap
@@ -59,6 +62,7 @@ from quorate.values.conversion_rules import (
     revived_members_before,
     revives_elements,
     without_revived_elements,
+    would_drop_siblings,
 )
 from quorate.values.intent_types import Pending
 from quorate.values.pages.layout import may_be_paged, roots_of
@@ -84,8 +88,9 @@ class _CopiesOutdated(Exception):
 class Conversion(Component):
     """Sends this node's records of a converting bucket to their replicas, and rewrites them for the new mode."""
 
-    def __init__(self, node: NodeContext, plan_bootstrap: PlanBootstrap) -> None:
+    def __init__(self, node: NodeContext, plan_bootstrap: PlanBootstrap, decisions: RingDecisions) -> None:
         super().__init__(node)
+        self._decisions = decisions
         self._streamer = RangeStreamer(node.parts)
         self._plan_bootstrap = plan_bootstrap
         self._conversion_rank: RingRank | None = None
@@ -334,6 +339,8 @@ class Conversion(Component):
         record = self._convert_record(key, body, now_ms)
         if record is None:
             return True
+        if self._view.bucket_of(key).refuses_siblings and would_drop_siblings(record, now_ms):
+            return False
         return encode_record(record) == body and not revives_elements(record, now_ms) and not attempts_in_doubt(record)
 
     async def _write_settled(self, key: bytes, body: bytes, version: int, rank: RingRank) -> bool:
@@ -383,19 +390,26 @@ class Conversion(Component):
         merged = await self._read_one_replica(key, version)
         if merged is None or self._conversion_rank != rank:
             return False
-        if self._is_in_final_form(key, merged):
+        refuses_siblings = self._view.bucket_of(key).refuses_siblings
+        if not refuses_siblings and self._is_in_final_form(key, merged):
             return True
         # Merge all replicas' copies before rewriting: a sibling that looks expired here may have a longer TTL
-        # elsewhere.
+        # elsewhere. And a put may have reached its coordinator before `copy`, which makes the two siblings.
         whole = await self._with_other_copies(key, merged, version)
         if whole is None or self._conversion_rank != rank:
             return False
+        if refuses_siblings and whole == merged and self._is_in_final_form(key, whole):
+            return True
         try:
             record, is_certain = await self._node.late_attempts.settled(key, decode_record(whole))
         except StorageError:
             return False
-        may_write = is_certain and self._conversion_rank == rank
-        return may_write and await self._write_settled(key, encode_record(record), version, rank)
+        if not is_certain or self._conversion_rank != rank:
+            return False
+        if refuses_siblings and would_drop_siblings(record, self._ports.clock.wall_ms()):
+            await self._decisions.decided(partial(abort_conversion, began=rank[1], reason=_describe_siblings(key)))
+            return False
+        return await self._write_settled(key, encode_record(record), version, rank)
 
     def _reread_if_paged(self, copy: Copy) -> Copy:
         """Reread `copy` if it is a large collection: its contents are stored in separate pages, which may have been
@@ -455,6 +469,15 @@ class Conversion(Component):
             return None if stored is None else stored[2]
         replies = await self._streamer.fetch(all_replicas[:1], key, version, REPLICA_TIMEOUT_MS)
         return next((reply.body for reply in replies.values() if reply.body), None)
+
+
+def _describe_siblings(key: bytes) -> str:
+    _, bucket, name = split_storage_key(key)
+    return (
+        f"nothing was changed, because the key '{printable(name)}' in bucket '{printable(bucket_name(bucket))}' has "
+        "siblings, and other keys may too. Merge them first. To keep only the latest sibling of each key, add "
+        "--drop-siblings, or the option drop_siblings=true"
+    )
 
 
 def _key_ranges_of(bucket: bytes, partitions: Iterable[int]) -> Iterator[Range]:

@@ -34,6 +34,17 @@ def test_properties_that_a_plan_depends_on_stay_fixed_during_it(changes: dict[st
     assert isinstance(set_bucket(cluster, 2, b"b", **changes), Admin)
 
 
+def test_a_change_that_would_wait_for_a_dead_member_is_refused_without_a_plan() -> None:
+    cluster = MembershipCluster(3)
+    cluster.world.run(3_000)
+    cluster.kill(3)
+    cluster.world.run(100)
+    refused = set_bucket(cluster, 1, b"b", n="2")
+    assert isinstance(refused, Failure) and refused.kind == "unavailable" and "n3" in refused.message
+    assert cluster.ring_now().transition is None
+    assert isinstance(set_bucket(cluster, 1, b"b", r="3", ttl="7"), Admin)
+
+
 @pytest.mark.parametrize("stage", [Stage.READ_OLD, Stage.READ_NEW])
 def test_a_bucket_change_during_a_short_plan_runs_after_it(stage: Stage) -> None:
     cluster = MembershipCluster(4)
