@@ -37,7 +37,7 @@ class HintStoreMachine(RuleBasedStateMachine):
         self.open()
 
     def open(self) -> None:
-        self.commits = CommitQueue(self.engine, self.ports, lambda error: None)
+        self.commits = CommitQueue(self.engine, self.ports, self.engine.sync, lambda error: None)
         self.store = HintStore(node_ports(self.engine, self.ports, hints_bytes_max=BYTES_MAX), self.commits, Values())
 
     @rule(home=home_replicas, key=keys, actor=st.integers(1, 4), size=st.integers(0, 60))

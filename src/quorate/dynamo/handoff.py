@@ -80,7 +80,7 @@ class Handoff:
         """Maps each replica to the key of the hint at which its last delivery failed."""
         self._next_redirect_ms: dict[int, float] = {}
         """Maps each unreachable replica to the monotonic time at which its hints next go to the other replicas."""
-        self.on_all_hints_tried: Callable[[int], None] = lambda replica: None
+        self.on_all_hints_tried: list[Callable[[int], None]] = []
         """Called when this node has tried to deliver all hints for a replica. The callback must notify that replica,
         which answers no reads while it expects hints."""
         self._task = parts.ports.tasks.add("hinted-handoff", self._wake_all, PASS_INTERVAL_MS, self._describe_progress)
@@ -289,7 +289,8 @@ class Handoff:
         del self._deliveries[replica]
         if offered_all and replica not in self._replicas_fully_tried:
             self._replicas_fully_tried.add(replica)
-            self.on_all_hints_tried(replica)
+            for listener in self.on_all_hints_tried:
+                listener(replica)
         if delivery.delivered_count:
             more = "; more will follow" if delivery.failed else ""
             log.info("delivered %d hints to %s%s", delivery.delivered_count, self._peers.names([replica])[0], more)

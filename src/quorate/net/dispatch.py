@@ -31,10 +31,9 @@ class Dispatch:
         self._handlers_by_type: dict[type, Handler] = {}
         self._unfiltered_handlers: dict[type, Handler] = {}
         """The original handlers of the message types that `screen` is currently filtering."""
-        self.newcomers: dict[int, bool] = {}
-        """The connected peers that joined the cluster in a ring that this node has not received yet."""
-        self.refuses_newcomer: Callable[[int, Any, float], bool] = lambda member, message, age_ms: False
-        """Called with each message from one of `newcomers`. If it returns True, the message is not handled."""
+        self.newcomers: dict[int, Callable[[int, Any, float], bool]] = {}
+        """The connected peers that joined the cluster in a ring that this node has not received yet. Each has a filter,
+        which returns True for a message that must not be handled."""
         self.barred: dict[int, bool] = {}
         """The connected peers that count as disconnected, because their disk or this node's hangs."""
         self.exempt: set[type] = set()
@@ -86,7 +85,7 @@ class Dispatch:
             check(message)
         if self.barred and member in self.barred and kind not in self.exempt:
             return
-        if self.newcomers and member in self.newcomers and self.refuses_newcomer(member, message, age_ms):
+        if self.newcomers and member in self.newcomers and self.newcomers[member](member, message, age_ms):
             return
         if self.parks is not None and self.parks(member, message, age_ms):
             return

@@ -84,7 +84,7 @@ class ColdRequests(Component):
         """
         self._disconnection_counts: dict[int, int] = {}
         self.refuse_forward: Callable[[int, Any, Failure], None] = lambda member, message, failure: None
-        cold.on_switch = self._on_disk_speed_change
+        cold.on_switch.append(self._on_disk_speed_change)
         self._on_disk_speed_change()
 
     def _on_disk_speed_change(self) -> None:

@@ -116,7 +116,8 @@ class RangeRemoval:
             self._subtract_sizes()
         else:
             self._trees.rebuild(self._partition)
-        self._trees.journal.save_partitions([self._partition])
+        for listener in self._trees.journal.on_unlogged_change:
+            listener(self._partition)
         storage.commits.wait(False, no_waiter, None)
 
     def _subtract_sizes(self) -> None:

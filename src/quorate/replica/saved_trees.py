@@ -81,7 +81,7 @@ class SavedTrees:
         except DamagedRecord as error:
             log.warning("rebuilding the hash trees: %s", error)
             missing = self._start_journal()
-        journal.save_partitions = self._save_partitions
+        journal.on_unlogged_change.append(lambda partition: self._save_partitions([partition]))
         journal.start(self._task.wake)
         self._trees.start(missing + written_early)
 

@@ -67,8 +67,8 @@ class NodeStorage(Storage):
         self.withheld = WithheldRecords(ports, view, self.registers.traced)
 
     def _open_values(self, ports: Ports) -> NodeValues:
-        self.pages = PageStore(self.commits, self.cold_reads, ports.clock, ports.count)
-        self.page_merges = PageMerges(self.pages, self.cold_reads)
+        self.pages = PageStore(self.commits, self.cold_reads, ports.clock, ports.count, self._view)
+        self.page_merges = PageMerges(self.pages, self.cold_reads, self._record_for_merging)
         self.deduplication = DeduplicationStore(ports.engine, self.commits)
         self.recent = RecentOperations(ports, self._node_view, self.began_empty)
         self.arrivals = Arrivals()
@@ -88,6 +88,10 @@ class NodeStorage(Storage):
 
     def _open_hints(self, ports: Ports) -> NodeHintStore:
         return NodeHintStore(ports, self.commits, self.values, self.deduplication)
+
+    def _record_for_merging(self, key: bytes) -> Record | None:
+        """The local record of `key`, for merging with a peer's. None in `conflicts=none` buckets, which never merge."""
+        return None if self._view.bucket_of(key).uses_consensus else self.records.previous(key).record
 
     def merge(self, key: bytes, body: bytes, bucket: BucketView, callback: CommitCallback, argument: Any) -> None:
         if self._view.discards(key):

@@ -60,12 +60,12 @@ class ColdReads:
         self.is_on = False
         """True while the disk is slow, or requests are waiting for it. Otherwise callers need not check for uncached
         rows."""
-        self.on_switch: Callable[[], None] = lambda: None
+        self.on_switch: list[Callable[[], None]] = []
         """Called when `is_on` has changed."""
         self.write_rows: list[Callable[[bytes], list[Row]]] = []
         """Hooks that return the other rows that a write of a storage key reads, such as its index entries."""
-        self.referenced_rows: Callable[[bytes], list[Row]] = lambda key: []
-        """A hook that returns the uncached rows to which a key's record refers. The record itself must be cached."""
+        self.referenced_rows: list[Callable[[bytes], list[Row]]] = []
+        """Each returns uncached rows to which a key's cached record refers, and which a write of the key reads."""
         self.requests: dict[_ParkedWork, float] = {}
         """The requests that are waiting for the disk, with their deadlines, oldest first."""
         self._size_bytes = 0
@@ -82,7 +82,8 @@ class ColdReads:
     def _update_is_on(self) -> None:
         if self.is_on != (self._is_disk_slow or bool(self.requests)):
             self.is_on = not self.is_on
-            self.on_switch()
+            for listener in self.on_switch:
+                listener()
 
     # --- Which rows are cold ---
 
@@ -100,7 +101,7 @@ class ColdReads:
             if self._cache.get(key) is None and self._is_uncached((Space.DATA, key)):
                 found.append((Space.DATA, key))
             elif writes:
-                found += self.referenced_rows(key)
+                found += [row for rows_of in self.referenced_rows for row in rows_of(key)]
             if writes:
                 for rows_of in self.write_rows:
                     found += self.cold(rows_of(key))

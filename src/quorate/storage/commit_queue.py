@@ -41,10 +41,18 @@ def no_waiter(argument: object, durable: bool) -> None:
 class CommitQueue:
     """Collects the writes of one iteration of the event loop, and passes them to the engine as one batch."""
 
-    def __init__(self, engine: Engine, scheduler: Scheduler, on_failure: Callable[[StorageError], None]) -> None:
+    def __init__(
+        self,
+        engine: Engine,
+        scheduler: Scheduler,
+        request_sync: Callable[[Callable[[StorageError | None], None]], None],
+        on_failure: Callable[[StorageError], None],
+    ) -> None:
+        """`request_sync` is `engine.sync`, or a function that also times it (`storage.sync_timer`)."""
         self._engine = engine
         self._engine_get = engine.get
         self._scheduler = scheduler
+        self._sync_engine = request_sync
         self._on_failure = on_failure
         self._queued_records: dict[bytes, bytes | None] = {}
         self._queued_hints: dict[bytes, bytes | None] = {}
@@ -60,8 +68,6 @@ class CommitQueue:
         self.unsynced: Final = UnsyncedKeys()
         self.journal_row: Callable[[], WriteOperation | None] | None = None
         """A hook that returns the row to add to each batch for the Merkle trees' journal (`dynamo.store.journal`)."""
-        self.request_sync: Callable[[Callable[[StorageError | None], None]], None] = engine.sync
-        """A hook through which `storage.sync_timer` times each fsync."""
         self.failed = False
         self.number = 0
         """The sequence number of the batch that is currently being filled."""
@@ -255,7 +261,7 @@ class CommitQueue:
             _call_waiters(waiters, not self.failed)
 
         try:
-            self.request_sync(synced)
+            self._sync_engine(synced)
         except StorageError as error:
             synced(error)
 

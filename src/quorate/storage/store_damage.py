@@ -3,8 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import NamedTuple
 
 from quorate.base.errors import DamagedRecord
+
+
+class LostRanges(NamedTuple):
+    """The ranges of storage keys (start ≤ key < end) whose records may have been lost."""
+
+    ranges: list[tuple[bytes, bytes]]
+    has_other_replicas: Callable[[bytes], bool]
+
+    def check_absent(self, key: bytes) -> None:
+        """Raise `DamagedRecord` if the missing `key` may have been lost to damage and has no other replica."""
+        if any(start <= key < end for start, end in self.ranges) and not self.has_other_replicas(key):
+            raise DamagedRecord("the key may have been in a damaged file, and it has no other replica")
 
 
 class StoreDamage:
@@ -13,11 +26,4 @@ class StoreDamage:
     def __init__(self) -> None:
         self.notice = ""
         """A message for operators that says what is damaged, and what happens next."""
-        self.lost_ranges: list[tuple[bytes, bytes]] = []
-        """Ranges of storage keys (start ≤ key < end) whose records may have been lost."""
-        self.has_other_replicas: Callable[[bytes], bool] = lambda key: True
-
-    def check_absent(self, key: bytes) -> None:
-        """Raise `DamagedRecord` if the missing `key` may have been lost to damage and has no other replica."""
-        if any(start <= key < end for start, end in self.lost_ranges) and not self.has_other_replicas(key):
-            raise DamagedRecord("the key may have been in a damaged file, and it has no other replica")
+        self.lost_ranges: LostRanges | None = None

@@ -39,7 +39,7 @@ class SyncTimer:
         self.patience_ms = 0
         """The time to add to a timeout for work that includes a sync, on the assumption that all disks are alike. It is
         0 unless syncs are slow."""
-        self.on_slow: Callable[[], None] = lambda: None
+        self.on_slow: list[Callable[[], None]] = []
         """Called with each tick while a sync has taken at least `SLOW_SYNC_MS`."""
 
     @property
@@ -102,7 +102,8 @@ class SyncTimer:
         self._begin_tick()
         if self.waiting_ms >= SLOW_SYNC_MS:
             self._update_patience()
-            self.on_slow()
+            for listener in self.on_slow:
+                listener()
 
     def _update_patience(self) -> None:
         """Allow for two syncs, because a request may first have to wait for one that is already running."""

@@ -214,7 +214,7 @@ def test_writes_go_on_while_a_cache_shrinks_to_a_lower_limit():
     cluster = RedisCluster("conflicts=lww", size=3)
     write(cluster, f"SET b:# {VALUE}", 100, pause_ms=0)
     for node in cluster.nodes.values():
-        node.quotas.on_excess = lambda: None  # As slow as the eviction of a huge cache.
+        node.quotas.on_excess.clear()  # As slow as the eviction of a huge cache.
     cluster.call(1, "CONFIG SET maxmemory 50k maxmemory-policy allkeys-lru")
     write(cluster, "SET b:small# v", 15, pause_ms=1_000)
     assert used_memory(cluster) > 200_000

@@ -27,7 +27,7 @@ class QueueFixture:
             write(batch)  # type: ignore[arg-type]
 
         self.engine.write = counted  # type: ignore[method-assign,assignment]
-        self.queue = CommitQueue(self.engine, Ports(self.world), self.failures.append)
+        self.queue = CommitQueue(self.engine, Ports(self.world), self.engine.sync, self.failures.append)
         self.write_results: list[tuple[str, bool]] = []
 
     def put(self, name: str, synced: bool = False) -> None:

@@ -80,7 +80,7 @@ class DiskSpeed:
 
     def __init__(self, is_slow: bool) -> None:
         self.is_slow = is_slow
-        self.on_verdict: Callable[[bool], None] = lambda is_slow: None
+        self.on_verdict: list[Callable[[bool], None]] = []
         """Called with True whenever the excess reaches its limit, and with False when a slow disk has become fast."""
         self.next_sample_s = 0.0
         """From this time on, the loop makes cold reads itself although the disk is slow, until the next verdict."""
@@ -97,10 +97,12 @@ class DiskSpeed:
             self.next_sample_s = began_s + wait_s + min(wait_s, _STEP_MAX_S) * self._pause_factor
             self._pause_factor = min(2 * self._pause_factor, _PAUSE_FACTOR_MAX)
             self.is_slow = True
-            self.on_verdict(True)
+            for listener in self.on_verdict:
+                listener(True)
         elif self._excess_s <= 0:
             self._excess_s = 0.0
             self._pause_factor = _PAUSE_FACTOR_MIN
             if self.is_slow:
                 self.is_slow = False
-                self.on_verdict(False)
+                for listener in self.on_verdict:
+                    listener(False)

@@ -56,7 +56,7 @@ class RocksDbReads:
     # --- The speed of the disk ---
 
     def watch(self, on_speed: Callable[[bool], None]) -> None:
-        self._speed.on_verdict = on_speed
+        self._speed.on_verdict.append(on_speed)
         on_speed(self._speed.is_slow)
 
     def misses_cache(self, row: Row) -> bool:

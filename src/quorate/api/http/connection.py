@@ -466,7 +466,7 @@ class ServerState:
         self.closing = False
         self.metrics: Callable[[UsageTotals], tuple[str, bytes]] = lambda _: ("text/plain; charset=utf-8", b"")
         """Returns the content type and the body for /metrics."""
-        self.on_empty: Callable[[], None] = lambda: None  # Called when the last connection has closed.
+        self.on_empty: list[Callable[[], None]] = []  # Called when the last connection has closed.
         self.command_log = CommandLog()
         self.activity: Activity | None = None  # None in tests, and while the node is joining.
         # Runs the dashboard's commands. None in tests, and while the node is joining.
@@ -505,7 +505,8 @@ class ServerState:
         if connection in self.clients:
             del self.clients[connection]
             if not self.clients:
-                self.on_empty()
+                for listener in self.on_empty:
+                    listener()
 
     def check_certificate(self, connection: HttpConnection) -> None:
         if connection.transport is not None and lacks_certificate(connection.transport):

@@ -69,7 +69,7 @@ class HostSupervisor(Supervisor):
         self._stopping = asyncio.Event()
         self._processor_ticks: dict[str, int | None] = {}
         self._forks_left = 0
-        gateway.on_progress = self._add_former_members
+        gateway.on_progress.append(self._add_former_members)
 
     async def run(self) -> int:
         async with self._gateway.serving(), asyncio.TaskGroup() as group:

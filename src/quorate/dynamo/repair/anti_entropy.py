@@ -51,7 +51,7 @@ class AntiEntropy:
         self._last_with: dict[int, int] = {}
         """Maps each peer to the sequence number of the last exchange with it. Reconnecting removes a peer's entry."""
         self.responder = ExchangeResponder(parts, delivers_to, self._is_incomplete)
-        self._bootstrap.wake = self._exchange_on_next_tick
+        self._bootstrap.on_urgent.append(self._exchange_on_next_tick)
         self._task = parts.ports.tasks.add("anti-entropy", self._exchange_if_due, TICK_MS, self._describe_progress)
 
     @property

@@ -84,8 +84,8 @@ class Bootstrap:
         those values do not spread (`node.upkeep.tombstones`)."""
         self.introduce: Callable[[int], None] = lambda peer: None
         """Asks a peer whether its store is empty, and for which members it holds hints. `on_state` gets the answer."""
-        self.wake: Callable[[], None] = lambda: None
-        """Makes anti-entropy begin its next exchange without waiting for its interval."""
+        self.on_urgent: list[Callable[[], None]] = []
+        """Called when anti-entropy should begin its next exchange without waiting for its interval."""
         self._replica_wait_task = ports.tasks.add("power-failure-recovery", self._stop_waiting_for_replicas)
         self._hint_poll_task = ports.tasks.add("awaited-hints", self._poll_peers_with_hints)
 
@@ -153,6 +153,10 @@ class Bootstrap:
             noted = ALL_PARTITIONS if every else add_checksum(msgspec.msgpack.encode(lost))
             self._ports.engine.write([(Space.META, BOOTSTRAP_KEY, noted)])
             self.wake()
+
+    def wake(self) -> None:
+        for listener in self.on_urgent:
+            listener()
 
     def release(self, partition: int) -> None:
         """Let anti-entropy repair a partition again, after it was excluded for holding possibly deleted values."""

@@ -78,8 +78,8 @@ class Journal:
         self.is_unsaved = [False] * partitions
         """True for each partition whose trees differ from their checkpoint."""
         self._request_checkpoint: Callable[[], None] | None = None
-        self.save_partitions: Callable[[list[int]], None] = lambda partitions: None
-        """Queues the checkpoints of these partitions now, after a change that no row describes."""
+        self.on_unlogged_change: list[Callable[[int], None]] = []
+        """Called with a partition after a change that no row describes. Its checkpoint must be queued now."""
 
     def start(self, request_checkpoint: Callable[[], None]) -> None:
         """Add a journal row to each commit batch from now on. A node that never saves its trees does not call this."""

@@ -81,8 +81,8 @@ class RecordStore:
             return cached  # type: ignore[no-any-return]
         stored = self._commits.get(key)
         if stored is None:
-            if self.damage.lost_ranges:
-                self.damage.check_absent(key)
+            if self.damage.lost_ranges is not None:
+                self.damage.lost_ranges.check_absent(key)
             return None
         found = self._unpack_and_verify(key, stored)
         if remember:
@@ -177,7 +177,8 @@ class RecordStore:
             stored = self._commits.get(key)
             return b"" if stored is None else unpack(key, stored)[2]
         except StorageError:
-            self._trees.on_unknown_change(key[0] << 8 | key[1])
+            for listener in self._trees.on_unknown_change:
+                listener(key[0] << 8 | key[1])
             return b""
 
     def queue_successor(self, key: bytes, body: bytes, previous_digest: int) -> bool:

@@ -44,9 +44,8 @@ class Storage:
         clock = ports.clock
         options = ports.options
         self._view = view
-        self.commits = CommitQueue(engine, ports.scheduler, on_failure)
         self.sync_timer = SyncTimer(ports)
-        self.commits.request_sync = self.sync_timer.sync
+        self.commits = CommitQueue(engine, ports.scheduler, self.sync_timer.sync, on_failure)
         self.periodic_sync = PeriodicSync(ports, self.commits)
         self.epochs = Epochs(member=ports.number, engine=engine, clock=clock, rng=ports.rng, on_failure=on_failure)
         self.cache = RecordCache(options.record_cache_bytes)

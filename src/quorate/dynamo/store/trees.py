@@ -91,7 +91,7 @@ class Trees:
         """`default_scheme` applies to most buckets. `special` maps each of the others to its own scheme."""
         self.forests: dict[Scheme, Forest] = {}
         self.journal = Journal(ports.engine, commits, self.partitions, ports.options.journal_bytes_max)
-        self.on_unknown_change: Callable[[int], None] = lambda partition: None
+        self.on_unknown_change: list[Callable[[int], None]] = []
         """Called with a partition whose records may have changed without a write, as by damage."""
         self.unchanged_prefix = b""
         """A caller may set this to a partition and bucket. It is emptied if their records or their tree may change."""
@@ -202,7 +202,8 @@ class Trees:
     def on_record_intact(self, key: bytes) -> None:
         """Put the record of `key` back into the trees: it was reported as damaged, but has now been read intact."""
         del self._damaged_keys[key]
-        self.on_unknown_change(key[0] << 8 | key[1])
+        for listener in self.on_unknown_change:
+            listener(key[0] << 8 | key[1])
         self._rebuild_partition_of(key)
 
     def _rebuild_partition_of(self, key: bytes) -> None:
@@ -294,7 +295,8 @@ class Trees:
 
     def _remember_damaged(self, key: bytes) -> None:
         self._damaged_keys[key] = None
-        self.on_unknown_change(key[0] << 8 | key[1])
+        for listener in self.on_unknown_change:
+            listener(key[0] << 8 | key[1])
         if len(self._damaged_keys) > DAMAGED_KEYS_MAX:
             del self._damaged_keys[next(iter(self._damaged_keys))]
 
@@ -307,7 +309,8 @@ class Trees:
         if self.unchanged_prefix.startswith(partition.to_bytes(2, "big")):
             self.unchanged_prefix = b""
         self.journal.invalidate(partition)
-        self.on_unknown_change(partition)
+        for listener in self.on_unknown_change:
+            listener(partition)
 
     # --- the walk ---
 
@@ -429,5 +432,6 @@ class Trees:
             return 0
         if key in self._damaged_keys:
             del self._damaged_keys[key]
-            self.on_unknown_change(key[0] << 8 | key[1])
+            for listener in self.on_unknown_change:
+                listener(key[0] << 8 | key[1])
         return digest

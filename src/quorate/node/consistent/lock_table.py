@@ -59,7 +59,7 @@ class LockTable:
         self._locks: dict[bytes, _KeyLock] = {}
         self.blocked: dict[bytes, list[WaitingRequest]] = {}
         """Storage key → the requests that found an intent. They run again when the intent is resolved."""
-        self.on_blocked: Callable[[bytes], None] = lambda key: None
+        self.on_blocked: list[Callable[[bytes], None]] = []
 
     def admit(self, key: bytes, requests: list[WaitingRequest]) -> list[WaitingRequest]:
         """Return the requests that the leader may run now, in order. The others are answered or made to wait."""
@@ -86,7 +86,8 @@ class LockTable:
     def block(self, key: bytes, one: WaitingRequest) -> None:
         """Make a request that found an intent wait until the intent is applied or discarded."""
         self._add_waiter(one, self.blocked.setdefault(key, []))
-        self.on_blocked(key)
+        for listener in self.on_blocked:
+            listener(key)
 
     def is_locked_by_other(self, key: bytes, ticket: int) -> bool:
         """True if the key is locked by a transaction with a ticket other than `ticket`."""

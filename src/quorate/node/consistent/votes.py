@@ -92,7 +92,7 @@ class RegisterVotes:
         self._emptied_note.votes_forgotten = self._has_forgotten_votes
         storage.registers.abstains = self.abstains
         storage.registers.has_forgotten = self._abstains_on_all
-        storage.registers.on_damaged = self._on_damaged
+        storage.registers.on_damaged.append(self._on_damaged)
         node.rings.on_votes_lost.append(self.forget)
         node.peers.dispatch.register({Renewal: self._on_renewal})
 

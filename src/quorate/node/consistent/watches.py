@@ -189,7 +189,8 @@ class _Watchers:
         self._keys_to_check: set[bytes] = set()
         self._task = self._ports.tasks.add("watch-cleanup", self._drop_expired_watches)
         registers = node.storage.registers
-        registers.watched, registers.on_watched = self._watches_by_key, self.check_soon
+        registers.watched = self._watches_by_key
+        registers.on_watched.append(self.check_soon)
 
     def on_watch(self, member: int, message: WatchKey, age_ms: float) -> None:
         key, watch = message.key, (member, message.number)

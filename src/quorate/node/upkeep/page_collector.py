@@ -87,7 +87,7 @@ class PageCollector(Component):
         )
         self._log_task = add("page-logs", self._flush_page_logs, progress=lambda: f"keys: {len(store.logs.by_key):,}")
         self._log_work = 0
-        self._page_store.on_written = self._start_tasks
+        self._page_store.on_written.append(self._start_tasks)
 
     def load(self) -> None:
         """Load the logs of page changes from disk, and start the collector if this node has pages. Raises

@@ -51,7 +51,7 @@ class Scrub(Component):
         self._changes_task = self._ports.tasks.add("bucket-scrub", self._scrub_changed_buckets)
         self.passes = 0
         """The number of passes completed since this node started."""
-        self.on_pass: Callable[[int], None] = lambda size_bytes: None
+        self.on_pass: list[Callable[[int], None]] = []
         """Called after each pass with the size of all keys and records."""
         self._check_interval_ms = min(SWEEP_INTERVAL_MIN_MS, self._ports.options.scrub_interval_ms / 8)
         self._task = self._ports.tasks.add(
@@ -93,7 +93,8 @@ class Scrub(Component):
         self.passes, self._failed_at_key = self.passes + 1, None
         self._sweep.task.hurry()
         self._storage.due_keys.on_scrubbed()
-        self.on_pass(progress.size_bytes)
+        for listener in self.on_pass:
+            listener(progress.size_bytes)
 
     async def _save_and_rest(self, chunk: Chunk) -> None:
         progress = self.schedule.progress

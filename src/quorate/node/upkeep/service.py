@@ -6,7 +6,6 @@ from collections.abc import Callable
 from functools import partial
 
 from quorate.dynamo.health import HealthMonitor
-from quorate.dynamo.versions.record_types import Record
 from quorate.node.common.buckets.lone_writes import LoneWrites
 from quorate.node.common.context import NodeContext
 from quorate.node.common.introductions.introductions import Introductions
@@ -48,10 +47,10 @@ class Upkeep:
         node.parts.bulk = node.cross_region.links
         self.missed = MissedCollections(node, introductions)
         self.handoff = NodeHandoff(node)
-        self.handoff.on_all_hints_tried = introductions.begin
+        self.handoff.on_all_hints_tried.append(introductions.begin)
         self.health = HealthMonitor(node.ports, node.peers, node.load, self.handoff.wake)
         self.anti_entropy = NodeAntiEntropy(node, plan_bootstrap, consensus.groups.loads, self.handoff.is_delivering_to)
-        self.handoff.on_long_delivery = partial(self.anti_entropy.notices.announce, by_repair=False)
+        self.handoff.on_long_delivery.append(partial(self.anti_entropy.notices.announce, by_repair=False))
         self.transfer_progress = TransferProgress(node, plan_bootstrap)
         self.durability = DurabilityService(node)
 
@@ -64,7 +63,6 @@ class Upkeep:
 
         self.page_transfer = PageTransfer(node)
         self.page_collector = PageCollector(node, self.page_transfer)
-        node.storage.page_merges.own_record = self._record_for_merging
 
         self.eviction = Eviction(node)
         self.dropped_buckets = DroppedBuckets(node, consensus.recovery, lone_writes)
@@ -87,8 +85,3 @@ class Upkeep:
         self._node.cross_region.links.on_disconnected(member)
         self.handoff.on_disconnected(member)
         self.page_transfer.on_disconnected(member)
-
-    def _record_for_merging(self, key: bytes) -> Record | None:
-        """The local record of `key`, for merging with a peer's. None in `conflicts=none` buckets, which never merge."""
-        node = self._node
-        return None if node.view.bucket_of(key).uses_consensus else node.storage.records.previous(key).record

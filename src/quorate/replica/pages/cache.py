@@ -26,7 +26,7 @@ class PageCache:
         """Maps a page id to the page's bytes and, if decoded, its rows. A cached page is not necessarily on disk."""
         self._cached_bytes = 0
         self._newly_cached_rows = 0
-        self.on_rows_cached: Callable[[], None] = lambda: None
+        self.on_rows_cached: list[Callable[[], None]] = []
         """Called whenever the cache has gained another `_ROWS_PER_CACHE_CALLBACK` decoded rows."""
 
     def rows(self, page: bytes) -> Rows | None:
@@ -63,4 +63,5 @@ class PageCache:
         self._newly_cached_rows += new_rows
         if self._newly_cached_rows > _ROWS_PER_CACHE_CALLBACK:
             self._newly_cached_rows = 0
-            self.on_rows_cached()
+            for listener in self.on_rows_cached:
+                listener()

@@ -33,10 +33,6 @@ class ColdPages:
         self._cold_reads = cold_reads
         self._page_store = store
         self._records = records
-        self.indexed_names: Callable[[bytes], list[bytes]] = lambda key: []
-        """Given a storage key, returns the members of its collection that every write must read in order to update
-        indexes."""
-        cold_reads.referenced_rows = lambda key: self.cold_rows_on_paths(key, self.indexed_names(key))
 
     def warms(self, error: Exception, resume: Callable[[bool], None]) -> bool:
         """If `error` may only mean that pages are not cached, read them in the background, call `resume` afterwards,

@@ -41,14 +41,14 @@ _WARMED_PAGES_MAX: Final = 1_024
 class PageMerges:
     """Merges records whose members are in pages. Methods raise `StorageError`."""
 
-    def __init__(self, store: PageStore, cold_reads: ColdReads) -> None:
+    def __init__(self, store: PageStore, cold_reads: ColdReads, own_record: Callable[[bytes], Record | None]) -> None:
+        """`own_record` returns this node's record of a storage key, into which peers' records are merged."""
+        self._own_record = own_record
         self._store = store
         self._cold_reads = cold_reads
         self.defer: Callable[[int, PeerMessage, float, PagesMissing], None] = lambda *arguments: None
         """Called with (sender, message, age in ms, error). Fetches the missing pages, and redelivers the message."""
         self.supply: Callable[[PagesMissing, int, Callable[[bool], None]], None] = lambda *arguments: None
-        self.own_record: Callable[[bytes], Record | None] = lambda key: None
-        """Returns this node's record of a storage key, into which peers' records are merged."""
         self._last_merges: dict[bytes, Merge] = {}
         """For each storage key, the last merge that ran in steps. The next merge builds on its result."""
         self._keys_being_merged: set[bytes] = set()
@@ -110,7 +110,7 @@ class PageMerges:
 
     def require_short_merge(self, key: bytes, record: Record) -> None:
         """Raise `LongMerge` if merging `record` into the local record would block the event loop."""
-        own = self.own_record(key)
+        own = self._own_record(key)
         if own is None or own == record:
             return
         if (
@@ -150,9 +150,9 @@ class PageMerges:
         fails."""
         self._keys_being_merged.add(key)
         try:
-            await self._warm_differences(key, self.own_record(key), record)
-            await self._cold_reads.warmed(partial(self.cold_rows_for_merge, key, self.own_record(key), record))
-            own = self.own_record(key)
+            await self._warm_differences(key, self._own_record(key), record)
+            await self._cold_reads.warmed(partial(self.cold_rows_for_merge, key, self._own_record(key), record))
+            own = self._own_record(key)
             if own is not None and self._is_long_merge(key, own, record):
                 self._last_merges[key] = await self._merge_in_steps(key, own, record, pause)
         except StorageError as error:

@@ -26,6 +26,7 @@ from quorate.base.limits import (
     PAGES_PUSHED_MAX,
 )
 from quorate.base.ports import Clock, Row, Space
+from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.record import Record
 from quorate.replica.pages.cache import PageCache
 from quorate.replica.pages.held_trees import HeldTrees
@@ -73,7 +74,10 @@ def _do_nothing(*arguments: object) -> None:
 class PageStore:
     """Reads and writes pages, and tells a running garbage collection of their use. Methods raise `StorageError`."""
 
-    def __init__(self, commits: CommitQueue, cold_reads: ColdReads, clock: Clock, count: Callable[[str], None]) -> None:
+    def __init__(
+        self, commits: CommitQueue, cold_reads: ColdReads, clock: Clock, count: Callable[[str], None], view: ClusterView
+    ) -> None:
+        self._view = view
         self._cold_reads = cold_reads
         self._commits = commits
         self._count_event = count
@@ -84,15 +88,13 @@ class PageStore:
         self._on_page_read: Callable[[bytes, bytes], None] = self.logs.use
         self._early_pushes: deque[PagesPush] = deque(maxlen=PAGE_ENTRIES_WAITING_MAX)
         """Pages pushed by peers that arrived before the trees they build on. `retry_early_pushes` retries them."""
-        self.may_log: Callable[[bytes], bool] = lambda key: False
-        """Returns True if a key's pages may be logged. `PageTransfer` sets this and the other network callbacks."""
         self._last_roots: dict[bytes, list[bytes]] = {}
         """For each storage key, the root pages of its last record. They are known to be stored, which saves the next
         write a disk read."""
         self.guards: dict[bytes, GarbageGuard] = {}
         self.written: dict[bytes, int] = {}
         """For each storage key, the bytes of pages written since its last garbage collection."""
-        self.on_written: Callable[[], None] = _do_nothing
+        self.on_written: list[Callable[[], None]] = []
         self.fetch: Callable[[bytes, Sequence[bytes], int, Callable[[bool], None]], None] = _do_nothing
         self.select: Callable[[LongSelection, Callable[[Failure | None], None]], None] = _do_nothing
 
@@ -104,6 +106,11 @@ class PageStore:
         if may_wait and self._cold_reads.is_on:
             pages.is_cold = partial(self._is_cold, key)
         return pages
+
+    def _may_log(self, key: bytes) -> bool:
+        """True if pages of `key` may be sent as patches (`page_log`). False if other regions store the key, because
+        they often lack the page that a patch applies to."""
+        return not self._view.placement_of(key).far
 
     def _is_cold(self, key: bytes, page: bytes) -> bool:
         return self.cache.encoded(page) is None and bool(self.cold_rows(key, page))
@@ -154,7 +161,8 @@ class PageStore:
 
     def _fetch_missing_pages(self, key: bytes, ids: Sequence[bytes]) -> None:
         self.written[key] = _URGENT_WRITTEN_BYTES
-        self.on_written()
+        for listener in self.on_written:
+            listener()
         self.fetch(key, ids, 0, _do_nothing)
 
     def decoded_rows(self, key: bytes, page: bytes) -> Rows | None:
@@ -282,7 +290,7 @@ class PageStore:
 
     def _log_entry_for(self, key: bytes, ids: list[bytes], new: list[NewPage]) -> bytes:
         """A log entry for the new pages, or b"" if they should be stored directly."""
-        if not 0 < len(ids) <= ENTRY_PAGES_MAX or not self.may_log(key):
+        if not 0 < len(ids) <= ENTRY_PAGES_MAX or not self._may_log(key):
             return b""
         size_bytes = 0
         has_patch = False
@@ -311,7 +319,7 @@ class PageStore:
                 self._early_pushes.append(push)
         elif not entry:
             self.put_all(key, [id_of(encoded) for encoded in push.pages], push.pages, sources)
-        elif self.logs.has_room() and self.may_log(key):
+        elif self.logs.has_room() and self._may_log(key):
             self._append_to_log(key, entry, page_ids_in(entry))
         else:
             built = pages_in(entry, partial(self.encoded, key))
@@ -355,7 +363,8 @@ class PageStore:
         if len(self.written) > PAGED_KEYS_NOTED_MAX:
             # The collector's periodic scan of all keys will still find the dropped key.
             del self.written[next(iter(self.written))]
-        self.on_written()
+        for listener in self.on_written:
+            listener()
 
     def store_needed(self, key: bytes) -> None:
         """Move one page that must be kept (`needed`) from the key's log to the engine. Its logged children become

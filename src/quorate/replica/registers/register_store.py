@@ -96,7 +96,7 @@ class RegisterStore:
         self.open: dict[bytes, Pending] = {}
         """Storage key → the state of its unfinished transactions. After a restart, a background scan refills this."""
         self.watched: Container[bytes] = ()
-        self.on_watched: Callable[[bytes], None] = lambda key: None
+        self.on_watched: list[Callable[[bytes], None]] = []
         """Called when a `watched` key is written (`node.consistent.watches`)."""
         self.frozen = False
         """While true, a backup is starting, and no transaction may change a key
@@ -105,7 +105,7 @@ class RegisterStore:
         """Returns True if this node must not vote on a key, because it may have forgotten earlier votes."""
         self.has_forgotten: Callable[[], bool] = lambda: False
         """Returns True if this node may have forgotten votes under its present ring, and so must not vote at all."""
-        self.on_damaged: Callable[[bytes], None] = lambda key: None
+        self.on_damaged: list[Callable[[bytes], None]] = []
         """Called with each key whose record is found damaged. May raise `StorageError`."""
 
     def held(self, key: bytes) -> Held:
@@ -124,7 +124,8 @@ class RegisterStore:
             return Held(self._decode_register(key, stored[2]), stored[1], stored[0], stored[2])
         except (DamagedRecord, msgspec.DecodeError) as error:
             if not self.abstains(key):
-                self.on_damaged(key)
+                for listener in self.on_damaged:
+                    listener(key)
             raise DamagedRecord(str(error)) from error
 
     def unstored(self, key: bytes, body: bytes) -> Held:
@@ -151,7 +152,8 @@ class RegisterStore:
             self.note_pending(key, body)
             self._records.queue(key, body, 0, digest)
             if key in self.watched:
-                self.on_watched(key)
+                for listener in self.on_watched:
+                    listener(key)
 
     def note_inherited(self, key: bytes, latest: Held, tail: Tail, term: Ballot) -> None:
         """Remember the operation ids that `key` has dropped in the unapplied entries of the terms before `term`.
@@ -251,7 +253,8 @@ class RegisterStore:
             callback, argument = self._on_synced, (key, callback, argument)
         self._records.write(key, body, marker, synced, callback, argument, held.digest)
         if key in self.watched:
-            self.on_watched(key)
+            for listener in self.on_watched:
+                listener(key)
 
     def note_pending(self, key: bytes, body: bytes) -> None:
         """Track the transactions of a newly stored register. `open` gets the unfinished ones, and `traced` notes which

@@ -59,7 +59,7 @@ class DeduplicationStore:
     def __init__(self, engine: Engine, commits: CommitQueue) -> None:
         self._engine = engine
         self._commits = commits
-        self.on_key_in_doubt: Callable[[], None] = lambda: None
+        self.on_key_in_doubt: list[Callable[[], None]] = []
         """Called when a key is added to `keys_in_doubt`."""
 
     def record_replaced(self, key: bytes, old: Record | None, new: Record, is_hint: bool = False) -> None:
@@ -70,7 +70,8 @@ class DeduplicationStore:
         self._queue_entries(key, new_entries(old, new))
         if not is_hint and attempts_in_doubt(new):
             self._commits.put_meta(IN_DOUBT_ROW_PREFIX + key, b"1")
-            self.on_key_in_doubt()
+            for listener in self.on_key_in_doubt:
+                listener()
 
     def add(self, key: bytes, entries: list[DeduplicationEntry]) -> None:
         self._queue_entries(key, entries)

@@ -98,7 +98,7 @@ class SizeCounters:
         """The stored names of the wildcards whose kept keys must be counted apart."""
         self.changes = 0
         """Grows whenever a write or a recount changes a tally."""
-        self.on_invalid: Callable[[int], None] = lambda partition: None
+        self.on_invalid: list[Callable[[int], None]] = []
         self.live_keys: Final = LiveKeys()
         self._old = Meter()
         self._new = Meter()
@@ -171,7 +171,8 @@ class SizeCounters:
         self.changes += 1
         self._journal.is_unsaved[partition] = True
         self._journal.add_size(start, 0, 0, 0)  # Without a bucket, the entry makes a replay invalidate too.
-        self.on_invalid(partition)
+        for listener in self.on_invalid:
+            listener(partition)
 
     def without_keys(self, partitions: list[int], stored: bytes, now_ms: int) -> list[int]:
         """Those of `partitions` that certainly have no live key of the bucket `stored` (if empty: of any bucket)."""

@@ -55,8 +55,8 @@ class Recount:
         self._has_read_records = False
         """False if the last step found only empty partitions. The next then bypasses the budget for background work."""
         self._task = ports.tasks.add("recount", self._step, progress=lambda: f"partitions left: {len(self._pending):,}")
-        counters.on_invalid = self._add
-        storage.trees.on_unknown_change = counters.invalidate
+        counters.on_invalid.append(self._add)
+        storage.trees.on_unknown_change.append(counters.invalidate)
 
     def on_ring_changed(self) -> None:
         counters = self._counters

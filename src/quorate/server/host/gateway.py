@@ -54,7 +54,7 @@ class Gateway:
         """The workers that should run, by name."""
         port = split_address(addresses["client"])[1] if "client" in addresses else 0
         self.ledger = HostLedger(port, SystemClock(), call_later)
-        self.on_progress: Callable[[], None] = lambda: None
+        self.on_progress: list[Callable[[], None]] = []
         """Called when a starting worker serves or is ready, before the host is judged. It may add `workers`."""
         self._addresses = addresses
         self._tls = tls
@@ -135,7 +135,8 @@ class Gateway:
         is_unchanged = worker.is_responsive and notice == worker.heartbeat
         if isinstance(notice, Heartbeat):
             if not worker.was_ready and not (worker.is_serving and notice.lacking):
-                self.on_progress()
+                for listener in self.on_progress:
+                    listener()
             worker.on_heartbeat(notice)
             self.ledger.add_worker(name, self._links[name].channel.send)
         else:

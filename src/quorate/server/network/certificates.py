@@ -135,7 +135,7 @@ class PeerCertificate:
         self._configuration = configuration
         self._files = WatchedFiles(configuration.peer_certificate, configuration.peer_key, configuration.peer_authority)
         self.tls = peer_tls(configuration)
-        self.use: Callable[[PeerTls], None] = lambda tls: None
+        self.on_reloaded: list[Callable[[PeerTls], None]] = []
         """Called with the new TLS settings after a reload."""
 
     def reload(self) -> None:
@@ -151,7 +151,8 @@ class PeerCertificate:
             log.error("new connections with other nodes use the old certificate: %s", error)
             return
         self.tls = found
-        self.use(found)
+        for listener in self.on_reloaded:
+            listener(found)
         log.info("new connections with other nodes use the new certificate")
 
     def follow_files(self, tasks: Tasks) -> None:

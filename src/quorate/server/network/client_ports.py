@@ -227,9 +227,9 @@ async def drain(server: RespServer | HttpServer, spent_ms: int = 0) -> None:
     """
     empty = asyncio.Event()
     if isinstance(server, HttpServer):
-        server.on_empty = empty.set
+        server.on_empty.append(empty.set)
     else:
-        server.limit.on_empty = empty.set
+        server.limit.on_empty.append(empty.set)
     what = "HTTP clients" if isinstance(server, HttpServer) else "clients"
     clients = server.clients if isinstance(server, HttpServer) else server.connections
 

@@ -25,7 +25,7 @@ class WatchedNode(Node):
     on_refused: Callable[[str], None] = staticmethod(lambda reason: None)
 
     def start(self, ready: Callable[[], None]) -> None:
-        self.storage.pages.cache.on_rows_cached = collect_young_objects
+        self.storage.pages.cache.on_rows_cached.append(collect_young_objects)
         super().start(ready)
 
     def on_introduced(self, member: int) -> None:

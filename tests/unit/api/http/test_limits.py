@@ -235,7 +235,7 @@ def test_a_stopping_server_finishes_running_requests_and_accepts_no_more() -> No
         asked, _ = await http.raw(GET_REQUEST_HEAD + b"\r\n")
         await http.until(lambda: len(http.store.held) == 1)
         empty = asyncio.Event()
-        http.server.on_empty = empty.set
+        http.server.on_empty.append(empty.set)
         http.server.close()
         assert await read_until_closed(idle) == b""
         body.write(b"lk")

@@ -126,7 +126,7 @@ def test_dbsize_is_estimated_only_while_all_replicas_recount(monkeypatch) -> Non
     for node in clients.cluster.nodes.values():
         assert client.call("DBSIZE") == 2 * LARGE_BUCKET_KEYS + 1
         counters = node.storage.sizes
-        counters.on_invalid = lambda partition: None
+        counters.on_invalid.clear()
         for partition in range(len(counters.partitions) // 2):
             counters.invalidate(partition)
     assert clients.cluster.call(clients.cluster.nodes[1].admin.cluster_sizes).is_estimate

@@ -36,7 +36,7 @@ class HintStoreFixture:
         self.restart()
 
     def restart(self) -> None:
-        self.commits = CommitQueue(self.engine, self.ports, lambda error: None)
+        self.commits = CommitQueue(self.engine, self.ports, self.engine.sync, lambda error: None)
         ports = node_ports(self.engine, self.ports, hints_bytes_max=self.bytes_max)
         self.counted = ports.counters
         self.store = HintStore(ports, self.commits, Values())

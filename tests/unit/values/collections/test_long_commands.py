@@ -296,7 +296,7 @@ def test_the_second_replication_round_of_a_delete_reads_a_large_hash_a_few_pages
 
 def test_rows_in_a_busy_page_cache_do_not_stay_tracked_by_the_garbage_collector():
     store, threshold = cluster_of("siblings").nodes[1].storage.pages, gc.get_threshold()
-    store.cache.on_rows_cached = collect_young_objects
+    store.cache.on_rows_cached.append(collect_young_objects)
     gc.set_threshold(1 << 30)
     try:
         pages = [[(b"%d" % page, b"", row, 0, 0) for row in range(32)] for page in range(2_000)]

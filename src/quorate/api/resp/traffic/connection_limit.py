@@ -32,7 +32,7 @@ class ConnectionLimit:
         self.ignores_new_clients = False  # If True, new clients wait unanswered until the node has stopped.
         self.holds_new_clients = False  # If True, their input is only buffered (`client_pause`).
         self.is_closed = False
-        self.on_empty: Callable[[], None] = lambda: None  # Called when the last client has disconnected.
+        self.on_empty: list[Callable[[], None]] = []  # Called when the last client has disconnected.
 
     def admit(self, connection: Client) -> bool:
         """Register a new connection, or return False."""
@@ -69,4 +69,5 @@ class ConnectionLimit:
         self._unauthenticated.pop(connection.number, None)
         self._connections.pop(connection.number, None)
         if not self._connections:
-            self.on_empty()
+            for listener in self.on_empty:
+                listener()

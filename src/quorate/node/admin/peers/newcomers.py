@@ -60,12 +60,11 @@ class Newcomers(Component):
         the peer is in the ring.
         """
         self._rounds_of_asking = 0
-        node.peers.dispatch.refuses_newcomer = self._refuse_if_restricted
 
     def on_connected(self, member: int) -> None:
         view = self._rings.view
         if member not in view.names and all(gone.number != member for gone in view.ring.departed):
-            self._dispatch.newcomers[member] = True
+            self._dispatch.newcomers[member] = self._refuse_if_restricted
 
     def on_disconnected(self, member: int) -> None:
         self._dispatch.newcomers.pop(member, None)

@@ -42,7 +42,7 @@ class LoneWrites(Component):
         self._has_stopped_waiting = False
         """True if this node has given up waiting for an answer. Writes then run without delay until contact returns."""
         self._waiting_writes: list[Callable[[], None]] = []
-        self.on_lone_write: Callable[[], None] = lambda: None
+        self.on_lone_write: list[Callable[[], None]] = []
 
     def neighbours(self) -> tuple[int, ...]:
         """The members on the other hosts of this node's region, because the workers of a host are cut off together. If
@@ -99,7 +99,8 @@ class LoneWrites(Component):
         except Overloaded as error:
             reply(self._node.load.count_failed_put(Failure("overloaded", str(error), [], error.retry_after_ms)))
             return True
-        self.on_lone_write()
+        for listener in self.on_lone_write:
+            listener()
         return False
 
     def _on_answer(self, member: int, asked_ms: float, reply: ContactReply | None) -> None:

@@ -66,8 +66,8 @@ class DiskHealth(Component):
         self._has_logged_unresponsive = False
         self._verifications: list[Callable[[str], None]] = []
         self._task = node.ports.tasks.add("disk-health", self._check)
-        self._timer.on_slow = self._task.wake
-        withdrawals.on_sibling_fault = self.test
+        self._timer.on_slow.append(self._task.wake)
+        withdrawals.on_sibling_fault.append(self.test)
         node.peers.dispatch.exempt.update([SyncProbe, SyncProbeReply])
         serve_questions(node.peers, SyncProbe, self._answer_probe)
 

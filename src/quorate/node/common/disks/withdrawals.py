@@ -44,7 +44,7 @@ class Withdrawals(Component):
         self._notices: dict[int, tuple[DiskState, float]] = {}
         """The state of each peer with a faulty disk, and when its notice expires."""
         self.own_state = DiskState.HEALTHY
-        self.on_sibling_fault: Callable[[], None] = lambda: None
+        self.on_sibling_fault: list[Callable[[], None]] = []
         """Called when another worker of this host reports a faulty disk."""
         self.on_withdrawn: Callable[[], None] = lambda: None
         """Called when this node withdraws, with each repeated notice, and when it returns."""
@@ -112,7 +112,8 @@ class Withdrawals(Component):
         self._apply(member)
         hosts = self._view.hosts
         if message.state is not DiskState.HEALTHY and hosts.get(member) == hosts.get(self._ports.number):
-            self.on_sibling_fault()
+            for listener in self.on_sibling_fault:
+                listener()
 
     def _send_notices(self) -> None:
         for member in self._linked:

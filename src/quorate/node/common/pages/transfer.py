@@ -72,7 +72,6 @@ class PageTransfer(Component):
         self.fetching: dict[bytes, dict[bytes, None]] = {}
         """For each storage key, the subtrees that its running fetch has completed."""
         self._disconnection_counts: dict[int, int] = {}
-        store.may_log = self.may_log
         node.storage.page_merges.defer = self._defer_message
         store.fetch = self.fetch
         node.storage.page_merges.supply = self.supply
@@ -85,11 +84,6 @@ class PageTransfer(Component):
         self._disconnection_counts[member] = self._disconnection_counts.get(member, 0) + 1
 
     # --- sending ---
-
-    def may_log(self, key: bytes) -> bool:
-        """True if pages of `key` may be sent as patches (`page_log`). False if other regions store the key, because
-        they often lack the page that a patch applies to."""
-        return not self._view.placement_of(key).far
 
     def _on_pages_ask(self, member: int, message: PagesAsk, age_ms: float) -> None:
         key = message.key

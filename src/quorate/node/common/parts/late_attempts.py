@@ -88,7 +88,7 @@ class LateAttempts:
         ports.tasks.add("deduplication-cleanup", self._collect_if_no_backlog, _COLLECT_INTERVAL_MS)
         self._lacks_answers = False
         """True if the last background check left keys about which some members have not answered."""
-        storage.deduplication.on_key_in_doubt = self._on_key_in_doubt
+        storage.deduplication.on_key_in_doubt.append(self._on_key_in_doubt)
         peers.dispatch.register(
             {
                 DeduplicationAsk: self._on_deduplication_ask,

@@ -111,7 +111,7 @@ class LimitSurvey:
         self._resting_polls = 0
         """How many more polls may reuse `_replies`."""
         self._wakes = 0
-        self.on_rest_ended: Callable[[], None] = lambda: None
+        self.on_rest_ended: list[Callable[[], None]] = []
         self.own_histograms: Callable[[], list[RankHistogram]] = list
         serve_questions(parts.peers, HoldingsAsk, self._answer_peer)
 
@@ -182,7 +182,8 @@ class LimitSurvey:
     async def _answer_peer(self, ask: HoldingsAsk) -> HoldingsReply:
         if ask.has_changed:
             if self._resting_polls:
-                self.on_rest_ended()
+                for listener in self.on_rest_ended:
+                    listener()
             self.wake()
         return await self._answer(ask)
 

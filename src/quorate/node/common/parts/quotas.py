@@ -69,7 +69,7 @@ class Quotas:
         self.database_bytes: int | None = None
         self.excesses: dict[bytes, Excess] = {}
         """By the limit's name. Each poll replaces them."""
-        self.on_excess: Callable[[], None] = lambda: None
+        self.on_excess: list[Callable[[], None]] = []
         self._epochs = view.bucket_epochs
         self.measures: dict[SizeLimit, Measure] = {}
         self._valid_until_ms = 0.0
@@ -87,7 +87,7 @@ class Quotas:
         self._waiting_writes: list[Callable[[], None]] = []
         self._awaiting_poll: list[Callable[[None], None]] = []
         self._task = parts.ports.tasks.add("quotas", self._poll, 0 if self.limits else None)
-        self.survey.on_rest_ended = self._task.hurry
+        self.survey.on_rest_ended.append(self._task.hurry)
 
     def on_ring(self) -> None:
         """Forget what a new limit or a flush has outdated, so that the very next write finds room."""
@@ -232,7 +232,8 @@ class Quotas:
                 full[limit.name] = failure
         self._set_full(full)
         if self.excesses:
-            self.on_excess()
+            for listener in self.on_excess:
+                listener()
 
     def _own_share(self, limit: SizeLimit, measure: Measure) -> Share:
         clock = self._ports.clock

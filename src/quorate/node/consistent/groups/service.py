@@ -72,10 +72,10 @@ class Groups:
         """The terms that this node led when it began to stop. Only these are handed over, or nodes that stop together
         would pass the lead back and forth."""
         self._task = node.ports.tasks.add("group-leaders", self._check_groups)
-        self._store.on_awaited = self._on_awaited
-        self._store.on_gap = self.loads.forget
-        self._store.on_forgot = self._schedule_group_check
-        self._store.on_applied = self._send_to_regions
+        self._store.on_awaited.append(self._on_awaited)
+        self._store.on_gap.append(self.loads.forget)
+        self._store.on_forgot.append(self._schedule_group_check)
+        self._store.on_applied.append(self._send_to_regions)
         handlers: dict[type, Callable[[int, Any, Group, float], None]] = {
             Prepare: self._on_prepare,
             Promise: self._on_promise,

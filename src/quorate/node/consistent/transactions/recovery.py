@@ -58,7 +58,7 @@ class TransactionRecovery:
         self._final_verdicts: dict[int, int] = {}
         """Caches the outcomes of recent large transactions. Their commit records are too large to read once per
         intent."""
-        lock_table.on_blocked = self._on_blocked
+        lock_table.on_blocked.append(self._on_blocked)
         node.ports.tasks.add(
             "transaction-recovery",
             self._check_overdue,

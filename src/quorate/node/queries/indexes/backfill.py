@@ -42,7 +42,7 @@ class Backfill(Component):
         self._needs_another_round = False
         self._walks: dict[IndexBuild, Walk] = {}
         self._task = node.ports.tasks.add("index-build", self._run_task_round, progress=self._describe_progress)
-        entries.on_work = self.wake
+        entries.on_work.append(self.wake)
 
     def load(self) -> None:
         """Resume the work that was left when the node stopped. Raises `StorageError`."""

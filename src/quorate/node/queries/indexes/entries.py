@@ -46,7 +46,7 @@ from quorate.base.keyspace import (
 )
 from quorate.base.limits import MIB, SCAN_CHUNK_BYTES, SLOTS
 from quorate.base.node_ports import Ports
-from quorate.base.ports import Clock, Space, Witness, WriteOperation
+from quorate.base.ports import Clock, Row, Space, Witness, WriteOperation
 from quorate.dynamo.versions.record import Record, decode_record
 from quorate.interface.index_queries import TERM_BYTES_MAX, Entry, IndexRange
 from quorate.metadata.grace import GracePeriods
@@ -105,14 +105,20 @@ class IndexEntries:
         self._builds_by_bucket: dict[bytes, list[IndexBuild]] = {}
         self.builds: dict[int, IndexBuild] = {}
         """This node's copy (*build*) of each current index, by the id of the index."""
-        self.on_work: Callable[[], None] = lambda: None
+        self.on_work: list[Callable[[], None]] = []
         """Called when there may be records to index, or rows to remove."""
         self.removals = RecentRemovals(ports.clock)
         storage.cold_reads.write_rows.append(
             lambda key: [(Space.META, one.row_of(key)) for one in self._builds_of(key)]
         )
-        storage.cold_pages.indexed_names = lambda key: [HASH + one.index.field.encode() for one in self._builds_of(key)]
+        self._cold_pages = storage.cold_pages
+        storage.cold_reads.referenced_rows.append(self._cold_indexed_rows)
         self._load_builds()
+
+    def _cold_indexed_rows(self, key: bytes) -> list[Row]:
+        """The uncached pages that a write of a large collection must read, to update its indexes."""
+        names = [HASH + one.index.field.encode() for one in self._builds_of(key)]
+        return self._cold_pages.cold_rows_on_paths(key, names)
 
     def _builds_of(self, key: bytes) -> Sequence[IndexBuild]:
         return self._builds_by_bucket.get(bucket_name(key[3 : 3 + key[2]]), ())
@@ -152,7 +158,8 @@ class IndexEntries:
         for build in builds.values():
             self._builds_by_bucket.setdefault(build.bucket, []).append(build)
         self._storage.commits.derive = self._derive_index_writes if builds else None
-        self.on_work()
+        for listener in self.on_work:
+            listener()
 
     def _make_build(self, bucket: bytes, index: Index, number: bytes, position: bytes = b"") -> IndexBuild:
         if index.is_feed:
@@ -186,7 +193,8 @@ class IndexEntries:
             except StorageError as error:
                 log.error("cannot index a record yet (key %r): %s", key, error)
                 batch += [build.advance_to(min(build.position, key)) for build in builds]
-                self.on_work()
+                for listener in self.on_work:
+                    listener()
         return batch
 
     def changes(
@@ -296,7 +304,8 @@ class IndexEntries:
         """Rebuild the index if `without_expired` ran while the clock was far ahead, and may have removed live keys."""
         if self._last_pruned_ms(build) > self._ports.clock.wall_ms() + self._ports.options.clock_skew_max_ms:
             self.write([(Space.META, build.prefix + b"x", None), build.advance_to(b"")])
-            self.on_work()
+            for listener in self.on_work:
+                listener()
 
     def list_entries(
         self, build: IndexBuild, bucket: bytes, partitions: set[int], span: IndexRange, limit: int, removed_ms: int = 0

@@ -73,7 +73,7 @@ class Eviction(Component):
         self.announce: Callable[[bytes, bytes, Iterable[Event]], None] = lambda bucket, key, events: None
         self._quotas = node.quotas
         self._queues: dict[SizeLimit, _Queue] = {}
-        self._quotas.on_excess = node.ports.tasks.add("eviction", self._serve_each_limit).wake
+        self._quotas.on_excess.append(node.ports.tasks.add("eviction", self._serve_each_limit).wake)
         self._quotas.survey.own_histograms = self._histograms
         serve_questions(node.peers, UsesAsk, self._answer)
 

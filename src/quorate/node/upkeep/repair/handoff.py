@@ -19,7 +19,7 @@ class NodeHandoff(Handoff):
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node.parts)
         self._node = node
-        self.on_long_delivery: Callable[[int], None] = lambda replica: None
+        self.on_long_delivery: list[Callable[[int], None]] = []
         """Called now and then while a delivery that has taken over a second makes progress."""
 
     def _send(self, delivery: Delivery, stored_key: bytes, stored: bytes, hint: Hint) -> None:
@@ -42,7 +42,8 @@ class NodeHandoff(Handoff):
             self._node.storage.on_merged(split_hint_key(stored_key)[1])
         is_long = self._ports.clock.monotonic_ms() - delivery.began_ms > PASS_INTERVAL_MS
         if is_long and not delivery.redirected and delivery.delivered_count % HINTS_PER_STEP_MAX == 0:
-            self.on_long_delivery(delivery.replica)
+            for listener in self.on_long_delivery:
+                listener(delivery.replica)
         super()._delivered(delivery, stored_key, stored)
 
     def _withholds(self, key: bytes, hint: Hint) -> bool:

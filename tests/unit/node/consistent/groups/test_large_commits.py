@@ -132,7 +132,7 @@ def test_voters_apply_a_large_entry_in_steps_and_listings_wait_for_it():
             return True
 
     cluster.nodes[3].storage.registers.watched = AllKeys()
-    cluster.nodes[3].storage.registers.on_watched = note_stored
+    cluster.nodes[3].storage.registers.on_watched.append(note_stored)
     cluster.client(1).call("EVAL", "for n = 1, ARGV[1] do redis.call('SET', 'many:' .. n, n) end", 1, "many:1", count)
     assert len(cluster.client(3).call("KEYS", "many:*")) == count
     cluster.run_until(lambda: not any(node.storage.tails.busy for node in cluster.nodes.values()))
