@@ -20,9 +20,8 @@ from typing import Any, Final
 from quorate.base.errors import StorageError
 from quorate.base.ports import Engine, Scheduler, Space, WriteOperation
 from quorate.base.steps import Wait
-from quorate.storage.unsynced_keys import UnsyncedKeys
+from quorate.storage.unsynced_keys import UnsyncedKeys, Waiter, call_waiters
 
-Waiter = tuple[Callable[[Any, bool], None], Any]
 """A callback and its argument. It is called exactly once, as `callback(argument, durable)`."""
 
 _META: Final = Space.META
@@ -236,7 +235,7 @@ class CommitQueue:
                 return
             self._queued_records = {}
         try:
-            _call_waiters(waiters, True)
+            call_waiters(waiters, True)
         finally:
             if synced_waiters:
                 self._sync(synced_waiters)
@@ -258,7 +257,7 @@ class CommitQueue:
                 return
             if held_back:
                 self._sync(held_back)
-            _call_waiters(waiters, not self.failed)
+            call_waiters(waiters, not self.failed)
 
         try:
             self._sync_engine(synced)
@@ -269,16 +268,4 @@ class CommitQueue:
         """Handle a failed write or fsync, and report it to `waiters`."""
         self.failed = True
         self._on_failure(error)
-        _call_waiters(waiters, False)
-
-
-def _call_waiters(waiters: list[Waiter], durable: bool) -> None:
-    """Call every waiter. If any of them raises, the last exception is raised afterwards."""
-    failure: Exception | None = None
-    for callback, argument in waiters:
-        try:
-            callback(argument, durable)
-        except Exception as error:
-            failure = error
-    if failure is not None:
-        raise failure
+        call_waiters(waiters, False)

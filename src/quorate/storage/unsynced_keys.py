@@ -6,11 +6,14 @@ asks for an fsync, whatever their buckets. The keys of a batch whose fsync has f
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Callable, Iterable
-from typing import Final
+from typing import Any, Final
 
 from quorate.base.limits import IN_FLIGHT_REQUESTS_MAX
 
+Waiter = tuple[Callable[[Any, bool], None], Any]
+"""A callback and its first argument."""
 Reader = Callable[[bool], None]
 """A callback that gets True once an fsync has ended, or False if it has failed."""
 
@@ -75,11 +78,17 @@ class UnsyncedKeys:
                     del self.sync_by_key[key]
         readers, pending.readers = pending.readers, []
         self._reader_count -= len(readers)
-        failure: Exception | None = None
-        for reader in readers:
-            try:
-                reader(durable)
-            except Exception as error:
-                failure = error
-        if failure is not None:
-            raise failure
+        if readers:
+            call_waiters([(operator.call, reader) for reader in readers], durable)
+
+
+def call_waiters(waiters: list[Waiter], durable: bool) -> None:
+    """Call every waiter. If any of them raises, the last exception is raised afterwards."""
+    failure: Exception | None = None
+    for callback, argument in waiters:
+        try:
+            callback(argument, durable)
+        except Exception as error:
+            failure = error
+    if failure is not None:
+        raise failure

@@ -156,7 +156,7 @@ class CopyCounter(Component):
         """True if the `unknown` replicas and the fallbacks that may hold hints are too few to acknowledge a write."""
         known = [replica for replica in placement.read_replicas if replica not in unknown]
         holders = unknown + [member for member in placement.fallbacks if _may_hold_hint(member, known, findings)]
-        return count_hosts(holders, placement, self._view.hosts) < waiter.quorum
+        return count_towards_quorum(holders, placement, self._view.hosts) < waiter.quorum
 
     def _has_all_coordinators(
         self, placement: Placement, unknown: list[int], waiter: _Waiter, findings: _Findings
@@ -169,7 +169,7 @@ class CopyCounter(Component):
         return waiter.absent.issuperset(unknown) and not has_hint
 
 
-def count_hosts(members: Collection[int], placement: Placement, hosts: Mapping[int, str]) -> int:
+def count_towards_quorum(members: Collection[int], placement: Placement, hosts: Mapping[int, str]) -> int:
     """What `members` count towards a quorum: each host once, unless the replicas themselves share hosts."""
     is_spread = spans_hosts(placement.read_replicas, hosts)
     return len({hosts.get(member) for member in members}) if is_spread else len(members)

@@ -18,7 +18,7 @@ from quorate.interface.own_writes import quorum_of
 from quorate.net.waits import run
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.node.upkeep.durability.copies import count_hosts
+from quorate.node.upkeep.durability.copies import count_towards_quorum
 from quorate.node.upkeep.durability.responder import Responder
 from quorate.node.upkeep.repair.messages import AskLogState, LogState
 
@@ -105,5 +105,5 @@ class Saves(Component):
         view = self._view
         buckets = [bucket for bucket in (view.bucket(DEFAULTS), *view.named().values()) if not bucket.synced]
         return not view.serves or any(
-            count_hosts(missing, bucket.placements[0], view.hosts) >= quorum_of(bucket) for bucket in buckets
+            count_towards_quorum(missing, bucket.placements[0], view.hosts) >= quorum_of(bucket) for bucket in buckets
         )

@@ -11,7 +11,7 @@ from quorate.interface.durability import SaveStatus
 from quorate.interface.own_writes import OwnWrites, replica_count_of
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.node.upkeep.durability.copies import CopyCounter, count_hosts
+from quorate.node.upkeep.durability.copies import CopyCounter, count_towards_quorum
 from quorate.node.upkeep.durability.responder import Responder
 from quorate.node.upkeep.durability.saves import NEEDS_LEVEL, Saves
 
@@ -33,7 +33,7 @@ class DurabilityService(Component):
             return writes.known_copies(synced)
         members = [self._ports.number, *filter(self._peers.usable, self._view.other_numbers)]
         bucket = self._view.bucket(DEFAULTS)
-        return min(count_hosts(members, bucket.placements[0], self._view.hosts), replica_count_of(bucket))
+        return min(count_towards_quorum(members, bucket.placements[0], self._view.hosts), replica_count_of(bucket))
 
     def obstacle(self, writes: OwnWrites, copies: int) -> str:
         replicas = min(map(replica_count_of, writes.buckets() or [self._view.bucket(DEFAULTS)]))
