@@ -3,8 +3,8 @@ always-writable bucket.
 
 Usually such a put replaces all members, and reads no page. Pages are read (`values.pages.selections`) if the context
 covers only some members, or if the put removes counter shards, whose totals it must record (`values.crdt.sums`). The
-put then runs on a small *partial record*. It holds those shards, and a few *stand-ins*: dummy elements for the members
-that stay.
+put then runs on a small *partial record*. It holds those shards, and a few *placeholders*: dummy elements for the
+members that stay.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ def surviving_trees(pages: PageSet, record: Record, replaced: VersionVector, sin
 
 
 def unread_stand_ins(record: Record, since: int) -> list[Element]:
-    """Return one dummy element (*stand-in*) for each tree that has members older than the HLC time `since`."""
+    """Return one dummy element (*placeholder*) for each tree that has members older than the HLC time `since`."""
     tops = [(top, paged_in(top)) for top in trees_of(record)]
     return [
         Element(top.name + b"?", paged.writers[0][0], 1, paged.oldest) for top, paged in tops if paged.oldest < since
@@ -153,15 +153,15 @@ def load_members_with_resets(
 
 
 def make_stand_ins(record: Record, trees: Iterable[Element], seen: VersionVector) -> list[Element]:
-    """Create dummy elements (*stand-ins*) for the members in `trees`. For each actor that wrote members, a stand-in
-    carries that actor's first dot beyond the clock `seen`.
+    """Create dummy elements (*placeholders*) for the members in `trees`. For each actor that wrote members, a
+    placeholder carries that actor's first dot beyond the clock `seen`.
 
     Without them, the context that the put returns would cover members that its client has not seen.
     """
     elements = []
     for top in trees:
         for actor, _, _ in paged_in(top).writers:
-            # The returned context may cover this actor's siblings, so add a stand-in after each of them too.
+            # The returned context may cover this actor's siblings, so add a placeholder after each of them too.
             known = [seen.get(actor, 0), *[one.counter for one in record.siblings if one.actor == actor]]
             counters = [end_of_block(counter) + 1 for counter in known]
             elements += [Element(top.name, actor, one, top.time) for one in counters if one <= record.clock[actor]]

@@ -1,8 +1,8 @@
 """A member's part in a snapshot (`interface.snapshots`): it pauses transactions, and serves a *pin*, a frozen view of
 its store.
 
-After a pause, the member *owes rest*: time without pauses, `SNAPSHOT_REST_FACTOR` times as long as the pause took. So
-exports cannot starve commits.
+After a pause, the member has a cooldown: time without pauses, `SNAPSHOT_REST_FACTOR` times as long as the pause took.
+So exports cannot starve commits.
 """
 
 from __future__ import annotations
@@ -37,8 +37,8 @@ from quorate.node.consistent.transactions.messages import SnapshotRead, Snapshot
 from quorate.replica.pages.page_logs import LoggedPin
 from quorate.storage.scans import ScanSlice
 
-_REST_OWED_MS_MAX: Final = 400
-"""A member accepts a new pause while it owes at most this much rest, so that simultaneous exports can all begin."""
+_COOLDOWN_MS_MAX: Final = 400
+"""A member accepts a new pause while at most this much cooldown is left, so that simultaneous exports can all begin."""
 
 SnapshotRequest = SnapshotStep | SnapshotRead
 
@@ -66,17 +66,17 @@ class SnapshotPins:
         self._ports = node.ports
         self._backup_pause = pause
         self._states_by_snapshot: dict[int, _SnapshotState] = {}
-        self._rest_owed_ms = 0.0
-        self._rest_updated_ms = self._ports.clock.monotonic_ms()
+        self._cooldown_ms = 0.0
+        self._cooldown_updated_ms = self._ports.clock.monotonic_ms()
         serve_questions(node.peers, SnapshotStep, self._answer_request)
         serve_questions(node.peers, SnapshotRead, self._answer_request)
 
     def admits(self, stored: bytes) -> bool:
-        """True if this member has room for another snapshot of the bucket `stored`, and does not owe too much rest."""
-        self._update_rest()
+        """True if this member has room for another snapshot of the bucket `stored`, and little cooldown is left."""
+        self._update_cooldown()
         alike = sum([state.bucket == stored for state in self._states_by_snapshot.values()])
         has_room = len(self._states_by_snapshot) < SNAPSHOTS_MAX and alike < SNAPSHOTS_PER_BUCKET_MAX
-        return has_room and self._rest_owed_ms <= _REST_OWED_MS_MAX
+        return has_room and self._cooldown_ms <= _COOLDOWN_MS_MAX
 
     async def ask(self, questions: Mapping[int, Callable[[int], SnapshotRequest]], timeout_ms: float) -> Answers:
         """Send each member, which may be this one, its `question(id)`, and collect the answers."""
@@ -111,12 +111,12 @@ class SnapshotPins:
         self._begin_snapshot(message.snapshot, message.bucket)
         return SnapshotReply(message.id, Status.OK, await self._backup_pause.drain_for(message.snapshot))
 
-    def _update_rest(self) -> None:
-        """Update the rest that this member owes for its pauses. Call this before a pause begins or ends."""
+    def _update_cooldown(self) -> None:
+        """Update the cooldown that is left after the pauses. Call this before a pause begins or ends."""
         now_ms = self._ports.clock.monotonic_ms()
         rate = SNAPSHOT_REST_FACTOR if any(state.paused for state in self._states_by_snapshot.values()) else -1
-        self._rest_owed_ms = max(0.0, self._rest_owed_ms + rate * (now_ms - self._rest_updated_ms))
-        self._rest_updated_ms = now_ms
+        self._cooldown_ms = max(0.0, self._cooldown_ms + rate * (now_ms - self._cooldown_updated_ms))
+        self._cooldown_updated_ms = now_ms
 
     def _begin_snapshot(self, number: int, stored: bytes) -> None:
         ports = self._ports
@@ -188,7 +188,7 @@ class SnapshotPins:
 
     def _resume_transactions(self, state: _SnapshotState) -> None:
         if state.paused:
-            self._update_rest()
+            self._update_cooldown()
             state.paused = False
             self._backup_pause.end_for(state.number)
 
